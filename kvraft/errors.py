@@ -1,21 +1,21 @@
-"""The exception tree of the package: whose fault it is decides what is done about it.
+"""The package's exception hierarchy. The class of an error determines how it is handled.
 
     KvraftError
-    +-- CallerError      the request cannot be served as it stands: answer it, change nothing
-    +-- PeerError        what a peer sent is not ours or not whole: drop the connection
-    +-- OverloadError    a bound is reached: refuse now, the same call may succeed later
-    |   +-- DiskFull     (also a StorageError) no space; nothing is lost, nothing half-written
+    +-- CallerError      the request is invalid: respond with the error, change nothing
+    +-- PeerError        a peer sent foreign or incomplete data: drop the connection
+    +-- OverloadError    a limit is reached: reject now, the same call may succeed later
+    |   +-- DiskFull     (also a StorageError) no space; nothing is lost or half-written
     +-- StorageError     the stored state cannot be used or kept
-        +-- Locked           another process works on this data directory
-        +-- BadPermissions   others may read or write the files; the message names the chmod
-        +-- ForeignData      what is there was not written by this program or for this use
-        +-- Corrupt          stored bytes are damaged or missing; carries path, offset, advice
-        +-- DataLost         entries that this member acknowledged are not in its log any more
-        +-- DiskFailed       a sync or write failed: what is on disk is unknown, the process ends
+        +-- Locked           another process uses this data directory
+        +-- BadPermissions   other users may read or write the files; the message has the chmod
+        +-- ForeignData      the files were not written by this program or for this purpose
+        +-- Corrupt          stored bytes are corrupt or missing; has path, offset and advice
+        +-- DataLost         entries that this member acknowledged are no longer in its log
+        +-- DiskFailed       a sync or write failed: the disk's state is unknown, the process exits
 
-Only `CallerError`, `PeerError` and `OverloadError` are survived. Any other `StorageError` ends
-the process with its message: a member that cannot trust its disk must not vote. Each package
-derives its own errors from these; this module knows none of them.
+A member survives only `CallerError`, `PeerError` and `OverloadError`. On any other `StorageError`
+it exits with the message: a member that cannot trust its disk must not vote. Each package derives
+its own errors from these; this module imports none of them.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class KvraftError(Exception):
 
 
 class CallerError(KvraftError):
-    """The caller asked for what cannot be done; state is unchanged."""
+    """The request is invalid or cannot be met; the state is unchanged."""
 
 
 class PeerError(KvraftError):
@@ -38,7 +38,7 @@ class PeerError(KvraftError):
 
 
 class OverloadError(KvraftError):
-    """A bound is reached; the call had no effect and may be repeated later."""
+    """A limit is reached; the call had no effect and may be retried later."""
 
 
 class StorageError(KvraftError):
@@ -60,11 +60,11 @@ class BadPermissions(StorageError):
 
 
 class ForeignData(StorageError):
-    """The data directory holds something else than the state of one member of ours."""
+    """The data directory does not hold the state of a kvraft member."""
 
 
 class Corrupt(StorageError):
-    """Stored bytes are damaged or missing, and cutting them off could lose acknowledged data."""
+    """Stored bytes are corrupt or missing, and truncating them could lose acknowledged data."""
 
     def __init__(self, path: str, offset: int, reason: str, advice: str) -> None:
         position = f" (at byte {offset})" if offset else ""
@@ -76,7 +76,7 @@ class Corrupt(StorageError):
 
 
 class DataLost(StorageError):
-    """The log is older than other members know: it was emptied or set back."""
+    """The log is shorter than the other members have recorded: it was erased or rolled back."""
 
     def __init__(self, acknowledged: int, last: int) -> None:
         super().__init__(

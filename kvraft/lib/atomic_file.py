@@ -26,16 +26,16 @@ _REMOVABLE: Final = "0"  # begins the number of a temporary file, unless that is
 
 
 class FileError(CallerError):
-    """A file cannot be read or written; in the words that Go has for it."""
+    """A file cannot be read or written; the message is Go's."""
 
 
 class AtomicFile:
-    """A temporary file beside its destination. A context manager, which removes what is left of it.
+    """A temporary file next to its destination; a context manager that removes it unless renamed.
 
-    With `keep` a complete file stays there for people to look at, if it was not put in place.
+    With `keep`, a complete file that was not renamed remains for inspection.
 
-    A lock on the open file tells other processes that it is still in use. To hold more files than
-    there are descriptors, give them a common `guard`, whose lock covers them all, and `close` them.
+    A lock on the open file shows other processes that it is in use. To hold more files than there
+    are descriptors, give them a common `guard`, whose lock covers them all, and `close` them.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class AtomicFile:
     ) -> None:
         if not self._closed:
             os.close(self._handle)
-        # Also after an error: that is when people want to look at it.
+        # Also after an error, when the file is most useful for debugging.
         self.keep = self.keep and self._filled and (error is None or isinstance(error, Exception))
         if not (self.replaced or self.keep):
             with contextlib.suppress(FileNotFoundError):
@@ -138,7 +138,7 @@ def _sweep(directory: str, name: str, suffix: str) -> None:
     try:
         found = list(filter(None, map(left.fullmatch, os.listdir(directory or "."))))
     except OSError:
-        return  # making the file will say why
+        return  # creating the file will report the cause
     for match in found:
         # A file without a guard is its own.
         path, guard = (os.path.join(directory, each) for each in match.group(0, 1))
@@ -159,5 +159,5 @@ def _mode_of(path: str) -> int:
 
 
 def failed(doing: str, path: str, error: OSError) -> FileError:
-    """The error of a file, with its path."""
+    """A FileError with the operation, the path and the cause."""
     return FileError(f"{doing} {path}: {(error.strerror or str(error)).lower()}")

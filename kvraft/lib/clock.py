@@ -1,7 +1,7 @@
-"""The two clocks a member reads, behind one protocol: tests and the simulator bring their own.
+"""A member's monotonic and wall clocks, behind a protocol that tests and the simulator implement.
 
-The consensus core never sees a clock: real time reaches it as ticks, and the key space as
-time stamps in the log. Safety depends on neither.
+The consensus core never reads a clock: it receives real time as ticks, and the key space receives
+it as timestamps in the log. Safety depends on neither.
 """
 
 from __future__ import annotations
@@ -18,24 +18,23 @@ class Clock(Protocol):
         ...
 
     def wall_ns(self) -> int:
-        """Nanoseconds since 1970 as this machine believes; may jump either way."""
+        """Nanoseconds since 1970; may jump in either direction."""
         ...
 
 
 class SystemClock:
     """The clocks of this machine."""
 
-    monotonic_ns = staticmethod(time.monotonic_ns)  # as it is: each write asks several times
+    monotonic_ns = staticmethod(time.monotonic_ns)  # no wrapper: each write calls it several times
 
     def wall_ns(self) -> int:
         return time.time_ns()
 
 
 class ShiftedClock:
-    """The clocks of this machine, which a test may set forward.
+    """The system clocks, which a test can advance.
 
-    Only log time may follow one (see `replica/logtime.py`): whoever measures how long
-    something took would be misled.
+    Only log time may use one (see `core/replica`): it would distort measured durations.
     """
 
     def __init__(self) -> None:
@@ -54,7 +53,7 @@ class ShiftedClock:
 
 
 class ManualClock:
-    """A clock that moves only when told to."""
+    """A clock that moves only through `advance` and `jump`."""
 
     def __init__(self, wall_ns: int = 1_800_000_000 * 10**9) -> None:
         self._monotonic_ns = 0
@@ -82,7 +81,7 @@ _MONTHS: Final = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split()
 
 
 def http_date(moment_s: float | None = None) -> str:
-    """A moment, or now, as the headers of HTTP have it; loading `email.utils` would take 4 ms."""
+    """A time, by default now, in HTTP's date format. Importing `email.utils` would take 4 ms."""
     now = time.gmtime(moment_s)
     day, month = _DAYS[now.tm_wday], _MONTHS[now.tm_mon - 1]  # `strftime` knows those of a locale
     return time.strftime(f"{day}, %d {month} %Y %H:%M:%S GMT", now)

@@ -1,15 +1,14 @@
-"""Every disk access of a member, as one small protocol, and its implementation by POSIX calls.
+"""All disk I/O of a member as one small protocol, and its POSIX implementation.
 
-The durable state is only as good as the order of its disk calls, so all of them go through
-`Files`: a test puts a disk underneath that loses what was not synced, tears writes, forgets
-renames or runs full, and the code above cannot tell. This module must not know what the bytes
-mean. Nothing else in the package opens, renames or removes a file of the data directory.
+Durability depends on the order of disk calls, so all of them go through `Files`. Tests substitute a
+disk that loses unsynced data, tears writes, forgets renames or fills up. This module does not
+interpret the bytes. No other module opens, renames or removes a file of the data directory.
 
-What an implementation promises (and no more):
-  - bytes written are safe once `sync` of that file has returned, names once `sync_dir` of the
+An implementation guarantees only this:
+  - written bytes are durable once `sync` of the file has returned, and names once `sync_dir` of the
     directory has; until then any part of them may be lost, in any order;
-  - `rename` within one directory replaces its target in one step;
-  - errors are OSError with errno as POSIX has them; `lock` raises BlockingIOError if held.
+  - `rename` within one directory replaces its target atomically;
+  - errors are OSError with POSIX errno values; `lock` raises BlockingIOError if the lock is held.
 
 Background: Pillai et al., "All File Systems Are Not Created Equal", OSDI 2014; Rebello et al.,
 "Can Applications Recover from fsync Failures?", USENIX ATC 2020.
@@ -30,13 +29,13 @@ from typing import Final, Protocol
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, StorageError
 
 TEMPORARY: Final = ".tmp"  # a file being made; a start removes all of this name
-SET_ASIDE: Final = ".broken"  # a damaged file kept for people to look at; never read again
+SET_ASIDE: Final = ".broken"  # a corrupt file, kept for inspection and never read again
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 
 _NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
-# The errors of file systems that know no sync of a directory: shared folders, some CIFS and FUSE.
+# From file systems that cannot sync a directory: VM shared folders, some CIFS and FUSE mounts.
 _NO_DIRECTORY_SYNC: Final = frozenset(
     (errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EBADF, errno.EISDIR)
 )
@@ -94,7 +93,7 @@ class Files(FileReader, Protocol):
     def list_dir(self, path: str) -> list[str]: ...
 
     def exists(self, path: str) -> bool:
-        """Whether anything has that name; raises OSError where this user may not look."""
+        """Whether the path exists; raises OSError if permission is denied."""
 
     def mode(self, path: str) -> int:
         """Permission bits only."""
@@ -108,9 +107,9 @@ class Files(FileReader, Protocol):
         """Open a directory, only to see later whether it `is_gone`."""
 
     def is_gone(self, path: str, handle: int) -> bool:
-        """Whether this name certainly does not lead to what `handle` has open any more.
+        """Whether the path definitely no longer refers to the file that `handle` has open.
 
-        False also where that cannot be told: who may not look, or gets no answer, knows nothing.
+        Also False if that is unknown, because permission is denied or the file system fails.
         """
 
 
@@ -131,7 +130,7 @@ class PosixFiles:
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         return os.open(path, flags, FILE_MODE)
 
-    # The two calls made for every batch are the system's own, without a frame between.
+    # These two run for every batch, so they have no Python wrapper.
     write = staticmethod(os.write)
     sync = staticmethod(_sync)
 
@@ -207,7 +206,7 @@ class PosixFiles:
         os.rmdir(path)
 
     def is_dir(self, path: str) -> bool:
-        """Whether there is a directory; of no concern to a member, so not in `Files`."""
+        """Whether the path is a directory. Members do not need this, so it is not in `Files`."""
         return os.path.isdir(path)
 
     def mode(self, path: str) -> int:
@@ -217,7 +216,7 @@ class PosixFiles:
         os.chmod(path, mode)
 
     def fingerprint(self, path: str) -> tuple[int, int, int] | None:
-        """Changes whenever the file is replaced or written to; None if it cannot be looked at."""
+        """A value that changes when the file is replaced or written; None if stat fails."""
         try:
             status = os.stat(path)
         except OSError:
@@ -271,9 +270,9 @@ def descriptor_identity(handle: int) -> str:
 
 
 def fill_standard_streams() -> None:
-    """Put something harmless in place of standard streams that are closed.
+    """Open /dev/null for each standard stream that is closed.
 
-    Otherwise the next sockets and files get their numbers, and a print writes into them.
+    Otherwise the next sockets and files get those descriptors, and `print` writes into them.
     """
     for handle in range(3):
         if not descriptor_identity(handle):
@@ -302,7 +301,7 @@ def absolute(path: str) -> str:
 
 
 def parent(path: str) -> str:
-    """The directory a name stands in; a bare name stands in the working directory."""
+    """The directory of a path; for a bare name, the working directory."""
     return posixpath.dirname(path) or "."
 
 
@@ -338,7 +337,7 @@ def disk_error(path: str, error: OSError) -> StorageError:
 
 @contextlib.contextmanager
 def disk_errors(path: str) -> Iterator[None]:
-    """Raise what a failed disk call within means, see `disk_error`."""
+    """Convert each OSError in the block with `disk_error`."""
     try:
         yield
     except OSError as error:
@@ -346,14 +345,14 @@ def disk_errors(path: str) -> Iterator[None]:
 
 
 def unreadable(path: str, error: OSError, advice: str) -> StorageError:
-    """The error class of an unreadable file: damage, unless only this user may not read it."""
+    """The error for an unreadable file: Corrupt, unless permission is denied."""
     if isinstance(error, PermissionError):
         return disk_error(path, error)
     return Corrupt(path, 0, error.strerror or str(error), advice)
 
 
 def write_all(files: Files, handle: int, data: bytes) -> None:
-    """Append all of `data`; a call may take less, and the next one then says why."""
+    """Append all of `data`. After a short write, the next call raises the cause."""
     written = files.write(handle, data)
     while written < len(data):
         more = files.write(handle, data[written:])
@@ -416,7 +415,7 @@ def write_file(
 
 
 def discard(files: Files, handle: int, temporary: str) -> None:
-    """Give up a temporary file; what cannot be removed now is removed at the next start."""
+    """Discard a temporary file; if that fails, the next start removes it."""
     try:
         if handle >= 0:
             files.close(handle)

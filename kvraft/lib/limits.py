@@ -1,8 +1,8 @@
-"""Bounds that several packages share, each with the reason for its number.
+"""Limits that several packages share, each with the reason for its value.
 
-Every other bound stands in the module `limits` of the package that keeps it. Sizes are in bytes
-unless the name says otherwise. What a user may set is a flag; a limit protects the process whatever
-the flags say.
+Every other limit is defined next to its user, or in the `limits` module of its package. Sizes are
+in bytes unless the name has another unit. Flags are for what a user may tune; a limit protects the
+process regardless of the flags.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ MAX_ENTRY_BYTES: Final = 30 << 20  # one write: fits into a frame after 1 MiB of
 MAX_SNAPSHOT_CHUNK_BYTES: Final = 64 << 20  # a chunk of 1000 nodes may hold large values
 
 # --- TLS ---------------------------------------------------------------------------------
-MAX_PEM_BYTES: Final = 16 << 20  # looked at of a certificate file: all of a system's have 250 KB
+MAX_PEM_BYTES: Final = 16 << 20  # read from a PEM file; a system's CA bundle has 250 KB
 
 # --- storage -----------------------------------------------------------------------------
 PACKER_BYTES: Final = 1 << 20  # a packer that has made more keeps its buffer, and is replaced

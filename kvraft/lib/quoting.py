@@ -1,9 +1,8 @@
-"""Shows texts of users to people: quoted, on one line, without secrets.
+"""Makes untrusted text safe to print: quoted, on one line, and without credentials.
 
-Messages about bad flags, variables and URLs quote what the user gave the way Go's `%q` does, and
-people search for those messages; so the quoting is part of the interface. What goes into a log must
-neither forge a line, nor steer the terminal of its reader, nor tell a password.
-Knows nothing of what is shown.
+Errors about flags, variables and URLs quote the user's input like Go's `%q`, and users search for
+those messages, so the quoting is part of the interface. Logged text must not forge a line, control
+the reader's terminal, or reveal a password.
 """
 
 from __future__ import annotations
@@ -33,9 +32,9 @@ _ASCII_END: Final = 0x80
 _BMP_END: Final = 0x10000
 # Python decodes an undecodable byte of the command line to one of these.
 _LONE_BYTES: Final = range(0xDC80, 0xDD00)
-# The user and the password of a URL. Where the scheme is left out, which the address of a proxy may
-# do, it is what looks like both at the beginning of a word or after `flag=`. A password with a
-# slash, which should have been escaped, looks like a port that is no number.
+# The user and password of a URL. Without a scheme, as in a proxy address, this matches `user:pass@`
+# at the start of a word or after `flag=`. A password with an unescaped slash looks like a port that
+# is not a number.
 _CREDENTIALS: Final = re.compile(
     r"""(?<=://)(?:[^\s"'/?#]+|[^\s"'/?#:\[]+:[0-9]*[^\s"'0-9/?#,][^\s"']{0,200})@"""
     r"""|(?<![^\s"'])([\w-]+=)?[^\s"'/:@=,]+:[^\s"'/]+@"""
@@ -48,7 +47,7 @@ def quote(text: str, mark: str = '"', *, ascii_only: bool = False) -> str:
 
 
 def visible(text: str) -> str:
-    """`text` with each character that would steer a terminal escaped; lines and tabs stay."""
+    """`text` with terminal control characters escaped; newlines and tabs are kept."""
     return text if text.isprintable() else _UNSAFE.sub(lambda found: _escape(found[0]), text)
 
 

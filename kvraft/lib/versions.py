@@ -1,4 +1,4 @@
-"""The versions whose behaviour these programs have; their own is `kvraft.__version__`."""
+"""The versions of etcd and fleet that kvraft emulates; its own is `kvraft.__version__`."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from kvraft.errors import StorageError
 from kvraft.lib import limits
 
 SERVER_VERSION: Final = "2.3.8"
-"""What clients and scripts are told, and may rely on."""
+"""The version that is reported to clients and scripts, which may rely on it."""
 
 CLUSTER_VERSION: Final = "2.3.0"
-"""What all members agree on: the release without its patches."""
+"""The version that all members agree on: the release without its patch level."""
 
 FLEET_VERSION: Final = "1.0.0"
-"""What a machine of a fleet says it runs; fleetctl warns if that is newer than itself."""
+"""The version that a fleet machine reports; fleetctl warns if it is newer than its own."""
 
 BUILD: Final = "plain" if str(limits.__file__).endswith(".py") else "compiled"
 """Which of the two builds of kvraft this is: they differ in speed alone."""
 
-# How these write their own names; loading `platform` for it would cost every start 3 ms.
+# Display names; importing `platform` for them would add 3 ms to every start.
 _PYTHONS: Final = {"cpython": "CPython", "pypy": "PyPy"}
 
 
 class Downgrade(StorageError):
-    """The cluster works in a way that this version does not know."""
+    """The cluster's version is newer than this one."""
 
 
 def check_version(cluster_version: str) -> None:

@@ -1,5 +1,6 @@
-"""Sets up a host from a cloud-config, as coreos-cloudinit did it.
+"""`kvraft-cloudinit`: configures a host from a cloud-config, like coreos-cloudinit.
 
-`document` reads YAML with its lines, `schema` has the keys, `validator` finds mistakes,
-`cloudconfig` and `ignition` make the steps of a plan, and only `executor` changes the host.
+Start with `main`. `document` parses YAML with line numbers, `schema` lists the keys, and
+`validator` finds errors. `cloud_config` and `ignition` produce the steps of a `plan`, and only
+`executor` changes the host.
 """

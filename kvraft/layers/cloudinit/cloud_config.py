@@ -1,7 +1,7 @@
-"""Makes the steps for a cloud-config. The files are byte for byte those of coreos-cloudinit.
+"""Plans the steps for a cloud-config, and substitutes `$private_ipv4` and similar variables.
 
-Pure: `main` hands in what there is to know about the host. Values that are zero or of the wrong
-kind count as missing.
+The files are byte for byte those of coreos-cloudinit. Values that are zero or of the wrong type
+count as missing. Pure: `main` passes in the facts about the host.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Host(NamedTuple):
     read: Callable[[str], str]
     """Returns the content of a file, or "" if there is none."""
     is_read_only: Callable[[str], bool]
-    """Tells whether a file is on a read-only file system."""
+    """Returns whether a file is on a read-only file system."""
 
 
 def render(root: Item, host: Host) -> list[Step]:

@@ -1,9 +1,9 @@
-"""A cloud-config or Ignition file as a tree of named values, each with its line.
+"""A cloud-config or Ignition file as a tree of named values with line numbers.
 
-Every scalar keeps its text: `off` and `0644` are words where a word is wanted, and numbers or
-booleans only where those are. In keys, `-` and `_` are the same. A repeated key counts as in
-coreos-cloudinit: lists are joined, sections are merged, and of other values the last one counts.
-Pure. `schema` has the meaning of the keys.
+Every scalar keeps its text: `off` and `0644` are strings unless the schema expects a boolean or a
+number. In keys, `-` and `_` are equivalent. Repeated keys are handled as in coreos-cloudinit: lists
+are concatenated, sections are merged, and otherwise the last value wins. Pure. See `schema` for the
+keys.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Item(NamedTuple):
         return tuple(one for one in item.items if one.kind == MAP)
 
     def is_scalar(self) -> bool:
-        """Whether it is a word, a number or a boolean."""
+        """Whether it is a string, a number or a boolean."""
         return self.kind in (TEXT, INT, FLOAT, BOOL)
 
 

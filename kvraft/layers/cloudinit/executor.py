@@ -1,6 +1,6 @@
-"""Carries out a plan. Makes all files first, so that an error with one of them changes nothing.
+"""Executes a plan. All files are staged first, so that an error with one of them changes nothing.
 
-With `--root`, links are followed inside that directory, and no programs are run.
+With `--root`, symbolic links are resolved inside that directory, and no commands are run.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _MAX_ID: Final = (1 << 32) - 2  # the next one means no user
 
 
 class ApplyError(CallerError):
-    """A step of the plan cannot be carried out."""
+    """A step of the plan cannot be executed."""
 
 
 class RootDirectory:
@@ -89,7 +89,7 @@ class RootDirectory:
 
 
 def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], None]) -> None:
-    """Carry out and report all steps. Raises CallerError, usually before anything has changed."""
+    """Execute and report all steps. Raises CallerError, usually before anything has changed."""
     with ExitStack() as files:
         staged = {
             index: _stage(step, tree, files)

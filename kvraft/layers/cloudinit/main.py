@@ -1,6 +1,7 @@
-"""`kvraft-cloudinit`: sets up a host from a cloud-config, a script or an Ignition file.
+"""`kvraft-cloudinit`: configures a host from a cloud-config, a script or an Ignition file.
 
-A file with a mistake changes nothing; the message names line and key.
+It has coreos-cloudinit's flags, plus `--root` and `--dry-run`. An invalid file changes nothing; the
+error names the line and the key.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The steps that `executor` carries out, and how units of systemd become such steps. Pure."""
+"""The steps that `executor` runs, the content of `write_files`, and the steps for units. Pure."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def mode_of(file: Item) -> int:
 
 
 def gunzip(data: bytes) -> bytes:
-    """Decompress, up to a bound. Raises BadContent."""
+    """Decompress at most MAX_FILE_BYTES. Raises BadContent."""
     unpacker = zlib.decompressobj(_GZIP)
     try:
         content = unpacker.decompress(data, MAX_FILE_BYTES)
@@ -99,7 +99,7 @@ class Unmask(NamedTuple):
 
 
 class Call(NamedTuple):
-    """Run a program and wait for it. A failure is reported, and the other steps go on."""
+    """Run a command and wait for it. A failure is reported, and the other steps continue."""
 
     words: tuple[str, ...]
     text: str = ""  # for its standard input
@@ -128,7 +128,7 @@ class DropIn(NamedTuple):
 
 
 class Unit(NamedTuple):
-    """What a document wants of one unit; without content its file exists already."""
+    """The desired state of one unit; without `content`, its file already exists."""
 
     name: str
     content: str = ""

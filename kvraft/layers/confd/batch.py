@@ -1,8 +1,8 @@
-"""The new files of a group: written beside their destinations, checked, then put in place.
+"""The new files of a group: staged next to their destinations, checked, and then renamed.
 
-Used by `update.py`. Whatever ends a run, each destination has its old file or the new one, and no
-stage file stays. In a `reload_group`, one file that cannot be made stops all changes; otherwise the
-other files are replaced, and `errors` has the reason. A skipped key never stops other changes.
+Used by `update.py`. However a run ends, each destination has its old or its new content, and no
+staged file remains. In a `reload_group`, one failed file blocks all changes; otherwise the other
+files are replaced, and `errors` has the reason. A skipped key never blocks other changes.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class Batch(ExitStack):
 
     @contextmanager
     def _collecting_errors(self, resource: Resource, may_fail: bool = False) -> Iterator[None]:
-        """Keep an error in `errors`, and go on with the other files; in a group raise it."""
+        """Add an error to `errors` and continue with the other files; in a group, raise it."""
         try:
             yield
         except KvraftError as error:

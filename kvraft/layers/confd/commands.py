@@ -1,14 +1,14 @@
-"""Runs the shell commands of a resource, check and reload.
+"""Runs the check and reload commands of a resource.
 
-Both may name the file with `{{.src}}` and `{{.dest}}`. A check is a template, as in confd. In a
-reload only those two are replaced, so that `docker ps --format '{{.Names}}'` stays as it is.
+Both may refer to the file as `{{.src}}` and `{{.dest}}`. A check is a template, as in confd. In a
+reload only those two are replaced, so that `docker ps --format '{{.Names}}'` is left intact.
 
-Each command leads a process group, so that one that takes too long is killed with all that it has
-started. `Commands` does not wait for the end of the output: a service that a command leaves in the
-background may keep it open for ever.
+Each command leads a process group, so that a timeout also kills its children. `Commands` does not
+wait for the end of the output, which a service started in the background may keep open
+indefinitely.
 
-The first process of a container inherits all orphans, and has to collect them, but not the status
-of its own children before `Commands` has read it. So only `Commands` starts any.
+Pid 1 of a container inherits all orphans and must reap them, but must not reap its own children
+before `Commands` has read their status. So only `Commands` starts any.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from kvraft.lib.quoting import quote
 if TYPE_CHECKING:
     import subprocess
 
-MAX_OUTPUT_BYTES: Final = 16 << 10  # of a command, in one log line: its last lines say what failed
+MAX_OUTPUT_BYTES: Final = 16 << 10  # of a command, in one log line: its last lines have the error
 
 SHELL: Final = "/bin/sh"
 FILE_FIELD: Final = re.compile(r"\{\{\s*\.(?:src|dest)\s*\}\}")
 
 
 class CommandError(CallerError):
-    """A command has failed; the text says how it ended."""
+    """A command has failed; the message has its exit status or signal."""
 
 
 class Commands:
@@ -150,7 +150,7 @@ def _tail(output: IO[bytes]) -> str:
 
 
 def _describe(status: int) -> str:
-    """How a process has ended, in Go's words."""
+    """An exit status or signal, in Go's wording."""
     if status >= 0:
         return f"exit status {status}"
     return f"signal: {(signal.strsignal(-status) or str(-status)).lower()}"

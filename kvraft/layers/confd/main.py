@@ -1,7 +1,7 @@
-"""`kvraft-confd`: the process, from its settings to its end.
+"""`kvraft-confd`: the entry point and the main loop.
 
-It makes all files once, at intervals, or with `-watch` whenever keys change. A resource that cannot
-be used, or whose file cannot be made, stops no other group; `-onetime` then ends with exit code 1.
+It renders all files once, at intervals, or with `-watch` whenever keys change. An invalid or
+failing resource does not stop other groups; `-onetime` then exits with status 1.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"
 
 
 class _Signalled(BaseException):
-    """A signal asks the process to end."""
+    """A termination signal has arrived."""
 
     def __init__(self, number: signal.Signals) -> None:
         super().__init__(number)
@@ -86,10 +86,10 @@ def _signalled(number: int, _frame: FrameType | None) -> None:
 
 
 class _Pause:
-    """Waits for time to pass; a signal ends the wait, whichever thread it has interrupted.
+    """A sleep that a signal ends, whichever thread the signal has interrupted.
 
-    While a thread starts a command, a signal may interrupt that thread only. Python runs handlers
-    when the main thread goes on; without the pipe that would be after the wait.
+    While a thread starts a command, a signal may interrupt only that thread. Python runs handlers
+    when the main thread resumes; without the pipe, that would be after the sleep.
     """
 
     def __init__(self) -> None:
@@ -221,7 +221,7 @@ def _show(present: str, new: str) -> None:
 
 
 def open_backend(given: ConfdSettings, environ: Mapping[str, str]) -> tuple[Backend, Lock | None]:
-    """The backend that the settings ask for, and its locks if it has any. Raises CallerError."""
+    """The configured backend, and its lock function if it has one. Raises CallerError."""
     if given.backend == "env":
         from kvraft.layers.confd.backends.environment import Environment
 

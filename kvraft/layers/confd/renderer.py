@@ -52,7 +52,7 @@ def render(path: str, seen: Keys, names: Mapping[str, str] | None = None) -> byt
     except OSError as error:
         raise RenderingError(f"Unable to process template {path}, {error.strerror}") from None
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in data[:4]:
-        # Copied as it stands, it would replace a file that works.
+        # Copied verbatim, it would replace a working file.
         reason = "it is saved as UTF-16; save it as UTF-8"
         raise RenderingError(f"Unable to process template {path}, {reason}")
     text = to_text(data.removeprefix(codecs.BOM_UTF8))
@@ -66,7 +66,7 @@ def render(path: str, seen: Keys, names: Mapping[str, str] | None = None) -> byt
 
 
 def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | None = None) -> str:
-    """Render a text of Jinja2, which may include other templates of its folder.
+    """Render a Jinja2 template, which may include other templates of its directory.
 
     Raises RenderingError, which names the line.
     """
@@ -113,7 +113,7 @@ def functions(seen: Keys, host: Host) -> dict[str, Function]:
 
 
 class SystemHost:
-    """The real `Host`. Look-ups block until there is an answer."""
+    """The real `Host`. Lookups block."""
 
     def now(self) -> Time:
         time_ns = time.time_ns()
@@ -134,13 +134,13 @@ class SystemHost:
         return list({str(address[0]) for *_, address in found})
 
     def services(self, service: str, protocol: str, name: str) -> list[Service]:
-        # takes longer to load than most templates take to render, and few ask for services
+        # slower to import than most templates are to render, and rarely needed
         from kvraft.lib.net.srv import ServicesUnknown, look_up
 
         try:
             found = look_up(f"_{service}._{protocol}.{name}" if service or protocol else name)
         except ServicesUnknown as error:
-            if not error.missing:  # as in confd the template goes on, but operators have to know
+            if not error.missing:  # as in confd, rendering continues, but with a warning
                 log.warning("%s", error)
             return []
         return [Service(*each) for each in found]

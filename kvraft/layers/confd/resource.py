@@ -1,6 +1,10 @@
-"""Template resources: which keys make which file, and what to do when it changes.
+"""Template resources: which keys produce which file, and what to run when it changes.
 
-Pure, except `find` and `load`. There are a few more settings than in confd, all off by default.
+Pure, except for `find` and `load`. The settings that confd lacks are off by default.
+
+With `each = "/sites/*"`, each matching key or directory gets its own file. The last part of its
+path is `{{.name}}` in `dest`, and reaches shell commands. So names are restricted: permission to
+write a key must not be permission to run a command.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ _USABLE: Final = re.compile(r"[\w@%+=:,][\w.@%+=:,-]*")
 
 ENDING: Final = "toml"  # confd takes names without a dot before it, too
 PERMISSIONS: Final = 0o777
-# Names that people write by mistake, and the settings that they mean.
+# Common wrong names, and the settings that they mean.
 _SUGGESTIONS: Final = {
     **dict.fromkeys(("owner", "user"), "uid, which takes a number"),
     "group": "gid, which takes a number, or reload_group",

@@ -1,8 +1,8 @@
-"""The settings of `kvraft-confd`: confd's flags, its settings file and variables, and a few more.
+"""The settings of `kvraft-confd`: confd's flags, config file and variables, and a few more.
 
-A flag beats the file, and the file beats a variable. (confd's own documentation says so; in the
-program the file beat the flags.) Pure: words, variables and the settings file in, settings or an
-exit out; that file is read by the function that is handed in.
+A flag overrides the file, and the file overrides a variable. (That is what confd documents; in
+confd itself the file overrode the flags.) Pure: the caller passes in the function that reads the
+file.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class ConfdSettings(NamedTuple):
     """The flags, by their names."""
 
     remarks: tuple[str, ...]
-    """What the log should say about the settings file."""
+    """Warnings about the config file, for the log."""
     backend: str = "etcd"
     node: tuple[str, ...] = ()
     srv_domain: str = ""
@@ -185,7 +185,7 @@ def _read_signal(text: str) -> int:
 
 
 def _apply_file(flags: FlagSet, table: Table) -> list[str]:
-    """Fill what the command line left out; what the file has beside that.
+    """Apply the file to flags that were not given; returns warnings about unknown names.
 
     Raises TomlError, FlagValueError.
     """
@@ -193,7 +193,7 @@ def _apply_file(flags: FlagSet, table: Table) -> list[str]:
     for flag, name in _IN_FILE.items():
         if name not in table:
             continue
-        # Read also where a flag counts: a file that is wrong is wrong on every day.
+        # Parse it even if a flag overrides it: an invalid file is always an error.
         default = ConfdSettings._field_defaults[flag.replace("-", "_")]
         if isinstance(default, tuple):
             texts = table.strings(name)
@@ -222,7 +222,7 @@ def _apply_variables(flags: FlagSet, environ: Mapping[str, str]) -> None:
 
 
 def _checked(given: ConfdSettings) -> ConfdSettings:
-    """The settings, with the addresses of the store made out. Raises FlagValueError."""
+    """Validate the settings, and resolve the store's addresses. Raises FlagValueError."""
     if given.backend not in BACKENDS:
         raise FlagValueError(
             f"Invalid backend {quote(given.backend)}: it is one of {', '.join(BACKENDS)}"

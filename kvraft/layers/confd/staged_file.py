@@ -1,4 +1,4 @@
-"""New files that wait beside their destinations, and hidden files with notes for later runs."""
+"""Files staged next to their destinations, and hidden files with state for later runs."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ class StagedFile(AtomicFile):
 
 
 class ReloadMarker:
-    """A hidden file beside the destination: its service has not been reloaded yet.
+    """A hidden file next to the destination, which means that its service still needs a reload.
 
-    It outlives this process, which may end between the change and the reload. Only a file of this
-    user counts, as others may write to the folder.
+    It outlives this process, which may exit between the change and the reload. Only a file of this
+    user counts, as other users may write to the directory.
     """
 
     def __init__(self, dest: str) -> None:

@@ -1,7 +1,7 @@
-"""TOML files as people save them, with errors that name the file, the line and the cause.
+"""Reads TOML files, with errors that name the file, the line and the cause.
 
-As in confd, the case of names does not matter. Types are checked when a value is asked for. Values
-that the program never asks for are ignored, and `unused` names them. Pure, except `load`.
+As in confd, names are case-insensitive. A value's type is checked when it is read. Values that are
+never read are ignored, and `unused` lists them. Pure, except for `load`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _UTF8_MARK: Final = b"\xef\xbb\xbf"
 
 
 class TomlError(CallerError):
-    """The file cannot be used; the text says where and why."""
+    """The file is invalid; the message has the line and the cause."""
 
 
 class Table:
@@ -96,7 +96,7 @@ class Table:
         return tuple(value)
 
     def unused(self) -> list[str]:
-        """The names in this table that the program has not asked for."""
+        """The names in this table that have not been read."""
         return sorted(self._values.keys() - self._used)
 
     def ignored(self, suggestions: Mapping[str, str], known: Collection[str] = ()) -> list[str]:
@@ -161,7 +161,7 @@ def _quoted(line: str) -> str:
         return ""
     name, value = found.groups()
     if value.startswith("[") != value.endswith("]"):
-        return ""  # a list that goes on in other lines
+        return ""  # a list that continues on the next lines
     try:
         tomllib.loads(f"value = {value}")
     except tomllib.TOMLDecodeError:

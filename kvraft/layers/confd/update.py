@@ -1,7 +1,7 @@
-"""One run of a group: make the files from the keys, check them, put them in place, reload.
+"""One run of a group: render the files from the keys, check them, rename them, and reload.
 
-Used by `main.py`, and by `watcher.py` for `-watch`. At any moment a destination has its old file or
-the new one. Stage files stay only with `-keep-stage-file`.
+Used by `main.py`, and by `watcher.py` for `-watch`. A destination always has its old or its new
+content. Staged files remain only with `-keep-stage-file`.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class Updater:
     def __init__(
         self, backend: Backend, lock: Lock | None, commands: Commands, settings: RunSettings
     ) -> None:
-        """Without `lock`, a resource that wants one is refused."""
+        """Without `lock`, a resource with `reload_lock` is an error."""
         self._backend = backend
         self._lock = lock
         self._commands = commands

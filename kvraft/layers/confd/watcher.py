@@ -33,11 +33,11 @@ FINISH_S: Final = 2.0  # for runs under way when the program is to end; most tak
 
 Clock = Callable[[], float]
 
-_INDEX: Final = re.compile(r" \[\d+\]$")  # of the store, at the end of a refusal
+_INDEX: Final = re.compile(r" \[\d+\]$")  # the store's index, at the end of an error
 
 
 class Progress(NamedTuple):
-    """How far a group has come."""
+    """What a group has rendered, and when its next run is due."""
 
     store_index: int
     """The last run has seen every change up to this one."""

@@ -1,9 +1,9 @@
 """The daemon that connects one host to a network.
 
-It waits for a configuration and takes a lease. Then it does three things at once: it follows all
-leases and updates the kernel's state, it renews its own lease, and it maintains the rules of
-iptables. Only leases that end remove routes: while the store is away, or has come back without the
-host's own lease, the routes stay. They also stay when the daemon ends.
+It waits for a configuration and acquires a lease. Then it concurrently watches all leases and
+updates the kernel, renews its own lease, and maintains the iptables rules. Routes are removed only
+when leases end: they remain while the store is unreachable or has come back without this host's
+lease, and after the daemon exits.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from kvraft.lib.program.logs import DedupLogger, logger
 
 REPAIR_INTERVAL_S: Final = 10.0  # how long a removed route may be missing, as flanneld
 SETTLE_S: Final = 0.05  # after a change: when a hundred hosts join, few passes do for all of them
-RETRY_S: Final = 1.0  # while the configuration is missing or the store is away, as flanneld
+RETRY_S: Final = 1.0  # while the configuration is missing or the store is down, as flanneld
 RENEW_RETRY_S: Final = 60.0  # after a renewal failed: an hour is left, as flanneld
 HOLD_S: Final = 10.0  # how long other hosts may need to take back what the store has lost
 WAKE_S: Final = 60.0  # how late a renewal may be after the machine has slept
@@ -91,7 +91,7 @@ class Daemon:
         self._invalid_keys = DedupLogger(_log)
 
     async def run(self) -> None:
-        """Be a host of the network until the lease is lost for good. Raises KvraftError."""
+        """Run until the lease is permanently lost. Raises KvraftError."""
         settings = self._settings
         interface, address = choose(
             await self._kernel.interfaces(),
@@ -172,7 +172,7 @@ class Daemon:
     async def _acquire(
         self, network: NetworkConfig, attributes: Attributes, previous: IPv4Network | None
     ) -> Lease:
-        """Take a lease, as soon as the store answers. Raises LeaseError if there is none."""
+        """Acquire a lease as soon as the store responds. Raises LeaseError if none is free."""
         failures = DedupLogger(_log)
         while True:
             try:
@@ -251,7 +251,7 @@ class Daemon:
     # --- the own lease --------------------------------------------------------------------------
 
     async def _renew(self, lease: Lease) -> None:
-        """Renew the lease in time; returns when it is lost for good."""
+        """Renew the lease in time; returns when it is permanently lost."""
         own, due_s = lease.attributes, self._due_s(lease)
         failed_checks = DedupLogger(_log, logging.ERROR)
         while True:
@@ -295,7 +295,7 @@ class Daemon:
         return self._clock() + max(0, lease.ttl - 60 * self._settings.subnet_lease_renew_margin)
 
     async def _check_own_lease(self, subnet: IPv4Network, own: Attributes) -> Lease | None:
-        """Look at the own lease, and take it back with `-keep-subnet`; None if it is lost."""
+        """Read this host's lease, and with `-keep-subnet` recreate it; None if it is lost."""
         lease: Lease | None = None
         lost = "its lease was deleted, or has expired"
         try:

@@ -1,7 +1,8 @@
-"""`-status`, `-check` and `-cleanup`, which work without the daemon of the host.
+"""`-status`, `-check` and `-cleanup`, which work without the host's daemon.
 
-They find the daemon's device, routes and rules by the subnet file that it wrote. So they touch
-nothing of another network, and `-cleanup` works while the store is away.
+They find the daemon's device, routes and rules through its subnet file. So they touch no other
+network, and `-cleanup` works while the store is down. `rows` and `faults` are pure functions of a
+`NetworkState`.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class Row(NamedTuple):
 
 
 class Fault(NamedTuple):
-    """Something that stops packets, and the command that mends it."""
+    """A problem that blocks packets, and the command that fixes it."""
 
     text: str
     remedy: str

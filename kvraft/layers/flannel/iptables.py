@@ -1,9 +1,9 @@
-"""Rules of iptables, which let the network's packets through, and masquerade those that leave it.
+"""The iptables rules that forward the network's packets, and masquerade those that leave it.
 
-The rules are those of CoreOS's flanneld. Their order matters, and so do those in front of them: a
-rule of another program may give packets between containers the address of the host. One call puts
-a whole set in place, so that no packet meets half of it. There is no netlink interface worth using:
-the programs of iptables are called, with `-w`, since other programs may be changing rules.
+The rules are those of CoreOS's flanneld. Their order matters, as do the rules before them: another
+program's rule may masquerade packets between containers. One call installs a whole set, so that no
+packet sees half of it. There is no usable netlink interface, so the iptables commands are run, with
+`-w`, since other programs may be changing rules.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _SOURCE_NAT: Final = frozenset(("MASQUERADE", "SNAT"))
 
 
 class RuleError(KvraftError):
-    """iptables is missing, or has refused."""
+    """iptables is missing, or has failed."""
 
 
 class RuleSet(NamedTuple):
@@ -139,7 +139,7 @@ async def _read(rules: RuleSet) -> list[str]:
 
 
 async def _change(rules: RuleSet, needed: Sequence[str]) -> None:
-    """Carry out all commands, or none."""
+    """Apply all commands atomically."""
     if needed:
         lines = [f"*{rules.table}", *needed, "COMMIT", ""]
         await _call(f"{_PROGRAM}-restore", "--noflush", given="\n".join(lines))

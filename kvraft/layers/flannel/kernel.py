@@ -1,8 +1,8 @@
 """Reads and changes the kernel's network state through netlink; no other module does.
 
-pyroute2 is loaded when a handle is opened, as that takes a moment and `-help` does without. It
-needs the standard event loop, since uvloop has no netlink sockets. `routes` says what the entries
-are for.
+pyroute2 is imported when a handle is opened, since that is slow and `-help` does not need it. It
+requires the standard event loop, because uvloop has no netlink sockets. See `routes` for the
+entries.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _ADVICE: Final = {
 
 
 class KernelError(KvraftError):
-    """The kernel has refused; the text says what would help, if that is known."""
+    """The kernel has rejected a request; the message has a remedy, if one is known."""
 
 
 class Kernel:
@@ -76,10 +76,10 @@ class Kernel:
             claim.close()
 
     def claim(self, device: str) -> None:
-        """Keep other daemons on this host away from a device, as long as the handle is open.
+        """Keep other daemons on this host from using a device while the handle is open.
 
-        Two daemons would undo each other's work for ever. The claim is the name of a socket: it is
-        known in this network namespace only, and ends with the process.
+        Two daemons would keep undoing each other's work. The claim is an abstract socket name: it
+        is local to this network namespace, and ends with the process.
         """
         claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._claims.append(claim)
@@ -274,7 +274,7 @@ class Kernel:
             try:
                 return [found async for found in await getattr(self._ip, what)(*which, **filters)]
             except self._interrupted:
-                # The rest of the list would be taken for the next answer.
+                # The rest of the dump would be mistaken for the next response.
                 await self._ip.__aexit__(None, None, None)
                 await self._open()
         raise KernelError("the network of this host changes all the time, and cannot be read")

@@ -1,9 +1,9 @@
-"""Keeps the kernel's state in line with the leases, for all backends.
+"""Reconciles the kernel's state with the leases, for all backends.
 
-`prepare` runs before the host has a lease, so that a host that cannot use the backend takes none.
-Then `apply` is called with all leases: at the start, after each change, after a gap in the history
-and every few seconds. An entry that the kernel refuses does not stop the others, and is tried again
-the next time.
+`prepare` runs before the host has a lease, so that a host that cannot use the backend acquires
+none. Then `apply` is called with all leases: at the start, after each change, after a gap in the
+history, and every few seconds. An entry that the kernel rejects does not stop the others, and is
+retried.
 """
 
 from __future__ import annotations

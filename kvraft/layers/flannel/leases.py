@@ -1,9 +1,9 @@
-"""Leases: which host has which subnet, and how a host gets its own.
+"""Leases: which host has which subnet, and how a host acquires one.
 
-A lease is a key below `PREFIX/subnets`, named after its subnet, with the host's attributes as JSON.
-The bytes are flanneld's, so that both can share a network. A key without a TTL is a reservation,
-and stays one. `next_step` decides from a listing alone; `acquire` carries the step out if the key
-is still as it was listed, so that no host overwrites what another one has just got.
+A lease is a key under `PREFIX/subnets`, named after its subnet, with the host's attributes as JSON.
+The format is flanneld's, so that both can share a network. A key without a TTL is a reservation,
+and remains one. `next_step` decides from a listing alone; `acquire` executes the step only if the
+key is unchanged, so that no host overwrites another host's new lease.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MAX_ATTEMPTS: Final = 10  # lost races for a subnet before the start is given up
 
 _KEY_NAME: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3}){3})-([0-9]{1,2})")
 _MAC: Final = re.compile(r"[0-9a-fA-F]{2}(?::[0-9a-fA-F]{2}){5}")
-_UNNAMED: Final = (UDP, ALLOC)  # these never say their type in a lease
+_UNNAMED: Final = (UDP, ALLOC)  # leases of these backends have no type
 
 
 class LeaseError(CallerError):
@@ -270,10 +270,10 @@ class Leases:
 
 
 class LostLeases:
-    """Counts each lease for `hold_s` after its end, unless its host or its subnet has another.
+    """Keeps each lease for `hold_s` after it ends, unless its host or its subnet has a new one.
 
-    If the store was away for longer than leases live, all of them end at once when it is back, but
-    the news comes one by one. A host must not lose its routes while it takes its lease back.
+    After an outage longer than the TTL, all leases expire at once, but the events arrive one by
+    one. A host must not lose its routes while it recreates its lease.
     """
 
     def __init__(self, hold_s: float) -> None:

@@ -1,7 +1,7 @@
-"""`kvraft-flanneld`: the process, from its settings to its end.
+"""`kvraft-flanneld`: the entry point.
 
-It ends with status 0 after a signal, or when its lease is lost. The kernel's state stays, so that a
-restart interrupts nothing.
+It exits with status 0 after a signal, or when its lease is lost. The kernel's state remains, so
+that a restart interrupts no traffic.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 async def run_action(given: FlannelSettings) -> int:
-    """Carry out `-status`, `-check` or `-cleanup`; returns the exit status."""
+    """Run `-status`, `-check` or `-cleanup`; returns the exit status."""
     try:
         async with Kernel() as kernel, client(given) as store:
             if given.cleanup:

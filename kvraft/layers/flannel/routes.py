@@ -2,7 +2,7 @@
 
 Pure. A start, an event, a gap in the history and a repair all do the same: compute the whole wanted
 state, compare it with the present one, apply the difference. The conventions are flanneld's, so
-that hosts of both kinds reach each other. `kernelsync` makes the changes.
+that hosts of both kinds reach each other. `kernel_sync` makes the changes.
 
     host-gw   10.5.13.0/24 via 192.168.77.3 dev eth0
     udp       10.5.0.0/16 dev flannel0
@@ -69,7 +69,7 @@ _ORDER: Final = {Neighbour: 0, Forwarding: 1, Route: 2}  # so a route works from
 
 @dataclass(frozen=True, slots=True)
 class Tunnel:
-    """A vxlan device. An empty MAC stands for any, and port 0 for the kernel's choice."""
+    """A vxlan device. An empty MAC matches any, and port 0 is the kernel's default."""
 
     name: str
     vni: int

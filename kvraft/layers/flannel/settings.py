@@ -1,7 +1,6 @@
 """The settings of `kvraft-flanneld`: flanneld's flags and `FLANNELD_*` variables, and a few more.
 
-Pure: words and variables in, settings or an exit out. Flags that flanneld lacks are off by default,
-so that a host that is switched over behaves as before.
+Pure. Flags that flanneld lacks are off by default, so that a migrated host behaves as before.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from kvraft.lib.program.flags import (
 )
 from kvraft.lib.program.logs import LogLine
 
-MAX_MARGIN_MIN: Final = 1439  # a lease lives a day: renewed earlier, it would be so all the time
+MAX_MARGIN_MIN: Final = 1439  # just below the TTL; more would renew the lease continuously
 
 PREFIX: Final = "FLANNELD"
 _SYNTAX_STATUS: Final = 2
@@ -65,7 +64,7 @@ class FlannelSettings(NamedTuple):
     """The flags, by their names."""
 
     lines: tuple[LogLine, ...]
-    """What the log should say about variables and flags."""
+    """Messages about variables and flags, for the log."""
     etcd_endpoints: tuple[str, ...] = ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
     etcd_prefix: str = "/coreos.com/network"
     etcd_cafile: str = ""

@@ -1,6 +1,6 @@
-"""The subnet file, which tells container runtimes their subnet.
+"""The subnet file, from which container runtimes read their subnet.
 
-Its four lines are flanneld's. It outlives the daemon, which takes the same subnet again.
+Its four lines are flanneld's. It outlives the daemon, which uses it to get the same subnet again.
 """
 
 from __future__ import annotations

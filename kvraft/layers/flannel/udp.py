@@ -1,8 +1,9 @@
-"""The udp backend: this process passes packets between a tun device and a socket.
+"""The udp backend: this process forwards packets between a tun device and a socket.
 
-It is slower than the other backends, but works without vxlan, and through routers. `packets.py`
-decides about each packet; this module only reads and writes. A packet that cannot be written at
-once is lost, as on any network, and its sender repeats it.
+It is slower than the other backends, but works without vxlan, and through routers. A datagram is
+the bare IPv4 packet, and each of the two hosts counts as a hop. Only packets from a host with a
+lease, for this host's subnet, are accepted; flanneld forwards anything that arrives at its port. A
+packet that cannot be written immediately is dropped, as on any network.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _FIRST_MULTICAST: Final = 224
 
 
 class Switch:
-    """Knows which host has which subnet."""
+    """The forwarding table: which host has which subnet."""
 
     def __init__(self, own: IPv4Network) -> None:
         self._own = int(own.network_address)
@@ -61,9 +62,9 @@ class Switch:
 
 
 def hop(packet: bytes) -> bytes:
-    """The packet with its TTL reduced by one; empty at the end of its TTL, or for no IPv4 packet.
+    """The packet with its TTL decremented; empty if the TTL has expired or it is not IPv4.
 
-    The checksum is adjusted, not computed anew. (RFC 1624)
+    The checksum is updated incrementally (RFC 1624).
     """
     if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _VERSION or packet[_TTL] <= 1:
         return b""
@@ -76,7 +77,7 @@ def hop(packet: bytes) -> bytes:
 
 
 def unreachable(packet: bytes, address: IPv4Address) -> bytes:
-    """The answer of `address` to a packet for a subnet without a lease; empty if there is none."""
+    """The ICMP error from `address` for a packet to an unleased subnet; empty if none is due."""
     if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _VERSION:
         return b""
     later_fragment = (packet[6] & 0x1F) << 8 | packet[7]
@@ -183,7 +184,7 @@ class Forwarder:
                 packet, sender = self._socket.recvfrom(_MAX_PACKET_BYTES)
             except BlockingIOError:
                 return
-            except OSError:  # a host has answered that nothing listens there
+            except OSError:  # a host has reported that its port is closed
                 continue
             if switch.admits(packet, sender[0]):
                 self._to_containers(hop(packet))

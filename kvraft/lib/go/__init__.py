@@ -1,0 +1,7 @@
+"""Formats and error messages of Go libraries, which users of etcd and CoreOS's tools depend on.
+
+`durations` is time.ParseDuration, `flag` the command line syntax, `globs` and `paths` are
+path.Match and path.Clean, `gojson` and `json_encoding` are encoding/json, `template` is
+text/template, and `goyaml` is go-yaml 2. All are pure. Go's `%q` is in `lib/quoting.py`, and its
+URL parser in `lib/net/urls.py`.
+"""

@@ -1,13 +1,12 @@
-"""Patterns of names and keys, as Go's path.Match has them: they fit a whole text or not at all.
+r"""Glob patterns with the syntax of Go's path.Match; a pattern must match the whole text.
 
-    *        any characters but `/`
-    ?        one character but `/`
-    [a-c]    one of these, [^a-c] one of all others
-    \\        takes the special meaning from the next character
+    *        any characters except `/`
+    ?        one character except `/`
+    [a-c]    one of these characters; [^a-c] any other character
+    \        escapes the next character
 
-The time for a text grows with its length times that of the pattern: each `*` reaches up to the
-first place where the text before the next `*` fits, and never gives any of it back. Used by confd
-and fleet.
+Matching takes time proportional to the length of the text times that of the pattern: each `*` stops
+at the first match of the text before the next `*`, and never backtracks. Used by confd and fleet.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ _ALWAYS: Final = "(?s:.)"
 
 
 class PatternError(ValueError):
-    """A pattern without an end, which can fit nothing."""
+    """An unterminated pattern, which matches nothing."""
 
 
 def literal_start(pattern: str) -> str:
-    """The beginning of every text that fits."""
+    """The literal prefix of every matching text."""
     return _SPECIAL.split(pattern, maxsplit=1)[0]
 
 
 def translate(pattern: str) -> re.Pattern[str]:
-    """An expression that fits, as a whole, what the pattern fits. Raises PatternError."""
+    """The regular expression whose full matches are the pattern's. Raises PatternError."""
     chunks = [""]
     at = 0
     while at < len(pattern):
@@ -58,7 +57,7 @@ def translate(pattern: str) -> re.Pattern[str]:
 
 
 def _class(pattern: str, at: int) -> tuple[str, int]:
-    """The class whose bracket stands before `at`, and the position after it."""
+    """Translate the class that opens before `at`; also returns the position after it."""
     negated = pattern[at : at + 1] == "^"
     at += negated
     start = at

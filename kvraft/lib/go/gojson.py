@@ -1,7 +1,7 @@
-"""Parses JSON, and reports mistakes where Go's parser would, in its words.
+"""Parses JSON, and reports syntax errors at the positions and with the messages of Go's parser.
 
-People know these words, and search for them: in the output of commands, and in messages about
-their own files. Pure.
+Users search for these messages, which appear in the output of commands and in errors about their
+own files. Pure.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _KINDS: Final = {str: "string", bool: "bool", int: "number", float: "number", li
 
 
 class JsonError(ValueError):
-    """The text cannot be read; says why."""
+    """The text is not valid JSON."""
 
 
 def load(text: str) -> object:
@@ -46,12 +46,12 @@ def load(text: str) -> object:
 
 
 def kind(value: object) -> str:
-    """Go's name for the type of a value in its complaints."""
+    """Go's name for the type of a value, for error messages."""
     return _KINDS.get(type(value), "object")
 
 
 class _Stop(Exception):
-    """The place at which the text stops to be JSON, and what was expected there."""
+    """The position of a syntax error, and what was expected there."""
 
     def __init__(self, place: int, expected: str) -> None:
         super().__init__(place, expected)

@@ -1,8 +1,8 @@
-"""Runs a server or daemon from its start to its end, and keeps systemd informed.
+"""Runs a server or daemon from startup to shutdown, and reports its state to systemd.
 
-Each program but confd calls `run` with a function that starts its `Server`. SIGINT and SIGTERM stop
-it in order, a second one at once; SIGHUP has it read its files again, unless it means that the
-terminal is gone; SIGUSR1 does nothing, as in etcd.
+Every daemon except confd calls `run` with a function that starts its `Server`. SIGINT and SIGTERM
+stop it gracefully, and a second one immediately. SIGHUP reloads its files, unless the terminal has
+closed. SIGUSR1 is ignored, as in etcd.
 
 Invariant: when `run` returns, `start` has returned or been cancelled, and its server has stopped.
 """
@@ -32,7 +32,7 @@ SHUTDOWN_SIGNALS: Final = tuple(_SIGNAL_NAMES)
 _TICK_S: Final = 1.0
 _WAITING_TICK_S: Final = 0.05
 _EXTENSION_S: Final = 120.0
-"""How much longer a start may take that reads a large log, or waits for other members."""
+"""The extra time for a startup that reads a large log or waits for other members."""
 _EXTEND_EVERY_S: Final = 30.0
 _DESCRIPTOR_CHECK_S: Final = 5.0
 _DESCRIPTOR_WARNING_S: Final = 60.0
@@ -43,7 +43,7 @@ _os_log = logs.logger("osutil")
 
 
 class Server(ABC):
-    """What a program has to offer: a member, a proxy, a daemon."""
+    """The interface of a member, proxy or daemon to `run`."""
 
     @abstractmethod
     def ready(self) -> bool:
@@ -51,21 +51,21 @@ class Server(ABC):
 
     @abstractmethod
     def status(self) -> str:
-        """One line for people."""
+        """A one-line status for operators."""
 
     def reload(self) -> None:  # noqa: B027 - most have nothing to read
-        """Read again what may have been renewed, such as certificates."""
+        """Reload files that may have been renewed, such as certificates."""
 
-    async def transfer_leadership(self) -> None:  # noqa: B027 - most have no duties
-        """Give duties to others before stopping."""
+    async def transfer_leadership(self) -> None:  # noqa: B027 - only members lead
+        """Called before `stop` when a signal ends the process."""
 
     @abstractmethod
     async def stop(self) -> None:
-        """End in order."""
+        """Stop gracefully."""
 
 
 class Shutdown:
-    """The end of the process: whether it has begun, and with which status."""
+    """The shutdown of the process: whether it has begun, and the exit status."""
 
     def __init__(self) -> None:
         self.future: asyncio.Future[ExitStatus] = asyncio.get_running_loop().create_future()
@@ -154,12 +154,12 @@ def _logged(how: ExitStatus) -> ExitStatus:
 
 
 class Hangup:
-    """Tells the two meanings of SIGHUP apart: the terminal is gone, or read your files again.
+    """Distinguishes the two meanings of SIGHUP: the terminal has closed, or reload the files.
 
-    A terminal that is closed, or a shell that ends, means the first. The process then dies of the
-    signal on the spot, as most programs do: an orderly stop would still hold the ports when the
-    next start comes. Without a terminal, or with `nohup`, the signal only means the second. Made
-    when the process starts: its terminal at that time decides.
+    When the terminal closes or the shell exits, the process dies of the signal immediately, like
+    most programs: a graceful stop would still hold the ports at the next start. Without a terminal,
+    or with `nohup`, the signal always means reload. Create this at startup: the terminal at that
+    time decides.
     """
 
     def __init__(self) -> None:
@@ -187,9 +187,9 @@ class Hangup:
 
 
 class StatusReporter:
-    """Tells systemd the state of a running server, flushes merged log lines, counts open files.
+    """Reports a server's status to systemd, flushes merged log lines, and counts open files.
 
-    One timer does it once a second; more often until systemd has heard that the start is complete.
+    One timer does this every second, and more often until readiness has been reported.
     """
 
     def __init__(self, server: Server, notifier: Notifier) -> None:

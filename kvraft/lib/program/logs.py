@@ -1,15 +1,14 @@
-"""Log lines as etcd 2.3 writes them: `2026-11-20 17:56:32.332854 I | etcdserver: text`.
+"""Logging in etcd 2.3's format: `2026-11-20 17:56:32.332854 I | etcdserver: text`.
 
 Scripts wait for such lines, so date, level letter and package are part of the interface; the
-package is the name an etcd operator knows, not that of a Python module. Everything goes
-through stdlib `logging`, below one logger of our own, so that a program which embeds a member
-keeps its own logging. One record is one line: control characters of what a client sent
-cannot forge a second one, nor steer the terminal of its reader; only the trace of an
-exception follows on further lines. Passwords in URLs are left out.
+package is etcd's name, not that of a Python module. Everything goes through `logging`, below
+kvraft's own logger, so that an application that embeds a member keeps its own configuration. One
+record is one line: control characters from a client can neither forge a second line nor control the
+reader's terminal. Only a traceback follows on further lines. Passwords in URLs are redacted.
 
-Two more forms: one JSON object per line for programs (`--log-format json`), and `<6>etcdserver:
-text` where standard error is systemd's journal, which adds the date itself and takes the
-priority from the front (sd-daemon(3)).
+There are two more formats: one JSON object per line (`--log-format json`), and `<6>etcdserver:
+text` if standard error is systemd's journal, which adds the date itself and takes the priority from
+the prefix (sd-daemon(3)).
 """
 
 from __future__ import annotations
@@ -51,12 +50,12 @@ _NAMED_LEVELS: Final = {
 }
 _LETTERS: Final = {level: name[0] for name, level in _NAMED_LEVELS.items()}
 _LEVEL_WORDS: Final = {level: name.lower() for name, level in _NAMED_LEVELS.items()}
-# The order is also that of the numbers 0, 1, ... that stand for the levels; CRITICAL has none.
+# The levels in the order of their numbers 0, 1, ...; CRITICAL has no number.
 _NUMBERED_LEVELS: Final = list(_NAMED_LEVELS.values())[1:]
 # A client that fails fails again at once: these packages may repeat a line thousands of times.
 MERGED_PACKAGES: Final = frozenset(("etcdhttp", "rafthttp"))
 MERGE_SECONDS: Final = 1.0
-# Libraries whose complaints belong into the log, too.
+# Libraries whose messages also go to this log.
 _LIBRARIES: Final = ("asyncio", "aiohttp")
 
 
@@ -218,9 +217,9 @@ def formatter_for(log_format: str, to_journal: bool) -> LineFormatter:
 
 
 class RepeatFilter(logging.Filter):
-    """Lets a line of a merged package pass once a second, and says how often it was repeated.
+    """Logs each line of a merged package at most once a second, and counts its repetitions.
 
-    `flush` has to be called about once a second. Lines are told apart by their whole text.
+    Call `flush` about once a second. Lines are compared by their whole text.
     """
 
     IS_SUMMARY: Final = "is_summary"
@@ -263,7 +262,7 @@ def _shown_lines(trace: str) -> list[str]:
 
 
 class DedupLogger:
-    """The troubles of one repeated job; one that was over in between is logged again."""
+    """Logs each problem of a recurring job once, and again if it was resolved in between."""
 
     def __init__(self, log: logging.Logger, level: int = logging.WARNING) -> None:
         self._log = log
@@ -271,7 +270,7 @@ class DedupLogger:
         self._last: frozenset[str] = frozenset()
 
     def update(self, *problems: str) -> None:
-        """Log those that the last call did not name; without any, all is well."""
+        """Log the problems that the last call did not have. No arguments: all are resolved."""
         for problem in dict.fromkeys(problems):
             if problem not in self._last:
                 self._log.log(self._level, "%s", problem)

@@ -1,9 +1,9 @@
-"""Tells systemd the state of the process, by the protocol of sd_notify(3).
+"""Reports the state of the process to systemd, with the protocol of sd_notify(3).
 
-Used by `daemon.py`. Messages go to the socket in `$NOTIFY_SOCKET`; without that variable there are
-none. They say that the program is ready, reloads or stops. If `$WATCHDOG_USEC` is set, the event
-loop reports at half that interval, so that systemd restarts a process whose loop is stuck. While
-the socket is full, which happens when a machine starts, messages wait here; the loop does not.
+Used by `daemon.py`. Messages (ready, reloading, stopping) go to the socket in `$NOTIFY_SOCKET`, if
+that is set. If `$WATCHDOG_USEC` is set, the event loop sends a keepalive at half that interval, so
+that systemd restarts a process whose loop is stuck. While the socket is full, which happens during
+boot, messages are queued without blocking the loop.
 """
 
 from __future__ import annotations
@@ -49,28 +49,28 @@ class Notifier:
         return self._socket is not None
 
     def ready(self) -> None:
-        """Tell that the start, or a reload, is complete."""
+        """Report that startup or a reload is complete."""
         self._send("READY=1")
 
     def stopping(self) -> None:
         self._send("STOPPING=1")
 
     def reloading(self) -> None:
-        """Tell that settings are read again; `ready` has to follow."""
+        """Report that a reload has begun; `ready` must follow."""
         self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
 
     def status(self, text: str) -> None:
-        """One line for people who ask for the service's state; repeating it costs nothing."""
+        """Set the line that `systemctl status` shows; an unchanged line is not sent again."""
         if text != self._status:
             self._status = text
             self._send("STATUS=" + text.replace("\n", " "))
 
     def still_starting(self, seconds: float) -> None:
-        """The start goes on and may take so much longer from now."""
+        """Extend the startup timeout to this many seconds from now."""
         self._send(f"EXTEND_TIMEOUT_USEC={int(seconds * _MICROSECONDS)}")
 
     def start_watchdog(self) -> None:
-        """Report from the running loop from now on, if that is asked for."""
+        """Send keepalives from the running loop, if systemd expects them."""
         if self.watchdog_s is not None:
             self._send("WATCHDOG=1")
             loop = asyncio.get_running_loop()
@@ -113,7 +113,7 @@ def _connected(path: str) -> socket.socket:
     made = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
         made.setblocking(False)
-        # An at sign stands for the zero byte of an abstract name.
+        # `@` represents the zero byte of an abstract socket name.
         made.connect("\0" + path[1:] if path.startswith("@") else path)
     except OSError:
         made.close()
@@ -122,7 +122,7 @@ def _connected(path: str) -> socket.socket:
 
 
 def _watchdog_s(environ: Mapping[str, str]) -> float | None:
-    """The time after which systemd misses a sign of life; None if it expects none of ours."""
+    """The watchdog timeout; None if systemd expects no keepalives from this process."""
     if environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
         return None
     text = environ.get("WATCHDOG_USEC", "")

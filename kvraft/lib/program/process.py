@@ -1,6 +1,6 @@
-"""Prepares a process for a long-running program, and ends it: event loop, signals, exit status.
+"""Sets up and exits a long-running process: event loop, signals, descriptor limit, exit status.
 
-Used by the `main.py` of each server and daemon, before `daemon.run` and after it.
+Used by the `main.py` of each server and daemon, before and after `daemon.run`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _STANDARD_ERROR: Final = 2
 
 
 class StartRefused(Exception):
-    """The process has to end with the exit code `code`, after logging the reason in `lines`."""
+    """The process refuses to start: log `lines`, and exit with `code`."""
 
     def __init__(self, *lines: LogLine, code: int = 1) -> None:
         super().__init__(lines)
@@ -63,10 +63,10 @@ def log_formatter(log_format: str, environ: Mapping[str, str]) -> LineFormatter:
 
 
 def prepare() -> None:
-    """Make a process that is stuck or crashes tell where, and let threads take turns quickly.
+    """Make a stuck or crashing process dump its stacks, and shorten the thread switch interval.
 
-    SIGABRT, by which a watchdog ends a process, shows what every thread was doing; SIGQUIT does so
-    as well, with exit code 2, as in a Go program. SIGUSR1 does nothing, as in etcd.
+    SIGABRT, which a watchdog sends, dumps the stack of every thread. So does SIGQUIT, with exit
+    code 2, as in a Go program. SIGUSR1 is ignored, as in etcd.
     """
     fill_standard_streams()
     faulthandler.enable(_STANDARD_ERROR)
@@ -76,7 +76,7 @@ def prepare() -> None:
 
 
 def run_to_end(program: Coroutine[Any, Any, ExitStatus]) -> NoReturn:
-    """Run it, and end the process as it says."""
+    """Run the coroutine, and exit with the status that it returns."""
     how = runner()(program)
     if isinstance(how, signal.Signals):
         die_by(how)
@@ -84,7 +84,7 @@ def run_to_end(program: Coroutine[Any, Any, ExitStatus]) -> NoReturn:
 
 
 def die_by(number: signal.Signals) -> None:
-    """End as the signal asks, so that the parent sees it; as pid 1 a signal would be ignored."""
+    """Die of the signal, so that the parent sees it. Pid 1 cannot, and exits with 0."""
     logging.shutdown()
     if os.getpid() == 1:
         os._exit(0)
@@ -104,7 +104,7 @@ OPEN_DESCRIPTORS = ("/proc/self/fd", "/dev/fd")
 
 
 def count_descriptors() -> int:
-    """The number of open descriptors of this process; 0 where the system does not tell."""
+    """The number of open descriptors of this process; 0 if the system does not list them."""
     files = PosixFiles()
     for directory in OPEN_DESCRIPTORS:
         with contextlib.suppress(OSError):

@@ -369,7 +369,7 @@ class _Tree:
 
 
 def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
-    """Pass on each of the owner's signals, with the time when this process received it too."""
+    """Forward each of the owner's signals, with the time when this process also received it."""
     process_tree.die_with_parent()
     received_s: dict[int, float] = {}
     signal.set_wakeup_fd(-1)

@@ -1,14 +1,13 @@
-"""Takes the addresses that a process is to listen at, by the same rules for all programs.
+"""Binds the listen addresses of members, proxies and the discovery service.
 
-* A name stands for those of its addresses that this machine has: `localhost` is often `::1` too,
-  and many containers have no IPv6. To have none of them is an error; so is one that is in use.
-* What is named twice, by the same URL or by two, is one address.
-* A wildcard serves both address families, as Go's does, but leaves the other family to a URL that
-  names an address of it at that port.
-* The port 0 becomes one free port for all addresses of a URL.
+* A host name means those of its addresses that this machine has: `localhost` is often `::1` too,
+  and many containers have no IPv6. It is an error if there is none, or if one is in use.
+* An address that is named twice, by one URL or by two, is bound once.
+* A wildcard serves both address families, as in Go, but leaves the other family to a URL that
+  names one of its addresses at that port.
+* Port 0 becomes one free port for all addresses of a URL.
 
-Everything is bound before the first socket listens, so that a start that fails leaves nothing
-behind. Used by members, proxies and the discovery service.
+All sockets are bound before the first one listens, so that a failed start leaves nothing behind.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ _Owner = tuple[int, str]
 """The number of a group, and a scheme."""
 _KEEP_ALIVE_S: Final = 30  # what etcd 2.3 sets
 _MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT))
-"""What is said of an address, or of a family, that this machine does not have."""
+"""The errors for an address or address family that this machine does not have."""
 
 
 class ListenGroup(NamedTuple):
@@ -65,7 +64,7 @@ class _BindAddress(NamedTuple):
         return bind_error(number, self.host + zone, self.port)
 
     def overlaps(self, other: _BindAddress) -> bool:
-        """Whether a connection could be for both."""
+        """Whether a connection could match both addresses."""
         if (self.family, self.port) != (other.family, other.port) or not self.port:
             return False
         return self == other or self.is_wildcard or other.is_wildcard
@@ -79,9 +78,9 @@ class _UrlAddresses(NamedTuple):
 
 
 async def bind_all(*groups: ListenGroup) -> list[dict[str, Sockets]]:
-    """Take all addresses of these groups, or none.
+    """Bind all addresses of these groups, or none.
 
-    Raises OSError, telling as Go does which address cannot be used.
+    Raises OSError with Go's message, which names the address.
     """
     taken: list[dict[str, Sockets]] = [{} for _ in groups]
     problem: OSError | None = None
@@ -98,7 +97,7 @@ async def bind_all(*groups: ListenGroup) -> list[dict[str, Sockets]]:
 
 
 async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
-    """Take what can be taken: for each URL its sockets, or the error."""
+    """Bind as many addresses as possible; returns the sockets or the error of each URL."""
     found = [{url: await _look_up(address(url)) for url in group.urls} for group in groups]
     resolvable = (each for urls in found for each in urls.values() if not isinstance(each, OSError))
     named = [target for resolved in resolvable for target in resolved.named]
@@ -120,7 +119,7 @@ async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
 
 
 def close(*taken: SocketsByUrl) -> None:
-    """Give addresses back; sockets that listen stay open."""
+    """Close bound sockets; sockets that listen stay open."""
     for bound in taken:
         for sockets in bound.values():
             for sock in sockets:
@@ -152,7 +151,7 @@ async def _look_up(where: Address) -> _UrlAddresses | OSError:
 def _bind_address(family: socket.AddressFamily, sockaddr: tuple[Any, ...]) -> _BindAddress:
     host, port, *more = sockaddr
     if family == socket.AF_INET6:
-        mapped = IPv6Address(host).ipv4_mapped  # what sockets of that family alone cannot take
+        mapped = IPv6Address(host).ipv4_mapped  # which an IPv6-only socket cannot bind
         if mapped is not None:
             return _BindAddress(socket.AF_INET, str(mapped), port)
     return _BindAddress(family, host, port, more[1] if more else 0)
@@ -164,10 +163,10 @@ def _bind_url(
     holders: dict[_BindAddress, _Owner],
     backlog: int,
 ) -> Sockets | OSError:
-    """Take the addresses of one URL but for those that its owner has already."""
+    """Bind the addresses of one URL, except those that its owner has already bound."""
     free = [target for target in targets if holders.get(target) != owner]
     for target in free:
-        if any(map(target.overlaps, holders)):  # the kernel would tell only once both listen
+        if any(map(target.overlaps, holders)):  # the kernel reports it only once both listen
             return target.error(errno.EADDRINUSE)
     attempts = 1 if targets[0].port else FREE_PORT_ATTEMPTS
     for left in reversed(range(attempts)):

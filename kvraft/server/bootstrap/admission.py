@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource, TlsFiles
 
-ADMISSION_S: Final = 60  # for a cluster to add a member that asks: others wait for their turn too
+ADMISSION_S: Final = 60  # to be added to a cluster, which may add other members first
 ADMISSION_ATTEMPTS: Final = 4  # of one change in a row: a balancer may have three joiners in turn
 NAME_RESERVATION_S: Final = 30  # from being added to publishing the name; below ADMISSION_S
 

@@ -1,7 +1,7 @@
-"""The TLS of both sides of one process: read at the start, looked after while it runs.
+"""Loads the TLS files of both sides of a member or proxy, and reloads them when they change.
 
-Files are looked at once a minute and on SIGHUP, in a thread. A certificate that others refuse, or
-soon will, is logged once. Used by members and proxies.
+A thread checks the files once a minute and on SIGHUP. A certificate that others reject, or soon
+will, is logged once.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
 
-CERTIFICATE_CHECK_S: Final = 60  # how often the files are looked at; renewals have days
+CERTIFICATE_CHECK_S: Final = 60  # between checks of the files; a renewal has days
 
 _log = logger("etcdmain")
 
@@ -47,18 +47,18 @@ class Certificates:
         self._reload_requested = asyncio.Event()
 
     def problems(self) -> list[str]:
-        """Reasons why others refuse these certificates, or soon will."""
+        """Reasons why others reject these certificates, or soon will."""
         now_s = time.time()
         return [*self.peer.problems(now_s), *self.client.problems(now_s)]
 
     def start(self) -> None:
-        """Log what is wrong, and look after the files from now on."""
+        """Log current problems, and start watching the files."""
         self._problem_log.update(*self.problems())
         if self._watched():
             self._task = asyncio.create_task(self._watch(), name="certificates")
 
     def reload(self) -> None:
-        """Look at the files soon: what SIGHUP asks for."""
+        """Check the files soon; called on SIGHUP."""
         if self._watched():
             _log.info("looking for changed TLS files")
         self._reload_requested.set()
@@ -89,7 +89,7 @@ def proxy_peer_port(settings: ServerSettings) -> tuple[str, ...]:
 
 
 def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iterator[str]:
-    """Who else a peer port with TLS files accepts: it identifies peers only by their CA."""
+    """Warnings about who else a peer port with TLS files admits: it identifies peers only by CA."""
     plain = [url for url in settings.listen_peer_urls if url.startswith("http:")]
     if plain and settings.proxy == "observe" and settings.peer_tls.cert_file:
         yield f"Anyone who reaches {plain[0]} can copy all keys: use https in --listen-peer-urls."
@@ -116,7 +116,7 @@ def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iter
 
 
 def open_proxy_warning(settings: ServerSettings) -> str:
-    """A warning if a proxy lends its certificate to strangers, or an empty text."""
+    """A warning if unauthenticated clients can act with the proxy's certificate; else empty."""
     certificate = settings.peer_tls.cert_file
     asks = settings.client_tls.client_cert_auth
     open_to_all = [

@@ -1,11 +1,11 @@
-"""A member's side of discovery: take a place under a token, wait until all places are taken.
+"""The member's side of the discovery protocol: register under a token, and wait for all members.
 
-The order of events and the log lines are those of etcd 2.3. Mixed clusters form, as all agree on
-who the members are: the first N registrations in the order in which the store took them. Where 2.3
-takes every event under the token for a new member, this counts registrations: a repeated one
-changes nothing, a deleted one frees its place.
+The sequence of requests and the log lines are etcd 2.3's. Mixed clusters form because all agree on
+the members: the first N registrations in the store's order. etcd 2.3 treats every event under the
+token as a new member; this module counts registrations, so a repeated one changes nothing, and a
+deleted one frees its slot.
 
-Must not know how a member starts. Time passes through `Timing`, so that a test need not wait.
+Independent of how a member starts. Sleeps go through `Timing`, so that tests need not wait.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from kvraft.server.bootstrap.discovery_client import (
 )
 from kvraft.server.bootstrap.settings import format_cluster, parse_cluster
 
-DISCOVERY_MAX_BACKOFF_S: Final = 64  # the pause doubles up to here; a mended service is found soon
+DISCOVERY_MAX_BACKOFF_S: Final = 64  # the backoff doubles up to this; a recovery is noticed soon
 DISCOVERY_EMPTY_WAIT_PAUSE_S: Final = 0.5  # after a wait that ended without an event: no busy loop
 
 _log = logs.logger("discovery")
@@ -43,7 +43,7 @@ _WRITE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
 
 
 class _Full(RequestFailed):
-    """Other members hold all places."""
+    """Other members hold all slots."""
 
     def __init__(self) -> None:
         super().__init__(errors.FULL)
@@ -66,10 +66,10 @@ async def join_cluster(
     data_dir: str = "",
     timing: Timing | None = None,
 ) -> str:
-    """Register under the token `url` and wait for the others; the initial cluster's `name=url,...`.
+    """Register under the token `url`, wait for the other members, and return `name=url,...`.
 
-    `proxy` is an HTTP forward proxy, or empty; `data_dir` is for the advice in an error. Raises
-    ClusterFull, DuplicateId or DiscoveryFailed, whose `lines` tell the operator.
+    `proxy` is an HTTP forward proxy, or empty; `data_dir` appears in the advice of an error. Raises
+    ClusterFull, DuplicateId or DiscoveryFailed, whose `lines` are for the operator.
     """
     own = ids.format_id(member_id)
     value = ",".join(f"{name}={peer_url}" for peer_url in sorted(peer_urls))
@@ -125,14 +125,14 @@ def proxy_url(proxy: str) -> str:
 
 
 class _TokenState(NamedTuple):
-    """The places of a token, and who holds them."""
+    """The cluster size of a token, and its registrations."""
 
     size: int
     listing: Listing
 
 
 class _Discovery:
-    """One attempt to find out the members; `own` is this member's id, empty for a proxy."""
+    """One run of the discovery protocol; `own` is this member's ID, or empty for a proxy."""
 
     def __init__(self, client: DiscoveryClient, own: str, timing: Timing) -> None:
         self._client = client
@@ -147,13 +147,13 @@ class _Discovery:
         try:
             await self._client.wait_for_own(self._own, index)
         except RequestFailed as failure:
-            # The place is taken: giving up now would waste it. The check that follows
-            # finds out whether the service is of use, and tries again if it is not.
+            # The registration exists, and giving up would waste its slot. The next check detects an
+            # unusable service, and retries.
             _log.warning("could not confirm the registration: %s", failure.text)
         return await self.wait_for_members()
 
     async def wait_for_members(self) -> tuple[Registration, ...]:
-        """Check and wait until all places are taken, however often the service is cut off."""
+        """Wait until all slots are taken, however often the service is unreachable."""
         while True:
             state = await self._check()
             self._require_slot(state)
@@ -163,7 +163,7 @@ class _Discovery:
                 return members
 
     def _require_slot(self, state: _TokenState) -> None:
-        """Raise _Full if all places are taken, and none by this member."""
+        """Raise _Full if other members hold all slots."""
         members = state.listing.registrations[: state.size]
         if self._own and len(members) == state.size and not self._is_among(members):
             raise _Full
@@ -265,7 +265,7 @@ def _cluster(members: Sequence[Registration]) -> dict[str, tuple[str, ...]] | No
 def _check_members(
     cluster: dict[str, tuple[str, ...]], members: Sequence[Registration], token: str
 ) -> None:
-    """Refuse a URL that comes twice; point out ids that were made with another token."""
+    """Reject a duplicate URL, and warn about IDs that were derived from another token."""
     urls = [url for urls in cluster.values() for url in urls]
     if len(set(urls)) < len(urls):
         raise errors.fatal(f"discovery cluster {format_cluster(cluster)} has duplicate url")

@@ -1,12 +1,12 @@
-"""Why a first start by discovery or DNS ended, with the lines that tell the operator.
+"""Errors of a bootstrap by discovery or DNS, with their log lines.
 
     DiscoveryError        `lines` is exactly what is logged before the process exits with status 1
-    +-- ClusterFull       others hold all the places; the caller may become a proxy instead
-    +-- DuplicateId       these peer URLs have been registered under this token before
-    +-- DiscoveryFailed   anything else; `text` says what
-    +-- SrvFailed         the records in DNS do not make a cluster with this member
+    +-- ClusterFull       other members hold all slots; the caller may become a proxy instead
+    +-- DuplicateId       these peer URLs are already registered under this token
+    +-- DiscoveryFailed   any other failure; see `text`
+    +-- SrvFailed         the SRV records do not form a cluster that includes this member
 
-The texts and levels are those of etcd 2.3.
+The messages and levels are etcd 2.3's.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FULL: Final = "discovery: cluster is full"
 
 
 class DiscoveryError(KvraftError):
-    """The first members of the cluster could not be found out."""
+    """The initial members of the cluster could not be determined."""
 
     def __init__(self, text: str, lines: Iterable[LogLine]) -> None:
         super().__init__(text)
@@ -31,7 +31,7 @@ class DiscoveryError(KvraftError):
 
 
 class ClusterFull(DiscoveryError):
-    """Other members hold all places of the token."""
+    """Other members hold all slots of the token."""
 
     def __init__(self, url: str) -> None:
         super().__init__(FULL, failure(url, FULL))
@@ -67,7 +67,7 @@ class SrvFailed(DiscoveryError):
 
 
 def failed_to_join(url: str, text: str) -> DiscoveryFailed:
-    """The usual end of a member's attempt: the reason, and what to do."""
+    """The usual error of a member's attempt: the reason, and the advice."""
     return DiscoveryFailed(text, failure(url, text))
 
 

@@ -1,12 +1,12 @@
-"""`--force-new-cluster`: making one member of a lost cluster the only member of the same cluster.
+"""`--force-new-cluster`: makes one member of a cluster that has lost its quorum the only member.
 
-Keys, etcd index and cluster id stay; all other members are removed, so that one that comes back
-learns it. What the log holds after its commit index is kept: a majority may have had it, and its
-writer may have been told so, though this member did not learn it any more. Had the others elected
-this member, it would have been kept as well (etcd drops it).
+Keys, etcd index and cluster ID are kept. All other members are removed, so that one that returns
+learns of it. Entries after the commit index are kept too (etcd drops them): a majority may have had
+them, and their writes may have been acknowledged without this member's knowledge. They would also
+have survived if this member had been elected.
 
-The decision is pure. What must be found out before, whether the others still form a cluster, is
-asked by a probe: two halves that are forced independently would both go on as the same cluster.
+Computing the new log is pure. A probe first checks whether the other members still form a cluster,
+to prevent a split brain under one cluster ID.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _log: Final = logs.logger("etcdserver")
 
 
 class ActiveMember(NamedTuple):
-    """Another member that answers, and says who leads."""
+    """Another member that responds, and the leader that it follows."""
 
     member: int
     url: str
@@ -56,11 +56,11 @@ class ActiveMember(NamedTuple):
 
 
 Probe = Callable[[int, Sequence["MemberInfo"]], Awaitable[list[ActiveMember]]]
-"""Given the cluster id and the other members: those that answer and have a leader."""
+"""Takes the cluster ID and the other members; returns those that respond and have a leader."""
 
 
 class ClusterNotLost(Exception):
-    """The cluster is not lost; the text says what to do instead."""
+    """The cluster still has a leader; the message has the remedy."""
 
 
 async def force_new_cluster(
@@ -156,7 +156,7 @@ async def probe_members(
 async def _probe(
     cluster_id: int, member: int, url: str, context: ContextSource
 ) -> ActiveMember | None:
-    """The answer of one member; None if it is out of reach, of another cluster or leaderless."""
+    """Probe one member; None if it is unreachable, in another cluster, or without a leader."""
     try:
         async with asyncio.timeout(FORCE_PROBE_TIMEOUT_MS / 1000):
             found = await fetch(url, LEADER_PATH, context, PROBE_BODY_BYTES)

@@ -1,7 +1,6 @@
-"""Finds the first members by a discovery URL or by DNS.
+"""Finds the initial members through a discovery URL or DNS, instead of `--initial-cluster`.
 
-Only a process without data asks. What it learns takes the place of `--initial-cluster`.
-Users read of it in docs/discovery.md.
+Only a process without data does this. See docs/discovery.md.
 """
 
 from __future__ import annotations
@@ -22,9 +21,9 @@ if TYPE_CHECKING:
 
 
 async def with_initial_members(settings: ServerSettings) -> ServerSettings:
-    """The settings with `initial_cluster` filled. Raises StartRefused, or ClusterFull.
+    """The settings with `initial_cluster` filled in. Raises StartRefused or ClusterFull.
 
-    With discovery, registers this member and waits until all are there, which may take for ever.
+    With discovery, this registers the member and waits indefinitely for all others.
     """
     urls = settings.initial_advertise_peer_urls
     if settings.discovery:

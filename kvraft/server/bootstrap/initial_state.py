@@ -1,8 +1,8 @@
-"""Makes the state that a member begins with, out of settings and a data directory.
+"""Builds the state that a member starts with, from its settings and its data directory.
 
-Whether there is a log decides: a member with one goes on where it ends, whatever the flags about
-creating a cluster say; one without creates a cluster or joins one. Nothing is created before all
-that can be checked has been: docs/server.md, "The data directory", promises that order.
+A member with a log resumes from it, regardless of the bootstrap flags; a member without one
+bootstraps a cluster or joins one. Nothing is created until all possible checks have passed:
+docs/server.md, "The data directory", promises that order.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     FollowUp = Callable[[Service], Coroutine[None, None, None]]
 
-START_RETRY_S: Final = 5  # a start without space for its copy reads the log anew each time
+START_RETRY_S: Final = 5  # while the disk is full; each attempt reads the whole log
 
 _NOTHING_TO_FORCE = (
     "--force-new-cluster needs the data of a member, and %s holds none; give the --data-dir of the"
@@ -79,9 +79,9 @@ class _OpenedStorage(NamedTuple):
 async def open_member(
     settings: ServerSettings, context: ContextSource, files: Files | None = None
 ) -> OpenedMember:
-    """Open or create the data directory; `context` is for asking other members.
+    """Open or create the data directory; `context` is for requests to other members.
 
-    Raises StartRefused, or ClusterFull where the flags lead to a cluster that others have filled.
+    Raises StartRefused, or ClusterFull if other members have filled the discovered cluster.
     """
     try:
         return await _open(PosixFiles() if files is None else files, settings, context)
@@ -142,7 +142,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
     return OpenedMember(storage, recovered, store, start, founders, known_members, follow_up)
 
 
-# --- a member that has been here before -----------------------------------------------------
+# --- a restarting member --------------------------------------------------------------------
 
 
 async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
@@ -187,7 +187,7 @@ async def _has_moved(
     known_members: tuple[MemberInfo, ...],
     context: ContextSource,
 ) -> bool:
-    """See `relocation.has_moved`. The default of the flag says nothing about the address."""
+    """See `running_cluster.has_moved`. The flag's default value is not evidence of a move."""
     if not settings.given & {"initial-advertise-peer-urls", "peer-addr"}:
         return False
     listed = {member.id: member.peer_urls for member in known_members}
@@ -231,11 +231,10 @@ async def _force(
 
 
 def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, store: Store) -> str:
-    """A warning if the flags describe another cluster than the data, or an empty text.
+    """A warning if the flags describe another cluster than the data directory; else empty.
 
-    They may have changed since, or others may have founded it: a discovery service, DNS. A member
-    that was added or moved while the cluster ran cannot be judged by them: its id does not follow
-    from addresses.
+    The flags may have changed, or the cluster was bootstrapped by discovery or DNS. A member that
+    was added or moved later cannot be checked: its ID is not derived from its addresses.
     """
     named = {"initial-cluster", "initial-cluster-token"} & settings.given
     if not named or settings.initial_cluster_state != "new" or not settings.initial_cluster:
@@ -260,7 +259,7 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
 async def _create_cluster(
     files: Files, settings: ServerSettings, context: ContextSource
 ) -> _OpenedStorage:
-    """A member of a new cluster, unless its peers have seen it before."""
+    """Bootstrap a member of a new cluster, unless its peers have seen it before."""
     settings = await with_initial_members(settings)
     await asyncio.to_thread(server_settings.check_new_cluster, settings)
     cluster = replica_builder.new_cluster(

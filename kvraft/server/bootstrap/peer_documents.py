@@ -1,7 +1,7 @@
-"""Fetches the documents that members serve to each other, and reads their list of members.
+"""Fetches documents from the peer port of a member, and parses the member list.
 
-The peer may be anything that listens at a mistyped address, so all is bounded and checked.
-It uses no HTTP client: to load one takes as long as to load all else of a member.
+Anything may listen at a mistyped address, so all input is limited and validated. No HTTP client is
+used: importing one takes as long as importing the rest of a member.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from kvraft.server.transport.peer import context_for
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
-MAX_HEADER_BYTES: Final = 1 << 16  # what stands before a document; ours have 200 bytes there
+MAX_HEADER_BYTES: Final = 1 << 16  # of a response; ours have 200 bytes
 
 CALLERS_PATH: Final = "/raft/callers"
-"""Who has called a member since it was started; kvraft's own document."""
+"""The members that have connected to this one since it started; not in etcd."""
 LEADER_PATH: Final = "/raft/leader"
 """The leader that a member follows."""
 
@@ -33,17 +33,17 @@ class NotServed(ValueError):
 
 
 class PeerDocument(NamedTuple):
-    """The answer of a peer; `cluster_id` as it stands there, empty if it does not."""
+    """A peer's response; `cluster_id` is the raw header value, or empty."""
 
     cluster_id: str
     body: bytes
 
 
 async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: int) -> PeerDocument:
-    """Ask a peer for a document; the caller limits the time.
+    """Fetch a document from a peer; the caller sets the timeout.
 
     Raises OSError, HandshakeError if there is no `context` for an https URL, NotServed for any
-    status but 200, and ValueError for what is no answer or too long.
+    status but 200, and ValueError for a malformed or oversized response.
     """
     address = server_address(url)
     reader, writer = await connect_streams(

@@ -1,8 +1,8 @@
-"""Finds out from its data directory whether a process is a member or a proxy.
+"""Determines from the data directory whether a process is a member or a proxy, and checks access.
 
-`member/` in it means a member, `proxy/` a proxy: a machine that was restarted with other flags must
-not become something else and leave its data behind. The texts are etcd 2.3's, with Go's words for
-errors of the system. The rules for users stand in docs/server.md, "The data directory".
+`member/` means a member, and `proxy/` a proxy: a restart with other flags must not change the kind
+and abandon the data. The messages are etcd 2.3's, with Go's wording for system errors. See
+docs/server.md, "The data directory".
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Files
 
 _PROBE: Final = ".touch"
-# Other names that may stand in a data directory: made with every file system, and by us.
+# Other names that a data directory may contain: created by mkfs, or by kvraft.
 _EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE, INCOMPLETE))
 
 
@@ -64,10 +64,10 @@ def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]
 
 
 def name_warning(directory: str) -> str:
-    """A warning about the name of a directory, which is then taken as it stands.
+    """A warning about a suspicious directory name, which is still used literally; else empty.
 
-    A shell would have removed quotes and replaced `~`; files with settings for containers and
-    services are read without one, and may have been saved with the line ends of Windows.
+    A shell would have removed quotes and expanded `~`. Environment files of containers and services
+    are read without a shell, and may have Windows line endings.
     """
     quoted = len(directory) > 1 and directory[0] == directory[-1] and directory[0] in "'\""
     if quoted:
@@ -101,7 +101,7 @@ def _make(files: Files, directory: str, prefix: str) -> None:
 
 
 def check_writable(files: Files, data_dir: str, wal_dir: str | None) -> None:
-    """Whether the directories of an existing member can be written. Raises StartRefused."""
+    """Raise StartRefused unless the directories of an existing member are writable."""
     member = posixpath.join(data_dir, ProcessKind.MEMBER.value)
     _probe(files, member, "cannot write to member directory")
     _probe(files, wal_dir or posixpath.join(member, "wal"), "cannot write to WAL directory")
@@ -117,14 +117,14 @@ def lock_held(files: Files, data_dir: str, wal_dir: str | None) -> str:
         except BlockingIOError:
             return path
         except OSError:
-            continue  # opening the directory will say what is wrong with it
+            continue  # opening the directory will report the cause
     return ""
 
 
 def in_use(detail: str) -> StartRefused:
-    """The refusal of directories that another process holds."""
+    """The error for directories that another process has locked."""
     return StartRefused(
-        # The first line is etcd's; the second says where.
+        # The first line is etcd's; the second has the path.
         LogLine(logging.CRITICAL, "etcdserver", "open wal error: file already locked"),
         LogLine(logging.CRITICAL, "etcdserver", detail),
     )
@@ -136,7 +136,7 @@ def _probe(files: Files, directory: str, prefix: str) -> None:
         files.close(files.create(path))
         files.remove(path)
     except OSError as error:
-        if not isinstance(disk_error(path, error), DiskFull):  # no matter of rights, and it passes
+        if not isinstance(disk_error(path, error), DiskFull):  # temporary, unlike permissions
             raise refused(f"{prefix}: open {path}: {_go_reason(error)}") from None
 
 

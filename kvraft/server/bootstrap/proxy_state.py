@@ -1,8 +1,8 @@
-"""Keeps the peer URLs that a proxy found last, in `<data-dir>/proxy/cluster`.
+"""Stores the peer URLs that a proxy last found, in `<data-dir>/proxy/cluster`.
 
-The directory also says that this data directory belongs to a proxy. The file is one JSON document
-without a line feed, readable by its owner only, and replaced as a whole; a proxy that has it needs
-no other source of members.
+The directory also marks the data directory as a proxy's. The file is one JSON document without a
+newline, readable only by its owner, and written atomically. With it, a proxy needs no other source
+of members.
 """
 
 from __future__ import annotations

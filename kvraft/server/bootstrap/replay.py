@@ -1,7 +1,7 @@
-"""Computes the state that a data directory holds, with the code that a running member uses.
+"""Computes the state in a data directory offline, with the code of a running member.
 
-A replica without ticks and peers only applies committed entries. So what the tools find is what a
-start would come to, and there is no second opinion on what an entry means.
+A replica without ticks and peers only applies committed entries. So the tools see exactly the state
+that a start would reach, and entries are interpreted in only one place.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _CONFIG: Final = ReplicaSettings(
 
 
 class StoreSummary(NamedTuple):
-    """The contents of a snapshot."""
+    """The number of nodes in a store, and its digest."""
 
     keys: int
     directories: int
@@ -111,7 +111,7 @@ def committed_index(recovered: Recovered, store: Store) -> int:
 
 
 def summarize(chunks: Iterable[bytes]) -> StoreSummary:
-    """Count what the chunks of a snapshot hold; they have to be proved already."""
+    """Summarize the chunks of a snapshot, which must already be verified."""
     keys = directories = with_ttl = 0
     digest = sha256()
     for chunk in chunks:

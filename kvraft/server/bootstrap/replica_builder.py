@@ -1,7 +1,7 @@
-"""Makes the state of a member that creates a cluster, or restarts from its data directory.
+"""Builds the replica of a member that bootstraps a cluster or restarts from its data directory.
 
-A new cluster's log begins with one entry per initial member, already committed, in the order of
-their ids, so that all founders start from the same log without talking to each other.
+A new cluster's log begins with one committed entry per initial member, in the order of their IDs,
+so that all initial members start from the same log without communicating.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def new_cluster(
 
 
 def initial_entries(members: Iterable[MemberInfo]) -> tuple[list[Entry], HardState]:
-    """The log that every founder starts with."""
+    """The log that every initial member starts with."""
     entries = []
     for index, member in enumerate(sorted(members), 1):
         context = membership.encode_context(ChangeContext(member.peer_urls, member.name))
@@ -138,7 +138,7 @@ def build_replica(
     machine: Machine | None = None,
     log_clock: Clock | None = None,
 ) -> Replica:
-    """A replica that goes on where the data directory ends; `store` is its snapshot's content.
+    """A replica that resumes from the data directory; `store` is the content of its snapshot.
 
     `log_clock`: see `Replica`. Raises as `Replica`.
     """

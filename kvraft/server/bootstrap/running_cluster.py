@@ -1,9 +1,11 @@
-"""Asking the members of a running cluster who they are, before this one takes part.
+"""Queries the members of a running cluster before this member takes part.
 
-A member that joins takes its id and the cluster's from the others: they agreed on them when it was
-added. A member that founds a cluster asks whether it has done so before, and lost its data since.
-Both read the documents of the peer port, `/members` and `/version`, and ask members of kvraft who
-has called them.
+A joining member gets its ID and the cluster's from the others, which agreed on them when it was
+added. A bootstrapping member checks that it has not run before and lost its data. Both read
+`/members` and `/version` from the peer port, and kvraft's list of members that have connected.
+
+A member that restarts at new peer URLs announces them when it connects, so it counts towards the
+quorum that must correct its record. With `--join` it proposes that correction itself.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ MEMBERS_RESPONSE_S: Final = 5  # for one that was reached to list the members: i
 _log = logger("etcdserver")
 
 OLDEST_VERSION = "2.2.0"
-"""What a cluster has to have agreed on at least for this version to take part."""
+"""The oldest cluster version that this version can join."""
 
 
 class JoinError(KvraftError):
@@ -57,14 +59,14 @@ class JoinError(KvraftError):
 
 
 class RemovedError(JoinError):
-    """The cluster has removed this member for good."""
+    """The cluster has permanently removed this member."""
 
 
 class RemoteCluster(NamedTuple):
-    """The answer of a member about its cluster; `version` is None while it is not decided.
+    """A member's view of its cluster; `version` is None until it is decided.
 
-    `callers`: the ids of the members that have called it since it was started; None if it is a
-    member of etcd, which does not tell.
+    `callers` has the IDs of the members that have connected to it since it started; None for an
+    etcd member, which does not report them.
     """
 
     cluster_id: int
@@ -73,7 +75,7 @@ class RemoteCluster(NamedTuple):
     callers: frozenset[int] | None = frozenset()
 
     def has_seen(self, member_id: int) -> bool:
-        """Whether this member has taken part: its record says so, or it has called."""
+        """Whether this member has taken part: it has published client URLs, or has connected."""
         own = next((one for one in self.members if one.id == member_id), None)
         return own is not None and (bool(own.client_urls) or member_id in (self.callers or ()))
 
@@ -94,9 +96,9 @@ class RemoteCluster(NamedTuple):
 async def fetch_members(
     urls: Iterable[str], timeout_s: float, context: ContextSource | None
 ) -> RemoteCluster:
-    """Ask one peer URL after the other, in their order as text; the first answer counts.
+    """Query the peer URLs in sorted order, and return the first response.
 
-    `timeout_s` is for each of them, to be reached. Raises JoinError if none has answered.
+    `timeout_s` is the connect timeout of each. Raises JoinError if none responds.
     """
     for url in sorted(urls):
         found = await describe(url, timeout_s, context)
@@ -108,10 +110,10 @@ async def fetch_members(
 async def already_bootstrapped(
     own_id: int, urls: Iterable[str], timeout_s: float, context: ContextSource | None
 ) -> RemoteCluster | None:
-    """The response of a peer that has seen a member of this id take part, if there is one.
+    """The response of a peer that has seen a member with this ID take part, if there is one.
 
-    Each of them may lag behind, so what one of them knows counts. All are asked
-    at once: a peer that is down refuses at once, and only silence takes its time.
+    Any peer may lag, so one peer's evidence suffices. All are queried concurrently: a peer that is
+    down refuses the connection immediately, and only an unresponsive one takes the whole timeout.
     """
     responses = await asyncio.gather(
         *(describe(url, timeout_s, context) for url in sorted(set(urls)))
@@ -159,10 +161,9 @@ def require_compatible(remote: RemoteCluster) -> None:
 async def _find_own(
     initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
 ) -> tuple[RemoteCluster, MemberInfo]:
-    """The cluster as a peer knows it that knows of this member, too. Raises JoinError.
+    """The view of a peer that lists this member, and this member's record. Raises JoinError.
 
-    A peer that has just been restarted, or is slow, may not have heard of it yet: if what one says
-    does not fit, the next one is asked.
+    A restarted or slow peer may not list this member yet, so after a mismatch the next is queried.
     """
     rejection: JoinError | None = None
     for url in sorted(other_urls(initial_cluster, own_name)):
@@ -188,10 +189,10 @@ async def members_to_dial(
     cluster_id: int,
     context: ContextSource | None,
 ) -> tuple[MemberInfo, ...]:
-    """The members to dial for one that was stopped before it had any part of the log.
+    """The members to dial for a member that stopped before it received any log entry.
 
-    The others call a member that they know. One that has been removed meanwhile has to call them
-    to learn it. Empty if none of them answers for this cluster.
+    The others dial only current members, so a removed member must dial them to learn of its
+    removal. Empty if no member of this cluster responds.
     """
     others = other_urls(initial_cluster, own_name)
     try:
@@ -207,7 +208,7 @@ def _match(
     remote: RemoteCluster,
     resolve: Callable[[str], str],
 ) -> MemberInfo:
-    """The own place among the members; each of them must have the URLs that the flags name."""
+    """This member's record; each member must have the URLs that the flags name."""
 
     def rejection(why: str) -> JoinError:
         return JoinError(f"error validating peerURLs {_in_go_syntax(remote)}: {why}")
@@ -236,18 +237,18 @@ def _in_go_syntax(remote: RemoteCluster) -> str:
     return f"{{ClusterID:{format_id(remote.cluster_id)} Members:[{members}] RemovedMemberIDs:[]}}"
 
 
-# --- asking one peer ---------------------------------------------------------------------
+# --- querying one peer -------------------------------------------------------------------
 
 
 async def describe(
     url: str, timeout_s: float, context: ContextSource | None
 ) -> RemoteCluster | None:
-    """The answer of this peer; None if it cannot be reached or makes no sense."""
+    """This peer's view of its cluster; None if it is unreachable or its response is invalid."""
     try:
         if not await _listens(url, timeout_s):
             return None
-        # A peer is there. Its answer may keep a member that has lost its data from voting
-        # again, so a slow answer is worth waiting for.
+        # The peer is up. Its response may stop a member that has lost its data from voting again,
+        # so a slow response is worth waiting for.
         async with asyncio.timeout(max(timeout_s, MEMBERS_RESPONSE_S)):
             return await _documents(url, context)
     except (OSError, HandshakeError, ValueError, RecursionError):
@@ -294,13 +295,13 @@ def read_version(body: bytes) -> str | None:
     return version if isinstance(version, str) and version[:1].isdigit() else None
 
 
-# --- whether the others talk to us --------------------------------------------------------
+# --- whether the others accept this member ------------------------------------------------
 
 
 async def _require_not_removed(
     remote: RemoteCluster, own_id: int, context: ContextSource | None
 ) -> None:
-    """Raise RemovedError if a member says so. If none answers, the first contact decides."""
+    """Raise RemovedError if a peer reports the removal. If none responds, a later contact will."""
     for member in remote.members:
         if member.id == own_id:
             continue
@@ -329,7 +330,7 @@ async def serves_at(identity: Identity, urls: Iterable[str], context: ContextSou
 
 
 async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> None:
-    """Open a stream and close it again. Raises HandshakeError if it is refused."""
+    """Open a stream and close it again. Raises HandshakeError if it is rejected."""
     address = server_address(url)
     ssl_context = context() if context is not None and url.startswith("https:") else None
     reader, writer = await connect_streams(address, limits.JOIN_TIMEOUT_S, ssl_context)
@@ -342,7 +343,7 @@ async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> 
 
 
 def log_removal() -> None:
-    """The lines of a member that has been removed for good."""
+    """Log that this member has been permanently removed."""
     _log.error("the member has been permanently removed from the cluster")
     _log.info("the data-dir used by this member must be removed.")
 

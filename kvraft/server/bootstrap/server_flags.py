@@ -1,7 +1,7 @@
-"""The flags of the server: names, defaults, and what `--help` says about them.
+"""The server's flags: names, defaults and help.
 
 The names and defaults are etcd 2.3's, so that its unit files, scripts and manuals keep working.
-What the flags mean together is decided in `settings.py`.
+`settings.py` validates and combines the values.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
 """Parses a command line and an environment into the settings of a member or proxy, or an `Exit`.
 
-`parse` is a pure function: it prints nothing, looks at no file and starts nothing, so every
-mistake a user can make is a test case. It returns either a complete `ServerSettings` or an `Exit`
-that holds the status and all the texts. The checks that matter for a new cluster only, which a
-restarting member must not fail, are `check_new_cluster` and `check_joining`.
+`parse` is pure: it prints nothing, reads no file and starts nothing, so every user error is easy to
+test. It returns complete `ServerSettings`, or an `Exit` with the status and all output. The checks
+that apply only to a new member, and must not fail a restart, are `check_new_cluster` and
+`check_joining`.
 
-The messages and exit codes are those of etcd 2.3: 2 for flags that cannot be read, 1 for
-settings that make no sense.
+The messages and exit codes are etcd 2.3's: 2 for a syntax error, 1 for invalid settings.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ _SEE_HELP: Final = "See 'etcd --help'."
 
 
 class Exit(NamedTuple):
-    """The process ends here: with which status, and what it says before."""
+    """The exit code and the output of a command line that starts nothing."""
 
     code: int
     stdout: str = ""
@@ -44,13 +43,13 @@ class Exit(NamedTuple):
 
 
 class ServerSettings(NamedTuple):
-    """Everything a member is told from outside; complete and checked.
+    """The complete, validated configuration of a member or proxy.
 
-    URL lists are sorted. `initial_cluster` is empty where others have to be asked for it. 0 stands
-    for "no limit" in `max_*` and `proxy_*_timeout_ms`, for "off" in `slow_request_ms` and
-    `corrupt_check_interval_s`. `given` names the flags that were set, here or in the environment;
-    `check` is true if the settings are to be examined and nothing started. `lines` holds what
-    there is to log about the settings themselves, in order, once logging is set up.
+    URL lists are sorted. `initial_cluster` is empty if the members have to be discovered. 0 means
+    "no limit" in `max_*` and `proxy_*_timeout_ms`, and "off" in `slow_request_ms` and
+    `corrupt_check_interval_s`. `given` names the flags set on the command line or in the
+    environment. `check` means: validate the settings and start nothing. `lines` are messages about
+    the settings, to be logged in order once logging is set up.
     """
 
     name: str
@@ -142,7 +141,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
 def report(
     outcome: Exit, stdout: TextIO, stderr: TextIO, formatter: LineFormatter | None = None
 ) -> int:
-    """Say what an `Exit` holds; returns the status for `sys.exit`."""
+    """Print the output of an `Exit`; returns the status for `sys.exit`."""
     formatter = formatter or LineFormatter()
     for line in outcome.lines:
         stderr.write(formatter.format_line(line, time.time()) + "\n")
@@ -187,7 +186,7 @@ def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
     texts.append(f"advertise client URLs = {','.join(settings.advertise_client_urls)}")
     if bootstrapping:
         cluster: Mapping[str, Iterable[str]] = settings.initial_cluster
-        if settings.discovery or settings.join:  # all that was known before others were asked
+        if settings.discovery or settings.join:  # the others were not known at the start
             cluster = {settings.name: settings.initial_advertise_peer_urls}
         texts += (
             f"initial advertise peer URLs = {','.join(settings.initial_advertise_peer_urls)}",
@@ -280,7 +279,7 @@ def _has_tls(flags: FlagSet, prefix: str) -> bool:
 
 
 def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
-    """One side's certificates; the old flag for a CA also asked for certificates."""
+    """One side's TLS files; the deprecated CA flag also requires client certificates."""
     old, trusted = flags.text(f"{prefix}ca-file"), flags.text(f"{prefix}trusted-ca-file")
     if old and trusted and old != trusted:
         raise _unverified(f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file.")
@@ -295,7 +294,7 @@ def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
 
 
 def _urls(flags: FlagSet, name: str, old_name: str, tls: bool) -> tuple[str, ...]:
-    """The URLs of a flag, or the one that its predecessor of etcd 0.4 stands for."""
+    """The URLs of a flag, or the URL of its predecessor in etcd 0.4."""
     if old_name not in flags.given:
         return flags.items(name)
     if name in flags.given:
@@ -304,7 +303,7 @@ def _urls(flags: FlagSet, name: str, old_name: str, tls: bool) -> tuple[str, ...
 
 
 def _check_advertised(flags: FlagSet) -> None:
-    """Clients cannot find a member that listens elsewhere than it says."""
+    """Clients cannot find a member that listens at other URLs than it advertises."""
     may_fall_back = "discovery" in flags.given and flags.text("discovery-fallback") == "proxy"
     if flags.text("proxy") != "off" or may_fall_back:
         return

@@ -1,11 +1,10 @@
-"""The first members of a cluster out of DNS SRV records (`--discovery-srv`).
+"""Finds the initial members in DNS SRV records (`--discovery-srv`).
 
-`_etcd-server-ssl._tcp.<domain>` gives https URLs, `_etcd-server._tcp.<domain>` http ones; both
-count. The record that leads to the same address and port as an own advertised peer URL is this
-member and gets its name, the others are called `0`, `1`, ...: names differ from member to member,
-ids do not, as names are not hashed.
+`_etcd-server-ssl._tcp.<domain>` gives https URLs and `_etcd-server._tcp.<domain>` http URLs; both
+are used. The record that resolves to an advertised peer address of this member gets its name; the
+others are named `0`, `1`, ... So names differ between members, but IDs do not depend on names.
 
-All look-ups go through `Resolver`, so that a test needs no DNS; none blocks the event loop.
+All lookups go through `Resolver`, so that tests need no DNS; none blocks the event loop.
 """
 
 from __future__ import annotations
@@ -37,21 +36,21 @@ class SrvTarget(NamedTuple):
 
 
 class LookupFailed(Exception):
-    """A name could not be looked up; the text is what a Go program says about it."""
+    """A DNS lookup failed; the message is Go's."""
 
 
 class Resolver(Protocol):
-    """The two questions that are asked of DNS."""
+    """The two kinds of DNS query that discovery needs."""
 
     async def services(self, name: str) -> list[SrvTarget]:
-        """The SRV records of a name in the order of the answer. Raises LookupFailed."""
+        """The SRV records of a name, in the order of the response. Raises LookupFailed."""
 
     async def address(self, host: str) -> str:
         """The first address of a host, IPv4 preferred. Raises LookupFailed."""
 
 
 class SystemResolver:
-    """Asks the name servers of this machine; for addresses its hosts file as well."""
+    """Queries this machine's name servers, and for addresses also its hosts file."""
 
     async def services(self, name: str) -> list[SrvTarget]:
         try:
@@ -115,7 +114,7 @@ async def srv_cluster(
 
 
 async def _own_addresses(urls: Sequence[str], resolver: Resolver) -> set[tuple[str, int]]:
-    """The addresses and ports at which this member says it can be reached."""
+    """The addresses and ports that this member advertises."""
     found = set()
     for url in urls:
         _, host, port = address(url)

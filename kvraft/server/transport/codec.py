@@ -1,17 +1,16 @@
-"""The frames between members as bytes: pieces with a checksum, most of which hold one frame.
+"""The wire format between members: checksummed records, most of which hold one frame.
 
     length   u32, of the body
     inverse  u32, the length with all bits inverted
     crc      u32, CRC-32 of the body                          (integers little endian)
     body     a msgpack array `[kind, field, ...]`, or a chunk of a snapshot
 
-TCP's own checksums let one damaged segment in some thousands pass, and a member that applied one
-flipped bit would differ from all others for good. The length has a proof of its own: a wrong one
-would swallow all that follows, heartbeats included, until so many bytes are there.
+TCP's checksum misses one in some thousands of corrupt segments, and a member that applied a flipped
+bit would diverge permanently. The length has its own check: a wrong length would swallow all that
+follows, including heartbeats, until that many bytes have arrived.
 
-The codec gets the numbers of the frame kinds from a table, and does not know their meaning. It
-bounds the size of all that comes from the wire and checks its shape. Anything wrong ends the
-connection.
+The codec gets the numbers of the frame kinds from a table, and does not interpret them. It limits
+the size of all input and checks its structure. Any violation closes the connection.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ FromWire = Callable[[int, tuple[Any, ...]], Frame]
 
 
 class MalformedFrame(Exception):
-    """A peer sent bytes that are no frame of ours."""
+    """A peer sent bytes that are not a valid frame."""
 
 
 def record_header(body: bytes) -> bytes:
@@ -42,12 +41,12 @@ def record_header(body: bytes) -> bytes:
 
 
 class RecordDecoder:
-    """Finds the bodies of sealed pieces in the bytes of one connection."""
+    """Splits the bytes of one connection into records, and verifies their checksums."""
 
     def __init__(self, max_bytes: int = shared_limits.MAX_FRAME_BYTES) -> None:
         self._max_bytes = max_bytes
-        self._parts: list[bytes] = []  # of a piece that is not complete
-        self._missing = 0  # bytes until more can be said about it
+        self._parts: list[bytes] = []  # of an incomplete record
+        self._missing = 0  # bytes needed before decoding can continue
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """The bodies completed by `data`. Raises MalformedFrame."""
@@ -116,7 +115,7 @@ class FrameDecoder:
 
 
 def frame_of(body: bytes, from_wire: FromWire) -> Frame:
-    """The frame in a piece: no maps, no text, no extensions. Raises MalformedFrame."""
+    """Decode a record's frame; maps, strings and extensions are invalid. Raises MalformedFrame."""
     try:
         fields = msgpack.unpackb(
             body,

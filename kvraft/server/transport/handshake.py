@@ -1,9 +1,9 @@
-"""The beginning of a connection between two members: an HTTP/1.1 upgrade on the peer port.
+"""The handshake between two members: an HTTP/1.1 upgrade on the peer port.
 
-The dialling side names the cluster, itself and the member it wants; the other side answers 101
-and both go on with frames, or an error status with the reason as text. So a member learns that it
-has reached another cluster, or another member at an old address, before any frame is read. The
-caller also tells its own peer URLs: the other side may not know them yet, and could not answer.
+The request names the cluster, the sender and the recipient. The response is 101, after which frames
+follow, or an error status with the reason as text. So a member detects another cluster, or another
+member at an old address, before any frame is read. The request also has the sender's peer URLs,
+which the recipient needs to reply and may not have yet.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _WHOLE_FRAMES: Final = b"X-Raft-Frames"
 
 
 class Hello(NamedTuple):
-    """The caller, the member that it calls, and the caller's own URLs, which are unchecked."""
+    """The IDs in a handshake, and the sender's peer URLs, which are not validated."""
 
     cluster_id: int
     sender: int
@@ -43,9 +43,9 @@ class Hello(NamedTuple):
 
 
 class HandshakeError(Exception):
-    """The other side is not the member that was called, or does not want to talk.
+    """The peer is not the expected member, or has rejected the connection.
 
-    `status` is that of its answer, 0 if there was none.
+    `status` is that of its response; 0 if there was none.
     """
 
     def __init__(self, text: str, status: int = 0) -> None:
@@ -54,7 +54,7 @@ class HandshakeError(Exception):
 
 
 def upgrade_request(path: str, host: str, hello: Hello, *more: str) -> bytes:
-    """The bytes that open a connection; `more` are lines of further headers."""
+    """The request that opens a connection; `more` are additional header lines."""
     lines = [
         f"GET {path} HTTP/1.1",
         f"Host: {host}",
@@ -72,7 +72,7 @@ def upgrade_request(path: str, host: str, hello: Hello, *more: str) -> bytes:
 
 
 def hello_from_headers(headers: dict[bytes, bytes]) -> Hello | None:
-    """The greeting in a request; None if a number is missing or malformed."""
+    """The `Hello` of a request; None if an ID is missing or malformed."""
     try:
         numbers = [
             int(headers[name], 16)
@@ -99,7 +99,7 @@ ACCEPTANCE = (
 def rejection_of(
     hello: Hello, cluster_id: int, member_id: int, is_removed: Callable[[int], bool]
 ) -> tuple[int, str] | None:
-    """Status and reason why this member does not talk to the caller; None if it does."""
+    """The status and reason with which to reject the sender; None to accept it."""
     if hello.cluster_id != cluster_id:
         return 412, f"request cluster ID mismatch (got {hello.cluster_id:x} want {cluster_id:x})"
     if hello.to != member_id:
@@ -110,7 +110,7 @@ def rejection_of(
 
 
 class _Response:
-    """Takes the calls of the parser of an answer."""
+    """Receives the callbacks of the HTTP parser."""
 
     def __init__(self) -> None:
         self.body = b""
@@ -129,7 +129,7 @@ class _Response:
 
 
 class HandshakeParser:
-    """Reads the answer to `upgrade_request`; the bytes after it belong to the frames."""
+    """Parses the response to `upgrade_request`; the bytes after it are frames."""
 
     def __init__(self) -> None:
         # The parser refers to the object that it calls. If that were this reader, only the garbage

@@ -1,4 +1,8 @@
-"""The connections to all other members: it dials them and gives each its frames."""
+"""The outgoing links of a member: their interface, and the implementation over sockets.
+
+Links may lose frames, and report the losses that they detect, but never reorder or duplicate
+frames. The consensus core expects loss and retransmits. `memory` has links within one process.
+"""
 
 from __future__ import annotations
 
@@ -20,18 +24,18 @@ if TYPE_CHECKING:
 
 
 class PeerLinks(Protocol):
-    """The ways from one member to the others."""
+    """The links from one member to the others."""
 
     def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
-        """Reach these members from now on, and no others; the own one is named, too."""
+        """Connect to exactly these members; the mapping includes this member."""
 
     def send(self, frames: Iterable[Frame]) -> None:
         """Send each frame to the member in its first field."""
 
     async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> bool:
-        """Transfer a snapshot; False if it is not known where to.
+        """Transfer a snapshot; False if the recipient's address is unknown.
 
-        Raises OSError, TimeoutError or HandshakeError if it failed.
+        Raises OSError, TimeoutError or HandshakeError if the transfer fails.
         """
 
     def connected(self) -> set[int]:
@@ -41,7 +45,7 @@ class PeerLinks(Protocol):
         """The bytes sent to this member."""
 
     async def close(self) -> None:
-        """Hang up everywhere."""
+        """Close all connections."""
 
 
 class PeerHub:
@@ -97,7 +101,7 @@ class PeerHub:
         return Hello(self._cluster_id, self._member_id, member_id, self._own_urls)
 
     def reached(self, member_id: int) -> str:
-        """The URL at which this member answered last, else its first one; empty if unknown."""
+        """The URL at which the member last responded, else its first; empty if it is unknown."""
         peer = self._peers.get(member_id)
         return "" if peer is None else peer.reached or peer.urls[0]
 
@@ -130,7 +134,7 @@ class PeerHub:
         return True
 
     async def close(self) -> None:
-        """Hang up everywhere."""
+        """Close all connections."""
         peers = [peer.close() for peer in self._peers.values()]
         self._peers.clear()
         await asyncio.gather(*peers, *self._closing)

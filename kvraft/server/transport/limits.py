@@ -1,4 +1,4 @@
-"""Bounds of the traffic between members, each with the reason for its number."""
+"""Limits of the peer transport, each with the reason for its value."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from typing import Final
 
 # --- peers -------------------------------------------------------------------------------
 MAX_FRAME_FIELDS: Final = 1 << 20  # of one array in it: an append of the smallest entries has fewer
-MAX_PEER_HEADER_BYTES: Final = 16 << 10  # request head on the peer port; ours has 300 bytes
+MAX_PEER_HEADER_BYTES: Final = 16 << 10  # of a request on the peer port; ours have 300 bytes
 MAX_PEER_CONNECTIONS: Final = 256  # on the peer port: members, joiners and proxies are few
-PEER_REQUEST_TIMEOUT_S: Final = 5  # from a connection, or an answer, to a request; as etcd 2.3
+PEER_REQUEST_TIMEOUT_S: Final = 5  # idle time before each request; as in etcd 2.3
 MAX_PEER_BACKLOG_BYTES: Final = 64 << 20  # unsent bytes per peer; beyond it frames are dropped
 MAX_REPORTED_FAILURES: Final = 8  # reasons logged while a peer cannot be reached; each once
 PEER_RECONNECT_MS: Final = 100  # pause between attempts to reach a peer
 PEER_CONNECT_TIMEOUT_MS: Final = 1000  # a peer that takes longer to accept is unreachable
 PEER_USER_TIMEOUT_MS: Final = 5000  # unacknowledged bytes on the wire for so long: dead connection
-SNAPSHOT_TRANSFER_TIMEOUT_MS: Final = 60_000  # without any progress; then it is started anew
+SNAPSHOT_TRANSFER_TIMEOUT_MS: Final = 60_000  # without any progress; then it is restarted
 
 # --- TLS ---------------------------------------------------------------------------------
 CERTIFICATE_NOTICE_S: Final = 7 * 86400  # expiry is announced so long before: time to act

@@ -1,8 +1,8 @@
-"""The peer port: connections that other members open, and the few documents they ask for.
+"""The peer port: incoming connections from other members, and the few documents that they fetch.
 
 A connection starts as HTTP/1.1. An upgrade to `/raft/stream` or `/raft/snapshot` with the right
-cluster id and member id becomes a stream of frames; a GET of a document (`/members`, `/version`,
-`/raft/probing`, which joining members and proxies use) is answered; anything else is 404.
+cluster ID and member ID becomes a stream of frames. A GET of a document (`/members`, `/version`,
+`/raft/probing`, which joining members and proxies use) is served; anything else gets 404.
 (etcd-2.3.8.md, section 21.)
 """
 
@@ -44,12 +44,12 @@ _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})").search
 
 
 class Document(NamedTuple):
-    """An answer to a plain request; `methods` are those it is given to, none named: all."""
+    """The response to a plain request; `methods` are the allowed ones, or empty for all."""
 
     content_type: str
     body: bytes
     methods: tuple[bytes, ...] = (b"GET",)
-    names_cluster: bool = False  # whether the answer carries the cluster's id
+    names_cluster: bool = False  # whether the response has the cluster ID header
 
 
 def request_path(target: bytes) -> str | None:
@@ -64,7 +64,7 @@ def request_path(target: bytes) -> str | None:
 
 
 class PeerPort(Protocol):
-    """The member, as the listener needs it."""
+    """The listener's interface to the member."""
 
     @property
     def cluster_id(self) -> int: ...
@@ -96,10 +96,10 @@ class PeerPort(Protocol):
         URLs itself. If there is no room, the URLs of other sources. `verify`: see `VERIFY`."""
 
     def is_removed(self, member_id: int) -> bool:
-        """Whether this member was removed from the cluster for good, and may be told."""
+        """Whether this member was permanently removed from the cluster, and may be notified."""
 
     def warn(self, text: str) -> None:
-        """Something an operator should see."""
+        """Log a warning for the operator."""
 
 
 class PeerConnection(asyncio.Protocol):
@@ -147,12 +147,12 @@ class PeerConnection(asyncio.Protocol):
         self._cancel_timeout()
 
     def abort(self) -> None:
-        """Cut the connection now."""
+        """Close the connection immediately."""
         if self._transport is not None:
             self._transport.abort()
 
     def _evict_idle(self) -> bool:
-        """Cut the connection that has sent no request for longest; False if all are streams."""
+        """Close the connection that has been idle the longest; False if all are streams."""
         others = [other for other in self._connections if other._parser is not None]
         if not others:
             return False
@@ -252,7 +252,7 @@ class PeerConnection(asyncio.Protocol):
             self._start_snapshot(rest)
 
     def _observe(self, hello: Hello | None) -> None:
-        """Let an observer follow. It is no member, and may follow any of them."""
+        """Start a feed for an observer, which is not a member and may follow any member."""
         position = pair_from_headers(self._headers, POSITION)
         if hello is None or position is None or hello.cluster_id != self._port.cluster_id:
             self._reject(412, "an observer of another cluster, or without a position")

@@ -1,11 +1,12 @@
-"""Connects the members of one process without sockets: frames are handed over as they are.
+"""Connects the members of one process without sockets or serialization.
 
-Frames of one turn of the loop arrive in the next, in order. As on a wire, frames to a member that
-is gone, full or cut off are lost, and the sender hears of it. A removed member hears of its removal
-when it sends, and when others turn it away. Frames are immutable values, so they are not copied.
+Frames sent in one event loop iteration arrive in the next, in order. As on a network, frames to a
+stopped, backlogged or partitioned member are lost, and the loss is reported to the sender. A
+removed member learns of its removal when it sends, or by `notify_removed`. Frames are immutable, so
+they are not copied.
 
-Links can be blocked one way or both ways, which makes a partition. Invariant: between two members
-nothing is reordered or repeated.
+Blocking links in one or both directions makes a partition. Invariant: between two members no frame
+is reordered or duplicated.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class MemoryPort(Protocol):
         """So many bytes of frames have come from a member."""
 
     def is_removed(self, member_id: int) -> bool:
-        """Whether this member was removed from the cluster for good, and may be told."""
+        """Whether this member was permanently removed from the cluster, and may be notified."""
 
     async def take_snapshot(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
         """The message and then the chunks of a snapshot; whether it was taken."""
@@ -57,10 +58,10 @@ class MemoryNetwork:
         on_unreachable: Callable[[int], None],
         on_removed: Callable[[int], None],
     ) -> MemoryLinks:
-        """Make a member reachable, until its links are closed.
+        """Make a member reachable until its links are closed.
 
-        `on_unreachable`: frames to this member are lost; `on_removed`: this member says that the
-        sender has been removed.
+        Each callback gets another member's ID: `on_unreachable` if frames to that member are lost,
+        `on_removed` if that member reports that the sender has been removed.
         """
         assert port.member_id not in self._ports, "two members with one id"
         self._ports[port.member_id] = port
@@ -74,14 +75,14 @@ class MemoryNetwork:
             del self._ports[port.member_id], self._on_removed[port.member_id]
 
     def notify_removed(self, by: int, removed: Iterable[int]) -> None:
-        """Tell members of their removal. On a wire they hear of it when they call again."""
+        """Notify members of their removal. On a network they learn of it when they reconnect."""
         loop = asyncio.get_running_loop()
         for member_id in removed:
             if self.reach(by, member_id) is not None:
                 loop.call_soon(self._on_removed[member_id], by)
 
     def block(self, sender: int, to: int) -> None:
-        """Lose all frames from one member to another one, also those under way."""
+        """Drop all frames from one member to another, including those in flight."""
         self._blocked.add((sender, to))
 
     def unblock(self, sender: int, to: int) -> None:
@@ -92,7 +93,7 @@ class MemoryNetwork:
         self._blocked.clear()
 
     def reach(self, sender: int, to: int) -> MemoryPort | None:
-        """The other member, if there is a way to it."""
+        """The recipient, if the sender can reach it."""
         return None if (sender, to) in self._blocked else self._ports.get(to)
 
     def reachable(self, sender: int) -> set[int]:
@@ -101,7 +102,7 @@ class MemoryNetwork:
 
 
 class MemoryLinks:
-    """The ways from one member to the others; implements `PeerLinks`."""
+    """The links from one member to the others; implements `PeerLinks`."""
 
     def __init__(
         self,

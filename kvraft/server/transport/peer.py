@@ -1,8 +1,8 @@
-"""The connection to one other member: reconnects when it is lost, and drops frames until then.
+"""The outgoing connection to one member, which reconnects whenever it is lost.
 
-Each member dials every other one and writes its frames there; answers arrive on the connection that
-the other side has dialled. Frames to a peer that is not connected, or too far behind, are dropped
-and reported: the consensus core expects loss and repeats itself.
+Each member dials every other member and writes its frames there; replies arrive on the connection
+that the other member has dialled. Frames to a disconnected or backlogged peer are dropped and
+reported: the consensus core expects loss and retransmits.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _Dialled = TypeVar("_Dialled", bound=asyncio.Protocol)
 
 
 class _StreamProtocol(asyncio.Protocol):
-    """The dialling side of a frame stream; only the handshake is ever read from it."""
+    """The sending side of a frame stream; it reads only the handshake response."""
 
     def __init__(self, request: bytes) -> None:
         self._request = request
@@ -75,11 +75,11 @@ class _StreamProtocol(asyncio.Protocol):
     def _fail(self, error: HandshakeError) -> None:
         if not self.accepted.done():
             self.accepted.set_exception(error)
-            self.accepted.exception()  # marked as seen, for dialling may have been given up
+            self.accepted.exception()  # mark it as retrieved: the dialler may be gone
 
 
 class Peer:
-    """Sends frames to one member; see the module's description."""
+    """Keeps a connection to one member open, and sends frames over it."""
 
     def __init__(
         self,
@@ -92,13 +92,13 @@ class Peer:
         on_removed: Callable[[int], None],
         context: ContextSource | None = None,
     ) -> None:
-        """`on_removed`: the other side, which is named, says that this member has been removed."""
+        """`on_removed` gets the peer's ID if the peer reports that this member has been removed."""
         self.member_id = hello.to
         self.urls = tuple(urls)
         self.hello = hello  # may be replaced: the next connection begins with it
         self.sent_bytes = 0
         self.reached = ""
-        """Where it answered last: of several addresses, some may never work from here."""
+        """The URL that last worked: of several, some may be unreachable from here."""
         self._encoder = encoder
         self._on_unreachable = on_unreachable
         self._on_state = on_state
@@ -169,8 +169,8 @@ class Peer:
     def _report_failure(self, reason: str) -> None:
         """Report each reason once: a member that is down is dialled ten times a second.
 
-        Reasons may take turns: a refused certificate shows as an alert, or as a reset that
-        overtakes it.
+        Reasons may alternate: a rejected certificate appears as an alert, or as a reset that
+        overtakes the alert.
         """
         if reason not in self._reported and len(self._reported) < limits.MAX_REPORTED_FAILURES:
             self._reported.add(reason)

@@ -1,8 +1,8 @@
-"""A snapshot on its way to another member: a connection of its own, piece by piece.
+"""Streams a snapshot to another member, over a dedicated connection.
 
-The sender writes sealed pieces: the InstallSnapshot frame, the chunks, and an empty one at the end.
-The receiver answers with one byte once all is on its disk. Neither side holds more than a chunk or
-two in memory, or keeps its event loop busy for longer than one chunk takes.
+The sender writes records: the InstallSnapshot frame, the chunks, and an empty record at the end.
+The receiver responds with one byte once the snapshot is durable. Neither side holds more than two
+chunks in memory, or blocks its event loop for longer than one chunk takes.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ async def send_snapshot(
             await read_acceptance(reader)
         writer.write(encoder.encode([message]))
         async for chunk in chunks:
-            if chunk:  # an empty piece is the end
+            if chunk:  # an empty record marks the end
                 _require_open(writer)
                 writer.write(record_header(chunk) + chunk)
                 async with asyncio.timeout(_TIMEOUT):
@@ -72,15 +72,15 @@ async def send_snapshot(
 
 
 def _require_open(writer: asyncio.StreamWriter) -> None:
-    """Raise ConnectionError if the receiver is gone: uvloop's transports do not say it as one."""
+    """Raise ConnectionError if the receiver is gone; uvloop's transports raise another type."""
     if writer.is_closing():
         raise ConnectionError("the connection broke off")
 
 
 async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    """The pieces that the sender writes: the frame, then the chunks up to the last one.
+    """The sender's records: the frame, then all chunks.
 
-    Raises MalformedFrame, TimeoutError, or ConnectionError when it breaks off.
+    Raises MalformedFrame, TimeoutError, or ConnectionError if the stream is truncated.
     """
     found = RecordDecoder(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES)
     while True:
@@ -116,7 +116,7 @@ async def read_chunks(
 
 
 async def confirm(writer: asyncio.StreamWriter) -> None:
-    """Tell the sender that the snapshot is here."""
+    """Acknowledge the snapshot to the sender."""
     writer.write(_RECEIVED)
     async with asyncio.timeout(_TIMEOUT):
         await writer.drain()

@@ -1,12 +1,11 @@
-"""TLS for one side of a member: from files to contexts, renewed while the member runs.
+"""TLS for the client side or the peer side of a member: loads contexts from files, and renews them.
 
-A side is a port and the role of a client that goes with it: members dial each other with the
-certificate of their peer port. Connections get the context that is current when they begin; a
-renewed file makes a new context, and old connections live on with theirs. `kvraft/lib/net/tls.py`
-has the common settings of clients' contexts, and the errors for unusable files.
+A side is a port together with the matching client role: members dial each other with the
+certificate of their peer port. A connection keeps the context that was current when it began; a
+renewed file creates a new context. `kvraft/lib/net/tls.py` has the common settings of client
+contexts, and the errors for unusable files.
 
-Invariant: `reload_if_changed` leaves either everything new or everything as it was, for any files
-on the disk.
+Invariant: whatever the files contain, `reload_if_changed` replaces everything or nothing.
 """
 
 from __future__ import annotations
@@ -63,22 +62,22 @@ class TlsFiles(NamedTuple):
 
 
 class _ServerObject(ssl.SSLObject):
-    """The server's end of a connection, which differs from OpenSSL's in two ways.
+    """The server end of a connection, which differs from OpenSSL's in two ways.
 
-    It tells the client why a handshake failed: event loops drop OpenSSL's alert, so
-    the client would see nothing but the end. And it resumes no session, since that would let in a
-    client whose certificate has expired meanwhile. There are no tickets; but below TLS 1.3 OpenSSL
-    also keeps sessions itself, and Python has no switch for that.
+    It sends the alert of a failed handshake: event loops drop OpenSSL's alert, so the client would
+    see only a closed connection. And it never resumes a session, which would admit a client whose
+    certificate has since expired. Tickets are off; but below TLS 1.3 OpenSSL also caches sessions,
+    and Python cannot disable that.
     """
 
     incoming: ssl.MemoryBIO
     outgoing: ssl.MemoryBIO
     socket: socket.socket | None
     hello: bytes | None = b""
-    """The client's words; None once they have been answered."""
+    """The ClientHello; None once the server has responded to it."""
 
     def do_handshake(self) -> None:
-        """Go on as far as the arrived bytes allow. Raises ssl.SSLError."""
+        """Continue the handshake with the received bytes. Raises ssl.SSLError."""
         if self.hello is not None:
             arrived = self.incoming.read()
             self.hello += arrived
@@ -102,9 +101,9 @@ class _ServerObject(ssl.SSLObject):
             raise
 
     def _restart_handshake(self, hello: bytes) -> None:
-        """Make OpenSSL forget the session that it was about to resume, and read the hello again.
+        """Make OpenSSL drop the session that it was about to resume, and process the hello again.
 
-        It forgets a session when it hears of an error. Its answer so far is dropped.
+        OpenSSL drops a session when it receives a fatal alert. Its response so far is discarded.
         """
         self.incoming.write(_FATAL_ALERT)
         with suppress(ssl.SSLError):
@@ -140,7 +139,7 @@ class _ServerContext(ssl.SSLContext):
 
 
 class Validity(NamedTuple):
-    """When a certificate is good: Unix seconds."""
+    """The validity period of a certificate, in Unix seconds."""
 
     what: str
     begin_s: float
@@ -157,7 +156,7 @@ class _Loaded(NamedTuple):
 
 
 class Tls:
-    """The TLS of one side of a member; see the module's description."""
+    """The current TLS contexts of the client side or the peer side of a member."""
 
     def __init__(self, files: TlsFiles, *, peer: bool) -> None:
         """Nothing is read yet: see `load`."""
@@ -228,15 +227,16 @@ class Tls:
 
     @property
     def authorities(self) -> frozenset[bytes]:
-        """The authorities in the file that was read last; nothing of the system's."""
+        """The CA certificates of the last loaded file, without the system's."""
         if self._loaded is None or not self.files.trusted_ca_file:
             return frozenset()
         return frozenset(self._loaded.client.get_ca_certs(binary_form=True))
 
     def hostname_error(self, host: str) -> str:
-        """Why a client that trusts our certificate refuses it at this host; empty if it does not.
+        """Why a client that trusts our certificate rejects it for this host name; empty if it does
+        not.
 
-        Takes some milliseconds.
+        Takes a few milliseconds.
         """
         if self._loaded is None or self._loaded.server is None:
             return ""
@@ -247,7 +247,7 @@ class Tls:
         return ""
 
     def problems(self, now_s: float) -> list[str]:
-        """The faults that others refuse at this time (Unix seconds), or soon will."""
+        """Reasons why others reject the certificates at this Unix time, or soon will."""
         if self._loaded is None:
             return []
         return [*self._loaded.remarks, *_date_problems(self._loaded.dates, now_s)]

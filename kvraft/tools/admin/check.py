@@ -1,9 +1,9 @@
-"""`kvraft --check`: what a start with these settings would run into, without starting anything.
+"""`kvraft --check`: validates a configuration on this machine without starting anything.
 
-Looks at addresses, names, certificates, the data directory and its disk, the clock and the limits
-of the process, and says everything it finds, not only the first thing. What would end a start is
-an error, what would only disappoint a warning. It takes addresses for a moment and writes to a file
-without a name; nothing else is touched, and nothing is registered anywhere.
+It checks addresses, names, certificates, the data directory and its disk, the clock and the process
+limits, and reports every finding with its remedy. An error would prevent a start; a warning would
+not. It binds the addresses briefly, and times syncs on an unlinked file, which even a crash does
+not leave behind. It changes nothing else, and registers nowhere.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Severity(Enum):
     """The levels of a finding."""
 
     OK = "ok"
-    WARNING = "warning"  # it would start, and may disappoint
+    WARNING = "warning"  # it would start, but may have problems
     ERROR = "error"  # it would not start
 
 
@@ -108,7 +108,7 @@ def write_findings(findings: Iterable[Finding], out: TextIO, colour: bool) -> di
 
 
 def run(settings: ServerSettings, out: TextIO) -> int:
-    """Report to `out`; 0 if a start would succeed as far as can be told, else 1."""
+    """Print all findings; returns 0 if a start would probably succeed, else 1."""
     colour = out.isatty() and not os.environ.get("NO_COLOR")
     counts = write_findings(examine(settings), out, colour)
     if counts[Severity.ERROR]:
@@ -251,7 +251,7 @@ def _is_local(host: str) -> bool:
 def _certificates(
     settings: ServerSettings, kind: ProcessKind
 ) -> Generator[Finding, None, Tls | None]:
-    """Returns what other members are dialled with."""
+    """Check both sides; returns the TLS for connections to peers."""
     client = yield from _check_tls(
         settings.client_tls, settings.listen_client_urls, settings.advertise_client_urls
     )
@@ -436,7 +436,7 @@ CLOCK_BACKWARD_S: Final = 60  # a file may be that much younger than now: file s
 _SYNCS: Final = 50
 _BLOCK: Final = b"\xa5" * 4096
 _FINE_MS: Final = 10.0
-"""A good 99th percentile; what the etcd manuals ask of a disk."""
+"""The 99th percentile of sync latency that etcd's manual recommends."""
 _PROBE: Final = ".kvraft-tmp"
 _GROUP_AND_OTHERS: Final = 0o077
 _MOUNTS: Final = "/proc/self/mountinfo"
@@ -451,7 +451,7 @@ def check_disk(
     own_uid: int,
     timer: Callable[[], float] = time.perf_counter,
 ) -> Iterator[Finding]:
-    """Everything about the directories of these settings."""
+    """All findings about the data and WAL directories."""
     files = PosixFiles()
     paths = Paths.of(settings.data_dir, settings.wal_dir)
     for given in (settings.data_dir, settings.wal_dir or ""):
@@ -595,7 +595,7 @@ def _file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
 
 
 def _kind_of_file_system(files: PosixFiles, path: str) -> str:
-    """The type of the mount that a path lies in; empty where the system does not tell."""
+    """The file system type of a path; empty if the system does not report it."""
     try:
         lines = files.read(_MOUNTS).decode("utf-8", "replace").splitlines()
     except OSError:
@@ -653,7 +653,7 @@ def _sync_times_ms(
 
 
 def is_new_member(settings: ServerSettings) -> bool:
-    """Whether a start would create or join a cluster; False also if that cannot be told."""
+    """Whether a start would create or join a cluster; also False if that is unknown."""
     try:
         return not Storage.exists(PosixFiles(), settings.data_dir, settings.wal_dir)
     except StorageError:

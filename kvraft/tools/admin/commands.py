@@ -1,7 +1,7 @@
-"""`kvraft backup`, `kvraft verify`, `kvraft restore`: what operators run beside the members.
+"""The commands `kvraft backup`, `kvraft verify` and `kvraft restore`.
 
-Exit codes: 0 done, 1 failed or damaged, 2 the command line cannot be read. What was asked for goes
-to stdout; what went wrong, and what to do about it, to stderr.
+Exit codes: 0 for success, 1 for a failure or corruption, 2 for invalid usage. Results go to stdout;
+errors and their remedies go to stderr.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ def restore(argv: list[str]) -> int:
         for name in ("data-dir", *(name for name, _ in given))
         if values[name.replace("-", "_")] is not None
     ]
-    # The flags mean what they mean to a member, and are refused in its words.
+    # These flags have the same meaning and the same errors as a member's.
     settings = server_settings.parse(words, {})
     if isinstance(settings, server_settings.Exit):
         return server_settings.report(settings, sys.stdout, sys.stderr)
@@ -224,7 +224,7 @@ def _endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list
 
 
 def _password(user: str) -> str:
-    """A password that is typed unseen, or the first line of a script. Raises DownloadFailed."""
+    """Prompt for a password, or read the first line of piped input. Raises DownloadFailed."""
     if sys.stdin and sys.stdin.isatty():
         return getpass.getpass(f"Password of {user}: ")
     line = sys.stdin.buffer.readline() if sys.stdin else b""
@@ -432,7 +432,7 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     return 0
 
 
-# --- saying things --------------------------------------------------------------------------
+# --- output ---------------------------------------------------------------------------------
 
 
 def _guarded(run: Callable[[], int]) -> int:
@@ -469,7 +469,7 @@ def _parser(command: str, text: str) -> argparse.ArgumentParser:
 
 
 class _Parser(argparse.ArgumentParser):
-    """Refuses with what to run for help."""
+    """Adds the help command to each usage error."""
 
     def error(self, message: str) -> NoReturn:
         self.exit(2, f"{self.prog}: {without_credentials(message)}; see {self.prog} --help\n")

@@ -29,7 +29,7 @@ from kvraft.lib.net.addresses import path_prefix
 if TYPE_CHECKING:
     from kvraft.lib.output_file import OutputFile, Write
 
-BACKUP_READ_TIMEOUT_S: Final = 60  # a member that sends nothing for so long will not go on
+BACKUP_READ_TIMEOUT_S: Final = 60  # a member that is silent for this long will not resume
 
 Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""

@@ -1,12 +1,11 @@
-"""Creates a new cluster from a backup, for `kvraft restore`: same keys and indices, other ids.
+"""Creates a new cluster from a backup, for `kvraft restore`: same keys and indices, new IDs.
 
-Every founder restores the same file with the same flags, each under its own name. Their ids follow
-from the flags and from what the file holds, so that all come to the same cluster without talking
-to each other, and to another one than the backup was taken from: a member of that one that still
-runs somewhere is refused as a stranger.
+Every initial member restores the same file with the same flags, under its own name. The IDs are
+derived from the flags and the file's content. So all members arrive at the same cluster without
+communicating, and a member of the original cluster that still runs is rejected.
 
-Keys, their indices and TTLs, the history of events, users and roles are kept; who the members were
-is not. All founders begin with the same snapshot and an empty log.
+Keys, their indices and TTLs, the event history, users and roles are kept; the membership is not.
+All members begin with the same snapshot and an empty log.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class VerifiedBackup(NamedTuple):
-    """A saved state that was read to its end and found right."""
+    """A backup or snapshot that has been read completely and verified."""
 
     info: BackupInfo
     summary: StoreSummary
@@ -78,9 +77,9 @@ def restore(
     data_dir: str,
     wal_dir: str | None = None,
 ) -> list[str]:
-    """Make the data directory of one founder; durable on return. Returns remarks about the place.
+    """Create one member's data directory, durably. Returns warnings about its location.
 
-    Raises Corrupt if there is a member already, and what the disk raises; leaves nothing then.
+    Raises Corrupt if it already holds a member, or a disk error; nothing is left behind then.
     """
     voters = tuple(member.id for member in cluster.members)
     meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
@@ -112,7 +111,7 @@ def _rewritten(state: SavedState, cluster: NewCluster) -> Iterator[bytes]:
 
 
 def _records(cluster: NewCluster) -> dict[bytes, bytes]:
-    """The founders as records; marked, since their ids do not follow from the flags alone."""
+    """The members as records; marked, since their IDs do not follow from the flags alone."""
     return {
         membership.base_record(member.id): json.dumps(
             {"peerURLs": list(member.peer_urls), "name": member.name, "changed": True}

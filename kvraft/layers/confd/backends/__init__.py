@@ -1,1 +1,4 @@
-"""Where confd's keys come from: a store, the environment, or files."""
+"""The sources of confd's keys: a `store`, the `environment`, or YAML `documents`.
+
+`listing` has their common interface.
+"""

@@ -44,7 +44,7 @@ def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:
     if isinstance(node, reader.Sequence):
         values = {str(number): value for number, value in enumerate(node.items)}
     else:
-        # The text counts: as a key, `y` is no truth, and `0644` no number.
+        # Use the text: as a key, `y` is not a boolean, and `0644` is not a number.
         values = {key.text: value for key, value in node.items}
     for name, value in values.items():
         yield from flatten(value, clean(f"{path}/{name}"))
@@ -70,7 +70,7 @@ def parse(path: str, data: bytes) -> dict[str, str]:
 
 
 class Documents:
-    """The backend `file`: files, and those files of folders whose names fit a pattern."""
+    """The backend `file`: files, and the files in directories whose names match a pattern."""
 
     def __init__(self, paths: Sequence[str], pattern: str) -> None:
         self._paths = paths
@@ -98,7 +98,7 @@ class Documents:
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
-        # Looks at the files now and then, since mounts of containers send no events.
+        # Poll the files, since container mounts deliver no events.
         known = self._fingerprints()
 
         def next_change(timeout_s: float | None) -> Change | None:

@@ -1,4 +1,4 @@
-"""What all backends offer: listings of keys, and their changes."""
+"""The interface of all backends: listings of keys, and their changes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Keys from a store with the v2 API.
 
-Loading the client library makes a run with `-onetime` a third longer. So reads begin as single
-plain requests to one member. For anything but a plain answer the client is loaded, which knows all
-members, TLS, passwords, and which requests can be tried again.
+Importing the client library makes a `-onetime` run a third slower. So reads begin as single plain
+requests to one member. Any response but a simple success loads the client, which handles failover,
+TLS, passwords and retries.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.syncrecipes import SyncLock
 
-QUICK_READ_S: Final = 3.0  # until a member answers the first try; then all are tried, and longer
+QUICK_READ_S: Final = 3.0  # for the first attempt; then the client tries all members, for longer
 SNAPSHOT_PASSES: Final = 5  # over the keys of a group; if these fail, the keys change constantly
 
 
@@ -198,7 +198,7 @@ def _select(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
 
 
 def get_once(url: str, target: str) -> ApiResponse | None:
-    """The answer of the member at `url`; None without one, and then the client finds out why."""
+    """The response of the member at `url`; None on any failure, which the client then diagnoses."""
     if not url.startswith("http://") or "@" in url or "/" in url[7:].rstrip("/"):
         return None
     try:

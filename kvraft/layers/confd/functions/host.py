@@ -1,6 +1,7 @@
-"""Functions that ask the machine: for its time, variables and files, for hosts and services.
+"""Template functions that query the host: time, environment, files, addresses and SRV records.
 
-They ask `Host`; `confd.renderer.Machine` is the real one.
+They use the `Host` protocol, which `renderer.SystemHost` implements. `datetime` returns a `Time`,
+whose `.Format` takes a Go layout: the time 2006-01-02 15:04:05 -0700 in the desired format.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _PARTS: Final = re.compile(
 class Time(Struct):
     """A time.Time: nanoseconds since 1970, and the time zone in which it is shown.
 
-    As in Go, the reading of a clock that never jumps is shown as well.
+    As in Go, its text includes the reading of the monotonic clock.
     """
 
     type_name = "time.Time"
@@ -152,7 +153,7 @@ class Service(Struct):
 
 
 class Host(Protocol):
-    """The machine that renders a template. For names that it cannot look up it finds nothing."""
+    """The machine that renders a template. A failed lookup has an empty result."""
 
     def now(self) -> Time: ...
 

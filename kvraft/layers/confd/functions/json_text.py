@@ -1,8 +1,8 @@
-"""`json` and `jsonArray`: JSON as values of templates, with Go's error messages.
+"""`json` and `jsonArray`: JSON as template values, with Go's error messages.
 
-Python's parser accepts the same documents as Go's, but has other messages: a text that it refuses
-is read again to find what Go would complain about. Numbers become floats, as in Go. A Jinja2
-template prints them as Python does, and so gets whole numbers as integers.
+Python's parser accepts the same documents as Go's but has other messages, so a rejected text is
+parsed again to get Go's message. Numbers become floats, as in Go. Jinja2 templates print numbers as
+Python does, and so get whole numbers as integers.
 """
 
 from __future__ import annotations
@@ -108,4 +108,4 @@ AS_WRITTEN: Final[dict[str, Callable[[str], object]]] = {
     "json": lambda text: _read_object(text, _AS_WRITTEN),
     "jsonArray": lambda text: _read_array(text, _AS_WRITTEN),
 }
-"""The same two for templates that tell whole numbers from others."""
+"""The same functions for templates that distinguish integers from floats."""

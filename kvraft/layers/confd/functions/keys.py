@@ -1,7 +1,7 @@
-"""The keys that a template sees, and the functions that read them.
+"""The keys that a template sees, the functions that read them, and those for lists and maps.
 
-`Keys` never changes, so a whole rendering sees the same state. Names are sorted by their bytes, so
-that the keys below a directory are found without a look at all others.
+`Keys` is immutable, so a whole rendering sees one state. Names are sorted by their bytes, so that
+listing a directory does not scan all other keys.
 """
 
 from __future__ import annotations

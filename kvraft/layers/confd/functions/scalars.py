@@ -1,4 +1,4 @@
-"""Functions over strings, paths and base64."""
+"""Template functions for strings, paths, base64, booleans and wrapping 64-bit integers."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def _base64_error_offset(data: bytes) -> int:
 
 
 def _next(data: bytes, position: int) -> int:
-    """The first position from `position` on that is no line end."""
+    """The first position at or after `position` that is not a line ending."""
     while position < len(data) and data[position] in _LINE_ENDS:
         position += 1
     return position

@@ -1,5 +1,5 @@
-"""YAML as go-yaml 2 reads it, the library of confd and coreos-cloudinit.
+"""YAML as parsed by go-yaml 2, the library of confd and coreos-cloudinit.
 
-`scalars` has the types of words. `reader` builds the tree of a document, with its lines and within
-bounds. The parser itself is PyYAML's.
+`scalars` resolves the types of scalars. `reader` builds a document's tree, with line numbers and
+size limits. The parser itself is PyYAML's.
 """

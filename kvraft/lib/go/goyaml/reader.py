@@ -1,9 +1,9 @@
-"""Reads a YAML document as a tree that knows its lines.
+"""Reads a YAML document into a tree with line numbers.
 
 Values are counted while they are read, including those that an alias repeats. So a few lines cannot
-fill the memory, and code that walks through a tree needs no bound. As with go-yaml, `<<` counts at
-its position, and only the first document of a file is read. Pure: the parser, which not every
-installation has, is handed in by the callers.
+exhaust memory, and code that walks a tree needs no limit. As in go-yaml, `<<` applies at its
+position, and only the first document of a file is read. Pure: callers pass in the parser, which is
+an optional dependency.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _INVALID: Final = re.compile("[^\t\n\r -~\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-
 
 
 class DocumentError(CallerError):
-    """The text is no YAML, or too large; says why, and in which line."""
+    """The text is not valid YAML, or is too large; has the reason and the line."""
 
     def __init__(self, reason: str, line: int) -> None:
         super().__init__(f"line {line}: {reason}")
@@ -213,7 +213,7 @@ class _Builder:
         self._add(node, 0)
 
     def _is_own_line(self, line: int) -> bool:
-        """Whether a key could stand there: at the start, or in a line below another key."""
+        """Whether a key could begin there: at the start, or on a line below another key."""
         parent = self._open[-1] if self._open else None
         if parent is None or not parent.items:
             return parent is None or parent.is_mapping

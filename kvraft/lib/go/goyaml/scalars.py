@@ -1,7 +1,7 @@
-"""The values of words in a document: go-yaml 2.2's types, in Go 1.19's notation. Pure.
+"""The values of YAML scalars: go-yaml 2.2's types, in Go 1.19's notation. Pure.
 
-It is neither YAML 1.1 nor 1.2: `22:22` and dates are text, `y` is true, `0644` and `0o644` are
-octal, and `1e3` is a number only with the sign that YAML 1.1 wants, `1e+3`.
+The rules are neither YAML 1.1 nor 1.2: `22:22` and dates are strings, `y` is true, `0644` and
+`0o644` are octal, and `1e3` is a number only with the sign that YAML 1.1 requires, `1e+3`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _WORDS: Final[dict[str, Value]] = {
     **dict.fromkeys(("-.inf", "-.Inf", "-.INF"), -math.inf),
 }
 _NUMERIC: Final = frozenset("+-.0123456789")  # what a number begins with
-# Not more decimal digits than 64 bits have: Python takes long for thousands, and refuses more.
+# At most the digits of a 64-bit number: Python is slow for thousands of digits, and rejects more.
 _INTEGER: Final = re.compile(
     "([-+]?)(?:0[xX]([0-9a-fA-F]+)|0[oO]?([0-7]+)|0[bB]([01]+)|(0|[1-9][0-9]{0,19}))"
 )

@@ -8,8 +8,8 @@ from kvraft.errors import CallerError
 class TemplateError(CallerError):
     """A template cannot be parsed or executed; the message is Go's.
 
-    `column` counts bytes from 0, and is known only for errors of the execution. `doing` then says
-    which template, and which part of it.
+    `column` counts bytes from 0, and is set only for execution errors. `doing` then names the
+    template and the node.
     """
 
     def __init__(
@@ -24,4 +24,4 @@ class TemplateError(CallerError):
 
 
 class ExecutionError(Exception):
-    """Execution cannot go on. The text says why; the code that catches it adds where."""
+    """Execution failed. The message has the cause; the handler adds the position."""

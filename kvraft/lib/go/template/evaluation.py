@@ -1,9 +1,9 @@
-"""Computes pipelines: the values of operands, fields of values, calls of functions.
+"""Evaluates pipelines: variables, operands, fields and function calls.
 
-Errors are `ExecutionError`s without a position: `at` is the last node that was looked at. Go's
-messages show this one, even if it is only a part of the wrong one.
+Errors are `ExecutionError`s without a position; `at` is the last node visited. Go's messages show
+that node, even if it is only a part of the invalid one.
 
-`execution` has the statements, and `verbs` prints the values.
+`execution` runs the statements, and `verbs` formats the values.
 """
 
 from __future__ import annotations

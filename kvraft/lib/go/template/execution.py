@@ -93,7 +93,7 @@ class Execution:
         self._frames = [_Frame(bodies[name], data, scope, 0)]
 
     def run(self) -> str:
-        """Returns the text. After an `ExecutionError`, `evaluation.at` says where."""
+        """Return the output. After an `ExecutionError`, `evaluation.at` is its position."""
         evaluation, write = self.evaluation, self._pieces.append
         while self._frames:
             frame = self._frames[-1]
@@ -114,7 +114,7 @@ class Execution:
         return "".join(self._pieces)
 
     def _enter(self, statement: Statement, frame: _Frame) -> None:
-        """Begin the body that a statement leads to; this frame goes on after it."""
+        """Enter the body that a statement selects; this frame resumes after it."""
         dot, scope = frame.dot, frame.scope
         mark = scope.mark()
         match statement:

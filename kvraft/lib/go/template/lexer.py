@@ -1,10 +1,10 @@
-"""Cuts the text of a template into tokens.
+"""Splits a template into tokens, which the parser reads through a `Cursor`.
 
-Text is outside of `{{` and `}}`; `{{- ` and ` -}}` remove the blanks beside them; a comment leaves
-nothing. A syntax error becomes the last token, of the kind `ERROR`: the parser reads the tokens in
+Text is everything outside of `{{` and `}}`; `{{- ` and ` -}}` trim adjacent whitespace; comments
+are dropped. A syntax error becomes the last token, of kind `ERROR`: the parser reads the tokens in
 order, and so reports earlier errors first.
 
-Invariant: each character is looked at a bounded number of times, so the time is linear.
+Invariant: each character is examined a bounded number of times, so the time is linear.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Kind(IntEnum):
 
 
 class Token(NamedTuple):
-    """A piece of the text, its position in characters, and whether blanks stand before it."""
+    """A piece of the text, its position in characters, and whether whitespace precedes it."""
 
     kind: Kind
     text: str
@@ -160,7 +160,7 @@ class _Lexer:
             raise _LexicalError("comment ends before closing delimiter", self._at)
 
     def _close(self, at: int, *, trims: bool, plain: bool = True) -> bool:
-        """End the action or comment if its closing characters stand here."""
+        """End the action or comment if its closing delimiter is at this position."""
         if trims and self._text.startswith(_TRIMMED_CLOSING, at):
             self._at = self._after_blanks(at + len(_TRIMMED_CLOSING))
             return True
@@ -229,7 +229,7 @@ def _code_point(character: str) -> str:
 
 
 class Cursor:
-    """Hands out the tokens of one template. The last one, `END` or `ERROR`, stays."""
+    """The parser's position in the tokens. The last token, `END` or `ERROR`, is repeated."""
 
     def __init__(self, name: str, text: str) -> None:
         self._name = name
@@ -278,7 +278,7 @@ class Cursor:
         self._action = None
 
     def unexpected(self, token: Token, context: str) -> NoReturn:
-        """Refuse the template for a token that cannot stand in this context."""
+        """Reject the template because a token is not allowed in this context."""
         if token.kind is not Kind.ERROR:
             self.fail(f"unexpected {token.shown()} in {context}")
         began = None if self._action is None else self._line(self._action)

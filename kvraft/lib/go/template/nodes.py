@@ -1,8 +1,8 @@
 """The syntax tree of a template.
 
-A body is a list of statements. Between `{{` and `}}` stands a pipeline of commands, and commands
-consist of operands. Operands, commands, pipelines and calls know their position in the text, in
-characters from 0, and print themselves as Go does: messages show them.
+A body is a list of statements. An action (`{{` to `}}`) contains a pipeline of commands, and a
+command consists of operands. Operands, commands, pipelines and calls have their position, in
+characters from 0, and format themselves as in Go, for error messages.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Parses pipelines, which stand between `{{` and `}}`, and the variables that they declare.
+"""Parses the pipelines of actions, and the variables that they declare.
 
-`parser` has the statements, such as `if`.
+`parser` parses the statements, such as `if`.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Declared:
 
 
 class PipelineParser:
-    """Parses pipelines from where the cursor stands."""
+    """Parses pipelines from the cursor's position."""
 
     def __init__(self, cursor: Cursor, functions: Container[str]) -> None:
         self.declared = Declared()
@@ -97,7 +97,7 @@ class PipelineParser:
         return Pipeline(position, variables, assigns, tuple(commands))
 
     def string(self, context: str) -> tuple[int, str]:
-        """The name of a template, a string that has to stand here; and its position."""
+        """The string that must come next, a template's name, and its position."""
         token = self._cursor.expect(Kind.STRING, context)
         return token.position, self._meaning(constants.string, token)
 

@@ -1,11 +1,11 @@
-"""`print`, `println` and `printf` of templates: Go's format strings, with Go's errors inside them.
+"""The template functions `print`, `println` and `printf`, with Go's format strings.
 
     %[flags][width][.precision]verb
 
-`*` takes width or precision from the operands, `[2]` before a `*` or a verb says which operand. A
-wrong format string does not end the rendering: the error stands in the result.
+`*` takes the width or precision from the operands; `[2]` before a `*` or a verb selects an operand.
+An invalid format string does not stop the rendering: the error appears in the output.
 
-`verbs` writes the values.
+`verbs` formats the values.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class _Filling:
         return None
 
     def _index(self) -> bool:
-        """Read `[n]`, if it stands here: the next operand is then the n-th."""
+        """Read `[n]` if it comes next; it selects the n-th operand."""
         if self._next() != "[":
             return False
         self._reordered = True

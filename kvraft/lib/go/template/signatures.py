@@ -1,13 +1,12 @@
-"""Functions for templates, declared as in Go, and the checks of their arguments.
+"""Template functions with Go signatures, and the checks of their arguments.
 
     @function("(string, ...string) (string, error)")
     def getv(key: str, *defaults: str) -> str: ...
 
-A function says no more about its arguments than this declaration. All errors about their number and
-types are raised here, in Go's words, so the function gets what it has declared: a `str` for
-`string`, a `Slice` for `[]string`, anything of `values.py` for `interface {}`, where nil and what
-is missing are both `None`. It returns a value of `values.py`, or raises `FunctionError` where the
-Go function would return an error.
+All errors about the number and types of arguments are raised here, with Go's messages. So a
+function receives what it has declared: a `str` for `string`, a `Slice` for `[]string`, and any
+value of `values.py` for `interface {}`, where nil and a missing value are both `None`. It returns a
+value of `values.py`, or raises `FunctionError` where the Go function would return an error.
 """
 
 from __future__ import annotations
@@ -43,12 +42,12 @@ class Function:
     variadic: bool
 
     def check_number(self, name: str, written: int, piped: int) -> None:
-        """Arguments stand in the template, and one may come through a pipe."""
+        """Check the number of arguments: those in the template, and possibly a piped one."""
         given = written + piped
         if self.variadic:
             least = len(self.parameters) - 1
             if given < least:
-                # what comes through the pipe is not counted here, but is below
+                # the piped argument is counted below, but not here
                 raise ArgumentError(
                     f"wrong number of args for {name}: want at least {least} got {written}"
                 )

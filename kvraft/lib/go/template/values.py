@@ -1,17 +1,18 @@
-"""The values of templates: Go's types, each as the nearest Python type.
+"""Template values: each of Go's types as the nearest Python type.
 
     | Go | here |
     |---|---|
-    | string | `str`; a byte that is no UTF-8 is a lone surrogate (surrogateescape) |
+    | string | `str`; a byte that is not UTF-8 is a lone surrogate (surrogateescape) |
     | bool, int, float64, complex128 | `bool`, `int`, `float`, `complex` |
-    | uint8, other integer types | `Integer`, which knows the name of its type |
+    | uint8, other integer types | `Integer`, which has the name of its type |
     | nil | `None` |
     | the missing entry of a map | `MISSING` |
-    | []T, and named types of lists | `Slice`, which knows its type |
+    | []T, and named slice types | `Slice`, which has its type |
     | map[string]interface {} | `dict` |
     | a struct | `Struct` |
 
-No I/O. Invariant: a value that a template can name is of one of these types.
+Where Go works on the bytes of a string (length, index, order), so does this package (`to_bytes`).
+No I/O. Invariant: every value that a template can refer to has one of these types.
 """
 
 from __future__ import annotations
@@ -110,7 +111,7 @@ def type_name(value: object) -> str:
 
 
 def is_true(value: object) -> bool:
-    """Whether `if` takes this for true: everything except nothing, zero and empty values."""
+    """Whether `if` treats the value as true: all but nil, zero and empty values."""
     if value is None or value is MISSING:
         return False
     return True if isinstance(value, Struct) else bool(value)
@@ -118,7 +119,7 @@ def is_true(value: object) -> bool:
 
 REPLACEMENT: Final = "\ufffd"
 _SURROGATES: Final = re.compile("[\ud800-\udfff]")
-# Characters that cannot stand between backquotes.
+# Characters that a backquoted string cannot contain.
 _NOT_RAW: Final = re.compile("[\x00-\x08\x0a-\x1f`\x7f\ufeff\ud800-\udfff]")
 _CODE_END: Final = 0x110000
 
@@ -133,7 +134,7 @@ def to_text(data: bytes) -> str:
 
 
 def well_formed(text: str) -> str:
-    """`text` with a U+FFFD for each byte or half of a character that stands alone."""
+    """`text` with U+FFFD for each lone surrogate."""
     return _SURROGATES.sub(REPLACEMENT, text)
 
 
@@ -143,5 +144,5 @@ def character(code: int) -> str:
 
 
 def is_raw(text: str) -> bool:
-    """Whether `text` can stand between backquotes as it is."""
+    """Whether `text` can be backquoted unchanged."""
     return _NOT_RAW.search(text) is None

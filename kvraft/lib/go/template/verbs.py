@@ -145,7 +145,7 @@ def _digits(value: int, verb: str, style: Style) -> str:
     if style.precision == 0 and value == 0:
         return " " * style.width
     sign = "-" if value < 0 else "+" if style.plus else " " if style.blank else ""
-    # A precision asks for leading zeros as well, and then the flag for them does nothing.
+    # A precision also adds leading zeros, and overrides the zero flag.
     least = style.precision
     if least is None:
         least = style.width - len(sign) if style.zero else 0
