@@ -222,7 +222,7 @@ MUTANTS: Final = (
             OneTest(
                 "tests/core/replica/test_authorization.py::"
                 "test_a_member_that_was_cut_off_writes_nothing_by_old_records",
-                "authorizer.asked",
+                "authorizer.requests",
             ),
         ),
     ),
@@ -235,7 +235,7 @@ MUTANTS: Final = (
             OneTest(
                 "tests/core/replica/test_authorization.py::"
                 "test_a_new_leader_trusts_no_judgement_from_before_its_time",
-                "authorizer.asked",
+                "authorizer.requests",
             ),
         ),
     ),

@@ -68,8 +68,8 @@ def sent(core: RaftCore) -> list[object]:
     return messages
 
 
-def leading(**options: object) -> RaftCore:
-    """Member 1 as leader of term 2 whose first entry is committed."""
+def elected(**options: object) -> RaftCore:
+    """Member 1 as leader of term 2, before any follower has acknowledged an entry."""
     core = member(**options)
     core.campaign()
     flush(core)
@@ -77,6 +77,12 @@ def leading(**options: object) -> RaftCore:
     flush(core)
     core.step(VoteReply(1, 2, core.term, True, 0, 0))
     flush(core)
+    return core
+
+
+def leading(**options: object) -> RaftCore:
+    """The same once its first entry is committed."""
+    core = elected(**options)
     core.step(AppendReply(1, 2, core.term, core.log.last, True, 0, 0))
     flush(core)
     assert core.role is Role.LEADER
@@ -223,13 +229,7 @@ def test_an_entry_is_committed_by_a_majority(leader: RaftCore) -> None:
 
 def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
     """Paper 5.4.2, figure 8."""
-    core = member(terms=(1, 1), state=HardState(1, 0, 1))
-    core.campaign()
-    flush(core)
-    core.step(PreVoteReply(1, 2, 2, True, 0, 0))
-    flush(core)
-    core.step(VoteReply(1, 2, 2, True, 0, 0))
-    flush(core)
+    core = elected(terms=(1, 1), state=HardState(1, 0, 1))
     core.step(AppendReply(1, 2, 2, 3, True, 0, 0))
     assert core.commit == 1
     core.step(AppendReply(1, 2, 2, 4, True, 0, 0))

@@ -17,8 +17,9 @@ Commands (members are numbers, `#` starts a comment):
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import pytest
 
@@ -108,24 +109,22 @@ class Runner:
         self.cluster.dropped_kinds.add(kind)
 
     def do_propose(self, member: str, *words: str) -> None:
-        self.refused = "nothing"
-        try:
-            self.cluster.core(self.member(member)).propose([word.encode() for word in words])
-        except ProposalRefused as reason:
-            self.refused = type(reason).__name__
+        self.attempt(
+            self.cluster.core(self.member(member)).propose, [word.encode() for word in words]
+        )
 
     def do_change(self, member: str, kind: str, subject: str) -> None:
-        self.refused = "nothing"
         change = ConfChange(ConfChangeKind[kind.upper()], int(subject), b"")
-        try:
-            self.cluster.core(self.member(member)).propose_conf_change(change)
-        except ProposalRefused as reason:
-            self.refused = type(reason).__name__
+        self.attempt(self.cluster.core(self.member(member)).propose_conf_change, change)
 
     def do_transfer(self, member: str, to: str = "0") -> None:
+        self.attempt(self.cluster.core(self.member(member)).transfer_leadership, int(to))
+
+    def attempt(self, call: Callable[[Any], object], argument: object) -> None:
+        """Note whether the core rejects this call, for `expect refused`."""
         self.refused = "nothing"
         try:
-            self.cluster.core(self.member(member)).transfer_leadership(int(to))
+            call(argument)
         except ProposalRefused as reason:
             self.refused = type(reason).__name__
 

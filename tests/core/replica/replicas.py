@@ -31,6 +31,7 @@ from kvraft.server.bootstrap import replica_builder
 TICK_MS = 100
 ELECTION_TICKS = 10
 TIMEOUT_MS = 7000
+TIMEOUT_TICKS = TIMEOUT_MS // TICK_MS
 MS = 10**6
 
 

@@ -1,4 +1,4 @@
-"""No write is made that was allowed by users and roles as they were before (see `authchecks`)."""
+"""No write is made that was allowed by users and roles as they were before."""
 
 from __future__ import annotations
 
@@ -20,35 +20,32 @@ from tests.core.replica.replicas import Cluster, Told, led_by_one
 GUEST_ROLE = role_record(GUEST)
 
 
-class Judge:
+class FakeAuthorizer:
     """Allows everything while `open`, and notes what it was asked again."""
 
     def __init__(self, auth_records: int = SWITCH_BIT) -> None:
         self.auth_records = auth_records
         self.open = True
-        self.asked: list[Request | None] = []
+        self.requests: list[Request | None] = []
         self.later: list[Callable[[], None]] | None = None
 
     def reauthorize(self, request: Request | None, resume: Callable[[], None]) -> None:
-        self.asked.append(request)
+        self.requests.append(request)
         if self.later is not None:
             self.later.append(resume)
         elif self.open:
             resume()
 
-    def reauthorize_read(self, path: object, params: object, resume: Callable[[], None]) -> None:
-        raise AssertionError
-
 
 def put_record(cluster: Cluster, name: bytes, value: bytes = b"true") -> None:
     """Change a record at member 1, and have it committed."""
     told = Told()
-    cluster[1].propose(Request(Op.PUT_RECORD, name, value), told)
+    cluster[1].propose(Request.put_record(name, value), told)
     cluster.settle()
     assert isinstance(told.outcome, Event)
 
 
-def write(cluster: Cluster, number: int, authorizer: Judge, path: bytes = b"/a") -> Told:
+def write(cluster: Cluster, number: int, authorizer: FakeAuthorizer, path: bytes = b"/a") -> Told:
     told = Told()
     cluster[number].propose(Request(Op.SET, path, b"v"), told, authorizer)
     return told
@@ -59,25 +56,25 @@ def test_a_write_that_was_judged_by_the_newest_records_is_made_at_once(asked: in
     cluster = led_by_one()
     put_record(cluster, SWITCH)
     cluster.tick()
-    authorizer = Judge()
+    authorizer = FakeAuthorizer()
     told = write(cluster, asked, authorizer)
     cluster.tick()
     assert isinstance(told.outcome, Event)
-    assert authorizer.asked == []
+    assert authorizer.requests == []
 
 
 def test_a_member_that_was_cut_off_writes_nothing_by_old_records() -> None:
     cluster = led_by_one()
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    authorizer = Judge()
+    authorizer = FakeAuthorizer()
     told = write(cluster, 3, authorizer)
     authorizer.open = False
     cluster.heal()
     cluster.tick(5)
-    assert authorizer.asked == [Request(Op.SET, b"/a", b"v")]
+    assert authorizer.requests == [Request(Op.SET, b"/a", b"v")]
     assert cluster[3].store.get_record(SWITCH) == b"true", "it is asked when it can know better"
-    assert told.outcomes == [], "the judge has answered"
+    assert told.outcomes == [], "the authorizer has responded"
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [None] * 3
     assert len(cluster[3].proposals) == 0
 
@@ -86,35 +83,35 @@ def test_the_leaders_own_clients_are_judged_alike(cluster: Cluster) -> None:
     """Its log holds a change that is not committed yet."""
     cluster.isolate(1)
     changed = Told()
-    cluster[1].propose(Request(Op.PUT_RECORD, SWITCH, b"true"), changed)
-    authorizer = Judge()
+    cluster[1].propose(Request.put_record(SWITCH, b"true"), changed)
+    authorizer = FakeAuthorizer()
     authorizer.open = False
     told = write(cluster, 1, authorizer)
     cluster.settle()
-    assert authorizer.asked == []
+    assert authorizer.requests == []
     cluster.heal()
     cluster.tick(2)
     assert isinstance(changed.outcome, Event)
-    assert len(authorizer.asked) == 1
+    assert len(authorizer.requests) == 1
     assert told.outcomes == []
     assert cluster.value(1, b"/a") is None
 
 
 def test_a_judgement_waits_for_the_change_however_slow_the_disks_are(cluster: Cluster) -> None:
-    """A judge is not asked again while the records are still the old ones."""
+    """No reauthorization happens while the records are still the old ones."""
     cluster.slow = {2, 3}
     changed = Told()
-    cluster[1].propose(Request(Op.PUT_RECORD, SWITCH, b"true"), changed)
+    cluster[1].propose(Request.put_record(SWITCH, b"true"), changed)
     cluster.settle()
-    authorizer = Judge()
+    authorizer = FakeAuthorizer()
     told = write(cluster, 2, authorizer)
     cluster.tick(5)
-    assert authorizer.asked == []
+    assert authorizer.requests == []
     cluster.slow = set()
     for number in (2, 3):
         cluster.write(number)
     cluster.tick(2)
-    assert len(authorizer.asked) == 1
+    assert len(authorizer.requests) == 1
     assert isinstance(changed.outcome, Event)
     assert isinstance(told.outcome, Event)
 
@@ -124,7 +121,7 @@ def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
     cluster = led_by_one()
     cluster.drop = lambda frame: 3 in frame[:2]
     put_record(cluster, SWITCH)
-    authorizer = Judge()
+    authorizer = FakeAuthorizer()
     told = write(cluster, 3, authorizer)
     cluster[1].core.transfer_leadership(2)
     cluster.settle()
@@ -132,7 +129,7 @@ def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
     authorizer.open = False
     cluster.heal()
     cluster.tick(5)
-    assert len(authorizer.asked) == 1
+    assert len(authorizer.requests) == 1
     assert told.outcomes == []
 
 
@@ -153,24 +150,24 @@ def test_only_what_was_looked_at_counts(auth_records: int, record: bytes, outdat
     cluster = led_by_one()
     cluster.isolate(3)
     put_record(cluster, record)
-    authorizer = Judge(auth_records)
+    authorizer = FakeAuthorizer(auth_records)
     told = write(cluster, 3, authorizer)
     cluster.heal()
     cluster.tick(5)
     assert isinstance(told.outcome, Event)
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [b"v"] * 3
-    assert len(authorizer.asked) == outdated
+    assert len(authorizer.requests) == outdated
 
 
 def test_a_change_of_auth_is_the_last_of_its_batch(cluster: Cluster) -> None:
     changed = Told()
-    cluster[2].propose(Request(Op.PUT_RECORD, SWITCH, b"true"), changed)
-    authorizer = Judge()
+    cluster[2].propose(Request.put_record(SWITCH, b"true"), changed)
+    authorizer = FakeAuthorizer()
     authorizer.open = False
     told = write(cluster, 2, authorizer)
     cluster.tick(5)
     assert isinstance(changed.outcome, Event)
-    assert len(authorizer.asked) == 1
+    assert len(authorizer.requests) == 1
     assert told.outcomes == []
 
 
@@ -186,13 +183,13 @@ def test_the_programs_own_writes_need_no_judge(cluster: Cluster) -> None:
 def test_members_are_changed_by_the_newest_records_only(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    authorizer, told = Judge(), Told()
+    authorizer, told = FakeAuthorizer(), Told()
     addition = MemberChange(ChangeKind.ADD, 0, ("http://127.0.0.1:1",))
     cluster[3].change_membership(addition, told, authorizer)
     authorizer.open = False
     cluster.heal()
     cluster.tick(5)
-    assert authorizer.asked == [None]
+    assert authorizer.requests == [None]
     assert told.outcomes == []
     assert len(cluster[1].members) == 3
     authorizer.open = True
@@ -201,14 +198,14 @@ def test_members_are_changed_by_the_newest_records_only(cluster: Cluster) -> Non
     cluster[3].change_membership(addition, told, authorizer)
     cluster.heal()
     cluster.tick(5)
-    assert authorizer.asked == [None, None]
+    assert authorizer.requests == [None, None]
     assert told.outcome.peer_urls == ("http://127.0.0.1:1",)
 
 
 def test_a_write_keeps_its_deadline_while_it_is_judged_again(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    authorizer = Judge()
+    authorizer = FakeAuthorizer()
     authorizer.later = []
     told = write(cluster, 3, authorizer)
     cluster.heal()

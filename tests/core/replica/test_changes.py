@@ -30,15 +30,13 @@ from kvraft.core.replica.outcomes import (
 )
 from tests.core.replica.replicas import (
     ELECTION_TICKS,
-    TICK_MS,
-    TIMEOUT_MS,
+    TIMEOUT_TICKS,
     Cluster,
     Told,
     infos,
     led_by_one,
 )
 
-TIMEOUT_TICKS = TIMEOUT_MS // TICK_MS
 NEW = "http://127.0.0.1:7777"
 
 
@@ -172,15 +170,10 @@ def refused_after(
 
 
 def test_a_leader_that_is_removed_hands_over_first(cluster: Cluster) -> None:
-    for via in (1, 2):
-        leader = next(n for n in (1, 2, 3) if cluster[n].core.role is Role.LEADER)
-        if leader not in cluster[via].members:
-            break
-        told = cluster.remove(via, leader)
-        cluster.tick(2)
-        assert told.outcome is None
-        assert leader not in cluster[via].members
-        break
+    told = cluster.remove(1, 1)
+    cluster.tick(2)
+    assert told.outcome is None
+    assert 1 not in cluster[1].members
     assert cluster[1].core.role is Role.FOLLOWER
     successor = next(cluster[n] for n in (2, 3) if cluster[n].core.role is Role.LEADER)
     assert successor.core.term == cluster[1].core.term == 3, "one hand-over, no time-out"

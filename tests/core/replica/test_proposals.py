@@ -116,22 +116,14 @@ def test_the_overdue_come_oldest_first(writers: Writers) -> None:
     assert list(writers.table.overdue(300)) == []
 
 
-def test_there_is_a_limit(writers: Writers, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_PENDING_PROPOSALS", 2)
+@pytest.mark.parametrize(("limit", "value"), [("PROPOSALS", 2), ("BYTES", 20)])
+def test_the_table_is_limited(
+    writers: Writers, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
+) -> None:
+    monkeypatch.setattr(limits, f"MAX_PENDING_{limit}", value)
     writers.add(1)
     assert not writers.table.is_full()
     writers.add(2)
     assert writers.table.is_full()
     writers.table.complete(1, LOST)
     assert not writers.table.is_full()
-
-
-def test_the_table_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_PENDING_BYTES", 100)
-    table = ProposalTable()
-    for number in range(2):
-        assert not table.is_full()
-        table.add(number, PendingWrite(b"x" * 60, False, lambda _: None, 0))
-    assert table.is_full()
-    table.complete(0, Unavailable("gone"))
-    assert not table.is_full()

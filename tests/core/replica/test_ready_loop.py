@@ -1,4 +1,4 @@
-"""The rounds when there is no space for a snapshot."""
+"""The Ready loop when there is no space for a snapshot."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ class Silent:
 
 
 class Timer(Silent):
-    """Notes how long the rounds want to wait."""
+    """Notes how long the loop wants to wait."""
 
     def __init__(self) -> None:
-        self.asked_s: list[float] = []
+        self.delays_s: list[float] = []
 
     def now_s(self) -> float:
         return 0.0
 
     def later(self, seconds: float, call: Callable[[], Any]) -> None:
-        self.asked_s.append(seconds)
+        self.delays_s.append(seconds)
 
 
 def test_attempts_at_a_snapshot_become_rarer_while_there_is_no_space() -> None:
     timer = Timer()
-    rounds = ReadyLoop(Silent(), Silent(), timer, Silent(), max_snapshots=1, max_wals=1)
-    attempt = SnapshotTask(timer, SnapshotJob(META, iter(())), Silent().ended)
+    loop = ReadyLoop(Silent(), Silent(), timer, Silent(), max_snapshots=1, max_wals=1)
+    attempt = SnapshotTask(timer, SnapshotJob(META, iter(())), Silent().on_done)
 
     def pause_s(error: DiskFull) -> float:
-        rounds._on_snapshot_done(attempt, error)
-        return timer.asked_s[-1]
+        loop._on_snapshot_done(attempt, error)
+        return timer.delays_s[-1]
 
     pauses_s = [pause_s(DiskFull("full")) for _ in range(9)]
     assert pauses_s[0] == limits.SNAPSHOT_RETRY_S
     assert pauses_s == sorted(pauses_s)
     assert pauses_s[-2:] == [limits.SNAPSHOT_MAX_RETRY_S] * 2
-    rounds._on_snapshot_done(attempt, None)
+    loop._on_snapshot_done(attempt, None)
     assert pause_s(DiskFull("full again")) == limits.SNAPSHOT_RETRY_S

@@ -15,17 +15,16 @@ from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.core.replica.log_time import LogTime
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request, decode_request
-from kvraft.server.bootstrap.replica_builder import restore_store
+from kvraft.core.store.store import Store
 from tests.core.replica.replicas import (
     ELECTION_TICKS,
     TICK_MS,
-    TIMEOUT_MS,
+    TIMEOUT_TICKS,
     Cluster,
     Told,
     led_by_one,
 )
 
-TIMEOUT_TICKS = TIMEOUT_MS // TICK_MS
 SECOND = 10**9
 
 
@@ -420,7 +419,7 @@ def test_reads_survive_a_change_of_the_leader(cluster: Cluster) -> None:
 def snapshot(cluster: Cluster, number: int) -> int:
     """Take a snapshot at a member, make it durable, and keep it for transfers; its index."""
     job = cluster[number].begin_snapshot()
-    cluster.snapshots[job.meta.index] = restore_store(job.chunks)
+    cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
     cluster[number].snapshot_done(job.meta)
     return job.meta.index
 
@@ -440,7 +439,7 @@ def test_a_snapshot_is_due_after_so_many_entries_and_one_at_a_time() -> None:
     assert job.meta.index == 21
     cluster.put(1, b"/a", b"later")
     cluster.settle()
-    store = restore_store(job.chunks)
+    store = Store.restore(job.chunks)
     assert store.index == leader.store.index - 1, "it shows the moment it was begun"
     leader.snapshot_done(job.meta)
     assert not leader.snapshot_due()

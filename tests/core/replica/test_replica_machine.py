@@ -12,16 +12,8 @@ from kvraft.core.store.codec import MACHINE
 from kvraft.core.store.machine import Applied, MachineFailed, MachineMissing, MachineNotSaved
 from kvraft.core.store.request import Op
 from kvraft.core.store.store import Store
-from kvraft.server.bootstrap.replica_builder import restore_store
 from tests.core.replica.machines import Adder
-from tests.core.replica.replicas import (
-    ELECTION_TICKS,
-    TICK_MS,
-    TIMEOUT_MS,
-    Cluster,
-    Told,
-    led_by_one,
-)
+from tests.core.replica.replicas import ELECTION_TICKS, TIMEOUT_TICKS, Cluster, Told, led_by_one
 
 
 def submit(cluster: Cluster, number: int, command: bytes) -> Told:
@@ -74,7 +66,7 @@ def test_a_command_without_a_leader_is_told_that_it_did_not_happen() -> None:
     cluster = Cluster(3, {number: Adder() for number in (1, 2, 3)})
     cluster.isolate(1)
     told = submit(cluster, 1, b"1")
-    cluster.tick(TIMEOUT_MS // TICK_MS + ELECTION_TICKS, only={1})
+    cluster.tick(TIMEOUT_TICKS + ELECTION_TICKS, only={1})
     assert isinstance(told.outcome, Unavailable)
     assert told.outcome.definite
 
@@ -88,7 +80,7 @@ def test_a_snapshot_brings_the_machine_along() -> None:
     job = cluster[1].begin_snapshot()
     submit(cluster, 1, b"100")
     cluster.settle()
-    cluster.snapshots[job.meta.index] = restore_store(job.chunks)
+    cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
     cluster[1].snapshot_done(job.meta)
     cluster.heal()
     cluster.tick(3 * ELECTION_TICKS)
@@ -131,7 +123,7 @@ def test_text_that_an_earlier_release_wrote_into_a_snapshot_is_read() -> None:
         for chunk in adders(1)[0][1].begin_snapshot().chunks
     ]
     machine = Adder()
-    restore_store(iter(chunks)).attach(machine)
+    Store.restore(iter(chunks)).attach(machine)
     assert machine.added == [42]
 
 
@@ -159,7 +151,7 @@ def a_snapshot() -> Store:
     cluster, _ = adders(1)
     submit(cluster, 1, b"42")
     cluster.settle()
-    return restore_store(cluster[1].begin_snapshot().chunks)
+    return Store.restore(cluster[1].begin_snapshot().chunks)
 
 
 def test_a_snapshot_of_a_machine_wants_one() -> None:
@@ -185,7 +177,7 @@ def test_a_machine_takes_up_the_state() -> None:
 def test_an_empty_machine_is_one_as_well() -> None:
     store = Store()
     store.attach(Adder())
-    restored = restore_store(store.snapshot().chunks(100))
+    restored = Store.restore(store.snapshot().chunks(100))
     machine = Adder()
     machine.added = [1]
     restored.attach(machine)

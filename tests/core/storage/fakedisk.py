@@ -6,6 +6,14 @@ import errno
 import random
 
 from jepsen_like.sim.disk import Disk, DiskFiles
+from kvraft.core.raft.entry import Entry, HardState
+
+FIRST = [Entry(1, 1, 1, b"first")]
+STATE = HardState(1, 0, 1)
+
+
+def entry(index: int, size: int = 5) -> list[Entry]:
+    return [Entry(1, index, 0, b"x" * size)]
 
 
 class FakeDisk(DiskFiles):

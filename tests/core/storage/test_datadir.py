@@ -33,15 +33,9 @@ from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Files, Identity, PosixFiles, Storage, datadir_status
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, Locked, OverloadError
 from kvraft.lib.files import make_dirs
-from tests.core.storage.fakedisk import FakeDisk
+from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 
-FIRST = [Entry(1, 1, 1, b"first")]
-STATE = HardState(1, 0, 1)
 ROUND: list[Step] = [Save((900, 900), advance=2), Snapshot()]
-
-
-def entry(index: int, size: int = 5) -> list[Entry]:
-    return [Entry(1, index, 0, b"x" * size)]
 
 
 def test_directories_that_a_killed_start_has_made_outlast_a_power_cut() -> None:

@@ -17,7 +17,7 @@ from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Storage
 from kvraft.core.storage.wal import SMALL_SEGMENT_BYTES
 from kvraft.errors import DiskFull
-from tests.core.storage.test_datadir import FIRST, STATE, entry
+from tests.core.storage.fakedisk import FIRST, STATE, entry
 
 
 class FullFiles(DiskFiles):

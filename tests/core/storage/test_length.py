@@ -8,8 +8,7 @@ import pytest
 
 from jepsen_like.sim.storage.history import DATA, IDENTITY, WAL
 from kvraft.core.storage import Recovered, Storage
-from tests.core.storage.fakedisk import FakeDisk
-from tests.core.storage.test_datadir import FIRST, STATE, entry
+from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 
 
 class CountingDisk(FakeDisk):

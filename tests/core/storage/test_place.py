@@ -15,7 +15,7 @@ from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.storage import PosixFiles, Storage
 from kvraft.core.storage.memory import MemoryFiles
 from kvraft.errors import DiskFailed
-from tests.core.storage.test_datadir import FIRST, STATE, entry
+from tests.core.storage.fakedisk import FIRST, STATE, entry
 
 PLACES = ("", "member", "member/wal", "member/snap", "member/lock", "member/wal/*.wal")
 

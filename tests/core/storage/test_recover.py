@@ -17,6 +17,7 @@ from jepsen_like.sim.storage.history import (
     create,
     reopen,
     run,
+    write_snapshot,
 )
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Recovered
@@ -63,6 +64,12 @@ def served(disk: FakeDisk) -> Recovered | None:
     return found
 
 
+def started(disk: FakeDisk) -> Recovered:
+    found = served(disk)
+    assert found is not None, "the start was refused"
+    return found
+
+
 def test_every_truncation_of_the_last_segment_gives_a_beginning_of_the_log() -> None:
     steps: list[Step] = [Save((20, 20)), Save((30,), back=1), Save((5,), advance=2), Save((600,))]
     clean, _ = stopped(steps)
@@ -92,8 +99,7 @@ def test_a_tail_of_zeros_starts(count: int) -> None:
     (path,) = segments(disk)
     whole = disk.contents(path)
     disk.put(path, whole + bytes(count))
-    found = served(disk)
-    assert found is not None
+    found = started(disk)
     assert model.admits(found)
     assert disk.contents(path) == whole
 
@@ -103,8 +109,7 @@ def test_a_repeated_tail_starts_and_a_copy_is_kept() -> None:
     (path,) = segments(disk)
     whole = disk.contents(path)
     disk.put(path, whole + whole[-60:])
-    found = served(disk)
-    assert found is not None
+    found = started(disk)
     assert model.admits(found)
     assert disk.contents(path) == whole
     assert disk.contents(path + ".broken") == whole + whole[-60:]
@@ -133,8 +138,7 @@ def _with_torn_record(position: int, commit: int) -> FakeDisk:
 
 
 def test_a_torn_record_is_cut_only_above_the_commit() -> None:
-    found = served(_with_torn_record(4, 3))
-    assert found is not None
+    found = started(_with_torn_record(4, 3))
     assert [entry.index for entry in found.entries] == [1, 2, 3, 4]
     with pytest.raises(Corrupt, match="below the commit 3"):
         reopen(_with_torn_record(3, 3))
@@ -162,9 +166,7 @@ def test_a_missing_segment_is_refused() -> None:
         disk.remove(path)
         with pytest.raises(Corrupt):
             reopen(disk)
-    found = served(clean)
-    assert found is not None
-    assert model.admits(found)
+    assert model.admits(started(clean))
 
 
 @pytest.mark.parametrize("kept", [1, 2, 3])
@@ -188,16 +190,14 @@ def test_a_bad_newest_snapshot_falls_back_to_the_one_before(place: int) -> None:
     disk, model = stopped([*TWO_SNAPSHOTS, Purge()])
     older, newest = sorted(disk.names(SNAP))
     disk.flip(f"{SNAP}/{newest}", place, 0x20)
-    found = served(disk)
-    assert found is not None
+    found = started(disk)
     assert found.snapshot is not None
     assert snapshot_name(found.snapshot) == older
     assert found.snapshot.index + len(found.entries) == model.last
     assert found.hard_state == model.state
     assert disk.names(SNAP) == [older, newest + ".broken"]
     assert any("set aside" in line for line in found.repaired)
-    again = served(disk)
-    assert again is not None
+    again = started(disk)
     assert again[:4] == found[:4]
 
 
@@ -219,8 +219,7 @@ def test_a_missing_newest_snapshot_falls_back_too() -> None:
     disk, model = stopped(TWO_SNAPSHOTS)
     newest = sorted(disk.names(SNAP))[-1]
     disk.remove(f"{SNAP}/{newest}")
-    found = served(disk)
-    assert found is not None
+    found = started(disk)
     assert found.snapshot is not None
     assert found.snapshot.index + len(found.entries) == model.last
     assert f"snapshot {newest} is missing" in found.repaired
@@ -230,8 +229,7 @@ def test_without_any_good_snapshot_the_whole_log_serves() -> None:
     disk, model = stopped(TWO_SNAPSHOTS)
     for name in disk.names(SNAP):
         disk.put(f"{SNAP}/{name}", b"garbage")
-    found = served(disk)
-    assert found is not None
+    found = started(disk)
     assert found.snapshot is None
     assert len(found.entries) == model.last
     assert found.hard_state == model.state
@@ -251,9 +249,7 @@ def test_a_bad_received_snapshot_is_refused_as_the_log_before_it_is_another_one(
     disk = FakeDisk()
     storage, model = run(disk, TWO_SNAPSHOTS)
     meta = SnapshotMeta(500, 2, MEMBERS)
-    writer = storage.snapshot_writer(meta)
-    writer.write(b"state")
-    writer.seal()
+    write_snapshot(storage, meta, (5,), received=True)
     storage.adopt_received(meta)
     storage.save(HardState(2, 0, 500), [Entry(2, 501, 0, b"x")], True)
     storage.close()
@@ -268,9 +264,7 @@ def test_a_snapshot_the_log_never_recorded_does_not_count() -> None:
     other, _ = stopped([Save((9,), advance=1), Snapshot()])
     (name,) = other.names(SNAP)
     disk.put(f"{SNAP}/{name}", other.contents(f"{SNAP}/{name}"))
-    found = served(disk)
-    assert found is not None
-    assert model.admits(found)
+    assert model.admits(started(disk))
     assert disk.names(SNAP) == []
 
 
@@ -317,8 +311,7 @@ def test_adoption_drops_a_tail_that_would_fit_the_snapshot(disk: FakeDisk) -> No
     writer.seal()
     storage.adopt_received(meta)
     storage.close()
-    found = served(disk.copy())
-    assert found is not None
+    found = started(disk.copy())
     assert (found.snapshot, found.entries) == (meta, [])
     assert model.last == 4
 

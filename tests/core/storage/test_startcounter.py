@@ -9,7 +9,7 @@ from kvraft.core.storage.memory import MemoryFiles
 from kvraft.errors import Corrupt
 
 
-def member() -> MemoryFiles:
+def empty_member() -> MemoryFiles:
     files = MemoryFiles()
     for directory in ("/data", "/data/member"):
         files.make_dir(directory)
@@ -17,13 +17,13 @@ def member() -> MemoryFiles:
 
 
 def test_the_number_rises_even_if_the_clock_goes_back() -> None:
-    files = member()
+    files = empty_member()
     numbers = [next_start(files, "/data", seconds) for seconds in (1000, 1000, 1000, 7, 5000, 4999)]
     assert numbers == [1000, 1001, 1002, 1003, 5000, 5001]
 
 
 def test_a_number_that_cannot_be_read_is_no_first_start() -> None:
-    files = member()
+    files = empty_member()
     handle = files.create("/data/member/starts")
     files.write(handle, b"damaged")
     files.close(handle)

@@ -140,20 +140,16 @@ def test_stores_fed_the_same_log_stay_equal(seed: int) -> None:
 # --- damage -----------------------------------------------------------------------------
 
 
-def restore(chunks: list[bytes]) -> Store:
-    return Store.restore(chunks)
-
-
 @pytest.mark.parametrize("missing", range(5))
 def test_no_chunk_may_be_missing_but_those_of_optional_parts(missing: int) -> None:
     chunks = chunks_of(busy(), 1000)
     assert [unpackb(chunk)[0] for chunk in chunks] == [0, 1, 2, 3, 4]
     del chunks[missing]
     if missing in (1, 2):
-        restore(chunks)  # a store may have no records or no history
+        Store.restore(chunks)  # a store may have no records or no history
         return
     with pytest.raises(CorruptSnapshot):
-        restore(chunks)
+        Store.restore(chunks)
 
 
 def test_chunks_out_of_order_or_after_the_end() -> None:
@@ -166,7 +162,7 @@ def test_chunks_out_of_order_or_after_the_end() -> None:
         [chunks[0], chunks[3], chunks[3], chunks[4]],
     ):
         with pytest.raises(CorruptSnapshot):
-            restore(wrong)
+            Store.restore(wrong)
 
 
 @pytest.mark.parametrize(
@@ -210,12 +206,12 @@ def test_wrong_headers(document: Any) -> None:
 def test_wrong_nodes(row: Any) -> None:
     header, *_, end = chunks_of(Store(), 10)
     with pytest.raises(CorruptSnapshot):
-        restore([header, packb([3, [row]]), packb([4, 1])])
+        Store.restore([header, packb([3, [row]]), packb([4, 1])])
     with pytest.raises(CorruptSnapshot):
-        restore([header, packb([3, [[b"d", 1, 1, 0]]]), packb([4, 1])])
+        Store.restore([header, packb([3, [[b"d", 1, 1, 0]]]), packb([4, 1])])
     with pytest.raises(CorruptSnapshot):
-        restore([header, packb([3, [[b"k", b"", 1, 1, 0]] * 2]), packb([4, 2])])
-    restore([header, end])
+        Store.restore([header, packb([3, [[b"k", b"", 1, 1, 0]] * 2]), packb([4, 2])])
+    Store.restore([header, end])
 
 
 def test_flipped_bits_never_break_anything_else() -> None:
@@ -229,7 +225,7 @@ def test_flipped_bits_never_break_anything_else() -> None:
         damaged[rng.randrange(len(damaged))] ^= 1 << rng.randrange(8)
         chunks[place] = bytes(damaged)
         try:
-            store = restore(chunks)
+            store = Store.restore(chunks)
         except CorruptSnapshot:
             continue
         store.apply(Request(Op.SET, b"/after"))
@@ -250,7 +246,7 @@ def test_records_can_be_exchanged_without_a_trace_elsewhere(seed: int) -> None:
         assert records == store.records()
         return {b"/1": b"only"} if seed % 2 else {}
 
-    other = restore(list(with_records(chunks, edit)))
+    other = Store.restore(list(with_records(chunks, edit)))
     assert other.records() == edit(store.records())
     assert (other.index, other.now_ns) == (store.index, store.now_ns)
     assert text(other, b"/", recursive=True) == text(store, b"/", recursive=True)

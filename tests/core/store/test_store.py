@@ -1,4 +1,8 @@
-"""The operations: what each does, answers and refuses, and what it counts."""
+"""The operations: their errors, counters and handling of time.
+
+The plain responses are checked by the recorded cases in tests/system/conformance/keys.jsonl, and
+against an independent model in test_model.py.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvraft.core.store.limits import EXPIRE_BATCH, MAX_PATH_DEPTH
-from kvraft.core.store.request import Op, Request
+from kvraft.core.store.request import Op
 from kvraft.core.store.store import Store
 from tests.core.store.drive import (
     NOW,
@@ -36,21 +40,6 @@ def counted(store: Store) -> dict[str, int]:
 
 
 # --- get --------------------------------------------------------------------------------
-
-
-def test_an_empty_store(store: Store) -> None:
-    assert text(store, b"/") == b'{"action":"get","node":{"dir":true}}\n'
-    assert store.index == 0
-    assert not store.has_ttls()
-
-
-def test_a_file(store: Store) -> None:
-    put(store, b"/a/b", b"<1>")
-    document = (
-        b'{"action":"get","node":{"key":"/a/b","value":"\\u003c1\\u003e",'
-        b'"modifiedIndex":1,"createdIndex":1}}\n'
-    )
-    assert text(store, b"/a/b") == text(store, b"/a/b/", recursive=True) == document
 
 
 def test_a_directory_lists_its_children(store: Store) -> None:
@@ -107,30 +96,6 @@ def test_set_replaces_a_file(store: Store) -> None:
     assert counted(store) == {"setsSuccess": 2}
 
 
-def test_missing_parents_get_the_index_of_the_write(store: Store) -> None:
-    put(store, b"/x")
-    put(store, b"/a/b/c", ttl_seconds=5)
-    node = shown(store, b"/a/b")
-    assert (node["modifiedIndex"], node["createdIndex"]) == (2, 2)
-    assert "ttl" not in node
-    put(store, b"/a/b/d")
-    assert shown(store, b"/a")["modifiedIndex"] == 2
-
-
-def test_set_makes_directories(store: Store) -> None:
-    event = put(store, b"/d", b"dropped", directory=True)
-    assert event.created
-    assert event.body() == (
-        b'{"action":"set","node":{"key":"/d","dir":true,"modifiedIndex":1,"createdIndex":1}}\n'
-    )
-    assert refused(store, Op.SET, b"/d", directory=True) == ("NOT_A_FILE", b"/d")
-    put(store, b"/f")
-    over_file = put(store, b"/f", directory=True)
-    assert not over_file.created
-    assert json.loads(over_file.body())["prevNode"]["value"] == "v"
-    put(store, b"/f/below")
-
-
 def test_set_refusals(store: Store) -> None:
     put(store, b"/f")
     assert refused(store, Op.SET, b"/") == ("ROOT_READ_ONLY", b"/")
@@ -157,18 +122,6 @@ def test_create(store: Store) -> None:
     assert counted(store) == {"createSuccess": 1, "createFail": 3}
     assert refused(store, Op.CREATE, b"/a/b/c") == ("NOT_A_DIRECTORY", b"/a/b")
     assert counted(store) == {"createSuccess": 1, "createFail": 4, "setsFail": 1}
-
-
-def test_in_order_keys_are_named_by_the_next_index(store: Store) -> None:
-    put(store, b"/f")
-    assert do(store, Op.CREATE_IN_ORDER, b"/q", b"1").path == b"/q/00000000000000000002"
-    assert do(store, Op.CREATE_IN_ORDER, b"/", b"1").path == b"/00000000000000000003"
-    event = do(store, Op.CREATE_IN_ORDER, b"/q/", directory=True)
-    assert event.path == b"/q/00000000000000000004"
-    assert b'"dir":true' in event.body()
-    assert refused(store, Op.CREATE_IN_ORDER, b"/f") == ("NOT_A_DIRECTORY", b"/f")
-    put(store, b"/q/00000000000000000006")
-    assert refused(store, Op.CREATE_IN_ORDER, b"/q") == ("KEY_EXISTS", b"/q/" + b"%020d" % 6)
 
 
 # --- update, compare-and-swap -----------------------------------------------------------
@@ -264,32 +217,6 @@ def test_compare_and_swap_refusals(store: Store) -> None:
 # --- delete, compare-and-delete ---------------------------------------------------------
 
 
-def test_delete_of_a_file(store: Store) -> None:
-    put(store, b"/d/k")
-    event = remove(store, b"/d/k", recursive=True, directory=True)
-    assert event.body() == (
-        b'{"action":"delete","node":{"key":"/d/k","modifiedIndex":2,"createdIndex":1},'
-        b'"prevNode":{"key":"/d/k","value":"v","modifiedIndex":1,"createdIndex":1}}\n'
-    )
-    assert not event.created
-    assert shown(store, b"/d")["dir"]
-
-
-def test_delete_of_a_directory(store: Store) -> None:
-    put(store, b"/d/_hidden")
-    assert refused(store, Op.DELETE, b"/d") == ("NOT_A_FILE", b"/d")
-    assert refused(store, Op.DELETE, b"/d", directory=True) == ("DIRECTORY_NOT_EMPTY", b"/d")
-    event = remove(store, b"/d", recursive=True)
-    assert event.index == 2
-    assert event.body() == (
-        b'{"action":"delete","node":{"key":"/d","dir":true,"modifiedIndex":2,"createdIndex":1},'
-        b'"prevNode":{"key":"/d","dir":true,"modifiedIndex":1,"createdIndex":1}}\n'
-    )
-    put(store, b"/e", directory=True)
-    remove(store, b"/e", directory=True)
-    assert text(store, b"/") == b'{"action":"get","node":{"dir":true}}\n'
-
-
 def test_delete_refusals(store: Store) -> None:
     put(store, b"/f")
     assert refused(store, Op.DELETE, b"/", recursive=True) == ("ROOT_READ_ONLY", b"/")
@@ -318,9 +245,6 @@ def test_compare_and_delete(store: Store) -> None:
         "compareAndDeleteSuccess": 3,
         "compareAndDeleteFail": 2,
     }
-
-
-# --- refresh ----------------------------------------------------------------------------
 
 
 def test_refresh_keeps_the_value(store: Store) -> None:
@@ -469,27 +393,6 @@ def test_the_depth_is_bounded(store: Store) -> None:
     assert refused(store, Op.SET, b"/d" * (MAX_PATH_DEPTH + 1)) == too_deep
 
 
-# --- names ------------------------------------------------------------------------------
-
-
-def test_names_are_bytes(store: Store) -> None:
-    for name in (b"/a\xff", "/a\ufffd".encode(), b"/a\x00", b"/A", b"/a b#?"):
-        assert put(store, name).created
-    assert len(shown(store, b"/")["nodes"]) == 5
-    assert b'"/a\\ufffd"' in text(store, b"/a\xff")
-
-
-def test_hidden_keys(store: Store) -> None:
-    put(store, b"/d/_h/x")
-    put(store, b"/d/_h/_y")
-    put(store, b"/d/h_")
-    assert keys_of(shown(store, b"/d", recursive=True)) == ["/d/h_"]
-    assert keys_of(shown(store, b"/d/_h")) == ["/d/_h/x"]
-    assert do(store, Op.CREATE_IN_ORDER, b"/d/_h").path == b"/d/_h/00000000000000000004"
-    remove(store, b"/d/h_")
-    assert "nodes" not in shown(store, b"/d")
-
-
 # --- the server's own records -----------------------------------------------------------
 
 
@@ -565,7 +468,6 @@ def test_the_counters_come_in_a_fixed_order(store: Store) -> None:
 def test_every_operation_has_a_handler(store: Store) -> None:
     for op in set(Op) - {Op.COMMAND}:  # that one is for the machine, see `Store.command`
         assert op in store._handlers
-    assert isinstance(Request(Op.SET, b"/"), tuple)
 
 
 def test_nodes_are_counted_until_they_are_freed(store: Store) -> None:

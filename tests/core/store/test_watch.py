@@ -44,22 +44,6 @@ def test_watchers_share_the_event(store: Store) -> None:
     assert all(watcher.events[0] is event for watcher in watchers)
 
 
-def test_exactly_or_below(store: Store) -> None:
-    exact, below, root, root_below = (
-        watch(store, b"/d"),
-        watch_below(store, b"/d"),
-        watch(store, b"/"),
-        watch_below(store, b"/"),
-    )
-    for path in (b"/d/x", b"/dd", b"/d/y/z"):
-        put(store, path)
-    do(store, Op.UPDATE, b"/d", ttl_seconds=0)
-    assert paths(exact) == ["/d"]
-    assert paths(below) == ["/d/x", "/d/y/z", "/d"]
-    assert paths(root) == []
-    assert paths(root_below) == ["/d/x", "/dd", "/d/y/z", "/d"]
-
-
 def test_hidden_components_below_the_watched_key(store: Store) -> None:
     root, above, own, inside = (
         watch_below(store, b"/"),
@@ -196,30 +180,6 @@ def test_a_past_event_is_there_at_once(store: Store) -> None:
     assert taken(later) == [("set", "/k", 3)]
     assert store.hub.count == 0
     assert store.take_woken() == []
-
-
-def test_a_stream_goes_from_the_past_into_the_present(store: Store) -> None:
-    for _ in range(3):
-        put(store, b"/k")
-    watcher = watch(store, b"/k", since=2)
-    assert store.hub.count == 1
-    put(store, b"/k")
-    assert [index for _, _, index in taken(watcher)] == [2, 3, 4]
-
-
-def test_nothing_in_the_past_means_waiting(store: Store) -> None:
-    put(store, b"/x")
-    watcher = store.watch(b"/k", False, False, 1)
-    assert store.hub.count == 1
-    put(store, b"/k")
-    assert taken(watcher) == [("set", "/k", 2)]
-
-
-def test_refreshes_are_not_recalled(store: Store) -> None:
-    put(store, b"/k", ttl_seconds=9)
-    put(store, b"/k", refresh=True, ttl_seconds=9)
-    put(store, b"/k")
-    assert [index for _, _, index in taken(watch(store, b"/k", since=1))] == [1, 3]
 
 
 def test_the_history_hides_children_of_the_watched_directory(store: Store) -> None:

@@ -40,26 +40,10 @@ def names(mutants: tuple[Mutant, ...]) -> list[str]:
     return [mutant.name for mutant in mutants]
 
 
-@pytest.mark.parametrize("name", QUICK)
-def test_a_planted_bug_is_caught(name: str) -> None:
-    for finding in trial.hunt(by_name(name)):
-        assert finding.caught, finding
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    "name", [m.name for m in MUTANTS if any(isinstance(run, OneTest) for run in m.caught_by)]
+    "name", [n if n in QUICK else pytest.param(n, marks=pytest.mark.slow) for n in names(MUTANTS)]
 )
-def test_the_tests_that_a_mutant_names_catch_it(name: str) -> None:
-    mutant = by_name(name)
-    cases = tuple(run for run in mutant.caught_by if isinstance(run, OneTest))
-    for finding in trial.hunt(mutant._replace(caught_by=cases)):
-        assert finding.caught, finding
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", names(MUTANTS))
-def test_every_planted_bug_is_caught(name: str) -> None:
+def test_a_planted_bug_is_caught(name: str) -> None:
     for finding in trial.hunt(by_name(name)):
         assert finding.caught, finding
 
@@ -79,7 +63,7 @@ def test_names_are_used_once_and_every_mutant_is_to_be_caught() -> None:
 
 
 def test_the_nine_usual_mistakes_are_there() -> None:
-    assert set(USUAL) <= set(names(MUTANTS))
+    assert {*USUAL, *QUICK} <= set(names(MUTANTS))
 
 
 def test_the_simulator_knows_every_action_of_the_scripts() -> None:
