@@ -31,6 +31,8 @@ from jepsen_like.sim.storage.history import (
 )
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Files, Identity, PosixFiles, Storage, datadir_status
+from kvraft.core.storage.datadir import next_start
+from kvraft.core.storage.memory import MemoryFiles
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, Locked, OverloadError
 from kvraft.lib.files import make_dirs
 from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
@@ -607,3 +609,25 @@ def test_a_failed_beginning_leaves_nothing() -> None:
     assert (disk.names(SNAP), disk.names(WAL)) == ([], [])
     disk.capacity = None
     begin(disk, []).close()
+
+
+def empty_member() -> MemoryFiles:
+    files = MemoryFiles()
+    for directory in ("/data", "/data/member"):
+        files.make_dir(directory)
+    return files
+
+
+def test_the_number_rises_even_if_the_clock_goes_back() -> None:
+    files = empty_member()
+    numbers = [next_start(files, "/data", seconds) for seconds in (1000, 1000, 1000, 7, 5000, 4999)]
+    assert numbers == [1000, 1001, 1002, 1003, 5000, 5001]
+
+
+def test_a_number_that_cannot_be_read_is_no_first_start() -> None:
+    files = empty_member()
+    handle = files.create("/data/member/starts")
+    files.write(handle, b"damaged")
+    files.close(handle)
+    with pytest.raises(Corrupt, match="not a number"):
+        next_start(files, "/data", 1000)

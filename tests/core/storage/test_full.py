@@ -6,6 +6,7 @@ from __future__ import annotations
 import errno
 import os
 import random
+import tracemalloc
 from collections.abc import Callable
 from functools import partial
 
@@ -14,10 +15,14 @@ import pytest
 from jepsen_like.sim.disk import Disk, DiskFiles
 from jepsen_like.sim.storage.history import DATA, IDENTITY, MEMBERS, WAL, write_snapshot
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
-from kvraft.core.storage import Storage
-from kvraft.core.storage.wal import SMALL_SEGMENT_BYTES
+from kvraft.core.raft.message import Append
+from kvraft.core.storage import Recovered, Storage
+from kvraft.core.storage.memory import MemoryFiles
+from kvraft.core.storage.wal import SMALL_SEGMENT_BYTES, Identity, Wal
 from kvraft.errors import DiskFull
-from tests.core.storage.fakedisk import FIRST, STATE, entry
+from kvraft.server.frames import FRAME_NUMBERS
+from kvraft.server.transport.codec import FrameEncoder
+from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 
 
 class FullFiles(DiskFiles):
@@ -160,3 +165,136 @@ def test_a_full_disk_gets_no_segment_for_each_attempt() -> None:
     storage.save(None, entry(3), True)
     storage.close()
     assert Storage.open(DiskFiles(disk), DATA)[1].entries[-1].index == 3
+
+
+class CountingDisk(FakeDisk):
+    """Notes each sync of a file that has another length than at the sync before."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.lengths: list[int] = []
+
+    def sync(self, handle: int) -> None:
+        super().sync(handle)
+        self.lengths.append(len(self._open[handle].cached))
+
+
+def reopened(disk: FakeDisk) -> Recovered:
+    storage, found = Storage.open(disk, DATA)
+    storage.close()
+    return found
+
+
+def test_most_syncs_leave_the_length_as_it_is() -> None:
+    disk = CountingDisk()
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    disk.lengths.clear()
+    for index in range(2, 102):
+        storage.save(None, entry(index, 200), True)
+    assert len(disk.lengths) == 100
+    assert len(set(disk.lengths)) < 12
+
+
+def test_a_stopped_member_leaves_nothing_behind_its_last_record(disk: FakeDisk) -> None:
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    storage.save(None, entry(2, 200), True)
+    (path,) = disk.paths(WAL, ".wal")
+    running = disk.contents(path)
+    storage.close()
+    assert disk.contents(path) == running.rstrip(b"\0")
+    assert len(disk.contents(path)) < len(running)
+
+
+def test_a_closed_segment_has_no_zeros_at_its_end(disk: FakeDisk) -> None:
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE, segment_bytes=1 << 20)
+    for index in range(2, 12):
+        storage.save(None, entry(index, 300_000), True)
+    *closed, last = disk.paths(WAL, ".wal")
+    assert closed
+    assert all(not disk.contents(path).endswith(b"\0") for path in closed)
+    assert disk.contents(last).endswith(b"\0")
+
+
+def test_a_killed_member_finds_all_and_has_nothing_to_repair(disk: FakeDisk) -> None:
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    storage.save(None, entry(2, 200), True)
+    found = reopened(disk.copy())
+    assert found.entries == [*FIRST, *entry(2, 200)]
+    assert found.repaired == []
+
+
+@pytest.mark.parametrize("arrived", [1, 40, 600, 1300])
+def test_a_record_that_has_not_arrived_whole_is_cut_off(disk: FakeDisk, arrived: int) -> None:
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    storage.save(None, entry(2, 200), True)
+    (path,) = disk.paths(WAL, ".wal")
+    before = disk.contents(path)
+    storage.save(None, entry(3, 2000), True)
+    after = disk.contents(path)
+    begun = len(before.rstrip(b"\0"))
+    torn = max(begun, (begun + arrived) // 512 * 512)  # a disk loses whole blocks
+    disk.put(path, after[:torn] + bytes(len(after) - torn))
+    found = reopened(disk.copy())
+    assert found.entries == [*FIRST, *entry(2, 200)]
+
+
+def test_where_no_file_can_be_made_longer_it_grows_with_each_record() -> None:
+    class Short(FakeDisk):
+        def lengthen(self, handle: int, size: int) -> None:
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    disk = Short()
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    for index in range(2, 6):
+        storage.save(None, entry(index), True)
+    (path,) = disk.paths(WAL, ".wal")
+    assert not disk.contents(path).endswith(b"\0")
+    assert len(reopened(disk.copy()).entries) == 5
+
+
+LARGE = 8 << 20
+
+
+class Nowhere(MemoryFiles):
+    """A disk that forgets at once."""
+
+    def write(self, handle: int, data: bytes) -> int:
+        return len(data)
+
+
+def into_the_log() -> Callable[[int], object]:
+    files = Nowhere()
+    files.make_dir("/wal")
+    log = Wal.begin(files, "/wal", Identity(1, 2), HardState(1, 0, 0), [Entry(1, 1, 0, b"")])
+
+    def save(size: int) -> None:
+        log.save(None, [Entry(1, log.last_index + 1, 0, bytes(size))], True)
+
+    return save
+
+
+def onto_the_wire() -> Callable[[int], object]:
+    encoder = FrameEncoder(FRAME_NUMBERS)
+
+    def send(size: int) -> None:
+        encoder.encode([Append(1, 2, 1, 0, 0, 0, [Entry(1, 1, 0, bytes(size))], 0)])
+
+    return send
+
+
+@pytest.mark.parametrize("make", [into_the_log, onto_the_wire])
+def test_the_memory_of_a_large_batch_is_given_back(
+    make: Callable[[], Callable[[int], object]],
+) -> None:
+    pack = make()
+    pack(1)
+    tracemalloc.start()
+    try:
+        before, _ = tracemalloc.get_traced_memory()
+        pack(LARGE)
+        after, peak = tracemalloc.get_traced_memory()
+        pack(1)
+    finally:
+        tracemalloc.stop()
+    assert peak - before > LARGE, "what a packer holds is not counted here"
+    assert after - before < LARGE // 4

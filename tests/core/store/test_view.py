@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import json
+import time
 from random import Random
 from typing import Any
 
 import pytest
 
-from kvraft.core.store.errors import StoreError
-from kvraft.core.store.limits import GET_INLINE_NODES, SORT_RUN_NODES
+from kvraft.core.store.errors import ErrorKind, StoreError
+from kvraft.core.store.limits import (
+    GET_INLINE_NODES,
+    RECLAIM_BACKLOG,
+    SORT_RUN_NODES,
+    VIEW_CHUNK_BYTES,
+)
+from kvraft.core.store.node import Directory
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from kvraft.core.store.view import DirectoryView
+from kvraft.core.store.ttl import Expirations
+from kvraft.core.store.view import DirectoryView, NameQuery, OpenViews, Reclaimer
 from tests.core.store.drive import NOW, NS, at, chunks_of, keys_of, put, remove, shown, started
 
 
@@ -200,3 +208,215 @@ def test_pictures_read_in_slices_under_random_changes(seed: int) -> None:
     assert finished
     while store.reclaim(100):
         pass
+
+
+@pytest.fixture
+def filled() -> Store:
+    store = Store()
+    for path, value in {
+        b"/a/one": b"1",
+        b"/a/Two": b"one",
+        b"/a/b/three": b"x" * 1000,
+        b"/a/_hidden/one": b"",
+        b"/one": b"",
+    }.items():
+        put(store, path, value)
+    return store
+
+
+def names(store: Store, path: bytes, query: NameQuery) -> dict[str, Any]:
+    document: dict[str, Any] = json.loads(b"".join(store.names(path, query, 0).json_chunks(2)))
+    return document
+
+
+def found(store: Store, path: bytes, query: NameQuery) -> list[str]:
+    return sorted(name for name, _, _ in names(store, path, query)["names"])
+
+
+def test_the_names_of_a_directory_come_with_their_sizes(filled: Store) -> None:
+    document = names(filled, b"/a/", NameQuery(max_names=10))
+    assert document["names"] == [["one", False, 1], ["Two", False, 3], ["b", True, 1]]
+    assert (document["count"], document["complete"]) == (3, True)
+    assert (document["modifiedIndex"], document["createdIndex"]) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        (NameQuery(b"ONE", recursive=True), ["a/one", "one"]),
+        (NameQuery(b"one", recursive=True, in_values=True), ["a/Two", "a/one", "one"]),
+        (NameQuery(b"/b/", recursive=True), ["a/b/three"]),
+        (NameQuery(b"one", recursive=True, hidden=True), ["a/_hidden/one", "a/one", "one"]),
+        (NameQuery(b"one"), ["one"]),
+        (NameQuery(b"nowhere", recursive=True, in_values=True), []),
+    ],
+)
+def test_a_text_is_looked_for_in_whole_paths(
+    filled: Store, query: NameQuery, expected: list[str]
+) -> None:
+    assert found(filled, b"/", query._replace(max_names=10)) == expected
+
+
+def test_no_more_than_wanted_are_told(filled: Store) -> None:
+    document = names(filled, b"/", NameQuery(recursive=True, max_names=2))
+    assert (len(document["names"]), document["count"], document["complete"]) == (2, 2, False)
+    exact = names(filled, b"/a", NameQuery(max_names=3))
+    assert exact["complete"]
+
+
+def test_they_can_be_counted_only(filled: Store) -> None:
+    document = names(filled, b"/a", NameQuery(recursive=True, hidden=True))
+    assert (document["names"], document["count"]) == ([], 6)
+
+
+def test_they_are_those_of_the_moment_when_it_was_asked(filled: Store) -> None:
+    listing = filled.names(b"/", NameQuery(recursive=True, max_names=10), 0)
+    chunks = listing.json_chunks(1)
+    first = next(chunks)
+    remove(filled, b"/a", recursive=True)
+    put(filled, b"/later", b"")
+    document = json.loads(first + b"".join(chunks))
+    assert [name for name, _, _ in document["names"]] == [
+        "a",
+        "a/one",
+        "a/Two",
+        "a/b",
+        "a/b/three",
+        "one",
+    ]
+
+
+def test_large_values_end_a_slice_early() -> None:
+    store = Store()
+    for number in range(8):
+        put(store, b"/%d" % number, b"x" * (100 << 10))
+    query = NameQuery(b"y", in_values=True, max_names=10)
+    assert len(list(store.names(b"/", query, 0).json_chunks(1000))) == 3
+
+
+def test_a_slice_ends_within_a_long_value() -> None:
+    store = Store()
+    put(store, b"/long", b"x" * (VIEW_CHUNK_BYTES - 2) + b"Needle" + b"x" * (3 * VIEW_CHUNK_BYTES))
+    query = NameQuery(b"needle", in_values=True, max_names=10)
+    assert found(store, b"/", query) == ["long"]
+    nowhere = query._replace(text=b"haystack")
+    assert found(store, b"/", nowhere) == []
+    assert len(list(store.names(b"/", nowhere, 0).json_chunks(1000))) == 5
+
+
+def test_a_search_takes_as_long_for_every_text() -> None:
+    store = Store()
+    for number in range(100):
+        put(store, b"/%d" % number, b"a" * 2499)
+
+    def cpu_s(text: bytes) -> float:
+        begun = time.thread_time()
+        query = NameQuery(text, in_values=True, max_names=10)
+        assert found(store, b"/", query) == []
+        return time.thread_time() - begun
+
+    usual = max(cpu_s(b"zzz") for _ in range(5))
+    assert cpu_s(b"a" * 1248 + b"ba") < 20 * usual  # hundreds of times with a step for each pair
+
+
+def test_a_lifetime_is_told() -> None:
+    store = started()
+    put(store, b"/short", b"", ttl_seconds=5, directory=True)
+    document = json.loads(b"".join(store.names(b"/short", NameQuery(), NOW).json_chunks(1)))
+    assert document["ttl"] == 5
+    assert document["expiration"].startswith("20")
+
+
+def test_a_value_has_no_names(filled: Store) -> None:
+    with pytest.raises(StoreError) as refused:
+        filled.names(b"/one", NameQuery(), 0)
+    assert refused.value.kind is ErrorKind.NOT_A_DIRECTORY
+
+
+class Value(bytes):
+    """A value whose end can be counted."""
+
+    alive = 0
+
+    def __init__(self, _: bytes) -> None:
+        type(self).alive += 1
+
+    def __del__(self) -> None:
+        type(self).alive -= 1
+
+
+def fill(store: Store, count: int) -> None:
+    for number in range(count):
+        put(store, b"/d/%d/%d" % (number % 10, number), Value(b"v"))
+    store._history.slots.clear()
+
+
+def steps(store: Store, budget: int) -> int:
+    count = 1
+    while store.reclaim(budget):
+        count += 1
+    return count
+
+
+def test_a_removed_tree_is_freed_piece_by_piece(store: Store) -> None:
+    fill(store, 500)
+    remove(store, b"/d", recursive=True)
+    assert Value.alive == 500
+    assert store.reclaim(100)
+    assert 390 <= Value.alive <= 410
+    assert steps(store, 100) in (5, 6)
+    assert Value.alive == 0
+    assert not store.reclaim(100)
+
+
+def test_expirations_below_a_removed_directory_are_cancelled(store: Store) -> None:
+    put(store, b"/d/e/k", ttl_seconds=1_000_000)
+    remove(store, b"/d", recursive=True)
+    put(store, b"/d/e/k", ttl_seconds=1_000_000)  # the same path and moment
+    steps(store, 1)
+    assert store.has_ttls()
+    remove(store, b"/d/e/k")
+    assert not store.has_ttls()
+
+
+def test_nothing_is_freed_that_a_picture_may_show(store: Store) -> None:
+    fill(store, 50)
+    expected = chunks_of(store, 1000)
+    snapshot = store.snapshot()
+    remove(store, b"/d", recursive=True)
+    later = store.snapshot()
+    assert not store.reclaim(1000)
+    assert Value.alive == 50
+    assert list(snapshot.chunks(1000)) == expected
+    steps(store, 1000)
+    assert Value.alive == 0  # the later picture was opened when the directory had gone already
+    later.close()
+
+
+def test_lists_that_pictures_share_go_with_the_last_of_them(store: Store) -> None:
+    fill(store, 50)
+    first, second = store.snapshot(), store.snapshot()
+    expected = chunks_of(store, 1000)
+    put(store, b"/d/1/new")
+    first.close()
+    steps(store, 1000)
+    assert list(second.chunks(1000)) == expected
+    assert store.reclaim(1)
+    remove(store, b"/d", recursive=True)
+    steps(store, 1000)
+    assert Value.alive == 0
+
+
+def test_writers_help_when_too_many_directories_wait() -> None:
+    expirations = Expirations()
+    reclaimer = Reclaimer(OpenViews(), expirations)
+    for _ in range(5 * RECLAIM_BACKLOG):
+        reclaimer.add(b"/d", Directory(b"d", 1, 1, 0, 0))
+    assert len(reclaimer._removed) <= RECLAIM_BACKLOG
+
+
+@pytest.mark.parametrize("budget", [1, 2, 3, 1000])
+def test_deep_trees_need_no_recursion(store: Store, budget: int) -> None:
+    put(store, b"/d" * 128)
+    remove(store, b"/d", recursive=True)
+    assert steps(store, budget) >= 128 // budget
