@@ -62,6 +62,8 @@ MOVED = {
     "jepsen_like.member.lossy": "jepsen_like.sim.lossy_files",
     "jepsen_like.member.wrappedcalls": "jepsen_like.member.wrapped_calls",
     "jepsen_like.mutants.processes": "jepsen_like.campaign.mutants",
+    "jepsen_like.mutants.rounds": "jepsen_like.mutants.ready_loop",
+    "jepsen_like.mutants.trial": "jepsen_like.mutants.runner",
     "jepsen_like.procs": "jepsen_like.cluster",
     "jepsen_like.report": "jepsen_like.campaign.report",
     "jepsen_like.sim.actor": "jepsen_like.sim.nemesis",

@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 
-from jepsen_like.mutants import trial
+from jepsen_like.mutants import runner as trial
 from jepsen_like.mutants.mutant import Mutant, Staged
 from jepsen_like.mutants.registry import MUTANTS, by_name
 from jepsen_like.options import USAGE_ERROR, init_worker, natural, set_help

@@ -11,10 +11,10 @@ from jepsen_like.mutants import (
     membership,
     observers,
     replica,
-    rounds,
     storage,
     store,
 )
+from jepsen_like.mutants import ready_loop as rounds
 from jepsen_like.mutants.mutant import Mutant
 
 MUTANTS: Final[tuple[Mutant, ...]] = (

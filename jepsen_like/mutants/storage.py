@@ -217,7 +217,7 @@ MUTANTS: Final = (
     Mutant(
         "goes on without its files", "A member writes into a log that was taken away from it.", "",
         _goes_on_without_its_files,
-        (OneTest("tests/core/storage/test_place.py::test_a_log_without_a_name_is_noticed",
+        (OneTest("tests/core/storage/test_missing_files.py::test_a_log_without_a_name_is_noticed",
                  "DID NOT"),),
     ),
     Mutant(

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from jepsen_like.__main__ import main
-from jepsen_like.mutants import command, trial
+from jepsen_like.mutants import command
+from jepsen_like.mutants import runner as trial
 from jepsen_like.mutants.mutant import Mutant, OneTest, Simulated, planted
 from jepsen_like.mutants.registry import MUTANTS, by_name
 from jepsen_like.sim.config import SimConfig

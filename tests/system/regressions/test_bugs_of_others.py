@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from jepsen_like.mutants import trial
+from jepsen_like.mutants import runner as trial
 from jepsen_like.mutants.mutant import ROOT
 from jepsen_like.mutants.registry import MUTANTS
 from jepsen_like.sim.disk import DiskFiles
