@@ -16,7 +16,7 @@ from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import Verdict
 from jepsen_like.faults.registry import BY_NAME
 from jepsen_like.mutants import command
-from jepsen_like.mutants.mutant import Mutant, Staged
+from jepsen_like.mutants.mutant import Mutant, ProcessRun
 
 SEEDS = (1, 2, 3)
 
@@ -28,7 +28,7 @@ def run(options: argparse.Namespace) -> int:
     return command.run(options, try_stage)
 
 
-def try_stage(mutant: Mutant, run: Staged) -> tuple[str, bool, str]:
+def try_stage(mutant: Mutant, run: ProcessRun) -> tuple[str, bool, str]:
     """Where it was tried, whether it was caught, and what the verdict says."""
     where = f"real processes, {run.fault}, {run.members} members"
     missing = BY_NAME[run.fault].missing()
@@ -54,7 +54,7 @@ def _line_around(text: str, place: int) -> str:
     return text[start:].partition("\n")[0].strip()
 
 
-def _stage(run: Staged, seed: int, mutant: str) -> Stage:
+def _stage(run: ProcessRun, seed: int, mutant: str) -> Stage:
     """Its files are removed: the command in the result repeats it."""
     job = Job(BY_NAME[run.fault], run.members, seed, run.seconds, mutant)
     with tempfile.TemporaryDirectory(prefix="kvraft-mutant-", ignore_cleanup_errors=True) as place:

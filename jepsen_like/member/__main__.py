@@ -123,11 +123,11 @@ def _keep_entries(number: int) -> None:
 
 def _plant(name: str) -> None:
     """The production code with this bug, for as long as the process lives."""
-    from jepsen_like.mutants.mutant import plant
+    from jepsen_like.mutants.mutant import apply_patches
     from jepsen_like.mutants.registry import by_name
 
     try:
-        plant(by_name(name).patches)
+        apply_patches(by_name(name).patches)
     except KeyError:
         raise SystemExit(f"no mutant {name!r}") from None
 

@@ -9,8 +9,8 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 
-from jepsen_like.mutants import runner as trial
-from jepsen_like.mutants.mutant import Mutant, Staged
+from jepsen_like.mutants import runner as runner
+from jepsen_like.mutants.mutant import Mutant, ProcessRun
 from jepsen_like.mutants.registry import MUTANTS, by_name
 from jepsen_like.options import USAGE_ERROR, init_worker, natural, set_help
 from kvraft.core.raft import core
@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
 
 
-def run(options: argparse.Namespace, try_stage: trial.StageRunner | None = None) -> int:
+def run(options: argparse.Namespace, try_stage: runner.StageRunner | None = None) -> int:
     """`--procs` needs `try_stage`, which `campaign.mutants` passes in."""
     try:
         chosen = [by_name(name) for name in options.only] or list(MUTANTS)
@@ -65,11 +65,13 @@ def run(options: argparse.Namespace, try_stage: trial.StageRunner | None = None)
     began = time.monotonic()
     survived = []
     if options.procs:
-        chosen = [one for one in chosen if any(isinstance(run, Staged) for run in one.caught_by)]
-    for done, (mutant, findings) in enumerate(_hunted(chosen, options, try_stage), 1):
+        chosen = [
+            one for one in chosen if any(isinstance(run, ProcessRun) for run in one.caught_by)
+        ]
+    for done, (mutant, results) in enumerate(_results(chosen, options, try_stage), 1):
         _progress("")
-        _print_findings(mutant, findings)
-        if not all(finding.caught for finding in findings):
+        _print_results(mutant, results)
+        if not all(result.caught for result in results):
             survived.append(mutant.name)
         _progress(f"{done} of {len(chosen)}")
     _progress("")
@@ -80,24 +82,24 @@ def run(options: argparse.Namespace, try_stage: trial.StageRunner | None = None)
     return 1 if survived else 0
 
 
-def _hunted(
-    chosen: Sequence[Mutant], options: argparse.Namespace, try_stage: trial.StageRunner | None
-) -> Iterator[tuple[Mutant, list[trial.MutantVerdict]]]:
+def _results(
+    chosen: Sequence[Mutant], options: argparse.Namespace, try_stage: runner.StageRunner | None
+) -> Iterator[tuple[Mutant, list[runner.MutantVerdict]]]:
     if options.procs:
-        yield from ((mutant, trial.hunt(mutant, try_stage)) for mutant in chosen)
+        yield from ((mutant, runner.run_mutant(mutant, try_stage)) for mutant in chosen)
         return
     jobs = min(options.jobs, len(chosen))
     if jobs <= 1:
-        yield from ((mutant, trial.hunt(mutant)) for mutant in chosen)
+        yield from ((mutant, runner.run_mutant(mutant)) for mutant in chosen)
         return
     names = [mutant.name for mutant in chosen]
     with multiprocessing.Pool(jobs, init_worker) as pool:
-        yield from zip(chosen, pool.imap(_hunt, names, chunksize=1), strict=True)
+        yield from zip(chosen, pool.imap(_run_by_name, names, chunksize=1), strict=True)
 
 
-def _hunt(name: str) -> list[trial.MutantVerdict]:
+def _run_by_name(name: str) -> list[runner.MutantVerdict]:
     """Run in a process of its own: patches are functions, and cannot be sent there."""
-    return trial.hunt(by_name(name))
+    return runner.run_mutant(by_name(name))
 
 
 def _print_entry(mutant: Mutant) -> None:
@@ -105,15 +107,15 @@ def _print_entry(mutant: Mutant) -> None:
     if mutant.origin:
         print(f"    as in other implementations: {mutant.origin}")
     for one in mutant.caught_by:
-        print(f"    caught by {trial.describe(one)}")
+        print(f"    caught by {runner.describe(one)}")
 
 
-def _print_findings(mutant: Mutant, findings: list[trial.MutantVerdict]) -> None:
+def _print_results(mutant: Mutant, results: list[runner.MutantVerdict]) -> None:
     print(f"{mutant.name}: {mutant.mistake}")
-    for finding in findings:
-        word = "caught" if finding.caught else "SURVIVED"
-        print(f"    {word:<8} {finding.seconds:5.1f} s  {finding.run}")
-        print(f"    {'':<17}{finding.verdict[:TEXT_WIDTH]}", flush=True)
+    for result in results:
+        word = "caught" if result.caught else "SURVIVED"
+        print(f"    {word:<8} {result.seconds:5.1f} s  {result.run}")
+        print(f"    {'':<17}{result.verdict[:TEXT_WIDTH]}", flush=True)
 
 
 def _progress(text: str) -> None:

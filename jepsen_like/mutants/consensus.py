@@ -10,8 +10,8 @@ from jepsen_like.mutants.mutant import (
     Mutant,
     OneTest,
     Patch,
-    Simulated,
-    Staged,
+    ProcessRun,
+    SimRuns,
     scenario,
 )
 from jepsen_like.mutants.situations import CUTS, ROUGH
@@ -176,13 +176,13 @@ MUTANTS: Final = (
         "answer before sync", "A single member answers before its own log is on disk.",
         "", _answer_before_sync,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     members=1, faults=("power",), fault_every_ms=1000, think_ms=5, clients=8
                 ),
                 "Violation: (member 1 (applies|recovered less)|answered, yet in no log)",
             ),
-            Staged("power cut of one", 1, "the model says|no order|acknowledged|began after"),
+            ProcessRun("power cut of one", 1, "the model says|no order|acknowledged|began after"),
         ),
     ),
     Mutant(
@@ -196,7 +196,7 @@ MUTANTS: Final = (
         "skip the own-term commit rule", "Entries of earlier terms are committed by counting.",
         "counting old-term entries as committed", _skip_own_term_rule,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     members=5, faults=(*CUTS, "kill leader", "isolate leader"),
                     fault_every_ms=250, max_append_bytes=300, max_inflight_appends=2, tick_ms=29,
@@ -210,7 +210,7 @@ MUTANTS: Final = (
     Mutant(
         "two votes", "A member votes twice in one term.", "", _vote_twice,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     members=5, pre_vote=False, tick_ms=29, election_ticks=2, fault_every_ms=120,
                     faults=("kill leader", "isolate leader"),
@@ -222,7 +222,7 @@ MUTANTS: Final = (
     Mutant(
         "vote for a shorter log", "Votes do not compare logs.", "", _vote_for_shorter_log,
         (
-            Simulated(ROUGH, "applies Entry|committed entry|data were lost|differs from what is"),
+            SimRuns(ROUGH, "applies Entry|committed entry|data were lost|differs from what is"),
             scenario("election_needs_the_better_log", "entries up to 4 differ"),
         ),
     ),
@@ -230,7 +230,7 @@ MUTANTS: Final = (
         "promise before sync", "Votes and acceptances leave before they are durable.", "",
         _promise_before_sync,
         (
-            Simulated(ROUGH, "promises what it has not saved|data were lost|applies Entry"),
+            SimRuns(ROUGH, "promises what it has not saved|data were lost|applies Entry"),
         ),
     ),
     Mutant(
@@ -238,7 +238,7 @@ MUTANTS: Final = (
         "A vote leaves before it is on the disk if its term is there already.", "",
         _known_term_vote_before_sync,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     members=5, pre_vote=False, tick_ms=29, election_ticks=4, fault_every_ms=150,
                     faults=("kill leader", "isolate leader"),
@@ -251,7 +251,7 @@ MUTANTS: Final = (
         "snapshot accepted early", "A received snapshot is acknowledged before it is adopted.", "",
         _snapshot_accepted_early,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(snapshot_keep_entries=1, think_ms=10, faults=("long absence",)),
                 "promises what it has not saved: AppendReply",
             ),
@@ -260,14 +260,14 @@ MUTANTS: Final = (
     Mutant(
         "vote not persisted", "A vote is forgotten in a restart.", "", _vote_not_persisted,
         (
-            Simulated(ROUGH, "recovered less than its storage had confirmed"),
+            SimRuns(ROUGH, "recovered less than its storage had confirmed"),
         ),
     ),
     Mutant(
         "heartbeat beyond match", "The commit index is told beyond what the follower has.", "",
         _heartbeat_beyond_match,
         (
-            Simulated(ROUGH, "data were lost"),
+            SimRuns(ROUGH, "data were lost"),
         ),
     ),
     Mutant(
@@ -282,7 +282,7 @@ MUTANTS: Final = (
         "stale leader read", _read_without_round,
         (
             # With check-quorum a leader that is cut off steps down almost before it is overtaken.
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     check_quorum=False, faults=("one way", "isolate leader", "partition"),
                     fault_every_ms=800, think_ms=10, clients=8,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from jepsen_like.mutants import situations
-from jepsen_like.mutants.mutant import REGRESSIONS, Mutant, OneTest, Patch, Simulated, scenario
+from jepsen_like.mutants.mutant import REGRESSIONS, Mutant, OneTest, Patch, SimRuns, scenario
 from jepsen_like.mutants.situations import CALM
 from kvraft.core.raft import election
 from kvraft.core.raft.core import RaftCore
@@ -63,7 +63,7 @@ MUTANTS: Final = (
         "has run ahead is never taken back.",
         "lower-term append ignored under CheckQuorum", _lower_term_append_ignored,
         (
-            Simulated(
+            SimRuns(
                 CALM._replace(pre_vote=False),
                 "did not agree|no 20 writes",
                 script=situations.FOLLOWER_RUNS_AHEAD,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from jepsen_like.mutants import situations
-from jepsen_like.mutants.mutant import Mutant, Patch, Simulated, scenario
+from jepsen_like.mutants.mutant import Mutant, Patch, SimRuns, scenario
 from jepsen_like.mutants.situations import CALM, CHANGING, CUTS
 from kvraft.core.raft import confchange, replication
 from kvraft.core.raft.core import RaftCore, Role
@@ -122,7 +122,7 @@ MUTANTS: Final = (
         "",
         _learner_counts,
         (
-            Simulated(CALM, FORKED, script=situations.CUT_OFF_WITH_A_LEARNER),
+            SimRuns(CALM, FORKED, script=situations.CUT_OFF_WITH_A_LEARNER),
             scenario("membership_learner_counts_for_nothing", "expect 1 commit"),
         ),
     ),
@@ -132,7 +132,7 @@ MUTANTS: Final = (
         "",
         _removed_member_counts,
         (
-            Simulated(
+            SimRuns(
                 CALM._replace(members=4), FORKED, script=situations.CUT_OFF_WITH_A_REMOVED_MEMBER
             ),
             scenario("membership_removed_member_does_not_count", "expect 1 commit", blind=True),
@@ -143,7 +143,7 @@ MUTANTS: Final = (
         "A fresh leader changes the membership, though an older change may still be undone.",
         "membership change by a fresh leader", _change_before_own_commit,
         (
-            Simulated(
+            SimRuns(
                 CHANGING._replace(
                     change_every_ms=60, faults=(*CUTS, "kill leader"), strict_reconfig=False,
                     max_append_bytes=300,
@@ -159,7 +159,7 @@ MUTANTS: Final = (
         "change repeated", "A repeated membership change is taken for a new one.", "",
         _change_repeated,
         (
-            Simulated(
+            SimRuns(
                 CHANGING._replace(
                     faults=("loss", "duplicate", "clog", "reorder"), fault_every_ms=150
                 ),
@@ -173,7 +173,7 @@ MUTANTS: Final = (
         "",
         _leaves_at_once,
         (
-            Simulated(
+            SimRuns(
                 CALM._replace(members=2, clients=2, think_ms=400),
                 "no 20 writes|did not agree",
                 script=situations.REMOVED_BEFORE_A_POWER_CUT,

@@ -17,7 +17,7 @@ Patch = tuple[Any, str, Any]
 """Owner (module or class), name of the attribute, and what takes its place."""
 
 
-class Simulated(NamedTuple):
+class SimRuns(NamedTuple):
     """Runs of the simulator; one of the seeds has to end as expected."""
 
     config: SimConfig
@@ -51,7 +51,7 @@ class OneTest(NamedTuple):
     """Whether the core's own invariants are off: only what the mistake leads to catches it."""
 
 
-class Staged(NamedTuple):
+class ProcessRun(NamedTuple):
     """A stage of the campaign on real processes."""
 
     fault: str
@@ -62,7 +62,7 @@ class Staged(NamedTuple):
     """Of load."""
 
 
-NamedRun = Simulated | LayerRuns | OneTest | Staged
+NamedRun = SimRuns | LayerRuns | OneTest | ProcessRun
 
 
 class Mutant(NamedTuple):
@@ -78,7 +78,7 @@ class Mutant(NamedTuple):
     """Each of them catches it by itself."""
 
 
-def plant(patches: Callable[[], list[Patch]]) -> list[Patch]:
+def apply_patches(patches: Callable[[], list[Patch]]) -> list[Patch]:
     """Change the production code for good; returns the patches that would undo it."""
     made = patches()
     kept = [(owner, name, owner.__dict__[name]) for owner, name, _ in made]
@@ -88,9 +88,9 @@ def plant(patches: Callable[[], list[Patch]]) -> list[Patch]:
 
 
 @contextmanager
-def planted(patches: Callable[[], list[Patch]]) -> Iterator[None]:
+def patched(patches: Callable[[], list[Patch]]) -> Iterator[None]:
     """The production code with these patches."""
-    kept = plant(patches)
+    kept = apply_patches(patches)
     try:
         yield
     finally:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated
+from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, SimRuns
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.config import OBSERVER_FAULTS
 from kvraft.core.raft.message import Heartbeat
@@ -129,21 +129,21 @@ def _trusts_heartbeats() -> list[Patch]:
 MUTANTS: Final = (
     Mutant(
         "feed what is not applied", "A source sends entries that may still be taken back.", "",
-        _sends_what_is_not_applied, (Simulated(OBSERVED, "but no member has applied more"),),
+        _sends_what_is_not_applied, (SimRuns(OBSERVED, "but no member has applied more"),),
     ),
     Mutant(
         "go on one entry late", "An observer that comes back is sent all but the next entry.", "",
-        _goes_on_too_late, (Simulated(OBSERVED, "is fed wrongly"),),
+        _goes_on_too_late, (SimRuns(OBSERVED, "is fed wrongly"),),
     ),
     Mutant(
         "changes lost during a snapshot",
         "What is applied while an observer gets a snapshot is never sent to it.", "",
-        _forgets_changes_during_a_snapshot, (Simulated(OBSERVED, "is fed wrongly"),),
+        _forgets_changes_during_a_snapshot, (SimRuns(OBSERVED, "is fed wrongly"),),
     ),
     Mutant(
         "answer before it shows",
         "A write through an observer is answered before the observer shows it.", "",
-        _answers_too_early, (Simulated(OBSERVED, "yet comes before it"),),
+        _answers_too_early, (SimRuns(OBSERVED, "yet comes before it"),),
     ),
     Mutant(
         "observers in a circle", "Observers that follow each other take that for a source.", "",
@@ -170,15 +170,15 @@ MUTANTS: Final = (
     Mutant(
         "history by index and term",
         "A source takes an observer with a matching index and term for one of its own history.", "",
-        _trusts_index_and_term, (Simulated(REPLACED, "is no prefix of the cluster's"),),
+        _trusts_index_and_term, (SimRuns(REPLACED, "is no prefix of the cluster's"),),
     ),
     Mutant(
         "current by heartbeat",
         "A member that knows a leader tells its observers that they are current.", "",
-        _trusts_heartbeats, (Simulated(STALE_SOURCES, "was committed before"),),
+        _trusts_heartbeats, (SimRuns(STALE_SOURCES, "was committed before"),),
     ),
     Mutant(
         "observer expires keys", "An observer lets keys expire by a clock of its own.", "",
-        _expires_by_itself, (Simulated(OBSERVED, "differ"),),
+        _expires_by_itself, (SimRuns(OBSERVED, "differ"),),
     ),
 )  # fmt: skip

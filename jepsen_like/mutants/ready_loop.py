@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, Patch, Simulated
+from jepsen_like.mutants.mutant import Mutant, Patch, SimRuns
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.storage import Storage
@@ -100,37 +100,37 @@ _FULL: Final = ROUGH._replace(faults=("full disk", "power", "power everywhere"),
 MUTANTS: Final = (
     Mutant(
         "saved by submitting", "What was given to the disk counts as durable.", "",
-        _saved_by_submitting, (Simulated(ROUGH, _LOST),),
+        _saved_by_submitting, (SimRuns(ROUGH, _LOST),),
     ),
     Mutant(
         "written without sync", "Batches are written, but not synced.", "",
-        _written_without_sync, (Simulated(ROUGH, _LOST),),
+        _written_without_sync, (SimRuns(ROUGH, _LOST),),
     ),
     Mutant(
         "votes without sync", "A batch without entries is not synced, though it holds a vote.", "",
-        _votes_without_sync, (Simulated(ROUGH, _LOST + "|by a vote not saved"),),
+        _votes_without_sync, (SimRuns(ROUGH, _LOST + "|by a vote not saved"),),
     ),
     Mutant(
         "full disk believed", "What found no space counts as durable.", "",
-        _full_disk_believed, (Simulated(_FULL, _LOST + "|do not follow log end"),),
+        _full_disk_believed, (SimRuns(_FULL, _LOST + "|do not follow log end"),),
     ),
     Mutant(
         "broken disk believed", "A batch whose sync has failed counts as durable.", "",
         _broken_disk_believed,
-        (Simulated(_FULL._replace(faults=("failed sync", "power", "power everywhere")), _LOST),),
+        (SimRuns(_FULL._replace(faults=("failed sync", "power", "power everywhere")), _LOST),),
     ),
     Mutant(
         "given up on a full disk", "A write that found no space is not tried again.", "",
         _given_up_on_a_full_disk,
-        (Simulated(_FULL._replace(faults=("full disk",)), _STILL),),
+        (SimRuns(_FULL._replace(faults=("full disk",)), _STILL),),
     ),
     Mutant(
         "received snapshot not adopted", "The log goes on as if no snapshot had come.", "",
         _received_snapshot_not_adopted,
-        (Simulated(ROUGH._replace(snapshot_count=20), _LOST + "|do not follow log end"),),
+        (SimRuns(ROUGH._replace(snapshot_count=20), _LOST + "|do not follow log end"),),
     ),
     Mutant(
         "promises kept back", "Frames that waited for the disk never leave.", "",
-        _promises_kept_back, (Simulated(ROUGH, _STILL),),
+        _promises_kept_back, (SimRuns(ROUGH, _STILL),),
     ),
 )  # fmt: skip

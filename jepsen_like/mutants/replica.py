@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import REGRESSIONS, Mutant, OneTest, Patch, Simulated, Staged
+from jepsen_like.mutants.mutant import REGRESSIONS, Mutant, OneTest, Patch, ProcessRun, SimRuns
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.entry import EntryKind
@@ -126,20 +126,20 @@ MUTANTS: Final = (
         "local read as quorum read", "quorum=true is served from the local state.", "",
         _local_read_as_quorum_read,
         (
-            Simulated(ROUGH, "comes before it"),
-            Staged("pause the leader", 3, "comes before it"),
+            SimRuns(ROUGH, "comes before it"),
+            ProcessRun("pause the leader", 3, "comes before it"),
         ),
     ),
     Mutant(
         "apply twice", "An entry is applied twice at a change of leader.", "", _apply_twice,
-        (Simulated(ROUGH, "store index|comes before it|the model says"),),
+        (SimRuns(ROUGH, "store index|comes before it|the model says"),),
     ),
     Mutant(
         "uncertain retry",
         "A forwarded write is proposed again while the first copy may be in the log.", "",
         _retry_uncertain_forward,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     faults=("kill leader", "isolate leader"), fault_every_ms=250, think_ms=10
                 ),
@@ -151,7 +151,7 @@ MUTANTS: Final = (
         "session outlives its term", "A follower goes on with the session of its leader's last "
         "term, and is refused for ever.", "", _session_outlives_term,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(faults=("isolate leader", "pause", "kill leader")), "did not serve"
             ),
         ),
@@ -160,13 +160,13 @@ MUTANTS: Final = (
         "answered write proposed",
         "A write that was given up before a leader got it is proposed all the same.", "",
         _answered_write_proposed,
-        (Simulated(ROUGH._replace(request_timeout_ms=200), "answered failed, yet applied"),),
+        (SimRuns(ROUGH._replace(request_timeout_ms=200), "answered failed, yet applied"),),
     ),
     Mutant(
         "late answer to a read", "An answer to reads that were given up counts for later ones.", "",
         _late_answer_to_a_read,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     request_timeout_ms=200, think_ms=10, clients=8, proof_share=0.5,
                     faults=("delay", "clog", "slow link"),
@@ -178,13 +178,13 @@ MUTANTS: Final = (
     Mutant(
         "timeout called definite", "A write that timed out is answered as certainly not done.", "",
         _timeout_called_definite,
-        (Simulated(ROUGH._replace(request_timeout_ms=300), "answered failed, yet applied"),),
+        (SimRuns(ROUGH._replace(request_timeout_ms=300), "answered failed, yet applied"),),
     ),
     Mutant(
         "expire by local clock", "The time of the log is taken from the wall clock.",
         "expiry by a fast clock", _expiry_by_local_clock,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(faults=("wall jump", "kill leader")),
                 r"expired (after|\d+\.\d+ s late)",
             ),),
@@ -204,7 +204,7 @@ MUTANTS: Final = (
         "serve while replaying", "A restarted member serves before it has applied what it knew.",
         "state served while replaying", _serve_while_replaying,
         (
-            Simulated(ROUGH, "serves at log index"),
+            SimRuns(ROUGH, "serves at log index"),
             OneTest(
                 "tests/core/replica/test_replica.py"
                 "::test_a_member_is_ready_when_what_it_knew_is_applied",
@@ -218,7 +218,7 @@ MUTANTS: Final = (
         "A write is made that users and roles allowed as they were at a member that was away.", "",
         _old_judgement_counts,
         (
-            Simulated(ROUGH._replace(auth_every_ms=200), "was judged by"),
+            SimRuns(ROUGH._replace(auth_every_ms=200), "was judged by"),
             OneTest(
                 "tests/core/replica/test_authorization.py::"
                 "test_a_member_that_was_cut_off_writes_nothing_by_old_records",
@@ -231,7 +231,7 @@ MUTANTS: Final = (
         "A new leader does not know that users or roles are changed in the log that it inherited.",
         "", _inherited_changes_unknown,
         (
-            Simulated(ROUGH._replace(auth_every_ms=200), "was judged by"),
+            SimRuns(ROUGH._replace(auth_every_ms=200), "was judged by"),
             OneTest(
                 "tests/core/replica/test_authorization.py::"
                 "test_a_new_leader_trusts_no_judgement_from_before_its_time",

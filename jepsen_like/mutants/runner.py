@@ -27,9 +27,9 @@ from jepsen_like.mutants.mutant import (
     NamedRun,
     OneTest,
     Patch,
-    Simulated,
-    Staged,
-    planted,
+    ProcessRun,
+    SimRuns,
+    patched,
 )
 from jepsen_like.sim.layers.command import run_layer
 from jepsen_like.sim.run import Run
@@ -51,26 +51,28 @@ class MutantVerdict(NamedTuple):
     seconds: float
 
 
-class TooLong(Exception):
+class RunTimeout(Exception):
     """A run did not end."""
 
 
-StageRunner = Callable[[Mutant, Staged], tuple[str, bool, str]]
+StageRunner = Callable[[Mutant, ProcessRun], tuple[str, bool, str]]
 """Runs a mutant on real members; see `campaign.mutants`."""
 
 
-def hunt(mutant: Mutant, try_stage: StageRunner | None = None) -> list[MutantVerdict]:
+def run_mutant(mutant: Mutant, try_stage: StageRunner | None = None) -> list[MutantVerdict]:
     """Try a mutant's runs in this process or, given `try_stage`, those on real members."""
-    runs = [run for run in mutant.caught_by if isinstance(run, Staged) == (try_stage is not None)]
-    return [_judge(mutant, run, try_stage) for run in runs]
+    runs = [
+        run for run in mutant.caught_by if isinstance(run, ProcessRun) == (try_stage is not None)
+    ]
+    return [_check(mutant, run, try_stage) for run in runs]
 
 
 def describe(run: NamedRun) -> str:
-    if isinstance(run, Simulated):
+    if isinstance(run, SimRuns):
         return "simulator"
     if isinstance(run, LayerRuns):
         return f"fates, {run.layer}"
-    if isinstance(run, Staged):
+    if isinstance(run, ProcessRun):
         return f"real processes: {run.fault}, {run.members} members"
     path, _, function = run.test.partition("::")
     values = ", ".join(str(argument) for argument in run.arguments)
@@ -79,28 +81,28 @@ def describe(run: NamedRun) -> str:
     return f"{path}::{function}" + (f"[{values}]" if values else "")
 
 
-def _judge(mutant: Mutant, run: NamedRun, try_stage: StageRunner | None) -> MutantVerdict:
+def _check(mutant: Mutant, run: NamedRun, try_stage: StageRunner | None) -> MutantVerdict:
     began = time.monotonic()
     try:
-        with _limited():
-            if isinstance(run, Simulated | LayerRuns):
+        with _time_limit():
+            if isinstance(run, SimRuns | LayerRuns):
                 where, caught, verdict = _try_seeds(mutant.patches, run)
-            elif isinstance(run, Staged):
+            elif isinstance(run, ProcessRun):
                 assert try_stage is not None
                 where, caught, verdict = try_stage(mutant, run)
             else:
                 where, caught, verdict = _call(mutant.patches, run)
-    except TooLong:
+    except RunTimeout:
         where, caught, verdict = describe(run), False, f"no end within {RUN_LIMIT_S} s"
     return MutantVerdict(mutant.name, where, caught, verdict, time.monotonic() - began)
 
 
 @contextmanager
-def _limited() -> Iterator[None]:
+def _time_limit() -> Iterator[None]:
     """Raise TooLong in the main thread when the time is up."""
 
     def ring(_: int, __: FrameType | None) -> None:
-        raise TooLong
+        raise RunTimeout
 
     before = signal.signal(signal.SIGALRM, ring)
     signal.alarm(RUN_LIMIT_S)
@@ -115,12 +117,12 @@ def _limited() -> Iterator[None]:
 
 
 def _try_seeds(
-    patches: Callable[[], list[Patch]], run: Simulated | LayerRuns
+    patches: Callable[[], list[Patch]], run: SimRuns | LayerRuns
 ) -> tuple[str, bool, str]:
     """Try seeds until one ends as expected; then the same one must pass without the mistake."""
     last = "survived"
     for seed in range(1, run.seeds + 1):
-        with planted(patches):
+        with patched(patches):
             failure = _failure_of(run, seed)
         if not failure:
             continue
@@ -135,7 +137,7 @@ def _try_seeds(
     return f"{describe(run)}, seeds 1-{run.seeds}", False, last
 
 
-def _failure_of(run: Simulated | LayerRuns, seed: int) -> str:
+def _failure_of(run: SimRuns | LayerRuns, seed: int) -> str:
     if isinstance(run, LayerRuns):
         return run_layer(run.layer, seed).failure
     return Run(seed, run.config, run.script or None).execute().failure
@@ -149,7 +151,7 @@ def _call(patches: Callable[[], list[Patch]], run: OneTest) -> tuple[str, bool, 
     clean = _failure(function, run.arguments)
     if clean:
         return describe(run), False, f"fails without the mistake: {clean}"
-    with planted(patches), planted(_without_invariants if run.blind else list):
+    with patched(patches), patched(_without_invariants if run.blind else list):
         verdict = _failure(function, run.arguments)
     caught = verdict.startswith(VERDICTS) and re.search(run.expects, verdict) is not None
     return describe(run), caught, verdict or "survived"
@@ -172,12 +174,12 @@ def _failure(function: Callable[..., Any], arguments: tuple[Any, ...]) -> str:
     """How a test ends: empty if it passes, else the error and the line of the test that failed."""
     try:
         _run(function, arguments)
-    except TooLong:
+    except RunTimeout:
         raise
     except BaseException as error:  # pytest's own failures are no Exceptions
         if isinstance(error, KeyboardInterrupt | SystemExit):
             raise
-        return _told(error)
+        return _describe_error(error)
     return ""
 
 
@@ -191,7 +193,7 @@ def _run(function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
             asyncio.run(result)
 
 
-def _told(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     """The error's kind and text, its notes, and the innermost line of a test that it came from."""
     text = str(error).splitlines()
     parts = [f"{type(error).__name__}: {text[0] if text else ''}".rstrip(": ")]

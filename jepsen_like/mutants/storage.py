@@ -6,7 +6,7 @@ import errno
 from collections.abc import Sequence
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated, Staged, power_cuts
+from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, ProcessRun, SimRuns, power_cuts
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.lossy_files import LossyFiles
@@ -177,24 +177,24 @@ MUTANTS: Final = (
     Mutant(
         "cut at first bad crc", "Damage in the middle is taken for a torn end.", "",
         _cut_at_first_bad_crc,
-        (Simulated(ROUGH._replace(faults=("bit flip", "kill")), "recovered less"),),
+        (SimRuns(ROUGH._replace(faults=("bit flip", "kill")), "recovered less"),),
     ),
     Mutant(
         "no sync", "Files are never synced.", "", _no_sync,
         (
-            Simulated(ROUGH, "refuses its undamaged disk|recovered less"),
-            Staged("power cut of everybody", 3, "nothing was changed|^(order|replay|reads): "),
+            SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),
+            ProcessRun("power cut of everybody", 3, "nothing was changed|^(order|replay|reads): "),
         ),
     ),
     Mutant(
         "no directory sync", "New names are never synced.", "", _no_directory_sync,
-        (Simulated(ROUGH, "refuses its undamaged disk|recovered less"),),
+        (SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),),
     ),
     Mutant(
         "failed sync repeated", "A failed sync is tried again and believed.", "",
         _failed_sync_repeated,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     faults=("failed sync", "power", "power everywhere"), fault_every_ms=200
                 ),
@@ -206,7 +206,7 @@ MUTANTS: Final = (
         "sync without space believed", "What a full disk refused to sync counts as durable.", "",
         _sync_without_space_believed,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     faults=("full disk", "power", "power everywhere"), fault_every_ms=200
                 ),

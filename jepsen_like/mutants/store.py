@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, Simulated, Staged
+from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, ProcessRun, SimRuns
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.store import watch
 from kvraft.core.store.codec import Restorer
@@ -93,14 +93,14 @@ MUTANTS: Final = (
         "drop an event on overflow", "A full watch queue loses events in silence.", "",
         _drop_on_overflow,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(
                     faults=(), slow_watch_share=0.5, watch_share=0.2, think_ms=10, clients=5,
                     safety_ms=3_000,
                 ),
                 "delivered index .* owed is|was never delivered",
             ),
-            Staged("pause one", 3, "left out|was never delivered|owed is"),
+            ProcessRun("pause one", 3, "left out|was never delivered|owed is"),
         ),
     ),
     Mutant(
@@ -121,13 +121,13 @@ MUTANTS: Final = (
     ),
     Mutant(
         "compare ignored", "A compare-and-swap always swaps.", "", _compare_ignored,
-        (Simulated(ROUGH, "store index|the model says"),),
+        (SimRuns(ROUGH, "store index|the model says"),),
     ),
     Mutant(
         "snapshot without history", "Watchers miss events after a restore.", "",
         _snapshot_without_history,
         (
-            Simulated(
+            SimRuns(
                 ROUGH._replace(digest_every=1 << 30),
                 "stores of members|history refused|never delivered|owed is",
             ),
@@ -136,16 +136,16 @@ MUTANTS: Final = (
     Mutant(
         "expired directory unnoticed", "Who watches a key is not told when its directory expires.",
         "", _expired_directory_unnoticed,
-        (Simulated(ROUGH._replace(watch_share=0.2), "never delivered|owed is"),),
+        (SimRuns(ROUGH._replace(watch_share=0.2), "never delivered|owed is"),),
     ),
     Mutant(
         "told of what never was", "Watchers of absent keys are told of the end of a directory.",
         "", lambda: [(watch, "_exists", lambda node, names: True)],
-        (Simulated(ROUGH._replace(watch_share=0.2), "owed is"),),
+        (SimRuns(ROUGH._replace(watch_share=0.2), "owed is"),),
     ),
     Mutant(
         "created again at its end", "A removal shows the last change as the creation.", "",
         _created_again_at_its_end,
-        (Simulated(ROUGH, "store index .* shows"),),
+        (SimRuns(ROUGH, "store index .* shows"),),
     ),
 )  # fmt: skip

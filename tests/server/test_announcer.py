@@ -11,7 +11,7 @@ from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.lib.versions import Downgrade
 from kvraft.server import announcer
 from kvraft.server.announcer import Announcer
-from tests.core.replica.replicas import Cluster, Told
+from tests.core.replica.replicas import Cluster, Completion
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def test_members_come_move_and_go(lines: pytest.LogCaptureFixture) -> None:
         MemberChange(ChangeKind.UPDATE, 1, ("http://a:1", "http://b:1")),
         MemberChange(ChangeKind.REMOVE, 3),
     )
-    done: list[Told] = []
+    done: list[Completion] = []
     for change in changes:
         done.append(cluster.change(1, change))
         cluster.tick()

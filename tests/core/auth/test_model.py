@@ -16,7 +16,7 @@ from kvraft.core.auth.model import Access, AuthError, Role, User
 HASH = "$2a$10$new"
 
 
-def refusal(ask: Callable[..., object], *what: object) -> tuple[int, str]:
+def rejection(ask: Callable[..., object], *what: object) -> tuple[int, str]:
     with pytest.raises(AuthError) as error:
         ask(*what)
     return error.value.status, error.value.text
@@ -54,7 +54,7 @@ def put_role(old: Role | None, document: str, name: str = "r") -> Role:
     ],
 )
 def test_malformed_users(body: bytes) -> None:
-    assert refusal(model.requested_user, body, "u") == (400, "Invalid JSON in request body.")
+    assert rejection(model.requested_user, body, "u") == (400, "Invalid JSON in request body.")
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_malformed_users(body: bytes) -> None:
     ],
 )
 def test_malformed_roles(body: bytes) -> None:
-    assert refusal(model.requested_role, body, "r") == (400, "Invalid JSON in request body.")
+    assert rejection(model.requested_role, body, "r") == (400, "Invalid JSON in request body.")
 
 
 def test_documents_are_read_as_go_reads_them() -> None:
@@ -125,14 +125,14 @@ def test_repeated_fields_cost_what_they_are_long() -> None:
 
 @pytest.mark.parametrize("body", [b"{}", b"null", b'{"user":"x"}', b'{"user":""}', b'{"user":"U"}'])
 def test_the_name_of_a_user_stands_in_both_places(body: bytes) -> None:
-    assert refusal(model.requested_user, body, "u") == (
+    assert rejection(model.requested_user, body, "u") == (
         400,
         "User JSON name does not match the name in the URL",
     )
 
 
 def test_the_name_of_a_role_stands_in_both_places() -> None:
-    assert refusal(model.requested_role, b'{"role":"x"}', "r") == (
+    assert rejection(model.requested_role, b'{"role":"x"}', "r") == (
         400,
         "Role JSON name does not match the name in the URL",
     )
@@ -223,7 +223,7 @@ EMPTY = "auth: Cannot create user u with an empty password"
 )
 def test_user_is_refused(exists: bool, document: str, status: int, text: str) -> None:
     old = User("u", "old", ("r1", "r2")) if exists else None
-    assert refusal(put_user, old, document) == (status, text)
+    assert rejection(put_user, old, document) == (status, text)
 
 
 def test_the_first_update_of_a_user_without_roles_changes_null_to_a_list() -> None:
@@ -337,14 +337,14 @@ BOTH = "Role JSON contains both permissions and grant/revoke"
     ],
 )
 def test_role_is_refused(old: Role | None, document: str, status: int, text: str) -> None:
-    assert refusal(put_role, old, document) == (status, text)
+    assert rejection(put_role, old, document) == (status, text)
 
 
 @pytest.mark.parametrize(
     "document", ['{"role":"root"}', '{"role":"root","grant":{"kv":{"read":["/a"]}}}']
 )
 def test_role_root_cannot_be_touched(document: str) -> None:
-    assert refusal(put_role, None, document, "root") == (403, ROOT_ROLE)
+    assert rejection(put_role, None, document, "root") == (403, ROOT_ROLE)
 
 
 # --- what is stored and shown ------------------------------------------------------------------

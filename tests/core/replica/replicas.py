@@ -54,7 +54,7 @@ def settings(number: int, **changes: Any) -> ReplicaSettings:
     return plain._replace(**changes)
 
 
-class Told:
+class Completion:
     """Takes the outcome of `propose` or `read_barrier`; a second one is an error."""
 
     def __init__(self) -> None:
@@ -70,7 +70,7 @@ class Told:
         return self.outcomes[0]
 
     @property
-    def refusal(self) -> Unavailable:
+    def unavailable(self) -> Unavailable:
         assert isinstance(self.outcome, Unavailable), self.outcome
         return self.outcome
 
@@ -167,22 +167,24 @@ class Cluster:
     def heal(self) -> None:
         self.drop = lambda _: False
 
-    def put(self, number: int, path: bytes, value: bytes = b"v", ttl: int | None = None) -> Told:
+    def put(
+        self, number: int, path: bytes, value: bytes = b"v", ttl: int | None = None
+    ) -> Completion:
         """Propose a write at this member; nothing is done yet."""
-        told = Told()
-        self[number].propose(Request(Op.SET, path, value, ttl_seconds=ttl), told)
-        return told
+        done = Completion()
+        self[number].propose(Request(Op.SET, path, value, ttl_seconds=ttl), done)
+        return done
 
-    def change(self, number: int, change: MemberChange) -> Told:
+    def change(self, number: int, change: MemberChange) -> Completion:
         """Ask this member for a change of the membership; nothing is done yet."""
-        told = Told()
-        self[number].change_membership(change, told)
-        return told
+        done = Completion()
+        self[number].change_membership(change, done)
+        return done
 
-    def add(self, number: int, url: str) -> Told:
+    def add(self, number: int, url: str) -> Completion:
         return self.change(number, MemberChange(ChangeKind.ADD, 0, (url,)))
 
-    def remove(self, number: int, member: int) -> Told:
+    def remove(self, number: int, member: int) -> Completion:
         return self.change(number, MemberChange(ChangeKind.REMOVE, member))
 
     def join(self, member: int, name: str, **changes: Any) -> Replica:
@@ -217,10 +219,10 @@ class Cluster:
             self.machines.get(number),
         )
 
-    def read(self, number: int) -> Told:
-        told = Told()
-        self[number].read_barrier(told)
-        return told
+    def read(self, number: int) -> Completion:
+        done = Completion()
+        self[number].read_barrier(done)
+        return done
 
     def value(self, number: int, path: bytes) -> bytes | None:
         """The value at `path` in this member's store."""

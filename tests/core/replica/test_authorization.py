@@ -15,7 +15,7 @@ from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
-from tests.core.replica.replicas import Cluster, Told, led_by_one
+from tests.core.replica.replicas import Cluster, Completion, led_by_one
 
 GUEST_ROLE = role_record(GUEST)
 
@@ -39,16 +39,18 @@ class FakeAuthorizer:
 
 def put_record(cluster: Cluster, name: bytes, value: bytes = b"true") -> None:
     """Change a record at member 1, and have it committed."""
-    told = Told()
-    cluster[1].propose(Request.put_record(name, value), told)
+    done = Completion()
+    cluster[1].propose(Request.put_record(name, value), done)
     cluster.settle()
-    assert isinstance(told.outcome, Event)
+    assert isinstance(done.outcome, Event)
 
 
-def write(cluster: Cluster, number: int, authorizer: FakeAuthorizer, path: bytes = b"/a") -> Told:
-    told = Told()
-    cluster[number].propose(Request(Op.SET, path, b"v"), told, authorizer)
-    return told
+def write(
+    cluster: Cluster, number: int, authorizer: FakeAuthorizer, path: bytes = b"/a"
+) -> Completion:
+    done = Completion()
+    cluster[number].propose(Request(Op.SET, path, b"v"), done, authorizer)
+    return done
 
 
 @pytest.mark.parametrize("asked", [1, 2])
@@ -57,9 +59,9 @@ def test_a_write_that_was_judged_by_the_newest_records_is_made_at_once(asked: in
     put_record(cluster, SWITCH)
     cluster.tick()
     authorizer = FakeAuthorizer()
-    told = write(cluster, asked, authorizer)
+    done = write(cluster, asked, authorizer)
     cluster.tick()
-    assert isinstance(told.outcome, Event)
+    assert isinstance(done.outcome, Event)
     assert authorizer.requests == []
 
 
@@ -68,13 +70,13 @@ def test_a_member_that_was_cut_off_writes_nothing_by_old_records() -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
     authorizer = FakeAuthorizer()
-    told = write(cluster, 3, authorizer)
+    done = write(cluster, 3, authorizer)
     authorizer.open = False
     cluster.heal()
     cluster.tick(5)
     assert authorizer.requests == [Request(Op.SET, b"/a", b"v")]
     assert cluster[3].store.get_record(SWITCH) == b"true", "it is asked when it can know better"
-    assert told.outcomes == [], "the authorizer has responded"
+    assert done.outcomes == [], "the authorizer has responded"
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [None] * 3
     assert len(cluster[3].proposals) == 0
 
@@ -82,29 +84,29 @@ def test_a_member_that_was_cut_off_writes_nothing_by_old_records() -> None:
 def test_the_leaders_own_clients_are_judged_alike(cluster: Cluster) -> None:
     """Its log holds a change that is not committed yet."""
     cluster.isolate(1)
-    changed = Told()
+    changed = Completion()
     cluster[1].propose(Request.put_record(SWITCH, b"true"), changed)
     authorizer = FakeAuthorizer()
     authorizer.open = False
-    told = write(cluster, 1, authorizer)
+    done = write(cluster, 1, authorizer)
     cluster.settle()
     assert authorizer.requests == []
     cluster.heal()
     cluster.tick(2)
     assert isinstance(changed.outcome, Event)
     assert len(authorizer.requests) == 1
-    assert told.outcomes == []
+    assert done.outcomes == []
     assert cluster.value(1, b"/a") is None
 
 
 def test_a_judgement_waits_for_the_change_however_slow_the_disks_are(cluster: Cluster) -> None:
     """No reauthorization happens while the records are still the old ones."""
     cluster.slow = {2, 3}
-    changed = Told()
+    changed = Completion()
     cluster[1].propose(Request.put_record(SWITCH, b"true"), changed)
     cluster.settle()
     authorizer = FakeAuthorizer()
-    told = write(cluster, 2, authorizer)
+    done = write(cluster, 2, authorizer)
     cluster.tick(5)
     assert authorizer.requests == []
     cluster.slow = set()
@@ -113,7 +115,7 @@ def test_a_judgement_waits_for_the_change_however_slow_the_disks_are(cluster: Cl
     cluster.tick(2)
     assert len(authorizer.requests) == 1
     assert isinstance(changed.outcome, Event)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(done.outcome, Event)
 
 
 def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
@@ -122,7 +124,7 @@ def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
     cluster.drop = lambda frame: 3 in frame[:2]
     put_record(cluster, SWITCH)
     authorizer = FakeAuthorizer()
-    told = write(cluster, 3, authorizer)
+    done = write(cluster, 3, authorizer)
     cluster[1].core.transfer_leadership(2)
     cluster.settle()
     assert cluster[2].core.role is Role.LEADER
@@ -130,7 +132,7 @@ def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
     cluster.heal()
     cluster.tick(5)
     assert len(authorizer.requests) == 1
-    assert told.outcomes == []
+    assert done.outcomes == []
 
 
 @pytest.mark.parametrize(
@@ -151,55 +153,55 @@ def test_only_what_was_looked_at_counts(auth_records: int, record: bytes, outdat
     cluster.isolate(3)
     put_record(cluster, record)
     authorizer = FakeAuthorizer(auth_records)
-    told = write(cluster, 3, authorizer)
+    done = write(cluster, 3, authorizer)
     cluster.heal()
     cluster.tick(5)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(done.outcome, Event)
     assert [cluster.value(number, b"/a") for number in (1, 2, 3)] == [b"v"] * 3
     assert len(authorizer.requests) == outdated
 
 
 def test_a_change_of_auth_is_the_last_of_its_batch(cluster: Cluster) -> None:
-    changed = Told()
+    changed = Completion()
     cluster[2].propose(Request.put_record(SWITCH, b"true"), changed)
     authorizer = FakeAuthorizer()
     authorizer.open = False
-    told = write(cluster, 2, authorizer)
+    done = write(cluster, 2, authorizer)
     cluster.tick(5)
     assert isinstance(changed.outcome, Event)
     assert len(authorizer.requests) == 1
-    assert told.outcomes == []
+    assert done.outcomes == []
 
 
 def test_the_programs_own_writes_need_no_judge(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    told = cluster.put(3, b"/a")
+    done = cluster.put(3, b"/a")
     cluster.heal()
     cluster.tick(5)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(done.outcome, Event)
 
 
 def test_members_are_changed_by_the_newest_records_only(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
-    authorizer, told = FakeAuthorizer(), Told()
+    authorizer, done = FakeAuthorizer(), Completion()
     addition = MemberChange(ChangeKind.ADD, 0, ("http://127.0.0.1:1",))
-    cluster[3].change_membership(addition, told, authorizer)
+    cluster[3].change_membership(addition, done, authorizer)
     authorizer.open = False
     cluster.heal()
     cluster.tick(5)
     assert authorizer.requests == [None]
-    assert told.outcomes == []
+    assert done.outcomes == []
     assert len(cluster[1].members) == 3
     authorizer.open = True
     cluster.isolate(3)
     put_record(cluster, SWITCH, b"false")
-    cluster[3].change_membership(addition, told, authorizer)
+    cluster[3].change_membership(addition, done, authorizer)
     cluster.heal()
     cluster.tick(5)
     assert authorizer.requests == [None, None]
-    assert told.outcome.peer_urls == ("http://127.0.0.1:1",)
+    assert done.outcome.peer_urls == ("http://127.0.0.1:1",)
 
 
 def test_a_write_keeps_its_deadline_while_it_is_judged_again(cluster: Cluster) -> None:
@@ -207,15 +209,15 @@ def test_a_write_keeps_its_deadline_while_it_is_judged_again(cluster: Cluster) -
     put_record(cluster, SWITCH)
     authorizer = FakeAuthorizer()
     authorizer.later = []
-    told = write(cluster, 3, authorizer)
+    done = write(cluster, 3, authorizer)
     cluster.heal()
     cluster.tick(5)
     cluster.isolate(3)
     cluster.tick(60)
     authorizer.later[0]()
-    assert told.outcomes == []
+    assert done.outcomes == []
     cluster.tick(10)
-    assert told.refusal.definite
+    assert done.unavailable.definite
     assert len(cluster[3].proposals) == 0
 
 

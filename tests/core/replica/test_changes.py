@@ -32,7 +32,7 @@ from tests.core.replica.replicas import (
     ELECTION_TICKS,
     TIMEOUT_TICKS,
     Cluster,
-    Told,
+    Completion,
     infos,
     led_by_one,
 )
@@ -48,14 +48,14 @@ def changes_in(cluster: Cluster, number: int) -> list[ConfChangeKind]:
     return [ConfChangeKind(kind) for kind in kinds if kind != ConfChangeKind.ADD_VOTER]
 
 
-def added(told: Told) -> MemberInfo:
-    assert isinstance(told.outcome, MemberInfo), told.outcome
-    return told.outcome
+def added(done: Completion) -> MemberInfo:
+    assert isinstance(done.outcome, MemberInfo), done.outcome
+    return done.outcome
 
 
-def refused(told: Told) -> ChangeRejection:
-    assert isinstance(told.outcome, MemberChangeError), told.outcome
-    return told.outcome.reason
+def rejected(done: Completion) -> ChangeRejection:
+    assert isinstance(done.outcome, MemberChangeError), done.outcome
+    return done.outcome.reason
 
 
 # --- what a change does ------------------------------------------------------------------
@@ -64,9 +64,9 @@ def refused(told: Told) -> ChangeRejection:
 @pytest.mark.parametrize("via", [1, 2])
 def test_adding(cluster: Cluster, via: int) -> None:
     index = cluster[1].store.index
-    told = cluster.add(via, NEW)
+    done = cluster.add(via, NEW)
     cluster.tick()
-    info = added(told)
+    info = added(done)
     seconds = cluster.clock.wall_ns() // 10**9
     assert info.id in {ids.member_id([NEW], "", seconds - late) for late in (0, 1)}
     assert (info.name, info.peer_urls, info.client_urls) == ("", (NEW,), ())
@@ -77,9 +77,9 @@ def test_adding(cluster: Cluster, via: int) -> None:
 
 def test_a_new_member_votes_once_it_has_caught_up() -> None:
     cluster = led_by_one(1)
-    told = cluster.add(1, NEW)
+    done = cluster.add(1, NEW)
     cluster.settle()
-    member = added(told).id
+    member = added(done).id
     for _ in range(5):
         cluster.tick(ELECTION_TICKS)
         write = cluster.put(1, b"/a")
@@ -126,9 +126,9 @@ def test_a_learner_serves_like_any_follower(monkeypatch: pytest.MonkeyPatch) -> 
 
 def added_learner(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> int:
     """A member that takes part, but is kept from voting by values that are never all there."""
-    told = cluster.add(1, NEW)
+    done = cluster.add(1, NEW)
     cluster.settle()
-    member = added(told).id
+    member = added(done).id
     cluster.join(member, "new")
     monkeypatch.setattr(cluster[1]._leader_changes, "_promote", lambda: None)
     cluster.tick(2)
@@ -138,9 +138,9 @@ def added_learner(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> int:
 
 def test_moving(cluster: Cluster) -> None:
     index = cluster[1].store.index
-    told = cluster.change(2, MemberChange(ChangeKind.UPDATE, 3, (NEW, "http://a:1")))
+    done = cluster.change(2, MemberChange(ChangeKind.UPDATE, 3, (NEW, "http://a:1")))
     cluster.tick()
-    assert added(told).peer_urls == (NEW, "http://a:1")
+    assert added(done).peer_urls == (NEW, "http://a:1")
     assert cluster[1].members[3] == infos(3)[2]._replace(
         peer_urls=(NEW, "http://a:1"), client_urls=cluster[1].members[3].client_urls
     )
@@ -150,29 +150,29 @@ def test_moving(cluster: Cluster) -> None:
 @pytest.mark.parametrize("via", [1, 2])
 def test_removing(cluster: Cluster, via: int) -> None:
     index = cluster[1].store.index
-    told = cluster.remove(via, 3)
+    done = cluster.remove(via, 3)
     cluster.tick()
-    assert told.outcome is None
+    assert done.outcome is None
     for number in (1, 2):
         assert sorted(cluster[number].members) == [1, 2]
         assert cluster[number].store.index == index + 2
         assert cluster[number].is_removed(3)
-    assert refused_after(cluster, cluster.remove(via, 3)) is ChangeRejection.REMOVED_MEMBER
+    assert rejected_after(cluster, cluster.remove(via, 3)) is ChangeRejection.REMOVED_MEMBER
     moved = cluster.change(via, MemberChange(ChangeKind.UPDATE, 3, (NEW,)))
-    assert refused_after(cluster, moved) is ChangeRejection.REMOVED_MEMBER
+    assert rejected_after(cluster, moved) is ChangeRejection.REMOVED_MEMBER
 
 
-def refused_after(
-    cluster: Cluster, told: Told, ticks: int = SAFETY_WAIT_TICKS + 2
+def rejected_after(
+    cluster: Cluster, done: Completion, ticks: int = SAFETY_WAIT_TICKS + 2
 ) -> ChangeRejection:
     cluster.tick(ticks)
-    return refused(told)
+    return rejected(done)
 
 
 def test_a_leader_that_is_removed_hands_over_first(cluster: Cluster) -> None:
-    told = cluster.remove(1, 1)
+    done = cluster.remove(1, 1)
     cluster.tick(2)
-    assert told.outcome is None
+    assert done.outcome is None
     assert 1 not in cluster[1].members
     assert cluster[1].core.role is Role.FOLLOWER
     successor = next(cluster[n] for n in (2, 3) if cluster[n].core.role is Role.LEADER)
@@ -181,11 +181,11 @@ def test_a_leader_that_is_removed_hands_over_first(cluster: Cluster) -> None:
 
 def test_the_last_member_may_go_only_without_the_check() -> None:
     careful = led_by_one(1)
-    assert refused_after(careful, careful.remove(1, 1)) is ChangeRejection.NOT_SAFE
+    assert rejected_after(careful, careful.remove(1, 1)) is ChangeRejection.NOT_SAFE
     cluster = led_by_one(1, strict_reconfig=False)
-    told = cluster.remove(1, 1)
+    done = cluster.remove(1, 1)
     cluster.settle()
-    assert told.outcome is None
+    assert done.outcome is None
     assert not cluster[1].may_leave()
     cluster.tick(ELECTION_TICKS)
     assert cluster[1].may_leave()
@@ -212,7 +212,7 @@ def test_refusals(
     cluster: Cluster, via: int, change: MemberChange, reason: ChangeRejection
 ) -> None:
     last = cluster[1].core.log.last
-    assert refused_after(cluster, cluster.change(via, change)) is reason
+    assert rejected_after(cluster, cluster.change(via, change)) is reason
     assert cluster[1].core.log.last == last
 
 
@@ -225,19 +225,19 @@ def test_the_same_addition_twice_in_a_second(cluster: Cluster) -> None:
 
 def test_a_deposed_leader_says_nothing_of_what_it_no_longer_knows(cluster: Cluster) -> None:
     cluster.isolate(1)
-    told = cluster.remove(1, 7)
+    done = cluster.remove(1, 7)
     cluster.tick(2)
-    assert not told.outcomes, "7 might have been added since"
+    assert not done.outcomes, "7 might have been added since"
     cluster.tick(3 * ELECTION_TICKS)
     cluster.heal()
     cluster.tick(5)
-    assert refused(told) is ChangeRejection.UNKNOWN_MEMBER
+    assert rejected(done) is ChangeRejection.UNKNOWN_MEMBER
 
 
 def test_three_additions_at_once_get_definite_answers_at_once(cluster: Cluster) -> None:
-    told = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
+    done = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
     cluster.tick(SAFETY_WAIT_TICKS + 3)
-    outcomes = [one.outcome for one in told]
+    outcomes = [one.outcome for one in done]
     assert sum(isinstance(outcome, MemberInfo) for outcome in outcomes) == 2
     assert [o.reason for o in outcomes if isinstance(o, MemberChangeError)] == [
         ChangeRejection.NOT_SAFE
@@ -247,36 +247,36 @@ def test_three_additions_at_once_get_definite_answers_at_once(cluster: Cluster) 
 
 def test_without_the_check_all_three_are_added() -> None:
     cluster = led_by_one(strict_reconfig=False)
-    told = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
+    done = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
     cluster.tick(2)
-    assert len({added(one).id for one in told}) == 3
+    assert len({added(one).id for one in done}) == 3
 
 
 def test_a_silent_member_counts_as_lost(cluster: Cluster) -> None:
     cluster.isolate(3)
     cluster.tick(ELECTION_TICKS)
-    assert refused_after(cluster, cluster.add(2, NEW)) is ChangeRejection.NOT_SAFE
-    assert refused_after(cluster, cluster.remove(1, 2)) is ChangeRejection.NOT_SAFE
+    assert rejected_after(cluster, cluster.add(2, NEW)) is ChangeRejection.NOT_SAFE
+    assert rejected_after(cluster, cluster.remove(1, 2)) is ChangeRejection.NOT_SAFE
     gone = cluster.remove(2, 3)
     cluster.tick(2)
     assert gone.outcome is None, "to remove what is lost is what should be done"
     assert added_after(cluster, cluster.add(1, NEW))
 
 
-def added_after(cluster: Cluster, told: Told) -> int:
+def added_after(cluster: Cluster, done: Completion) -> int:
     cluster.tick(2)
-    return added(told).id
+    return added(done).id
 
 
 def test_a_fresh_leader_gives_the_others_time_to_answer(cluster: Cluster) -> None:
-    told = cluster.add(1, NEW)
+    done = cluster.add(1, NEW)
     cluster.isolate(3)
     cluster[1].core.progress[3].heard = False
     cluster.settle()
-    assert not told.outcomes
+    assert not done.outcomes
     cluster.heal()
     cluster.tick(2)
-    assert added(told)
+    assert added(done)
 
 
 # --- at most once, and never in the dark -------------------------------------------------
@@ -284,53 +284,53 @@ def test_a_fresh_leader_gives_the_others_time_to_answer(cluster: Cluster) -> Non
 
 def test_a_repeated_frame_is_answered_and_not_appended_again(cluster: Cluster) -> None:
     cluster.drop = lambda frame: isinstance(frame, (ChangeReply, Append)) and frame.to == 2
-    told = cluster.add(2, NEW)
+    done = cluster.add(2, NEW)
     cluster.settle()
     for _ in range(5):
         cluster.tick()
-    assert not told.outcomes
+    assert not done.outcomes
     assert sum(isinstance(frame, ChangeReply) for frame in cluster.lost) > 1
     cluster.heal()
     cluster.tick(4)
-    assert added(told)
+    assert added(done)
     assert changes_in(cluster, 1) == [ConfChangeKind.ADD_LEARNER]
 
 
 def test_a_change_that_is_lost_with_a_leader_is_made_by_the_next() -> None:
     cluster = led_by_one(5)
     cluster.drop = lambda frame: isinstance(frame, ChangeRequest)
-    told = cluster.add(2, NEW)
+    done = cluster.add(2, NEW)
     cluster.settle()
     cluster.isolate(1)
     cluster.tick(3 * ELECTION_TICKS, only={2, 3, 4, 5})
-    assert added(told)
+    assert added(done)
     assert changes_in(cluster, 2).count(ConfChangeKind.ADD_LEARNER) == 1
 
 
 def test_a_change_that_the_old_leader_has_appended_is_not_made_again(cluster: Cluster) -> None:
-    told = cluster.add(2, NEW)
+    done = cluster.add(2, NEW)
     cluster.drop = lambda frame: isinstance(frame, Append) and frame.to == 3
     cluster.slow.add(1)
     cluster.settle()  # the entry reaches 2, which cannot know whether it is committed
     cluster.isolate(1)
     cluster.tick(4 * ELECTION_TICKS, only={2, 3})
-    assert added(told)
+    assert added(done)
     assert changes_in(cluster, 2).count(ConfChangeKind.ADD_LEARNER) == 1
 
 
 def test_without_a_leader_a_change_was_certainly_not_made() -> None:
     cluster = Cluster(3)
     cluster.drop = lambda _: True
-    told = cluster.add(2, NEW)
+    done = cluster.add(2, NEW)
     cluster.tick(TIMEOUT_TICKS)
-    assert told.refusal == (replica_module.TIMED_OUT, True)
+    assert done.unavailable == (replica_module.TIMED_OUT, True)
 
 
 def test_a_change_that_a_leader_was_given_may_have_been_made(cluster: Cluster) -> None:
     cluster.drop = lambda frame: isinstance(frame, (ChangeRequest, Append))
-    told = cluster.add(2, NEW)
+    done = cluster.add(2, NEW)
     cluster.tick(TIMEOUT_TICKS)
-    assert told.refusal.definite is False
+    assert done.unavailable.definite is False
 
 
 def test_a_change_given_up_does_not_let_the_next_one_in_twice(cluster: Cluster) -> None:
@@ -341,40 +341,44 @@ def test_a_change_given_up_does_not_let_the_next_one_in_twice(cluster: Cluster) 
     cluster.tick(2)  # the leader hears of it later than the member counts from
     cluster.heal()
     cluster.tick(TIMEOUT_TICKS - 2)
-    assert lost.refusal.definite is False
-    told = cluster.change(2, MemberChange(ChangeKind.UPDATE, 3, (NEW,)))
+    assert lost.unavailable.definite is False
+    done = cluster.change(2, MemberChange(ChangeKind.UPDATE, 3, (NEW,)))
     cluster.tick(2 * RESEND_TICKS)
     cluster[1].disk_full = False
     cluster.tick(2)
-    assert added(told).peer_urls == (NEW,)
+    assert added(done).peer_urls == (NEW,)
     assert changes_in(cluster, 1) == [ConfChangeKind.UPDATE]
 
 
 def test_a_snapshot_of_the_same_term_may_hold_the_change() -> None:
-    pending, told, unknown = PendingChanges(1, 1), Told(), Unavailable("unknown", definite=False)
-    pending.add(WaitingChange(7, ConfChange(ConfChangeKind.REMOVE, 3, b""), told, 0))
+    pending, done, unknown = (
+        PendingChanges(1, 1),
+        Completion(),
+        Unavailable("unknown", definite=False),
+    )
+    pending.add(WaitingChange(7, ConfChange(ConfChangeKind.REMOVE, 3, b""), done, 0))
     pending.next(leader=2, term=4)
     pending.after_snapshot(4, Cluster(3)[1], unknown)
-    assert told.outcomes == [unknown]
+    assert done.outcomes == [unknown]
 
 
 def test_too_many_at_once_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_WAITING_CHANGES", 2)
     cluster = Cluster(3)
-    told = [cluster.add(1, f"http://a:{port}") for port in (1, 2, 3)]
-    assert told[2].refusal == (replica_module.OVERLOADED, True)
+    done = [cluster.add(1, f"http://a:{port}") for port in (1, 2, 3)]
+    assert done[2].unavailable == (replica_module.OVERLOADED, True)
     cluster[1].disk_full = True
-    assert cluster.remove(1, 2).refusal == (replica_module.DISK_FULL, True)
+    assert cluster.remove(1, 2).unavailable == (replica_module.DISK_FULL, True)
     cluster[1].stop()
-    assert told[0].refusal == told[1].refusal == (replica_module.STOPPED, False)
+    assert done[0].unavailable == done[1].unavailable == (replica_module.STOPPED, False)
 
 
 def test_a_full_queue_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_QUEUED_CHANGES", 0)
     cluster = led_by_one()
-    told = cluster.add(2, NEW)
+    done = cluster.add(2, NEW)
     cluster.settle()
-    assert told.refusal == (replica_module.OVERLOADED, True)
+    assert done.unavailable == (replica_module.OVERLOADED, True)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -382,7 +386,7 @@ def test_each_change_is_made_at_most_once_though_frames_are_lost(seed: int) -> N
     """Random loss and leaders; asked at all members. An answer has to agree with the log."""
     rng = random.Random(seed)
     cluster = led_by_one(strict_reconfig=False)
-    asked: list[tuple[str, Told]] = []
+    asked: list[tuple[str, Completion]] = []
     for number in range(12):
         cluster.lose(rng, rng.choice((0.0, 0.2, 0.6)))
         url = f"http://127.0.0.1:{8200 + number}"
@@ -392,11 +396,11 @@ def test_each_change_is_made_at_most_once_though_frames_are_lost(seed: int) -> N
     cluster.tick(TIMEOUT_TICKS + 4 * ELECTION_TICKS)
     members = cluster[1].members
     assert cluster[2].members == cluster[3].members == members
-    for url, told in asked:
+    for url, done in asked:
         there = sum(url in info.peer_urls for info in members.values())
-        if isinstance(told.outcome, MemberInfo):
+        if isinstance(done.outcome, MemberInfo):
             assert there == 1
-        elif isinstance(told.outcome, Unavailable) and not told.outcome.definite:
+        elif isinstance(done.outcome, Unavailable) and not done.outcome.definite:
             assert there <= 1
         else:
             assert there == 0

@@ -321,9 +321,9 @@ def test_the_last_member_does_not_wait() -> None:
 
 def removed_at_three() -> Cluster:
     cluster = led_by_one()
-    told = cluster.remove(1, 3)
+    done = cluster.remove(1, 3)
     cluster.settle()
-    assert told.outcome is None
+    assert done.outcome is None
     cluster.tick()
     return cluster
 
@@ -341,8 +341,8 @@ def test_a_removed_member_sends_its_clients_away() -> None:
     third = cluster[3]
     assert third.removals.own_ns is not None, "the commit came with the last append"
     write, read, change = cluster.put(3, b"/a"), cluster.read(3), cluster.add(3, "http://a:1")
-    for told in (write, read, change):
-        assert told.refusal.definite
+    for done in (write, read, change):
+        assert done.unavailable.definite
     assert not third.may_leave()
     for by in (1, 2):
         third.removal_reported(by)
@@ -355,5 +355,5 @@ def test_being_told_is_enough_for_sending_clients_away(cluster: Cluster) -> None
     waiting = cluster.put(3, b"/a")
     cluster.tick(2 * ELECTION_TICKS)
     cluster[3].removal_reported(1)
-    assert not waiting.refusal.definite or waiting.refusal.cause
-    assert cluster.put(3, b"/b").refusal.definite
+    assert not waiting.unavailable.definite or waiting.unavailable.cause
+    assert cluster.put(3, b"/b").unavailable.definite

@@ -17,14 +17,14 @@ class Writers:
 
     def __init__(self) -> None:
         self.table = ProposalTable()
-        self.told: dict[int, list[Outcome]] = {}
+        self.outcomes: dict[int, list[Outcome]] = {}
 
     def add(
         self, request_id: int, size: int = 10, *, timed: bool = False, created_ns: int = 0
     ) -> PendingWrite:
-        told = self.told.setdefault(request_id, [])
+        outcomes = self.outcomes.setdefault(request_id, [])
         payload = b"%d" % request_id + b"x" * size
-        pending = PendingWrite(payload, timed, told.append, created_ns)
+        pending = PendingWrite(payload, timed, outcomes.append, created_ns)
         self.table.add(request_id, pending)
         return pending
 
@@ -53,9 +53,9 @@ def test_a_batch_is_timed_if_one_write_is(writers: Writers) -> None:
 def test_an_entry_of_another_member_with_the_same_id_answers_no_writer(writers: Writers) -> None:
     pending = writers.add(1)
     writers.table.complete(1, LOST, b"what another member asked for")
-    assert writers.told == {1: []}
+    assert writers.outcomes == {1: []}
     writers.table.complete(1, LOST, pending.payload)
-    assert writers.told == {1: [LOST]}
+    assert writers.outcomes == {1: [LOST]}
 
 
 def test_each_writer_is_answered_once(writers: Writers) -> None:
@@ -64,7 +64,7 @@ def test_each_writer_is_answered_once(writers: Writers) -> None:
         writers.table.complete(1, LOST)
     writers.table.complete(99, LOST)
     writers.table.fail_all(LOST)
-    assert writers.told == {1: [LOST]}
+    assert writers.outcomes == {1: [LOST]}
     assert len(writers.table) == 0
 
 
@@ -103,7 +103,7 @@ def test_a_snapshot_makes_the_sent_uncertain_and_leaves_the_others(writers: Writ
     for pending, term in zip(added, (NOT_SENT, 4, 5, 6), strict=True):
         pending.term = term
     writers.table.fail_uncertain(5, LOST)
-    assert writers.told == {1: [], 2: [LOST], 3: [LOST], 4: []}
+    assert writers.outcomes == {1: [], 2: [LOST], 3: [LOST], 4: []}
 
 
 def test_the_overdue_come_oldest_first(writers: Writers) -> None:

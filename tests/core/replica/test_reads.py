@@ -30,10 +30,10 @@ class Readers:
     def __init__(self) -> None:
         self.queue = ReadQueue()
         self.core = FakeCore()
-        self.told: dict[str, list[Unavailable | None]] = {}
+        self.outcomes: dict[str, list[Unavailable | None]] = {}
 
     def add(self, name: str, now_ns: int = 0) -> None:
-        self.queue.add(now_ns, self.told.setdefault(name, []).append)
+        self.queue.add(now_ns, self.outcomes.setdefault(name, []).append)
 
     def start(self) -> int:
         """Start a round if one is wanted; its context."""
@@ -55,10 +55,10 @@ def test_a_reader_goes_on_when_the_index_is_applied(readers: Readers) -> None:
     readers.add("a")
     readers.queue.confirmed(readers.start(), 10)
     readers.queue.release(9)
-    assert readers.told["a"] == []
+    assert readers.outcomes["a"] == []
     readers.queue.release(10)
     readers.queue.release(11)
-    assert readers.told["a"] == [None]
+    assert readers.outcomes["a"] == [None]
 
 
 def test_later_readers_share_the_next_round(readers: Readers) -> None:
@@ -69,12 +69,12 @@ def test_later_readers_share_the_next_round(readers: Readers) -> None:
     assert not readers.queue.wants_round(), "one at a time"
     readers.queue.confirmed(first, 10)
     readers.queue.release(100)
-    assert readers.told == {"a": [None], "b": [], "c": []}, "b and c came after it had begun"
+    assert readers.outcomes == {"a": [None], "b": [], "c": []}, "b and c came after it had begun"
     second = readers.start()
     assert second != first
     readers.queue.confirmed(second, 12)
     readers.queue.release(12)
-    assert readers.told == {"a": [None], "b": [None], "c": [None]}
+    assert readers.outcomes == {"a": [None], "b": [None], "c": [None]}
 
 
 def test_answers_to_other_rounds_are_ignored(readers: Readers) -> None:
@@ -83,11 +83,11 @@ def test_answers_to_other_rounds_are_ignored(readers: Readers) -> None:
     readers.queue.confirmed(round_ + 1, 1)
     readers.queue.failed(round_ + 1)
     readers.queue.release(1)
-    assert readers.told["a"] == []
+    assert readers.outcomes["a"] == []
     readers.queue.confirmed(round_, 5)
     readers.queue.confirmed(round_, 1)
     readers.queue.release(1)
-    assert readers.told["a"] == [], "the first answer holds"
+    assert readers.outcomes["a"] == [], "the first answer holds"
 
 
 def test_a_failed_round_is_repeated_after_the_next_tick(readers: Readers) -> None:
@@ -98,7 +98,7 @@ def test_a_failed_round_is_repeated_after_the_next_tick(readers: Readers) -> Non
     readers.queue.tick(0, LATE)
     readers.queue.confirmed(readers.start(), 3)
     readers.queue.release(3)
-    assert readers.told == {"a": [None], "b": [None]}
+    assert readers.outcomes == {"a": [None], "b": [None]}
 
 
 def test_readers_that_are_late_are_told_so_wherever_they_wait(readers: Readers) -> None:
@@ -108,14 +108,14 @@ def test_readers_that_are_late_are_told_so_wherever_they_wait(readers: Readers) 
     late_round = readers.start()
     readers.add("waiting", 30)
     readers.queue.tick(9, LATE)
-    assert all(not told for told in readers.told.values())
+    assert all(not outcomes for outcomes in readers.outcomes.values())
     readers.queue.tick(10, LATE)
     readers.queue.tick(20, LATE)
-    assert readers.told == {"confirmed": [LATE], "in round": [LATE], "waiting": []}
+    assert readers.outcomes == {"confirmed": [LATE], "in round": [LATE], "waiting": []}
     readers.queue.confirmed(late_round, 1)
     readers.queue.tick(30, LATE)
     readers.queue.release(1000)
-    assert all(told == [LATE] for told in readers.told.values())
+    assert all(outcomes == [LATE] for outcomes in readers.outcomes.values())
 
 
 def test_of_a_round_only_the_late_are_dropped(readers: Readers) -> None:
@@ -125,7 +125,7 @@ def test_of_a_round_only_the_late_are_dropped(readers: Readers) -> None:
     readers.queue.tick(15, LATE)
     readers.queue.confirmed(round_, 1)
     readers.queue.release(1)
-    assert readers.told == {"old": [LATE], "new": [None]}
+    assert readers.outcomes == {"old": [LATE], "new": [None]}
 
 
 def test_a_round_whose_readers_are_all_gone_makes_room_for_the_next(readers: Readers) -> None:
@@ -135,17 +135,17 @@ def test_a_round_whose_readers_are_all_gone_makes_room_for_the_next(readers: Rea
     readers.add("new", 20)
     readers.queue.confirmed(readers.start(), 1)
     readers.queue.release(1)
-    assert readers.told == {"old": [LATE], "new": [None]}
+    assert readers.outcomes == {"old": [LATE], "new": [None]}
 
 
 def test_there_is_a_limit(readers: Readers, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_PENDING_READS", 1)
     readers.add("a")
     readers.add("b")
-    assert readers.told["a"] == []
-    [refusal] = readers.told["b"]
-    assert refusal is not None
-    assert refusal.definite
+    assert readers.outcomes["a"] == []
+    [rejection] = readers.outcomes["b"]
+    assert rejection is not None
+    assert rejection.definite
 
 
 def test_the_end_answers_all_readers_once(readers: Readers) -> None:
@@ -157,4 +157,4 @@ def test_the_end_answers_all_readers_once(readers: Readers) -> None:
     readers.queue.fail_all(LATE)
     readers.queue.fail_all(LATE)
     readers.queue.release(1000)
-    assert all(told == [LATE] for told in readers.told.values())
+    assert all(outcomes == [LATE] for outcomes in readers.outcomes.values())

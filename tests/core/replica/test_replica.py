@@ -21,7 +21,7 @@ from tests.core.replica.replicas import (
     TICK_MS,
     TIMEOUT_TICKS,
     Cluster,
-    Told,
+    Completion,
     led_by_one,
 )
 
@@ -46,31 +46,31 @@ def writes_of(cluster: Cluster, number: int, path: bytes) -> int:
 def test_alone_a_write_is_answered_only_when_it_is_on_disk() -> None:
     cluster = led_by_one(1)
     cluster.slow.add(1)
-    told = cluster.put(1, b"/a")
+    completion = cluster.put(1, b"/a")
     cluster.settle()
-    assert not told.outcomes
+    assert not completion.outcomes
     cluster.write(1)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
     assert cluster.value(1, b"/a") == b"v"
 
 
 def test_a_write_is_answered_when_a_majority_has_it_on_disk(cluster: Cluster) -> None:
     cluster.slow |= {1, 2, 3}
-    told = cluster.put(1, b"/a")
+    completion = cluster.put(1, b"/a")
     cluster.settle()
     cluster.write(2)
-    assert not told.outcomes, "one of three"
+    assert not completion.outcomes, "one of three"
     cluster.write(3)
-    assert not told.outcomes, "committed, but the leader itself would lose it"
+    assert not completion.outcomes, "committed, but the leader itself would lose it"
     cluster.write(1)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
 
 
 def test_a_follower_hands_its_writes_to_the_leader_and_answers_when_it_shows_them() -> None:
     cluster = led_by_one()
-    told = [cluster.put(number, b"/%d" % number) for number in (2, 3)]
+    completion = [cluster.put(number, b"/%d" % number) for number in (2, 3)]
     cluster.tick()
-    assert all(isinstance(answer.outcome, Event) for answer in told)
+    assert all(isinstance(answer.outcome, Event) for answer in completion)
     for number in (1, 2, 3):
         assert (cluster.value(number, b"/2"), cluster.value(number, b"/3")) == (b"v", b"v")
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
@@ -78,35 +78,35 @@ def test_a_follower_hands_its_writes_to_the_leader_and_answers_when_it_shows_the
 
 def test_writes_wait_for_a_leader() -> None:
     cluster = Cluster(3)
-    told = cluster.put(2, b"/a")
+    completion = cluster.put(2, b"/a")
     cluster.settle()
-    assert not told.outcomes
+    assert not completion.outcomes
     cluster.elect(1)
     cluster.tick()
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
 
 
 def test_without_a_leader_a_write_certainly_did_not_happen() -> None:
     cluster = Cluster(3)
-    told = cluster.put(2, b"/a")
+    completion = cluster.put(2, b"/a")
     cluster.drop = lambda _: True
     cluster.tick(TIMEOUT_TICKS)
-    assert told.refusal == (replica_module.TIMED_OUT, True)
+    assert completion.unavailable == (replica_module.TIMED_OUT, True)
 
 
 def test_a_write_that_was_handed_over_may_have_been_made(cluster: Cluster) -> None:
-    told = cluster.put(2, b"/a")
+    completion = cluster.put(2, b"/a")
     cluster.isolate(1)
     cluster.tick(TIMEOUT_TICKS, only={2})
-    assert told.refusal.definite is False
+    assert completion.unavailable.definite is False
 
 
 def test_an_entry_that_comes_after_the_timeout_is_applied_and_answered_no_more() -> None:
     cluster = led_by_one(1)
     cluster.slow.add(1)
-    told = cluster.put(1, b"/a")
+    completion = cluster.put(1, b"/a")
     cluster.tick(TIMEOUT_TICKS)
-    assert told.refusal.definite is False
+    assert completion.unavailable.definite is False
     cluster.write(1)
     assert cluster.value(1, b"/a") == b"v"
 
@@ -114,9 +114,9 @@ def test_an_entry_that_comes_after_the_timeout_is_applied_and_answered_no_more()
 def test_too_many_waiting_writes_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_PENDING_PROPOSALS", 2)
     cluster = Cluster(3)
-    told = [cluster.put(1, b"/a") for _ in range(3)]
-    assert [len(answer.outcomes) for answer in told] == [0, 0, 1]
-    assert told[2].refusal == (replica_module.OVERLOADED, True)
+    completion = [cluster.put(1, b"/a") for _ in range(3)]
+    assert [len(answer.outcomes) for answer in completion] == [0, 0, 1]
+    assert completion[2].unavailable == (replica_module.OVERLOADED, True)
 
 
 def test_a_full_disk_refuses_writes_and_goes_on_reading() -> None:
@@ -124,33 +124,33 @@ def test_a_full_disk_refuses_writes_and_goes_on_reading() -> None:
     cluster.put(1, b"/a")
     cluster.settle()
     cluster[1].disk_full = True
-    assert cluster.put(1, b"/a", b"2").refusal == (replica_module.DISK_FULL, True)
+    assert cluster.put(1, b"/a", b"2").unavailable == (replica_module.DISK_FULL, True)
     read = cluster.read(1)
     cluster.settle()
     assert read.outcome is None
     assert cluster.value(1, b"/a") == b"v"
     cluster[1].disk_full = False
-    told = cluster.put(1, b"/a", b"2")
+    completion = cluster.put(1, b"/a", b"2")
     cluster.settle()
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
 
 
 def test_a_leader_with_a_full_disk_takes_nothing_from_others(cluster: Cluster) -> None:
     cluster[1].disk_full = True
-    told = cluster.put(2, b"/a")
+    completion = cluster.put(2, b"/a")
     cluster.tick(3)
-    assert not told.outcomes
+    assert not completion.outcomes
     assert writes_of(cluster, 1, b"/a") == 0
     cluster[1].disk_full = False
     cluster.tick(3)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
 
 
 def test_the_end_answers_all_requests() -> None:
     cluster = Cluster(3)
-    told, read = cluster.put(1, b"/a"), cluster.read(1)
+    completion, read = cluster.put(1, b"/a"), cluster.read(1)
     cluster[1].stop()
-    assert told.refusal == read.refusal == (replica_module.STOPPED, False)
+    assert completion.unavailable == read.unavailable == (replica_module.STOPPED, False)
 
 
 # --- lost and proposed again ---------------------------------------------------------------
@@ -158,22 +158,22 @@ def test_the_end_answers_all_requests() -> None:
 
 def test_a_write_whose_frame_was_lost_is_repeated(cluster: Cluster) -> None:
     cluster.drop = lambda frame: type(frame) is Forward
-    told = cluster.put(2, b"/a")
+    completion = cluster.put(2, b"/a")
     cluster.settle()
     assert cluster.lost
     cluster.heal()
     cluster.tick(5)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
     assert writes_of(cluster, 1, b"/a") == 1
 
 
 def test_a_write_whose_acknowledgement_was_lost_is_appended_once(cluster: Cluster) -> None:
     cluster.drop = lambda frame: type(frame) is ForwardReply
-    told = cluster.put(2, b"/a")
+    completion = cluster.put(2, b"/a")
     cluster.tick(10)
     cluster.heal()
     cluster.tick(10)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
     assert writes_of(cluster, 1, b"/a") == 1
 
 
@@ -194,15 +194,15 @@ def test_a_leader_takes_nothing_that_was_meant_for_its_earlier_term(cluster: Clu
 
 def test_writes_of_an_isolated_leader_are_proposed_again_under_the_next(cluster: Cluster) -> None:
     cluster.isolate(1)
-    told = [cluster.put(1, b"/own"), cluster.put(1, b"/ttl", ttl=100)]
+    completion = [cluster.put(1, b"/own"), cluster.put(1, b"/ttl", ttl=100)]
     cluster.settle()
     assert writes_of(cluster, 1, b"/own") == 1
     cluster.tick(3 * ELECTION_TICKS)
-    assert all(not answer.outcomes for answer in told)
+    assert all(not answer.outcomes for answer in completion)
     assert cluster[2].core.leader in (2, 3)
     cluster.heal()
     cluster.tick(5)
-    assert all(isinstance(answer.outcome, Event) for answer in told)
+    assert all(isinstance(answer.outcome, Event) for answer in completion)
     leader = cluster[1].core.leader
     assert leader in (2, 3)
     assert writes_of(cluster, leader, b"/own") == writes_of(cluster, leader, b"/ttl") == 1
@@ -216,27 +216,27 @@ def test_a_write_during_a_hand_over_waits_for_the_next_leader_only(writer: int) 
     cluster.put(1, b"/a")
     cluster.settle()
     cluster[1].core.transfer_leadership(2)
-    told = cluster.put(writer, b"/b")
+    completion = cluster.put(writer, b"/b")
     cluster.settle()
-    assert told.outcomes == []
+    assert completion.outcomes == []
     cluster.slow = set()
     cluster.write(2)
     assert cluster[2].core.role is Role.LEADER
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
 
 
 def test_a_write_that_reached_the_next_leader_is_not_proposed_again(cluster: Cluster) -> None:
     """The old leader has appended and sent it, and heard nothing since."""
-    told = cluster.put(1, b"/a")
+    completion = cluster.put(1, b"/a")
     cluster.drop = lambda frame: frame[0] == 1
     cluster.settle()
     cluster.isolate(1)
     cluster.tick(3 * ELECTION_TICKS)
     assert cluster.value(2, b"/a") == b"v"
-    assert not told.outcomes
+    assert not completion.outcomes
     cluster.heal()
     cluster.tick(5)
-    assert isinstance(told.outcome, Event)
+    assert isinstance(completion.outcome, Event)
     assert writes_of(cluster, cluster[1].core.leader, b"/a") == 1
 
 
@@ -245,10 +245,12 @@ def test_every_write_happens_at_most_once_and_as_it_was_answered(seed: int) -> N
     """Frames are lost at random, leaders change; every written path is in the log once."""
     rng = random.Random(seed)
     cluster = Cluster(3)
-    told: dict[bytes, Told] = {}
+    completion: dict[bytes, Completion] = {}
     for number in range(150):
         path = b"/%d" % number
-        told[path] = cluster.put(rng.randint(1, 3), path, ttl=rng.choice((None, None, 10_000)))
+        completion[path] = cluster.put(
+            rng.randint(1, 3), path, ttl=rng.choice((None, None, 10_000))
+        )
         cluster.lose(rng, rng.choice((0.0, 0.0, 0.2, 0.6)))
         cluster.settle()
         if rng.random() < 0.5:
@@ -260,13 +262,13 @@ def test_every_write_happens_at_most_once_and_as_it_was_answered(seed: int) -> N
     cluster.tick(TIMEOUT_TICKS + 3 * ELECTION_TICKS)
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
     done = 0
-    for path, answer in told.items():
+    for path, answer in completion.items():
         count = writes_of(cluster, 1, path)
         assert count <= 1, path
         if isinstance(answer.outcome, Event):
             done += 1
             assert count == 1, path
-        elif answer.refusal.definite:
+        elif answer.unavailable.definite:
             assert count == 0, path
     assert done > 50
 
@@ -384,9 +386,9 @@ def test_a_member_that_returns_ends_no_ttl_early(cluster: Cluster) -> None:
 def test_a_barrier_waits_until_everything_acknowledged_is_shown(reader: int) -> None:
     cluster = led_by_one()
     cluster.slow.add(2)
-    told = cluster.put(1, b"/a")
+    completion = cluster.put(1, b"/a")
     cluster.settle()
-    assert isinstance(told.outcome, Event), "member 3 has it"
+    assert isinstance(completion.outcome, Event), "member 3 has it"
     read = cluster.read(reader)
     cluster.settle()
     if reader == 2:
@@ -403,7 +405,7 @@ def test_an_isolated_leader_confirms_no_read(cluster: Cluster) -> None:
     cluster.tick(TIMEOUT_TICKS - 1)
     assert not read.outcomes
     cluster.tick()
-    assert read.refusal.definite is True
+    assert read.unavailable.definite is True
 
 
 def test_reads_survive_a_change_of_the_leader(cluster: Cluster) -> None:
@@ -523,7 +525,7 @@ def test_a_snapshot_leaves_sent_writes_uncertain_and_unsent_ones_waiting(cluster
     assert not unsent.outcomes
     cluster.heal()
     cluster.tick(3)
-    assert sent.refusal.definite is False, "it is in the snapshot, but with which outcome?"
+    assert sent.unavailable.definite is False, "it is in the snapshot, but with which outcome?"
     assert isinstance(unsent.outcome, Event)
     assert writes_of(cluster, 1, b"/unsent") == 1
 

@@ -13,13 +13,19 @@ from kvraft.core.store.machine import Applied, MachineFailed, MachineMissing, Ma
 from kvraft.core.store.request import Op
 from kvraft.core.store.store import Store
 from tests.core.replica.machines import Adder
-from tests.core.replica.replicas import ELECTION_TICKS, TIMEOUT_TICKS, Cluster, Told, led_by_one
+from tests.core.replica.replicas import (
+    ELECTION_TICKS,
+    TIMEOUT_TICKS,
+    Cluster,
+    Completion,
+    led_by_one,
+)
 
 
-def submit(cluster: Cluster, number: int, command: bytes) -> Told:
-    told = Told()
-    cluster[number].submit(command, told)
-    return told
+def submit(cluster: Cluster, number: int, command: bytes) -> Completion:
+    done = Completion()
+    cluster[number].submit(command, done)
+    return done
 
 
 def adders(count: int) -> tuple[Cluster, dict[int, Adder]]:
@@ -35,7 +41,7 @@ def test_a_command_is_carried_out_by_the_machines_of_all_members() -> None:
     cluster, machines = adders(3)
     answers = [submit(cluster, number, b"%d" % number) for number in (1, 2, 3)]
     cluster.tick()
-    results = [told.outcome for told in answers]
+    results = [done.outcome for done in answers]
     assert all(type(result) is Applied for result in results)
     assert results[0].result == 1
     assert sorted(result.result for result in results)[-1] == 6
@@ -46,9 +52,9 @@ def test_a_command_is_carried_out_by_the_machines_of_all_members() -> None:
 def test_the_key_space_does_not_notice() -> None:
     cluster, _ = adders(1)
     before = cluster[1].store.index
-    told = submit(cluster, 1, b"5")
+    done = submit(cluster, 1, b"5")
     cluster.settle()
-    assert told.outcome == Applied(5, None, cluster[1].applied_index)
+    assert done.outcome == Applied(5, None, cluster[1].applied_index)
     assert cluster[1].store.index == before
 
 
@@ -65,10 +71,10 @@ def test_an_exception_is_the_outcome_and_the_member_goes_on() -> None:
 def test_a_command_without_a_leader_is_told_that_it_did_not_happen() -> None:
     cluster = Cluster(3, {number: Adder() for number in (1, 2, 3)})
     cluster.isolate(1)
-    told = submit(cluster, 1, b"1")
+    done = submit(cluster, 1, b"1")
     cluster.tick(TIMEOUT_TICKS + ELECTION_TICKS, only={1})
-    assert isinstance(told.outcome, Unavailable)
-    assert told.outcome.definite
+    assert isinstance(done.outcome, Unavailable)
+    assert done.outcome.definite
 
 
 def test_a_snapshot_brings_the_machine_along() -> None:

@@ -79,7 +79,7 @@ class FullFiles(DiskFiles):
         super().sync_dir(path)
 
 
-def patiently(step: Callable[[], object]) -> int:
+def retry_while_full(step: Callable[[], object]) -> int:
     """Repeat a step until there is room; returns how often it was refused."""
     for refusals in range(9):
         try:
@@ -90,17 +90,17 @@ def patiently(step: Callable[[], object]) -> int:
     pytest.fail("never succeeded")
 
 
-def life(storage: Storage, large: int = 300) -> list[Entry]:
+def run_history(storage: Storage, large: int = 300) -> list[Entry]:
     """Batches, segments, snapshots, removals; each step as often as needed. Returns the log."""
     log = list(FIRST)
     for index in range(2, 9):
         added = entry(index, large if index % 3 else 5)
-        patiently(partial(storage.save, HardState(1, 0, index - 1), added, True))
+        retry_while_full(partial(storage.save, HardState(1, 0, index - 1), added, True))
         log += added
         if index % 2 == 0:
             meta = SnapshotMeta(index - 1, 1, MEMBERS)
-            patiently(partial(write_snapshot, storage, meta, (40,)))
-            patiently(partial(storage.purge, 1, 1))
+            retry_while_full(partial(write_snapshot, storage, meta, (40,)))
+            retry_while_full(partial(storage.purge, 1, 1))
     return log
 
 
@@ -115,14 +115,14 @@ def begin(disk: Disk) -> tuple[FullFiles, Storage]:
 def test_any_call_may_find_no_space(code: int, times: int) -> None:
     files, storage = begin(Disk(random.Random(0)))
     first = len(files.made)
-    life(storage)
+    run_history(storage)
     refused = set()
     for number in range(first, len(files.made)):
         for mode in ("nothing", "everything", "some"):
             disk = Disk(random.Random(number))
             full, storage = begin(disk)
             full.refuse_at, full.times, full.code = number, times, code
-            log = life(storage)
+            log = run_history(storage)
             refused.add(full.made[number])
             disk.power_cut(mode)
             _, found = Storage.open(DiskFiles(disk), DATA)

@@ -44,7 +44,7 @@ def remove(store: Store, path: bytes, **more: Any) -> Event:
     return do(store, Op.DELETE, path, **more)
 
 
-def refused(
+def rejected(
     store: Store, op: Op, path: bytes, value: bytes = b"", **more: Any
 ) -> tuple[str, bytes]:
     """The kind and cause of a refusal, which must have changed nothing."""
@@ -55,7 +55,7 @@ def refused(
     return caught.value.kind.name, caught.value.cause
 
 
-def get_refused(store: Store, path: bytes) -> tuple[str, bytes]:
+def get_error(store: Store, path: bytes) -> tuple[str, bytes]:
     with pytest.raises(StoreError) as caught:
         store.get_body(path, False, False, NOW)
     assert caught.value.index == store.index

@@ -155,9 +155,9 @@ class Comparison(RuleBasedStateMachine):
         try:
             event = self.store.apply(request)
         except StoreError as error:
-            event, refused = None, Rejection(error.kind.name, error.cause, error.index)
+            event, rejected = None, Rejection(error.kind.name, error.cause, error.index)
         if event is None:
-            assert refused == expected
+            assert rejected == expected
             return
         assert isinstance(expected, Change)
         assert (event.path, event.index) == (expected.path, expected.index)

@@ -66,9 +66,9 @@ def test_a_command_of_text_in_an_old_log_is_known_as_such() -> None:
     for value in ("8", 8, None):
         with pytest.raises(MalformedCommand, match=f"a command that is {type(value).__name__}"):
             decode_request(packb((7, int(Op.COMMAND), b"", value, 0, b"", 0, None, 0)))
-    with pytest.raises(MalformedRequest) as refused:
+    with pytest.raises(MalformedRequest) as rejected:
         decode_request(packb((7, int(Op.SET), b"/a", "8", 0, b"", 0, None, 0)))
-    assert not isinstance(refused.value, MalformedCommand)
+    assert not isinstance(rejected.value, MalformedCommand)
 
 
 @given(st.binary())

@@ -20,10 +20,10 @@ from tests.core.store.drive import (
     at,
     copy_of,
     do,
-    get_refused,
+    get_error,
     keys_of,
     put,
-    refused,
+    rejected,
     remove,
     shown,
     started,
@@ -64,9 +64,9 @@ def test_a_directory_lists_its_children(store: Store) -> None:
 
 def test_a_missing_key_is_named_by_its_first_missing_component(store: Store) -> None:
     put(store, b"/a/f")
-    assert get_refused(store, b"/x/y/z") == ("KEY_NOT_FOUND", b"/x")
-    assert get_refused(store, b"/a/y/z") == ("KEY_NOT_FOUND", b"/a/y")
-    assert get_refused(store, b"/a/f/z/w") == ("NOT_A_DIRECTORY", b"/a/f")
+    assert get_error(store, b"/x/y/z") == ("KEY_NOT_FOUND", b"/x")
+    assert get_error(store, b"/a/y/z") == ("KEY_NOT_FOUND", b"/a/y")
+    assert get_error(store, b"/a/f/z/w") == ("NOT_A_DIRECTORY", b"/a/f")
     assert counted(store)["getsFail"] == 3
 
 
@@ -98,10 +98,10 @@ def test_set_replaces_a_file(store: Store) -> None:
 
 def test_set_refusals(store: Store) -> None:
     put(store, b"/f")
-    assert refused(store, Op.SET, b"/") == ("ROOT_READ_ONLY", b"/")
-    assert refused(store, Op.SET, b"/f/x/y") == ("NOT_A_DIRECTORY", b"/f")
-    assert refused(store, Op.SET, b"/x", refresh=True) == ("KEY_NOT_FOUND", b"/x")
-    assert refused(store, Op.SET, b"/f/x", refresh=True) == ("NOT_A_DIRECTORY", b"/f")
+    assert rejected(store, Op.SET, b"/") == ("ROOT_READ_ONLY", b"/")
+    assert rejected(store, Op.SET, b"/f/x/y") == ("NOT_A_DIRECTORY", b"/f")
+    assert rejected(store, Op.SET, b"/x", refresh=True) == ("KEY_NOT_FOUND", b"/x")
+    assert rejected(store, Op.SET, b"/f/x", refresh=True) == ("NOT_A_DIRECTORY", b"/f")
     assert text(store, b"/", recursive=True).count(b"key") == 1
     assert counted(store) == {"setsSuccess": 1, "setsFail": 4, "getsSuccess": 1}
 
@@ -116,11 +116,11 @@ def test_create(store: Store) -> None:
     assert event.action == b"create"
     assert event.body() is event.body()
     assert b"prevNode" not in event.body()
-    assert refused(store, Op.CREATE, b"/a/b", b"2") == ("KEY_EXISTS", b"/a/b")
-    assert refused(store, Op.CREATE, b"/a") == ("KEY_EXISTS", b"/a")
-    assert refused(store, Op.CREATE, b"/") == ("ROOT_READ_ONLY", b"/")
+    assert rejected(store, Op.CREATE, b"/a/b", b"2") == ("KEY_EXISTS", b"/a/b")
+    assert rejected(store, Op.CREATE, b"/a") == ("KEY_EXISTS", b"/a")
+    assert rejected(store, Op.CREATE, b"/") == ("ROOT_READ_ONLY", b"/")
     assert counted(store) == {"createSuccess": 1, "createFail": 3}
-    assert refused(store, Op.CREATE, b"/a/b/c") == ("NOT_A_DIRECTORY", b"/a/b")
+    assert rejected(store, Op.CREATE, b"/a/b/c") == ("NOT_A_DIRECTORY", b"/a/b")
     assert counted(store) == {"createSuccess": 1, "createFail": 4, "setsFail": 1}
 
 
@@ -135,8 +135,8 @@ def test_update_keeps_the_creation(store: Store) -> None:
     assert node == {"key": "/k", "value": "2", "modifiedIndex": 2, "createdIndex": 1}
     assert b'"node":{"key":"/k","value":""' in do(store, Op.UPDATE, b"/k").body()
     assert shown(store, b"/k")["value"] == ""
-    assert refused(store, Op.UPDATE, b"/x") == ("KEY_NOT_FOUND", b"/x")
-    assert refused(store, Op.UPDATE, b"/k/x") == ("NOT_A_DIRECTORY", b"/k")
+    assert rejected(store, Op.UPDATE, b"/x") == ("KEY_NOT_FOUND", b"/x")
+    assert rejected(store, Op.UPDATE, b"/k/x") == ("NOT_A_DIRECTORY", b"/k")
     assert counted(store) == {
         "setsSuccess": 1,
         "updateSuccess": 2,
@@ -153,7 +153,7 @@ def test_update_of_a_directory_changes_its_ttl_only(store: Store) -> None:
     assert "nodes" not in node
     assert shown(store, b"/d")["modifiedIndex"] == 1
     assert shown(store, b"/d")["ttl"] == 60
-    assert refused(store, Op.UPDATE, b"/d", b"v") == ("NOT_A_FILE", b"/d")
+    assert rejected(store, Op.UPDATE, b"/d", b"v") == ("NOT_A_FILE", b"/d")
     refresh = do(store, Op.UPDATE, b"/d", ttl_seconds=90, refresh=True)
     assert json.loads(refresh.body())["prevNode"]["ttl"] == 60
     do(store, Op.UPDATE, b"/d")
@@ -174,11 +174,11 @@ def test_update_of_a_directory_changes_its_ttl_only(store: Store) -> None:
 )
 def test_failed_comparisons(store: Store, conditions: dict[str, Any], cause: bytes) -> None:
     put(store, b"/k")
-    assert refused(store, Op.COMPARE_AND_SWAP, b"/k", b"w", **conditions) == (
+    assert rejected(store, Op.COMPARE_AND_SWAP, b"/k", b"w", **conditions) == (
         "COMPARE_FAILED",
         cause,
     )
-    assert refused(store, Op.COMPARE_AND_DELETE, b"/k", **conditions) == ("COMPARE_FAILED", cause)
+    assert rejected(store, Op.COMPARE_AND_DELETE, b"/k", **conditions) == ("COMPARE_FAILED", cause)
     assert counted(store) == {
         "setsSuccess": 1,
         "compareAndSwapFail": 1,
@@ -200,7 +200,7 @@ def test_compare_and_swap_refusals(store: Store) -> None:
     put(store, b"/d/k")
 
     def cas(path: bytes) -> tuple[str, bytes]:
-        return refused(store, Op.COMPARE_AND_SWAP, path, b"x", prev_value=b"no")
+        return rejected(store, Op.COMPARE_AND_SWAP, path, b"x", prev_value=b"no")
 
     assert cas(b"/") == ("ROOT_READ_ONLY", b"/")
     assert cas(b"/x/y") == ("KEY_NOT_FOUND", b"/x")
@@ -219,9 +219,9 @@ def test_compare_and_swap_refusals(store: Store) -> None:
 
 def test_delete_refusals(store: Store) -> None:
     put(store, b"/f")
-    assert refused(store, Op.DELETE, b"/", recursive=True) == ("ROOT_READ_ONLY", b"/")
-    assert refused(store, Op.DELETE, b"/x") == ("KEY_NOT_FOUND", b"/x")
-    assert refused(store, Op.DELETE, b"/f/x") == ("NOT_A_DIRECTORY", b"/f")
+    assert rejected(store, Op.DELETE, b"/", recursive=True) == ("ROOT_READ_ONLY", b"/")
+    assert rejected(store, Op.DELETE, b"/x") == ("KEY_NOT_FOUND", b"/x")
+    assert rejected(store, Op.DELETE, b"/f/x") == ("NOT_A_DIRECTORY", b"/f")
     assert counted(store) == {"setsSuccess": 1, "deleteSuccess": 1, "deleteFail": 2}
 
 
@@ -229,7 +229,7 @@ def test_compare_and_delete(store: Store) -> None:
     put(store, b"/d/k")
 
     def cad(path: bytes) -> tuple[str, bytes]:
-        return refused(store, Op.COMPARE_AND_DELETE, path, prev_index=1, recursive=True)
+        return rejected(store, Op.COMPARE_AND_DELETE, path, prev_index=1, recursive=True)
 
     assert cad(b"/") == ("NOT_A_FILE", b"")
     assert cad(b"/d") == ("NOT_A_FILE", b"/d")
@@ -261,7 +261,7 @@ def test_refresh_keeps_the_value(store: Store) -> None:
     at(store, NOW + 599 * NS)
     assert shown(store, b"/k")["value"] == "keep"
     put(store, b"/d", directory=True)
-    assert refused(store, Op.SET, b"/d", refresh=True, ttl_seconds=1) == ("NOT_A_FILE", b"/d")
+    assert rejected(store, Op.SET, b"/d", refresh=True, ttl_seconds=1) == ("NOT_A_FILE", b"/d")
 
 
 # --- time -------------------------------------------------------------------------------
@@ -329,7 +329,7 @@ def test_a_ttl_that_wraps_means_permanent_in_set_and_expired_in_update(ttl: int)
     assert not store.has_ttls()
     assert b'"ttl":-' in do(store, Op.UPDATE, b"/k/x", b"w", ttl_seconds=ttl).body()
     at(store, NOW + 1)
-    assert get_refused(store, b"/k/x") == ("KEY_NOT_FOUND", b"/k/x")
+    assert get_error(store, b"/k/x") == ("KEY_NOT_FOUND", b"/k/x")
 
 
 def test_odd_ttls(store: Store) -> None:
@@ -385,12 +385,12 @@ def test_the_depth_is_bounded(store: Store) -> None:
     assert text(store, b"/", recursive=True).count(b'"key"') == MAX_PATH_DEPTH
     too_deep = ("PATH_TOO_DEEP", b"a key may have at most 128 components")
     for op in SIX:
-        assert refused(store, op, deepest + b"/x") == too_deep
-        assert refused(store, op, b"/new" + deepest) == too_deep
-    assert refused(store, Op.CREATE_IN_ORDER, deepest) == too_deep
-    assert get_refused(store, deepest + b"/x") == too_deep
+        assert rejected(store, op, deepest + b"/x") == too_deep
+        assert rejected(store, op, b"/new" + deepest) == too_deep
+    assert rejected(store, Op.CREATE_IN_ORDER, deepest) == too_deep
+    assert get_error(store, deepest + b"/x") == too_deep
     remove(store, b"/d" * (MAX_PATH_DEPTH - 1), directory=True, recursive=True)
-    assert refused(store, Op.SET, b"/d" * (MAX_PATH_DEPTH + 1)) == too_deep
+    assert rejected(store, Op.SET, b"/d" * (MAX_PATH_DEPTH + 1)) == too_deep
 
 
 # --- the server's own records -----------------------------------------------------------
@@ -402,11 +402,11 @@ def test_records_take_indices_and_are_no_keys(store: Store) -> None:
     do(store, Op.PUT_RECORD, b"/0/version", b"2.3.0")
     assert (store.index, store.get_record(b"/0/members/1")) == (3, b"two")
     assert counted(store) == {"createSuccess": 1, "setsSuccess": 2}
-    assert refused(store, Op.PUT_RECORD, b"/0/version", directory=True) == (
+    assert rejected(store, Op.PUT_RECORD, b"/0/version", directory=True) == (
         "KEY_EXISTS",
         b"/0/version",
     )
-    assert refused(store, Op.DELETE_RECORD, b"/0/x") == ("KEY_NOT_FOUND", b"/0/x")
+    assert rejected(store, Op.DELETE_RECORD, b"/0/x") == ("KEY_NOT_FOUND", b"/0/x")
     do(store, Op.DELETE_RECORD, b"/0/members/1")
     assert store.records() == {b"/0/version": b"2.3.0"}
     assert store.get_record(b"/0/members/1") is None
@@ -418,11 +418,11 @@ def test_records_take_indices_and_are_no_keys(store: Store) -> None:
 def test_records_change_only_if_they_hold_what_is_expected(store: Store) -> None:
     do(store, Op.PUT_RECORD, b"/2/users/a", b"one", directory=True)
     do(store, Op.PUT_RECORD, b"/2/users/a", b"two", prev_value=b"one")
-    late = refused(store, Op.PUT_RECORD, b"/2/users/a", b"three", prev_value=b"one")
+    late = rejected(store, Op.PUT_RECORD, b"/2/users/a", b"three", prev_value=b"one")
     assert late == ("COMPARE_FAILED", b"/2/users/a")
-    gone = refused(store, Op.PUT_RECORD, b"/2/users/b", b"x", prev_value=b"y")
+    gone = rejected(store, Op.PUT_RECORD, b"/2/users/b", b"x", prev_value=b"y")
     assert gone == ("KEY_NOT_FOUND", b"/2/users/b")
-    assert refused(store, Op.DELETE_RECORD, b"/2/users/a", prev_value=b"one") == late
+    assert rejected(store, Op.DELETE_RECORD, b"/2/users/a", prev_value=b"one") == late
     assert store.get_record(b"/2/users/a") == b"two"
     do(store, Op.DELETE_RECORD, b"/2/users/a", prev_value=b"two")
     assert store.records() == {}
@@ -435,7 +435,7 @@ def test_listeners_are_told_which_record_changed(store: Store) -> None:
     store.on_record_change(told.append)
     do(store, Op.PUT_RECORD, b"/0/version", b"2.3.0")
     put(store, b"/key")
-    refused(store, Op.PUT_RECORD, b"/0/version", directory=True)
+    rejected(store, Op.PUT_RECORD, b"/0/version", directory=True)
     do(store, Op.PUT_RECORD, b"/0/members/1/attributes", b"{}")
     do(store, Op.DELETE_RECORD, b"/0/members/1", recursive=True)
     do(store, Op.DELETE_RECORD, b"/0/version")

@@ -328,9 +328,9 @@ def test_a_lifetime_is_told() -> None:
 
 
 def test_a_value_has_no_names(filled: Store) -> None:
-    with pytest.raises(StoreError) as refused:
+    with pytest.raises(StoreError) as rejected:
         filled.names(b"/one", NameQuery(), 0)
-    assert refused.value.kind is ErrorKind.NOT_A_DIRECTORY
+    assert rejected.value.kind is ErrorKind.NOT_A_DIRECTORY
 
 
 class Value(bytes):

@@ -8,8 +8,8 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.mutants import command
-from jepsen_like.mutants import runner as trial
-from jepsen_like.mutants.mutant import Mutant, OneTest, Simulated, planted
+from jepsen_like.mutants import runner as runner
+from jepsen_like.mutants.mutant import Mutant, OneTest, SimRuns, patched
 from jepsen_like.mutants.registry import MUTANTS, by_name
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run
@@ -45,14 +45,14 @@ def names(mutants: tuple[Mutant, ...]) -> list[str]:
     "name", [n if n in QUICK else pytest.param(n, marks=pytest.mark.slow) for n in names(MUTANTS)]
 )
 def test_a_planted_bug_is_caught(name: str) -> None:
-    for finding in trial.hunt(by_name(name)):
-        assert finding.caught, finding
+    for result in runner.run_mutant(by_name(name)):
+        assert result.caught, result
 
 
 def test_nothing_stays_planted() -> None:
     for mutant in MUTANTS:
         before = [(owner, name, owner.__dict__[name]) for owner, name, _ in mutant.patches()]
-        with planted(mutant.patches):
+        with patched(mutant.patches):
             pass
         for owner, name, value in before:
             assert owner.__dict__[name] is value
@@ -70,7 +70,7 @@ def test_the_nine_usual_mistakes_are_there() -> None:
 def test_the_simulator_knows_every_action_of_the_scripts() -> None:
     for mutant in MUTANTS:
         for run in mutant.caught_by:
-            if isinstance(run, Simulated):
+            if isinstance(run, SimRuns):
                 executor = Run(1, run.config).executor
                 for action in run.script:
                     executor.check(action.name, action.details)
@@ -79,37 +79,37 @@ def test_the_simulator_knows_every_action_of_the_scripts() -> None:
 def test_another_verdict_than_the_expected_one_does_not_count() -> None:
     mutant = by_name("vote not persisted")
     [run] = mutant.caught_by
-    assert isinstance(run, Simulated)
+    assert isinstance(run, SimRuns)
     wrong = mutant._replace(caught_by=(run._replace(expects="something else", seeds=2),))
-    [finding] = trial.hunt(wrong)
-    assert not finding.caught
-    assert "recovered less" in finding.verdict
+    [result] = runner.run_mutant(wrong)
+    assert not result.caught
+    assert "recovered less" in result.verdict
 
 
 def test_an_error_of_the_harness_does_not_count() -> None:
     def broken() -> list[tuple[type, str, object]]:
         return [(Replica, "tick", lambda replica: 1 / 0)]
 
-    mutant = Mutant("broken", "", "", broken, (Simulated(SimConfig(safety_ms=1000), "", seeds=1),))
-    [finding] = trial.hunt(mutant)
-    assert not finding.caught
-    assert finding.verdict.startswith("ZeroDivisionError")
+    mutant = Mutant("broken", "", "", broken, (SimRuns(SimConfig(safety_ms=1000), "", seeds=1),))
+    [result] = runner.run_mutant(mutant)
+    assert not result.caught
+    assert result.verdict.startswith("ZeroDivisionError")
 
 
 def test_a_run_that_fails_anyway_does_not_count() -> None:
     config = SimConfig(safety_ms=1000, faults=("kill",), think_ms=1 << 20)  # nothing is done
-    mutant = Mutant("none", "", "", list, (Simulated(config, "Violation", seeds=1),))
-    [finding] = trial.hunt(mutant)
-    assert not finding.caught
-    assert "without the mistake" in finding.verdict
+    mutant = Mutant("none", "", "", list, (SimRuns(config, "Violation", seeds=1),))
+    [result] = runner.run_mutant(mutant)
+    assert not result.caught
+    assert "without the mistake" in result.verdict
 
 
 def test_a_run_without_an_end_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trial, "RUN_LIMIT_S", 1)
+    monkeypatch.setattr(runner, "RUN_LIMIT_S", 1)
     run = OneTest("tests/harness/mutants/test_mutants.py::endless", "")
-    [finding] = trial.hunt(Mutant("none", "", "", list, (run,)))
-    assert not finding.caught
-    assert "no end" in finding.verdict
+    [result] = runner.run_mutant(Mutant("none", "", "", list, (run,)))
+    assert not result.caught
+    assert "no end" in result.verdict
 
 
 def endless() -> None:

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.__main__ import main
-from jepsen_like.mutants.mutant import Simulated
-from jepsen_like.mutants.mutant import planted as mutated
+from jepsen_like.mutants.mutant import SimRuns
+from jepsen_like.mutants.mutant import patched as mutated
 from jepsen_like.mutants.registry import by_name
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.disk import DiskFiles
@@ -29,14 +29,16 @@ CONFIG = SimConfig(
 
 
 @contextmanager
-def planted(name: str) -> Iterator[None]:
+def patched(name: str) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if name == "no sync":
             patch.setattr(DiskFiles, "sync", lambda files, handle: files._disk.call())
         elif name == "compare ignored":
             patch.setattr(Store, "_compare", lambda store, node, request: None)
         else:
-            patch.setattr(RaftCore, "promise", lambda core, sent: core.messages.append(sent))
+            patch.setattr(
+                RaftCore, "send_after_persist", lambda core, sent: core.messages.append(sent)
+            )
         yield
 
 
@@ -55,7 +57,7 @@ def failing() -> Scenario:
 )
 def test_a_planted_bug_comes_down_to_a_few_lines(name: str) -> None:
     progress_reports: list[Progress] = []
-    with planted(name):
+    with patched(name):
         long = failing()
         short = shrink(long, BOUNDS, progress_reports.append)
         assert shrink(long, BOUNDS) == short, "not deterministic"
@@ -71,7 +73,7 @@ def test_a_planted_bug_comes_down_to_a_few_lines(name: str) -> None:
 
 def test_the_bounds_hold() -> None:
     name = "no sync"
-    with planted(name):
+    with patched(name):
         long = failing()
         progress_reports: list[Progress] = []
         short = shrink(long, Limits(runs=5, seconds=60.0), progress_reports.append)
@@ -91,7 +93,7 @@ def test_the_command_writes_a_file_and_says_how_to_see_it(
 ) -> None:
     first, second = tmp_path / "first.json", tmp_path / "second.json"
     name = "compare ignored"
-    with planted(name):
+    with patched(name):
         first.write_text(dump(failing()), "utf-8")
         assert main(["shrink", str(first), "-o", str(second), "--max-runs", "20"]) == 0
     assert len(load(second).actions) <= len(load(first).actions)
@@ -131,7 +133,7 @@ def test_the_kind_of_a_failure(failure: str, kind: str) -> None:
 def test_known_mutants_come_down_to_little(name: str) -> None:
     """In one of the first three runs that they break: some breaks need the whole history."""
     mutant = by_name(name)
-    runs = next(run for run in mutant.caught_by if isinstance(run, Simulated))
+    runs = next(run for run in mutant.caught_by if isinstance(run, SimRuns))
     with mutated(mutant.patches):
         for long in islice(failures(runs), 3):
             short = shrink(long, Limits(runs=120, seconds=100.0))
@@ -142,7 +144,7 @@ def test_known_mutants_come_down_to_little(name: str) -> None:
     assert len(short.actions) <= 5
 
 
-def failures(runs: Simulated) -> Iterator[Scenario]:
+def failures(runs: SimRuns) -> Iterator[Scenario]:
     for seed in range(1, runs.seeds + 1):
         with suppress(NoFailure):
             yield of_seed(Run(seed, runs.config))

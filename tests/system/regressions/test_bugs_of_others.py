@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from jepsen_like.mutants import runner as trial
+from jepsen_like.mutants import runner as runner
 from jepsen_like.mutants.mutant import ROOT
 from jepsen_like.mutants.registry import MUTANTS
 from jepsen_like.sim.disk import DiskFiles
@@ -215,7 +215,7 @@ def test_every_bug_has_its_tests_and_its_mutants(bug: Bug) -> None:
         if test.endswith(".txt"):
             assert (ROOT / test).is_file()
         else:
-            assert callable(trial.find(test))
+            assert callable(runner.find(test))
     known = {mutant.name for mutant in MUTANTS}
     assert bug.mutants
     assert set(bug.mutants) <= known
