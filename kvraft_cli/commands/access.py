@@ -5,7 +5,6 @@ Where the response to a change would not explain the error, the user or role is 
 
 from __future__ import annotations
 
-import posixpath
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,6 +18,7 @@ from kvraft.client.codec import (
     user_of,
 )
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
+from kvraft.lib.cli.url import clean_path
 from kvraft_cli.admin_api import (
     ANY_STATUS,
     AdminError,
@@ -216,10 +216,7 @@ def _change_role(context: Context, flags: Flags, arguments: Sequence[str], chang
     path = flags.text("path")
     if not path:
         raise Failure("No path specified; please use `-path`\n", BAD_ARGUMENTS)
-    # Keys have a leading slash and nothing empty, `.` or `..`. A trailing slash stays.
-    clean = posixpath.normpath("/" + path.lstrip("/"))
-    if path.endswith("/") and clean != "/":
-        clean += "/"
+    clean = clean_path(path)
     if path != clean:
         raise Failure(f"Not canonical path; please use `-path={clean}`\n", BAD_ARGUMENTS)
     kinds = [kind for kind in ("read", "write", "readwrite") if flags.boolean(kind)]

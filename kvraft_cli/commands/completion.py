@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from kvraft.lib.cli.completion import SHELLS, CompletedCommand, CompletedFlag, flag_of
 from kvraft.lib.cli.flags import HELP, Command, Flag
 from kvraft_cli.extra_command import Parser, Settings, add_value, parser_of
+from kvraft_cli.output import FORMATS
 from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM
 
 if TYPE_CHECKING:
@@ -24,7 +25,6 @@ A link named etcdctl is completed, too, with --name etcdctl.
 
 exit codes: 0 printed; 2 bad arguments
 """
-OUTPUTS: Final = ("simple", "extended", "json")
 
 
 def add_arguments(parser: Parser) -> None:
@@ -69,7 +69,7 @@ def _command(command: Command) -> CompletedCommand:
 
 
 def _flag(flag: Flag) -> CompletedFlag:
-    return flag_of(flag, OUTPUTS if flag.names[0] == "output" else ())
+    return flag_of(flag, FORMATS if flag.names[0] == "output" else ())
 
 
 def _extra_command(command: Command) -> CompletedCommand:

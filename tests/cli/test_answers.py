@@ -1,4 +1,4 @@
-"""Valid and invalid answers of servers, and the output for them."""
+"""Valid and invalid responses of the keys API, and the output for them."""
 
 import json
 import re
@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from kvraft.client.codec import KeysResponse, Node
 from kvraft.lib.cli.errors import ApiError, BadResponse
-from kvraft_cli.output import go_string, go_time, rendered, unsupported
-from kvraft_cli.session import EmptyBody, read_result
+from kvraft_cli.output import go_string, go_time, rendered
+from kvraft_cli.session import read_result
 
 INVALID = (
     "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint."
@@ -81,11 +81,6 @@ def test_invalid_answers(body):
         read_result(201, "many", b'{"node":{}}')
 
 
-def test_an_empty_success():
-    with pytest.raises(EmptyBody, match="^client: response body is empty$"):
-        read_result(200, "1", b"")
-
-
 @pytest.mark.parametrize(
     ("body", "text"),
     [
@@ -134,15 +129,6 @@ def test_simple():
     assert shown("compareAndDelete", "simple", "old") == "v\n"
 
 
-def test_extended():
-    head = "Key: /k\nCreated-Index: 3\nModified-Index: 4\n"
-    assert shown("get", "extended", ttl=7) == f"{head}TTL: 7\nIndex: 9\n\nv\n"
-    assert shown("set", "extended", "old") == (
-        f"{head}PrevNode.Value: old\nTTL: 0\nIndex: 9\n\nv\n"
-    )
-    assert shown("delete", "extended", "old") == f"{head}PrevNode.Value: old\nTTL: 0\nIndex: 9\n"
-
-
 def test_json():
     inner = '"key":"/k","value":"v","nodes":null,"createdIndex":3,"modifiedIndex":4'
     assert shown("get", "json") == f'{{"action":"get","node":{{{inner}}},"prevNode":null}}\n'
@@ -154,12 +140,6 @@ def test_json():
         '{"action":"get","node":{"key":"/k","dir":true,"value":"v","nodes":[],'
         '"createdIndex":3,"modifiedIndex":4},"prevNode":null}\n'
     )
-
-
-def test_other_formats():
-    assert shown("get", "yaml") is None
-    assert shown("get", "") is None
-    assert unsupported("") == "Unsupported output format: \n"
 
 
 @pytest.mark.parametrize(

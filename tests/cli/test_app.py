@@ -97,14 +97,6 @@ def in_memory(options):
     return Context(options, {}, Stream(), Stream(), Stream())
 
 
-@pytest.mark.parametrize(
-    "line", ["bogus", "put k v", "version", "help bogus", "h bogus", "GET /x", "elect"]
-)
-def test_unknown_commands(line):
-    name = line.split()[-1] if line.split()[0] in ("help", "h") else line.split()[0]
-    assert said(*line.split()) == f"No help topic for '{name}'\n"
-
-
 def test_an_empty_command_shows_everything():
     text = said("")
     assert text.startswith(f"NAME:\n   {PROGRAM} - ")

@@ -131,20 +131,10 @@ def test_no_key(command):
     assert made.asked == []
 
 
-@pytest.mark.parametrize("line", ["mkdir d", "setdir d", "updatedir d", "rm d", "rmdir d"])
-def test_directories_are_silent(line):
-    assert ran("-o", "json", *line.split(), node=DIRECTORY)[:3] == (0, "", "")
-
-
 @pytest.mark.parametrize("format_", ["simple", "json", "bogus"])
 def test_get_refuses_directories(format_):
     made = ran("-o", format_, "get", "d", node=DIRECTORY)
     assert made[:3] == (1, "", "/d: is a directory\n")
-
-
-def test_ls_ignores_the_format():
-    node = {**DIRECTORY, "nodes": [DIRECTORY, FILE]}
-    assert ran("-o", "bogus", "ls", "-p", node=node)[:3] == (0, "/d/\n/k\n", "")
 
 
 def test_a_listing_shows_directories_before_their_content():

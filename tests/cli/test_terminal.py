@@ -1,4 +1,4 @@
-"""Passwords: read from a pipe as from a terminal, and never shown."""
+"""Terminals: passwords are hidden, control characters are escaped, the screen is restored."""
 
 import io
 import os
@@ -9,6 +9,8 @@ import threading
 import pytest
 
 from kvraft_cli.terminal import read_password
+from tests.cli.conftest import Ran
+from tests.lib.cli.test_sanitize import EVIL, SHOWN
 
 
 @pytest.mark.parametrize(
@@ -69,3 +71,24 @@ class _Typist(io.StringIO):
             pass
         self.echoing = False
         os.write(self._terminal, b"secret\n")
+
+
+def test_commands_show_safely_on_a_terminal_and_pass_on_everything_else(start_member):
+    member = start_member()
+    member.client.set(f"/d/{EVIL}", EVIL)
+    member.client.set("/text", "one\n\ttwo")
+    for words, out in (
+        (["get", f"/d/{EVIL}"], f"{EVIL}\n"),
+        (["set", "/x", EVIL], f"{EVIL}\n"),
+        (["ls", "/d"], f"/d/{EVIL}\n"),
+        (["get", "/text"], "one\n\ttwo\n"),
+    ):
+        assert member.ctl(*words) == Ran(0, out, "")
+        shown = member.ctl(*words, terminal=True)
+        assert shown == Ran(0, out.replace(EVIL, SHOWN), "")
+    missing = ["get", f"/{EVIL}"]
+    assert f"(/{EVIL})" in member.ctl(*missing).err
+    assert f"(/{SHOWN})" in member.ctl(*missing, terminal=True).err
+    for words in (["export"], ["-o", "extended", "get", "/x"], ["-o", "json", "get", "/x"]):
+        assert "\x9b" in member.ctl(*words).out
+        assert not set(member.ctl(*words, terminal=True).out) & set("\x1b\x9b\x85\u202e")

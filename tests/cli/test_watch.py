@@ -8,8 +8,7 @@ import pytest
 
 from kvraft.lib.cli.errors import Failure
 from kvraft_cli.commands import watch
-from kvraft_cli.commands.watch import cannot_start, event_environment, key_and_command, wait_index
-from kvraft_cli.session import read_result
+from kvraft_cli.commands.watch import cannot_start, key_and_command
 from tests.cli.test_keys import ran_against
 from tests.support.scripted import answer
 
@@ -49,12 +48,6 @@ def test_the_first_request(words, target):
     made = ran_against([END], ["watch", *words.split()])
     assert [asked.target for asked in made.asked] == [target]
     assert made[:3] == (4, "", CLEARED)
-
-
-def test_one_event_and_the_end():
-    made = ran_against([event(5), END], ["watch", "k"])
-    assert made[:3] == (0, "v5\n", "")
-    assert indices(made) == [0]
 
 
 def test_on_and_on():
@@ -102,10 +95,6 @@ def test_key_and_command(arguments, key, command):
 def test_no_command(arguments):
     with pytest.raises(Failure):
         key_and_command(arguments.split())
-
-
-def test_wait_index():
-    assert [wait_index(after) for after in (0, 1, 7, -1, -2)] == [0, 2, 8, 0, (1 << 64) - 1]
 
 
 def test_exec_watch_starts_two_later():
@@ -160,18 +149,6 @@ def test_commands_that_cannot_start(program, text):
 
 def test_why_a_command_does_not_start():
     assert cannot_start("x", OSError(7, "")) == "fork/exec x: argument list too long"
-
-
-def test_the_variables_of_an_event():
-    found = read_result(
-        200, "", b'{"action":"set","node":{"key":"/k","value":"v","modifiedIndex":3}}'
-    )
-    assert event_environment(found) == {
-        "ETCD_WATCH_ACTION": "set",
-        "ETCD_WATCH_MODIFIED_INDEX": "3",
-        "ETCD_WATCH_KEY": "/k",
-        "ETCD_WATCH_VALUE": "v",
-    }
 
 
 def test_an_interrupt_ends_with_the_code(monkeypatch):

@@ -11,9 +11,8 @@ from kvraft import Client, DidNotHappen, OutcomeUnknown
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Scripted, breaks, says
 
-pytestmark = pytest.mark.asyncio
 
-
+@pytest.mark.asyncio
 async def test_connections_come_from_the_connector_and_go_back_to_it() -> None:
     async with Scripted() as server, aiohttp.TCPConnector(limit=1) as connector:
         async with Client(server.url, connector=connector) as client:
@@ -27,6 +26,7 @@ async def test_connections_come_from_the_connector_and_go_back_to_it() -> None:
         assert not connector.closed
 
 
+@pytest.mark.asyncio
 async def test_tls_is_the_clients(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     async with Scripted(tls=authority.server_context()) as server, aiohttp.TCPConnector() as one:
@@ -37,6 +37,7 @@ async def test_tls_is_the_clients(tmp_path: Path) -> None:
                 await client.set("/a", "1")
 
 
+@pytest.mark.asyncio
 async def test_no_server_listens(nowhere: str) -> None:
     async with (
         aiohttp.TCPConnector() as connector,

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-
 from kvraft.client.errors import AuthError
 from kvraft.embedded.node import Node
 
 
-@pytest.mark.asyncio
 async def test_of_several_clients_one_adds_a_user() -> None:
     async with Node() as node, node.client() as client:
         adding = (client.auth.add_user("ann", f"password {n}") for n in range(4))

@@ -1,4 +1,4 @@
-"""Claims, in virtual time; what they share with locks is tested in `test_heldlock`."""
+"""Claims, in virtual time; what they share with locks is tested in `test_held_lock`."""
 
 from __future__ import annotations
 

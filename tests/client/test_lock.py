@@ -1,4 +1,4 @@
-"""Locks, in virtual time; `test_heldlock` has every failure at every step."""
+"""Locks, in virtual time; `test_held_lock` has every failure at every step."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Quick writes: the usual answer counts, and the client deals with any other."""
+"""Bulk writes: the usual response counts, and the client deals with any other."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -20,31 +20,34 @@ PUT = put("/a", Entry("1"), None, new=True)
 
 
 @asynccontextmanager
-async def lanes_to(url):
+async def writer_to(url):
     async with pool_of(("", "", "")) as pool:
         yield BulkWriter(lambda: server_of(url, ("root", "secret"), pool))
 
 
 async def outcome(act):
-    async with Scripted(act) as server, lanes_to(server.url) as lanes:
-        (found,) = await lanes.write([PUT])
+    async with Scripted(act) as server, writer_to(server.url) as writer:
+        (found,) = await writer.write([PUT])
         return found
 
 
 async def test_keys_arrive_as_they_are(start_member):
     member = start_member()
     wanted = {"/d": None, "/d/ü &=%+ /x": "a b&c=<é>\n", "/d/empty": "", "/e": None}
-    async with lanes_to(member.url) as lanes:
+    async with writer_to(member.url) as writer:
         for key, value in wanted.items():
             ttl_s = 100 if key == "/e" else None
-            assert await lanes.write([put(key, Entry(value), ttl_s, new=True)]) == [True]
-        assert await lanes.write([put("/d/empty", Entry("x"), None, new=True)]) == [False]
-        assert await lanes.write([put("/d/empty", Entry("x"), 100, new=False)]) == [True]
-        assert await lanes.write([put("/d", Entry("x"), None, new=False)]) == [False]
-        assert await lanes.write([refresh("/d/empty", 200), refresh("/none", 200)]) == [True, False]
+            assert await writer.write([put(key, Entry(value), ttl_s, new=True)]) == [True]
+        assert await writer.write([put("/d/empty", Entry("x"), None, new=True)]) == [False]
+        assert await writer.write([put("/d/empty", Entry("x"), 100, new=False)]) == [True]
+        assert await writer.write([put("/d", Entry("x"), None, new=False)]) == [False]
+        assert await writer.write([refresh("/d/empty", 200), refresh("/none", 200)]) == [
+            True,
+            False,
+        ]
         numbers = range(100)
         puts = [put(f"/n/{number}", Entry(str(number)), None, new=True) for number in numbers]
-        assert await lanes.write(puts) == [True] * 100
+        assert await writer.write(puts) == [True] * 100
     found = await asyncio.to_thread(member.keys)
     assert {key: found[key] for key in wanted} == wanted | {"/d/empty": "x"}
     assert [found[f"/n/{number}"] for number in numbers] == list(map(str, numbers))
@@ -55,25 +58,25 @@ async def test_keys_arrive_as_they_are(start_member):
 
 async def test_sent_writes_count_after_their_task_was_cancelled(start_member):
     member = start_member()
-    async with lanes_to(member.url) as lanes:
-        assert await lanes.write(
+    async with writer_to(member.url) as writer:
+        assert await writer.write(
             [put(f"/a/{number}", Entry("1"), None, new=True) for number in range(4)]
         )
         puts = [put(f"/n/{number}", Entry("1"), None, new=True) for number in range(4)]
-        asked = asyncio.create_task(lanes.write(puts))
+        asked = asyncio.create_task(writer.write(puts))
         await asyncio.sleep(0)
         asked.cancel()
         await asyncio.gather(asked, return_exceptions=True)
-        assert lanes.unclaimed == 4
+        assert writer.unclaimed == 4
         found = await asyncio.to_thread(member.keys)
     assert len([key for key in found if key.startswith("/n/")]) == 4
 
 
 async def test_connections_are_kept_and_get_the_password():
-    async with Scripted(says(201, DONE)) as server, lanes_to(server.url) as lanes:
-        assert await lanes.write([PUT]) == [True]
+    async with Scripted(says(201, DONE)) as server, writer_to(server.url) as writer:
+        assert await writer.write([PUT]) == [True]
         puts = [put("/b", Entry("2"), 5, new=False)] * 9
-        assert await lanes.write(puts) == await lanes.write(puts) == [True] * 9
+        assert await writer.write(puts) == await writer.write(puts) == [True] * 9
         assert server.connections == 9
     assert str(server.seen[0]) == "PUT /v2/keys/a?prevExist=false"
     assert server.seen[0].headers["authorization"] == "Basic cm9vdDpzZWNyZXQ="
@@ -112,8 +115,8 @@ async def test_doubtful_answers_leave_the_outcome_unknown(act):
 
 
 async def test_a_server_that_is_silent_or_away(monkeypatch):
-    async with lanes_to(closed_url()) as lanes:
-        assert await lanes.write([PUT]) == [False]
+    async with writer_to(closed_url()) as writer:
+        assert await writer.write([PUT]) == [False]
     monkeypatch.setattr("kvraft_cli.mirror.bulk_writer.BULK_TIMEOUT_S", 0.05)
     silent = asyncio.Event()
 
@@ -126,7 +129,7 @@ async def test_a_server_that_is_silent_or_away(monkeypatch):
 async def test_a_connection_that_ends_is_replaced():
     async with (
         Scripted(says(201, DONE, Connection="close")) as server,
-        lanes_to(server.url) as lanes,
+        writer_to(server.url) as writer,
     ):
-        assert [await lanes.write([PUT]) for _ in range(6)] == [[True]] * 6
+        assert [await writer.write([PUT]) for _ in range(6)] == [[True]] * 6
         assert server.connections == 6

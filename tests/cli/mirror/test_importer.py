@@ -56,11 +56,11 @@ async def test_unknown_outcomes_are_looked_at_and_counted_once(monkeypatch):
             raise OutcomeUnknown("lost on the way back")
 
     wanted = {"/d": Entry(None), **{f"/d/{number}": Entry(str(number)) for number in range(40)}}
-    lacks = (MissingKey(key, entry, other=False) for key, entry in wanted.items())
+    missing = (MissingKey(key, entry, other=False) for key, entry in wanted.items())
     async with Server() as server:
         server.before, server.after = before, after
         importer = Importer(server, None, time.monotonic)
-        await importer.run(lacks, 4, lambda done: None)
+        await importer.run(missing, 4, lambda done: None)
         assert len((await server.get("/d")).node.nodes) == 40
     assert importer.written == 41
     assert importer.there == 0

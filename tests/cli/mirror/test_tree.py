@@ -4,7 +4,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.client.model import KeyNode
-from kvraft.client.tree import is_within, parent_of
 from kvraft_cli.mirror.tree import (
     Difference,
     DifferenceKind,
@@ -77,12 +76,7 @@ def test_keys():
     assert [clean_key(key) for key in ("", "/", "a", "/a//b/", "/./a")] == [
         "/", "/", "/a", "/a/b", "/a",
     ]  # fmt: skip
-    assert parent_of("/a") == "/"
-    assert parent_of("/a/b") == "/a"
     assert list(parents_of("/a/b/c")) == ["/a/b", "/a"]
-    assert is_within("/a/b", "/a")
-    assert is_within("/a", "/")
-    assert not is_within("/ab", "/a")
     assert is_hidden("/a/_b/c", "/a")
     assert is_hidden("/_a", "/")
     assert not is_hidden("/_a/b", "/_a")

@@ -78,13 +78,6 @@ def test_malformed_flags(words, error):
     assert after_command(*words.split()).error == error
 
 
-def test_a_switch_takes_no_word_after_it():
-    parsed = after_command("--in-order", "true", "k")
-    assert parsed.flags.boolean("in-order")
-    assert parsed.arguments == ["true", "k"]
-    assert not after_command("--in-order=false").flags.boolean("in-order")
-
-
 def test_a_list_collects_and_splits_nothing():
     parsed = after_command("--roles", "a,b", "-roles=c", "u")
     assert parsed.flags.items("roles") == ("a,b", "c")

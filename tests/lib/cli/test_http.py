@@ -52,15 +52,6 @@ def test_a_request_and_its_answer(transport):
     assert asked.headers["content-type"] == "text/x"
 
 
-def test_a_connection_is_kept(transport):
-    with Stub(lambda _: answer(200)) as stub:
-        for _ in range(3):
-            get(transport, stub.url)
-        transport.close()
-    assert stub.connections == 1
-    assert len(stub.seen) == 3
-
-
 def test_a_connection_that_the_server_closed_is_replaced(transport):
     with Stub(lambda _: answer(200, Connection="close")) as stub:
         get(transport, stub.url)

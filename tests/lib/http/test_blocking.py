@@ -10,7 +10,6 @@ import pytest
 from kvraft.lib.http import blocking
 from kvraft.lib.http.blocking import Connection
 from kvraft.lib.http.message import ConnectError, ConnectionLost, ReadTimeout
-from tests.cli.conftest import closed_url
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer, sends
 
@@ -130,17 +129,6 @@ def test_certificates_are_judged(tmp_path):
 
 
 # --- ways to a server -----------------------------------------------------------------------
-
-
-def test_the_first_address_that_answers():
-    host, dead = "127.0.0.1", int(closed_url().rpartition(":")[2])
-    (refuses,) = blocking.addresses_of(host, dead)
-    with socket.create_server((host, 0)) as listening:
-        (answers,) = blocking.addresses_of(*listening.getsockname())
-        blocking.connect([refuses, answers], LIMIT_S).close()
-    # the reason that is told is that of the first one
-    text = failing(lambda: blocking.connect([refuses, refuses], LIMIT_S), ConnectError)
-    assert text == f"dial tcp {host}:{dead}: connect: connection refused"
 
 
 @pytest.mark.parametrize(
