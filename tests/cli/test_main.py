@@ -8,11 +8,17 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
-from kvraft_cli.table import PROGRAM
+from kvraft.lib.cli.flags import parse
+from kvraft_cli import main
+from kvraft_cli.context import Context
+from kvraft_cli.help_text import application_help, command_help, group_help
+from kvraft_cli.table import AUTH, COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group
+from tests.cli.conftest import Stream, kvraftctl
 from tests.support.scripted import Stub, answer
 
 PROGRAM_WORDS = (sys.executable, "-m", "kvraft_cli.main")
@@ -168,3 +174,178 @@ def test_help_names_the_command_that_was_typed(name, shown):
             [sys.executable, "-c", program, *words], capture_output=True, text=True, check=True
         )
         assert f"{shown} {words[0]} " in answer.stdout
+
+
+APPLICATION = application_help(COMMANDS)
+WRONG = "Incorrect Usage.\n\n"
+GET = command_help(next(command for command in COMMANDS if command.name == "get"))
+ENABLE = command_help(AUTH.commands[0], AUTH)
+TEXTS = {
+    "|help|h|--help|-h|--help get|help --help=0|--": APPLICATION,
+    "--bogus|--output|-o|--timeout 5|--no-sync=x|--debug --x get /a|-=5": WRONG + APPLICATION,
+    "--version|-v|--version get /x|-v bogus|-version=true": "etcdctl version 2.3.8\n",
+    "help get|h get|get -h|get --help|get /x -h|--debug help get": GET,
+    "get --bogus /k|get /k --debug|get -o json /k|get ---x": WRONG + GET,
+    "auth|auth -h|auth --help|auth help|auth h|auth -h enable": group_help(AUTH),
+    "auth --bogus enable": WRONG + group_help(AUTH),
+    "auth enable -h|auth help enable|auth h enable|auth enable --help": ENABLE,
+    "auth enable --bogus": WRONG + ENABLE,
+    "auth bogus|auth help bogus": "No help topic for 'bogus'\n",
+}
+
+
+def said(*words):
+    """The output of a line that sends nothing, and ends with code 0."""
+    ran = kvraftctl(*words)
+    assert (ran.code, ran.err) == (0, "")
+    return ran.out
+
+
+@pytest.mark.parametrize(
+    ("line", "text"), [(line, text) for lines, text in TEXTS.items() for line in lines.split("|")]
+)
+def test_help_version_and_mistakes(line, text):
+    assert said(*line.split()) == text
+
+
+def test_the_layout_of_the_application_help():
+    lines = APPLICATION.splitlines()
+    assert lines[4:7] == [
+        f"   {PROGRAM} [global options] command [command options] [arguments...]",
+        "   ",
+        "VERSION:",
+    ]
+    names = [line.strip().split("\t")[0] for line in lines]
+    commands = names[names.index("COMMANDS:") + 1 : names.index("GLOBAL OPTIONS:")]
+    assert commands == [
+        *"backup cluster-health mk mkdir rm rmdir get ls set setdir update updatedir".split(),
+        *"watch exec-watch member import user role auth".split(),
+        "help, h",
+        "",
+    ]
+    assert [
+        line.split(" ")[0].strip(",") for line in names[names.index("GLOBAL OPTIONS:") + 1 :]
+    ] == [
+        *"--debug --no-sync --output --discovery-srv --peers --endpoint --endpoints".split(),
+        *"--cert-file --key-file --ca-file --username --timeout --total-timeout".split(),
+        *("--help", "--version", ""),
+    ]
+    assert '--output, -o "simple"' in APPLICATION
+    assert "--discovery-srv, -D \t" in APPLICATION
+    assert '--timeout "1s"\t' in APPLICATION
+    assert '--total-timeout "5s"\t' in APPLICATION
+    assert APPLICATION.endswith("\n   \n")
+
+
+def test_two_forms():
+    text = "Cannot use two forms of the same flag: o output\n"
+    assert said("-o", "json", "--output", "simple", "get", "/x") == text + APPLICATION
+    text = "Cannot use two forms of the same flag: h help\n"
+    assert said("get", "-h", "--help") == f"{text}\n{GET}"
+    assert said("auth", "-h", "--help") == f"{text}\n{group_help(AUTH)}"
+
+
+def test_help_can_be_declined():
+    with pytest.raises(AssertionError, match="not here"):
+        main.dispatch(["get", "--help=false", "/x"], no_context)
+
+
+def no_context(options):
+    raise AssertionError("not here")
+
+
+def in_memory(options):
+    return Context(options, {}, Stream(), Stream(), Stream())
+
+
+def test_an_empty_command_shows_everything():
+    text = said("")
+    assert text.startswith(f"NAME:\n   {PROGRAM} - ")
+    assert f"USAGE:\n   {PROGRAM} command [command options] [arguments...]\n\nCOMMANDS:\n" in text
+    assert "\nOPTIONS:\n   --debug\t" in text
+    assert said("help", "") == text
+
+
+def test_help_for_a_group_is_a_stub():
+    assert said("help", "auth") == (
+        f"NAME:\n   {PROGRAM} auth - switch authentication on and off\n\n"
+        f"USAGE:\n   {PROGRAM} auth [arguments...]\n"
+    )
+
+
+@pytest.mark.parametrize("line", ["help help", "help h", "help -h", "h --help"])
+def test_help_for_help(line):
+    assert said(*line.split()).endswith(f"USAGE:\n   {PROGRAM} help [command]\n")
+
+
+def commands():
+    found = []
+    for one in COMMANDS:
+        if isinstance(one, Group):
+            found += [(one, command) for command in one.commands]
+        else:
+            found.append((None, one))
+    return found
+
+
+@pytest.mark.parametrize(("group", "command"), commands(), ids=lambda one: one and one.name)
+def test_every_command_has_its_function_and_help(group, command):
+    module, _, function = command.run.partition(":")
+    assert callable(getattr(import_module(f"kvraft_cli.commands.{module}"), function))
+    words = [group.name, command.name] if group else [command.name]
+    assert said(*words, "-h") == command_help(command, group)
+    assert parse(command.flags, []).error is None
+
+
+def test_extra_commands_have_their_help_and_are_not_in_that_of_the_application():
+    for command in EXTRA:
+        helped = said(command.name, "--help")
+        assert helped.startswith(f"usage: {PROGRAM} {command.name} ")
+        assert said("help", command.name) == helped
+        assert f"   {command.name}\t" not in APPLICATION
+        assert command.name not in {command.name for command in COMMANDS}
+
+
+def test_a_command_gets_its_flags_and_arguments(monkeypatch):
+    seen = []
+
+    def fake(context, flags, arguments):
+        seen.append((context.output, flags.number("ttl"), arguments))
+        return 3
+
+    monkeypatch.setattr("kvraft_cli.commands.keys.set_", fake)
+
+    assert main.dispatch(["-o", "json", "set", "k", "--ttl", "5", "v"], in_memory) == 3
+    assert seen == [("json", 5, ["v", "k"])]
+
+
+def test_extra_commands_get_their_settings(monkeypatch):
+    seen = []
+
+    async def fake(context, settings):
+        seen.append((context.output, settings))
+        return 3
+
+    monkeypatch.setattr("kvraft_cli.commands.export.run", fake)
+    assert main.dispatch(["-o", "json", "export", "-o", "f", "--", "-k"], in_memory) == 3
+    [(output, settings)] = seen
+    assert (output, settings.output, settings.key) == ("json", "f", "/-k")
+
+
+def test_tls_files_each_from_its_flag_or_its_variable():
+    options = parse(GLOBAL_FLAGS, ["--cert-file", "c", "--key-file="]).flags
+    environ = {f"ETCDCTL_{name}_FILE": name for name in ("CERT", "KEY", "CA")}
+    assert Context(options, environ, Stream(), Stream(), Stream()).tls_files() == ("CA", "c", "KEY")
+
+
+@pytest.mark.parametrize(
+    ("name", "credentials", "prompted"),
+    [("", None, ""), ("al:pw", "al:pw", ""), ("al:", "al:", ""), ("al", "al:p w", "Password: \n")],
+)
+def test_credentials(name, credentials, prompted):
+    options = parse(GLOBAL_FLAGS, ["-u", name]).flags
+    stdin, stdout = Stream(b" p w \nrest"), Stream()
+    context = Context(options, os.environ, stdin, stdout, Stream())
+    assert context.credentials() == credentials
+    assert stdout.text() == prompted
+    assert stdin.read() == ("rest" if prompted else " p w \nrest")

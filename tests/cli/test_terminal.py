@@ -1,15 +1,22 @@
 """Terminals: passwords are hidden, control characters are escaped, the screen is restored."""
 
+import asyncio
 import io
 import os
 import pty
+import signal
 import termios
 import threading
 
 import pytest
 
+from kvraft.lib.cli.flags import parse
+from kvraft.lib.cli.sanitize import sanitized
+from kvraft_cli.context import Context
+from kvraft_cli.full_screen import full_screen
+from kvraft_cli.table import GLOBAL_FLAGS
 from kvraft_cli.terminal import read_password
-from tests.cli.conftest import Ran
+from tests.cli.conftest import Ran, Stream
 from tests.lib.cli.test_sanitize import EVIL, SHOWN
 
 
@@ -92,3 +99,42 @@ def test_commands_show_safely_on_a_terminal_and_pass_on_everything_else(start_me
     for words in (["export"], ["-o", "extended", "get", "/x"], ["-o", "json", "get", "/x"]):
         assert "\x9b" in member.ctl(*words).out
         assert not set(member.ctl(*words, terminal=True).out) & set("\x1b\x9b\x85\u202e")
+
+
+@pytest.fixture
+def terminal():
+    """Both ends of a terminal: keys are typed at the first, and read at the second."""
+    outside, inside = os.openpty()
+    with open(inside, encoding="utf-8") as stdin:
+        yield outside, stdin
+    os.close(outside)
+
+
+def test_it_draws_for_each_size_and_ends_by_a_key(terminal):
+    outside, stdin = terminal
+    before = termios.tcgetattr(stdin)
+    shown = Stream(terminal=True)
+    context = Context(parse(GLOBAL_FLAGS, []).flags, {}, stdin, sanitized(shown), Stream())
+    drawn = asyncio.Event()
+
+    def draw(width, height):
+        drawn.set()
+        return f"{width} columns, {height} lines"
+
+    async def show():
+        with full_screen(context, draw) as redraw:
+            redraw()
+            drawn.clear()
+            os.kill(os.getpid(), signal.SIGWINCH)
+            await drawn.wait()
+            os.write(outside, b"x")
+            os.write(outside, b"q")
+            await asyncio.Event().wait()
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(show())
+    assert termios.tcgetattr(stdin) == before
+    text = shown.text()
+    assert text.startswith("\x1b[?1049h")
+    assert text.count(" columns, ") >= 2
+    assert text.rstrip().endswith(("\x1b[?1049l", "\x1b[?25h"))

@@ -26,6 +26,7 @@ from kvraft.client.errors import (
     ValueRequired,
 )
 from kvraft.core.store.limits import HISTORY_EVENTS
+from kvraft.embedded.node import Node
 
 pytestmark = pytest.mark.asyncio
 
@@ -282,3 +283,12 @@ async def test_users_and_roles(client: Client, url: str, root: str) -> None:
             await admin.auth.remove_user(name)
         await admin.auth.remove_role("reader")
         assert not await admin.auth.is_enabled()
+
+
+async def test_of_several_clients_one_adds_a_user() -> None:
+    async with Node() as node, node.client() as client:
+        adding = (client.auth.add_user("ann", f"password {n}") for n in range(4))
+        outcomes = await asyncio.gather(*adding, return_exceptions=True)
+        assert outcomes.count(None) == 1
+        refused = [str(outcome) for outcome in outcomes if isinstance(outcome, AuthError)]
+        assert refused == ["auth: User ann already exists."] * 3
