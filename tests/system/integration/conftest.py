@@ -2,33 +2,55 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from jepsen_like.cluster.members import KVRAFT, Cluster
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from tests.system.integration.discovery import Lab
+from tests.system.integration.support import SERVERS
 
-StartCluster = Callable[[int], Cluster]
+NewCluster = StartCluster = Callable[..., Cluster]
 
 
 @pytest.fixture
-def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
-    """Starts a cluster of so many members; the test may stop and start them as it likes."""
-    started: list[Cluster] = []
+def new_cluster(tmp_path: Path) -> Iterator[NewCluster]:
+    """Makes an unstarted cluster of so many members with these flags; it ends with the test."""
+    with ExitStack() as stack:
 
-    def start(size: int) -> Cluster:
-        directory = tmp_path / f"cluster{len(started)}"
-        directory.mkdir()
-        cluster = Cluster(KVRAFT, size, directory)
-        started.append(cluster)
-        return cluster.start()
+        def make(size: int, *flags: str, command: tuple[str, ...] = KVRAFT) -> Cluster:
+            directory = Path(tempfile.mkdtemp(prefix="cluster", dir=tmp_path))
+            cluster = stack.enter_context(Cluster(command, size, directory))
+            stack.callback(lambda: print(cluster.logs()))
+            for member in cluster.members:
+                member.extra_flags = flags
+            return cluster
 
-    yield start
-    for cluster in started:
-        print(cluster.logs())
-        cluster.kill()
+        yield make
+
+
+@pytest.fixture
+def start_cluster(new_cluster: NewCluster) -> StartCluster:
+    """Like `new_cluster`, but starts the members."""
+    return lambda *arguments, **options: new_cluster(*arguments, **options).start()
+
+
+@pytest.fixture
+def one(new_cluster: NewCluster) -> Member:
+    """The unstarted member of a cluster of one."""
+    return new_cluster(1).members[0]
+
+
+@pytest.fixture(scope="module", params=SERVERS)
+def member(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Member]:
+    """One running member, of kvraft and then of etcd, that the tests of a module share."""
+    with Cluster(request.param, 1, tmp_path_factory.mktemp("member")) as cluster:
+        yield cluster.start().members[0]
 
 
 @pytest.fixture

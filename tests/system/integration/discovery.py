@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from jepsen_like.cluster.members import KVRAFT, Member, call, free_ports, wait_until
+from tests.system.integration.support import put, value_of
 
 SERVICE: Final = (sys.executable, "-m", "kvraft.server.discovery")
 REFERENCE_SERVICE: Final = ("discovery.etcd.io",)
@@ -28,16 +29,6 @@ class DiscoveredMember(Member):
             at = words.index(flag)
             del words[at : at + 2]
         return [*words, *self.source]
-
-    def log_text(self) -> str:
-        return self.log_file.read_text(errors="replace")
-
-    def wait_end(self, timeout_s: float = 15) -> int:
-        """The status with which the process ends by itself."""
-        assert self.process is not None
-        status = self.process.wait(timeout_s)
-        self.process = None
-        return status
 
 
 class Service:
@@ -74,8 +65,8 @@ class Service:
 
     def new(self, size: int) -> str:
         """A new token's URL."""
-        with urllib.request.urlopen(f"{self.url}/new?size={size}", timeout=10) as answer:
-            url: str = answer.read().decode()
+        with urllib.request.urlopen(f"{self.url}/new?size={size}", timeout=10) as response:
+            url: str = response.read().decode()
         assert url.startswith(self.url)
         return url
 
@@ -142,14 +133,12 @@ def same_cluster(members: Sequence[DiscoveredMember]) -> str:
         member.wait_ready()
     listed = []
     for member in members:
-        answer = call(member.client_url, "GET", "/v2/members")
-        ids = sorted((one["id"], tuple(one["peerURLs"])) for one in answer.body["members"])
-        listed.append((answer.headers["x-etcd-cluster-id"], ids))
+        response = member.call("GET", "/v2/members")
+        ids = sorted((one["id"], tuple(one["peerURLs"])) for one in response.body["members"])
+        listed.append((response.headers["x-etcd-cluster-id"], ids))
     assert all(one == listed[0] for one in listed), listed
     assert len(listed[0][1]) == len(members)
-    assert call(members[0].client_url, "PUT", "/v2/keys/k", {"value": "v"}).status in (200, 201)
-    for member in members:
-        got = call(member.client_url, "GET", "/v2/keys/k?quorum=true")
-        assert got.body["node"]["value"] == "v"
+    put(members[0], "k", "v")
+    assert all(value_of(member, "k?quorum=true") == "v" for member in members)
     cluster_id: str = listed[0][0]
     return cluster_id

@@ -6,16 +6,19 @@ empty pattern and an empty user name, which crash etcd, are left out. The seed i
 
 from __future__ import annotations
 
-import base64
-import http.client
 import json
 import random
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, FORM, KVRAFT, LOCALHOST, Cluster, Member, wait_until
+from jepsen_like.cluster.members import FORM, wait_until
+from tests.system.integration.support import (
+    Connection,
+    side_by_side,
+)
 
 pytestmark = [pytest.mark.realetcd, pytest.mark.timeout(180)]
 
@@ -156,58 +159,39 @@ def random_credentials(rng: random.Random) -> str | None:
     return f"{rng.choice((*USERS, 'who'))}:{rng.choice(PASSWORDS)}"
 
 
-class Server:
-    """One of the two, and a connection to it."""
-
-    def __init__(self, member: Member) -> None:
-        self._connection = http.client.HTTPConnection(LOCALHOST, member.ports[0], timeout=15)
-
-    def close(self) -> None:
-        self._connection.close()
-
-    def ask(self, request: Request) -> tuple[int, str | None, bytes]:
-        """Status, `Allow` and body; of successes on keys without what depends on indices."""
-        headers = {}
-        if request.body is not None:
-            headers["Content-Type"] = request.content_type
-        if request.credentials is not None:
-            encoded = base64.b64encode(request.credentials.encode()).decode()
-            headers["Authorization"] = f"Basic {encoded}"
-        body = request.body.encode() if request.body is not None else None
-        self._connection.request(request.method, request.path, body, headers)
-        response = self._connection.getresponse()
-        answer = response.read()
-        if request.path.startswith("/v2/keys") and response.status != 401:
-            answer = b""
-        return response.status, response.getheader("Allow"), answer
-
-
-def capable(server: Server) -> bool:
-    return server.ask(Request("GET", "/v2/auth/enable"))[0] == 200
+def comparable(connection: Connection, request: Request) -> tuple[int, str | None, bytes]:
+    """Status, `Allow` and body; for keys without the body, which depends on indices, unless 401."""
+    status, headers, body = connection.exchange(*request)
+    if request.path.startswith("/v2/keys") and status != 401:
+        body = b""
+    return status, headers["Allow"], body
 
 
 def test_same_requests_same_answers(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
-    places = [tmp_path / "etcd", tmp_path / "kvraft"]
-    for place in places:
-        place.mkdir()
-    with Cluster(ETCD, 1, places[0]) as etcd, Cluster(KVRAFT, 1, places[1]) as kvraft:
-        servers = [Server(cluster.start().members[0]) for cluster in (etcd, kvraft)]
-        wait_until("auth can be used", lambda: all(capable(server) for server in servers))
+    with (
+        side_by_side(tmp_path, 1) as (kvraft, etcd),
+        closing(Connection(kvraft.members[0].client_url)) as ours,
+        closing(Connection(etcd.members[0].client_url)) as theirs,
+    ):
+        wait_until(
+            "auth can be used",
+            lambda: all(one.exchange("GET", "/v2/auth/enable")[0] == 200 for one in (ours, theirs)),
+        )
 
-        def ask_both(request: Request) -> None:
-            expected, ours = (server.ask(request) for server in servers)
-            assert ours == expected, f"SEED={seed}: {request}"
+        def send_to_both(request: Request) -> None:
+            expected = comparable(theirs, request)
+            assert comparable(ours, request) == expected, f"SEED={seed}: {request}"
 
         for _ in range(OPEN_STEPS):
-            ask_both(random_admin(rng))
-        ask_both(Request("DELETE", "/v2/auth/enable"))
+            send_to_both(random_admin(rng))
+        send_to_both(Request("DELETE", "/v2/auth/enable"))
         for name in ("root", "bob"):
             # their passwords are known from here on
-            ask_both(Request("DELETE", f"/v2/auth/users/{name}"))
+            send_to_both(Request("DELETE", f"/v2/auth/users/{name}"))
             document = json.dumps({"user": name, "password": "p", "roles": ["r1", "gone", "r2"]})
-            ask_both(Request("PUT", f"/v2/auth/users/{name}", document))
-        ask_both(Request("PUT", "/v2/auth/enable"))
+            send_to_both(Request("PUT", f"/v2/auth/users/{name}", document))
+        send_to_both(Request("PUT", "/v2/auth/enable"))
         for _ in range(PROTECTED_STEPS):
             draw = random_key if rng.random() < 0.7 else random_admin
             request = draw(rng)._replace(credentials=random_credentials(rng))
@@ -215,6 +199,4 @@ def test_same_requests_same_answers(tmp_path: Path, seed: int) -> None:
                 continue  # root's password has to stay known
             if differs_on_purpose(request):
                 continue
-            ask_both(request)
-        for server in servers:
-            server.close()
+            send_to_both(request)

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import signal
+from functools import partial
 
 import pytest
 
-from jepsen_like.cluster.members import Response, Member, call, wait_until
+from jepsen_like.cluster.members import Member, Response, wait_until
 from tests.system.integration.conftest import StartCluster
+from tests.system.integration.support import (
+    etcdctl,
+    put,
+    start,
+    wait_for_log,
+)
 
 pytestmark = pytest.mark.timeout(180)
 
 
-def put(member: Member, key: str, value: str) -> None:
-    assert call(member.client_url, "PUT", f"/v2/keys/{key}", {"value": value}).status == 201
-
-
 def get(member: Member, key: str) -> Response:
-    return call(member.client_url, "GET", f"/v2/keys/{key}?quorum=true&sorted=true")
+    return member.call("GET", f"/v2/keys/{key}?quorum=true&sorted=true")
 
 
 def test_lone_member_keeps_everything_however_it_ends(start_cluster: StartCluster) -> None:
@@ -28,8 +31,7 @@ def test_lone_member_keeps_everything_however_it_ends(start_cluster: StartCluste
     assert len(before.body["node"]["nodes"]) == 50
     for ending in (signal.SIGKILL, signal.SIGTERM):
         member.signal(ending)
-        member.start()
-        member.wait_ready()
+        start(member)
         assert get(member, "kept").body == before.body
 
 
@@ -42,15 +44,9 @@ def test_others_go_on_when_the_leader_ends(
     put(old, "kept", "1")
     old.signal(ending)
 
-    def is_accepted() -> bool:
-        return call(other.client_url, "PUT", "/v2/keys/after", {"value": "2"}, 1.0).status in (
-            200,
-            201,
-        )
-
-    wait_until("a write is accepted", is_accepted)
-    old.start()
-    old.wait_ready()
+    write = partial(other.call, "PUT", "/v2/keys/after", {"value": "2"}, 1.0)
+    wait_until("a write is accepted", lambda: write().status in (200, 201))
+    start(old)
     assert [get(old, key).body["node"]["value"] for key in ("kept", "after")] == ["1", "2"]
 
 
@@ -73,14 +69,24 @@ def test_data_directory_of_another_cluster_is_refused(start_cluster: StartCluste
     leader, host = cluster.leader(), cluster.followers()[0]
     host.terminate()
     own_data, host.data_dir = host.data_dir, stranger.data_dir
-    host.start()
-    host.wait_ready()
-    refused = "request cluster ID mismatch"
-    wait_until("they are told apart", lambda: refused in host.log_file.read_text())
+    start(host)
+    wait_for_log(host, "request cluster ID mismatch")
     put(leader, "mine", "1")
     assert get(host, "mine").status == 404
     host.terminate()
     host.data_dir = own_data
-    host.start()
-    host.wait_ready()
+    start(host)
     assert get(host, "mine").body["node"]["value"] == "1"
+
+
+@pytest.mark.etcdctl
+def test_etcdctl_works_on_while_one_member_is_down(start_cluster: StartCluster) -> None:
+    """`tests/system/sidebyside` compares all its commands with their effect on a real etcd."""
+    cluster = start_cluster(3)
+    cluster.leader().kill()
+    cluster.leader()
+    urls = ",".join(member.client_url for member in cluster.members if member.running)
+    assert etcdctl("--endpoints", urls, "set", "/one/down", "fine") == "fine\n"
+    health = etcdctl("--endpoints", urls, "cluster-health", status=5)
+    assert "is unreachable" in health
+    assert "cluster is degraded" in health

@@ -18,7 +18,9 @@ import pytest
 
 from jepsen_like.cluster.members import call, take_port
 from kvraft.tools.dev.settings import default_ports
-from tests.system.integration import ctl
+from tests.system.integration.support import (
+    run,
+)
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -214,6 +216,6 @@ def test_a_job_in_the_background_is_not_stopped_by_its_terminal() -> None:
 def test_a_directory_that_cannot_be_used_is_named(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.touch()
-    done = ctl.run(*DEV, "--client-port", "0", "--data-dir", str(file))
+    done = run(*DEV, "--client-port", "0", "--data-dir", str(file))
     assert (done.returncode, done.stdout) == (1, "")
     assert str(file) in done.stderr

@@ -12,6 +12,12 @@ from jepsen_like.cluster.members import call, free_ports, wait_until
 from kvraft.core import ids
 from tests.system.integration.conftest import StartCluster
 from tests.system.integration.discovery import SERVICE, Lab, Service, same_cluster
+from tests.system.integration.support import (
+    log_of,
+    start,
+    wait_exit,
+    wait_for_log,
+)
 
 pytestmark = pytest.mark.timeout(90)
 
@@ -33,7 +39,7 @@ def test_three_members_by_a_token(lab: Lab, service: Service) -> None:
     own = [ids.member_id([member.peer_url], url) for member in members]
     assert found == ids.format_id(ids.cluster_id(own))
     for member in members:
-        text = member.log_text()
+        text = log_of(member)
         assert f"I | etcdserver: discovery URL= {url}\n" in text
         assert f"I | etcdserver: initial cluster = {member.initial_cluster}\n" in text
         assert "N | discovery: found 3 needed peer(s)\n" in text
@@ -44,10 +50,9 @@ def test_three_members_by_a_token(lab: Lab, service: Service) -> None:
     follower = members[2]
     follower.terminate()
     follower.source = ("--discovery", url.replace("127.0.0.1", "127.0.0.9"))
-    follower.start()
-    follower.wait_ready()
+    start(follower)
     ignored = "discovery token ignored since a cluster has already been initialized."
-    text = follower.log_text()
+    text = log_of(follower)
     assert f'{ignored} Valid log found at "{follower.data_dir}/member/wal"\n' in text
     assert "the server is already initialized as member before, starting as etcd member" in text
 
@@ -58,24 +63,20 @@ def test_more_members_than_places(lab: Lab, service: Service) -> None:
     members = [lab.member(url) for _ in range(2)]
     same_cluster(members)
     late = lab.member(url, "--discovery-fallback", "exit")
-    assert late.wait_end() == 1
-    assert late.log_text().endswith(
-        f"I | etcdmain: discovery token {url} was used, but failed to bootstrap the cluster.\n"
-        + late.log_text().splitlines()[-1]
-        + "\n"
-    )
-    assert "E | etcdmain: failed to join discovery cluster (discovery: cluster is full)" in (
-        late.log_text()
-    )
+    assert wait_exit(late) == 1
+    used = f"I | etcdmain: discovery token {url} was used, but failed to bootstrap the cluster."
+    assert log_of(late).splitlines()[-2].endswith(used)
+    full = "E | etcdmain: failed to join discovery cluster (discovery: cluster is full)"
+    assert full in log_of(late)
     proxy = lab.member(url)
     path = "/v2/keys/through-the-proxy"
 
     def serves() -> bool:
-        return call(proxy.client_url, "PUT", path, {"value": "x"}, 2).status in (200, 201)
+        return proxy.call("PUT", path, {"value": "x"}, 2).status in (200, 201)
 
     wait_until("the proxy serves", serves)
-    assert call(members[0].client_url, "GET", f"{path}?quorum=true").body["node"]["value"] == "x"
-    text = proxy.log_text()
+    assert members[0].call("GET", f"{path}?quorum=true").body["node"]["value"] == "x"
+    text = log_of(proxy)
     assert "N | etcdmain: discovery cluster full, falling back to proxy\n" in text
     peers = " ".join(sorted(member.peer_url for member in members))
     assert f"proxy: using peer urls [{peers}]" in text
@@ -87,7 +88,7 @@ def test_more_members_than_places(lab: Lab, service: Service) -> None:
     proxy.start()
     wait_until("the proxy serves again", serves)
     assert "discovery token ignored since the proxy has already been initialized." in (
-        proxy.log_text()
+        log_of(proxy)
     )
 
 
@@ -97,15 +98,14 @@ def test_a_taken_address_is_noticed_before_anything_is_registered(
     url = service.new(2)
     port = int(service.url.rpartition(":")[2])
     member = lab.member(url, "--listen-client-urls", f"http://127.0.0.1:{port}")
-    assert member.wait_end() == 1
+    assert wait_exit(member) == 1
     listing = call(service.url, "GET", url.removeprefix(service.url)).body["node"]
     assert "nodes" not in listing
 
 
 def test_a_member_can_be_stopped_while_it_waits(lab: Lab, service: Service) -> None:
     member = lab.member(service.new(2))
-    waiting = "found 1 peer(s), waiting for 1 more"
-    wait_until("the member waits", lambda: waiting in member.log_text())
+    wait_for_log(member, "found 1 peer(s), waiting for 1 more")
     assert member.terminate() == -signal.SIGTERM
 
 

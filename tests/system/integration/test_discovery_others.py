@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import http.client
 import re
-from collections.abc import Iterator
-from pathlib import Path
+from contextlib import closing
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster
+from jepsen_like.cluster.members import ETCD, FORM, KVRAFT
+from tests.system.integration.conftest import StartCluster
 from tests.system.integration.discovery import (
     REFERENCE_SERVICE,
     SERVICE,
     Lab,
     Service,
     same_cluster,
+)
+from tests.system.integration.support import (
+    Connection,
 )
 
 pytestmark = pytest.mark.timeout(90)
@@ -25,12 +27,9 @@ Command = tuple[str, ...]
 
 
 @pytest.fixture
-def store(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[str]:
+def store(start_cluster: StartCluster, request: pytest.FixtureRequest) -> str:
     """The client URL of a single member of the kind that the test names."""
-    directory = tmp_path / "store"
-    directory.mkdir()
-    with Cluster(request.param, 1, directory) as running:
-        yield running.start().members[0].client_url
+    return start_cluster(1, command=request.param).members[0].client_url
 
 
 @pytest.mark.realetcd
@@ -72,17 +71,15 @@ CASES = (
 
 def seen(service: Service, token: str, method: str, path: str, form: str | None) -> tuple[str, ...]:
     """An answer as clients see it, without what differs from store to store."""
-    connection = http.client.HTTPConnection(service.url.removeprefix("http://"), timeout=10)
-    types = {} if form is None else {"Content-Type": "application/x-www-form-urlencoded"}
-    connection.request(method, path.replace("/T", f"/{token}"), form, types)
-    response = connection.getresponse()
-    body = response.read().decode("latin-1").replace(token, "T").replace(service.url, "URL")
-    connection.close()
+    with closing(Connection(service.url)) as connection:
+        target = path.replace("/T", f"/{token}")
+        status, headers, content = connection.exchange(method, target, form, FORM)
+    body = content.decode("latin-1").replace(token, "T").replace(service.url, "URL")
     body = re.sub(r"[0-9a-f]{32}", "TOKEN", body)
     body = re.sub(r'ndex":[0-9]+', 'ndex":N', body)
-    kind = response.headers.get("Content-Type", "") if body else ""
-    where = response.headers.get("Location", "").replace(token, "T")
-    return str(response.status), kind, where, body
+    kind = headers.get("Content-Type", "") if body else ""
+    where = headers.get("Location", "").replace(token, "T")
+    return str(status), kind, where, body
 
 
 @REFERENCE

@@ -14,6 +14,7 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster.members import call, free_ports, wait_until
+from tests.system.integration.support import new_member
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -51,17 +52,9 @@ class Place:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        client, peer = free_ports(2)
-        self.url, self.peer = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
+        self.member = new_member(directory, "default")
+        self.url = self.member.client_url
         self.terminals: list[Terminal] = []
-
-    def member(self) -> list[str]:
-        return [
-            *(sys.executable, *SERVER, "--data-dir", str(self.directory / "data")),
-            *("--listen-client-urls", self.url, "--advertise-client-urls", self.url),
-            *("--listen-peer-urls", self.peer, "--initial-advertise-peer-urls", self.peer),
-            *("--initial-cluster", f"default={self.peer}"),
-        ]
 
     def open(self, words: list[str], **environ: str) -> Terminal:
         terminal = Terminal(words, self.directory / "log", environ)
@@ -89,7 +82,7 @@ def place(tmp_path: Path) -> Iterator[Place]:
 
 def test_a_closed_terminal_ends_a_member_and_frees_its_ports(place: Place) -> None:
     for _ in range(2):  # the second start finds the ports free
-        terminal = place.open(place.member())
+        terminal = place.open(place.member.arguments())
         wait_until("it serves", place.serves)
         terminal.close()
         assert terminal.end() == signal.SIGHUP
@@ -97,7 +90,7 @@ def test_a_closed_terminal_ends_a_member_and_frees_its_ports(place: Place) -> No
 
 def test_a_killed_shell_takes_its_member_along(place: Place) -> None:
     number = place.directory / "shell"
-    words = ["/bin/sh", "-c", SHELL, str(number), *place.member()]
+    words = ["/bin/sh", "-c", SHELL, str(number), *place.member.arguments()]
     terminal = place.open(words)
     wait_until("it serves", place.serves)
     os.kill(int(number.read_text()), signal.SIGKILL)
@@ -112,7 +105,11 @@ def test_a_member_that_keeps_its_terminal_or_was_started_by_nohup(
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(place.directory / "notify"))
         manager.settimeout(60)
-        words = ["/usr/bin/env", "nohup", *place.member()] if ignored else place.member()
+        words = (
+            ["/usr/bin/env", "nohup", *place.member.arguments()]
+            if ignored
+            else place.member.arguments()
+        )
         terminal = place.open(words, NOTIFY_SOCKET=str(place.directory / "notify"))
         wait_until("it serves", place.serves)
         if ignored:

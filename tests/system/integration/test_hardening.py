@@ -13,7 +13,7 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -21,7 +21,12 @@ import pytest
 from jepsen_like.cluster.members import KVRAFT, LOCALHOST, Cluster, Member, wait_until
 from kvraft.server.http.listener import HANDSHAKE_LOG_S
 from tests.server.transport.authority import Authority
-from tests.system.integration.test_tls import flags
+from tests.system.integration.conftest import StartCluster
+from tests.system.integration.support import (
+    log_of,
+    tls_flags,
+    wait_for_log,
+)
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -102,14 +107,14 @@ class Client:
             try:
                 if number % 2:
                     form = {"value": str(number)}
-                    answer = self._member.call("PUT", "/v2/keys/honest", form, 20)
+                    response = self._member.call("PUT", "/v2/keys/honest", form, 20)
                 else:
-                    answer = self._member.call("GET", "/v2/keys/honest", timeout_s=20)
+                    response = self._member.call("GET", "/v2/keys/honest", timeout_s=20)
             except OSError as error:
                 self.errors.append(repr(error))
                 continue
-            if answer.status >= 500:
-                self.errors.append(str(answer))
+            if response.status >= 500:
+                self.errors.append(str(response))
                 continue
             self.took_s.append(time.perf_counter() - began)
 
@@ -122,17 +127,11 @@ class Client:
         return f"{len(ordered)} requests, p50 {p50:.1f} ms, p99 {p99:.1f} ms"
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(KVRAFT, 3, tmp_path) as running:
-        yield running.start()
-        print(running.logs())
-
-
 Record = Callable[[str, object], None]
 
 
-def test_floods_of_all_kinds(cluster: Cluster, record_property: Record) -> None:
+def test_floods_of_all_kinds(start_cluster: StartCluster, record_property: Record) -> None:
+    cluster = start_cluster(3)
     leader = cluster.leader()
     before_term, before_bytes = term(leader), leader.resident_bytes()
     large = "v" * MIB
@@ -172,30 +171,29 @@ def test_floods_of_all_kinds(cluster: Cluster, record_property: Record) -> None:
     assert term(leader) == before_term, "no election"
 
 
-def test_more_connections_than_there_is_room_for(tmp_path: Path, record_property: Record) -> None:
+def test_more_connections_than_there_is_room_for(
+    start_cluster: StartCluster, record_property: Record
+) -> None:
     if shutil.which("prlimit") is None:
         pytest.skip("needs prlimit")
-    with Cluster(("prlimit", "--nofile=400:400", *KVRAFT), 1, tmp_path) as cluster:
-        (member,) = cluster.members
-        member.extra_flags = ("--snapshot-count=20",)
-        cluster.start()
-        began = member.cpu_seconds()
-        attackers = Attackers(member)
-        for _ in range(3):
-            attackers.connect(1500, b"GET / HT")
-            time.sleep(0.5)
-        used = member.cpu_seconds() - began
-        assert member.running
-        with Client(member) as client:
-            wait_until("the silent make room", lambda: len(client.took_s) > 60)
-        record_property(
-            "with all descriptors taken", f"{client.summary()}, {len(client.errors)} refused"
-        )
-        text = "saved snapshot"  # files can be opened all the time
-        wait_until(text, lambda: text in member.log_file.read_text())
-        attackers.close()
-        wait_until("it serves", member.ready)
-        log = member.log_file.read_text()
+    command = ("prlimit", "--nofile=400:400", *KVRAFT)
+    (member,) = start_cluster(1, "--snapshot-count=20", command=command).members
+    began = member.cpu_seconds()
+    attackers = Attackers(member)
+    for _ in range(3):
+        attackers.connect(1500, b"GET / HT")
+        time.sleep(0.5)
+    used = member.cpu_seconds() - began
+    assert member.running
+    with Client(member) as client:
+        wait_until("the silent make room", lambda: len(client.took_s) > 60)
+    record_property(
+        "with all descriptors taken", f"{client.summary()}, {len(client.errors)} refused"
+    )
+    wait_for_log(member, "saved snapshot")  # files can be opened all the time
+    attackers.close()
+    wait_until("it serves", member.ready)
+    log = log_of(member)
     assert "slow and idle clients are cut off sooner" in log
     assert " C | " not in log
     assert used < 10
@@ -215,7 +213,7 @@ def test_floods_of_handshakes(tmp_path: Path, record_property: Record) -> None:
     with Cluster(KVRAFT, 3, tmp_path) as cluster:
         for member in cluster.members:
             member.client_url = member.client_url.replace("http:", "https:")
-            member.extra_flags = flags(files)
+            member.extra_flags = tls_flags(files)
             member.context = authority.context()
         cluster.start()
         leader = cluster.leader()
@@ -241,6 +239,6 @@ def test_floods_of_handshakes(tmp_path: Path, record_property: Record) -> None:
         attackers.close()
         assert grown < 500 * MIB
         assert term(leader) == before_term, "no election"
-        rejections = leader.log_file.read_text().count("rejected")
+        rejections = log_of(leader).count("rejected")
         assert 0 < rejections < 60, "a flood does not fill the disk with log lines"
     assert HANDSHAKE_LOG_S >= 1

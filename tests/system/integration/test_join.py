@@ -4,46 +4,45 @@ from __future__ import annotations
 
 import shlex
 import shutil
-import sys
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member, call, wait_until
 from tests.server.transport.authority import Authority
-from tests.system.integration import ctl
-from tests.system.integration.conftest import StartCluster
+from tests.system.integration.conftest import NewCluster, StartCluster
+from tests.system.integration.support import (
+    TIMEOUT_FLAGS,
+    kvraftctl,
+    log_of,
+    members_of,
+    put,
+    run,
+    run_member,
+    start,
+    tls_flags,
+)
 
 pytestmark = pytest.mark.timeout(180)
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """One member that runs, and two that are to join; all of them know all client URLs."""
-    with Cluster(KVRAFT, 3, tmp_path) as made:
-        first, *_ = made.members
-        first.initial_cluster = f"{first.name}={first.peer_url}"
-        first.start()
-        first.wait_ready()
-        assert first.call("PUT", "/v2/keys/k", {"value": "kept"}).status == 201
-        for member in made.members:
-            member.initial_cluster = ""
-            member.extra_flags = (f"--join={','.join(one.client_url for one in made.members)}",)
-        yield made
-        print(made.logs())
-
-
-def listed(via: Member) -> list[dict[str, Any]]:
-    members: list[dict[str, Any]] = via.call("GET", "/v2/members").body["members"]
-    return members
+def cluster(new_cluster: NewCluster) -> Cluster:
+    """One running member, and two that are to join; all of them know all client URLs."""
+    cluster = new_cluster(3)
+    first, *_ = cluster.members
+    first.initial_cluster = f"{first.name}={first.peer_url}"
+    put(start(first), "k", "kept")
+    for member in cluster.members:
+        member.initial_cluster = ""
+        member.extra_flags = (f"--join={','.join(one.client_url for one in cluster.members)}",)
+    return cluster
 
 
 def has_all(member: Member) -> bool:
     """It has the keys, and each member has one entry, with its name."""
-    names = sorted(one["name"] for one in listed(member))
+    names = sorted(one["name"] for one in members_of(member))
     return names == ["m1", "m2", "m3"] and member.call("GET", "/v2/keys/k").status == 200
 
 
@@ -58,8 +57,7 @@ def test_two_join_at_once_and_each_may_lose_its_disk(cluster: Cluster) -> None:
         wait_until("all vote", partial(all_vote, cluster))
         member.kill()
         shutil.rmtree(member.data_dir)
-        member.start()
-        member.wait_ready()
+        start(member)
         wait_until("it is back with all keys", partial(has_all, member))
 
 
@@ -72,32 +70,30 @@ def test_a_start_that_ended_too_soon_is_repeated(cluster: Cluster) -> None:
     """The member is killed as soon as the cluster lists it."""
     first, second, _ = cluster.members
     second.start()
-    wait_until("it is listed", lambda: len(listed(first)) == 2)
+    wait_until("it is listed", lambda: len(members_of(first)) == 2)
     second.kill()
-    second.start()
-    second.wait_ready()
-    wait_until("it has a name", lambda: all(one["name"] for one in listed(first)))
-    assert sorted(one["name"] for one in listed(first)) == ["m1", "m2"]
+    start(second)
+    wait_until("it has a name", lambda: all(one["name"] for one in members_of(first)))
+    assert sorted(one["name"] for one in members_of(first)) == ["m1", "m2"]
 
 
 def test_with_data_the_flag_has_no_effect(cluster: Cluster) -> None:
     first, *_ = cluster.members
-    before = listed(first)
+    before = members_of(first)
     first.kill()
     first.extra_flags = ("--join=http://127.0.0.1:1",)
-    first.start()
-    first.wait_ready()
-    assert listed(first) == before
+    start(first)
+    assert members_of(first) == before
 
 
 def test_a_refused_member_leaves_no_data(cluster: Cluster) -> None:
     first, second, _ = cluster.members
     second.name = first.name
-    done = ctl.run(*second.arguments())
+    done = run_member(second)
     assert done.returncode == 1
     assert "runs: stop it, or give this one another --name" in done.stderr
     assert not list(second.data_dir.glob("member/wal/*.wal"))
-    assert len(listed(first)) == 1
+    assert len(members_of(first)) == 1
 
 
 def hinted(text: str) -> list[str]:
@@ -108,7 +104,7 @@ def hinted(text: str) -> list[str]:
 def test_a_peer_url_is_named_as_the_cause(cluster: Cluster) -> None:
     first, second, _ = cluster.members
     second.extra_flags = (f"--join={first.peer_url}",)
-    done = ctl.run(*second.arguments())
+    done = run_member(second)
     assert done.returncode == 1
     assert f"is a peer URL; give client URLs: --join {first.client_url}\n" in done.stderr
 
@@ -125,8 +121,8 @@ def test_one_of_two_processes_with_the_same_name_joins(tmp_path: Path) -> None:
         wait_until("both wait", lambda: all("waiting to be" in one.log_tail() for one in twins))
         first.start()
         wait_until("one gives up", lambda: any("another --name" in one.log_tail() for one in twins))
-        wait_until("one has joined", lambda: all(one["name"] for one in listed(first)))
-        assert sorted(one["name"] for one in listed(first)) == ["m1", "twin"]
+        wait_until("one has joined", lambda: all(one["name"] for one in members_of(first)))
+        assert sorted(one["name"] for one in members_of(first)) == ["m1", "twin"]
 
 
 def test_the_hint_after_a_lost_disk_brings_the_member_back(start_cluster: StartCluster) -> None:
@@ -135,11 +131,10 @@ def test_the_hint_after_a_lost_disk_brings_the_member_back(start_cluster: StartC
     wait_until("all have published", lambda: all(one.knows_addresses() for one in cluster.members))
     lost.kill()
     shutil.rmtree(lost.data_dir)
-    flags = hinted(ctl.run(*lost.arguments()).stderr.splitlines()[-1])
+    flags = hinted(run_member(lost).stderr.splitlines()[-1])
     lost.initial_cluster, lost.extra_flags = "", tuple(flags)
-    assert "add this member." in ctl.run(*lost.arguments(), "--check").stdout
-    lost.start()
-    lost.wait_ready()
+    assert "add this member." in run_member(lost, "--check").stdout
+    start(lost)
     reservation = f"/v2/keys/_kvraft-joining-{lost.name.encode().hex()}?quorum=true"
     wait_until("the name is released", lambda: lost.call("GET", reservation).status == 404, 20)
 
@@ -147,32 +142,28 @@ def test_the_hint_after_a_lost_disk_brings_the_member_back(start_cluster: StartC
 def test_a_member_at_a_new_peer_url_takes_part(cluster: Cluster) -> None:
     """Without it, a cluster of two has no quorum for the change of its record."""
     first, second, spare = cluster.members
-    second.start()
-    second.wait_ready()
+    start(second)
     metrics = partial(first.call, "GET", "/metrics")
     wait_until("both vote", lambda: b"\nkvraft_voters 2\n" in metrics().body)
 
     def is_recorded() -> bool:
-        return [second.peer_url] in [one["peerURLs"] for one in listed(first)]
+        return [second.peer_url] in [one["peerURLs"] for one in members_of(first)]
 
     shutil.copytree(second.data_dir, spare.data_dir)
-    assert "is a copy of its data" in ctl.run(*spare.arguments()).stderr
+    assert "is a copy of its data" in run_member(spare).stderr
 
     second.kill()
     second.peer_url, spare.peer_url = spare.peer_url, second.peer_url
     second.start()
     wait_until("it has updated its record", is_recorded)
-    wait_until("it has applied that", lambda: listed(second) == listed(first))
+    wait_until("it has applied that", lambda: members_of(second) == members_of(first))
 
     second.kill()
     second.peer_url, second.extra_flags = spare.peer_url, ()
-    second.start()
-    second.wait_ready()
+    start(second)
     assert not is_recorded()
-    _, *words = hinted(second.log_file.read_text())
-    assert (
-        ctl.run(sys.executable, "-m", "kvraft_cli.main", *ctl.TIMEOUT_FLAGS, *words).returncode == 0
-    )
+    _, *words = hinted(log_of(second))
+    assert kvraftctl(*TIMEOUT_FLAGS, *words).returncode == 0
     wait_until("the record is updated", is_recorded)
 
 
@@ -185,24 +176,17 @@ def test_separate_cas_for_clients_and_members(tmp_path: Path) -> None:
             member.client_url = member.client_url.replace("http:", "https:")
             member.peer_url = member.peer_url.replace("http:", "https:")
             member.context = clients.context(served)
-            member.extra_flags = (
-                *("--cert-file", served.cert_file, "--key-file", served.key_file),
-                *("--client-cert-auth", "--trusted-ca-file", str(clients.file)),
-                *("--peer-cert-file", peer.cert_file, "--peer-key-file", peer.key_file),
-                *("--peer-client-cert-auth", "--peer-trusted-ca-file", str(members.file)),
-            )
+            member.extra_flags = (*tls_flags(served), *tls_flags(peer, "peer-"))
         first.initial_cluster, second.initial_cluster = f"{first.name}={first.peer_url}", ""
-        first.start()
-        first.wait_ready()
+        start(first)
         second.extra_flags += ("--join", first.client_url)
         untrusted = ("--cert-file", peer.cert_file, "--key-file", peer.key_file)
-        checked = ctl.run(*second.arguments(), *untrusted, "--check")
+        checked = run_member(second, *untrusted, "--check")
         assert checked.returncode == 1
         assert "--trusted-ca-file of the running members" in checked.stdout
-        second.start()
-        second.wait_ready()
+        start(second)
 
         backup = ["backup", "-C", first.client_url, "--ca-file", str(clients.file), "--out"]
-        words = hinted(ctl.run(*KVRAFT, *backup, str(tmp_path / "backup")).stderr)[1:]
+        words = hinted(run(*KVRAFT, *backup, str(tmp_path / "backup")).stderr)[1:]
         files = {"CERT.pem": served.cert_file, "KEY.pem": served.key_file}
-        assert ctl.run(*KVRAFT, *(files.get(word, word) for word in words)).returncode == 0
+        assert run(*KVRAFT, *(files.get(word, word) for word in words)).returncode == 0

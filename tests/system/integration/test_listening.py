@@ -7,11 +7,11 @@ from typing import Final
 
 import pytest
 
-from tests.system.integration import ipv4_only as lonely
+from tests.system.integration import ipv4_only
 
 pytestmark = [
     pytest.mark.timeout(180),
-    pytest.mark.skipif(bool(lonely.missing()), reason=lonely.missing() or "it can be tried"),
+    pytest.mark.skipif(bool(ipv4_only.missing()), reason=ipv4_only.missing() or "it can be tried"),
 ]
 
 # Starts `python -m WORDS` and waits until all of the URLs before "--" answer.
@@ -69,31 +69,25 @@ def test_a_member_at_a_wildcard(host: str, tmp_path: Path) -> None:
     listen = ("--listen-client-urls", f"http://{host}:2379")
     advertise = ("--advertise-client-urls", "http://127.0.0.1:2379")
     words = ("kvraft", "--data-dir", str(tmp_path / "d"), *listen, *advertise)
-    lonely.run_there(tmp_path, SERVE, "http://127.0.0.1:2379/version", "--", *words)
+    ipv4_only.run_there(tmp_path, SERVE, "http://127.0.0.1:2379/version", "--", *words)
 
 
 def test_a_member_with_its_default_urls(tmp_path: Path) -> None:
     urls = [f"http://127.0.0.1:{port}/version" for port in (2379, 4001, 2380, 7001)]
-    lonely.run_there(tmp_path, SERVE, *urls, "--", "kvraft", "--data-dir", str(tmp_path / "d"))
+    ipv4_only.run_there(tmp_path, SERVE, *urls, "--", "kvraft", "--data-dir", str(tmp_path / "d"))
 
 
 def test_the_discovery_service(tmp_path: Path) -> None:
-    words = (
-        "kvraft.server.discovery",
-        "--addr",
-        "localhost:8087",
-        "--embedded",
-        str(tmp_path / "d"),
-    )
-    lonely.run_there(tmp_path, SERVE, "http://127.0.0.1:8087/health", "--", *words)
+    words = ("kvraft.server.discovery", "--addr", "localhost:8087", "--embedded", f"{tmp_path}/d")
+    ipv4_only.run_there(tmp_path, SERVE, "http://127.0.0.1:8087/health", "--", *words)
 
 
 def test_members_inside_a_program(tmp_path: Path) -> None:
-    lonely.run_there(tmp_path, EMBED)
+    ipv4_only.run_there(tmp_path, EMBED)
 
 
 def test_an_address_of_a_zone(tmp_path: Path) -> None:
-    lonely.run_there(tmp_path, IN_A_ZONE)
+    ipv4_only.run_there(tmp_path, IN_A_ZONE)
 
 
 def test_the_flags_of_etcd_0_4(tmp_path: Path) -> None:
@@ -101,11 +95,11 @@ def test_the_flags_of_etcd_0_4(tmp_path: Path) -> None:
     first = ("--initial-cluster", "default=http://127.0.0.1:7001")
     words = ("kvraft", "--data-dir", str(tmp_path / "d"), *old, *first)
     urls = ("http://127.0.0.1:4001/version", "http://127.0.0.1:7001/version")
-    lonely.run_there(tmp_path, SERVE, *urls, "--", *words)
+    ipv4_only.run_there(tmp_path, SERVE, *urls, "--", *words)
 
 
 def test_the_check_finds_nothing_wrong(tmp_path: Path) -> None:
     check = "import sys; from kvraft.main import main; main(sys.argv[1:])"
-    found = lonely.run_there(tmp_path, check, "--check", "--data-dir", str(tmp_path / "d"))
+    found = ipv4_only.run_there(tmp_path, check, "--check", "--data-dir", str(tmp_path / "d"))
     assert "http://localhost:2379 can be listened at" in found
     assert "http://localhost:2380 can be listened at" in found

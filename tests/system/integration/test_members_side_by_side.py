@@ -7,16 +7,20 @@ has three members that run, and never more than two that do not, so that it keep
 
 from __future__ import annotations
 
-import http.client
 import json
 import random
 import re
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, KVRAFT, LOCALHOST, Cluster
+from jepsen_like.cluster.members import Cluster
+from tests.system.integration.support import (
+    Connection,
+    side_by_side,
+)
 
 pytestmark = [pytest.mark.realetcd, pytest.mark.timeout(180)]
 
@@ -137,8 +141,7 @@ class Server:
     """One of the two clusters, with names for what is different in each."""
 
     def __init__(self, cluster: Cluster) -> None:
-        port = cluster.leader().ports[0]
-        self._connection = http.client.HTTPConnection(LOCALHOST, port, timeout=20)
+        self.connection = Connection(cluster.leader().client_url)
         self._names: dict[str, str] = {}  # of the cluster's own ids and URLs
         self._own: dict[str, str] = {}
         for number, member in enumerate(cluster.members):
@@ -153,26 +156,19 @@ class Server:
         self._names[own] = name
         self._own[name] = own
 
-    def close(self) -> None:
-        self._connection.close()
-
     def _raw(self, request: Request) -> tuple[int, dict[str, str | None], bytes]:
-        headers = {} if request.content_type is None else {"Content-Type": request.content_type}
         path, body = request.path, request.body
         for name, own in self._own.items():
             path = path.replace(name, own)
             body = body.replace(name, own) if body is not None else None
-        encoded = body.encode() if body is not None else None
-        self._connection.request(request.method, path, encoded, headers)
-        response = self._connection.getresponse()
-        fields = {
-            name: response.headers.get(name)
-            for name in ("Content-Type", "Allow", "Location", "X-Content-Type-Options")
-        }
-        fields["cluster"] = str("X-Etcd-Cluster-Id" in response.headers)
-        return response.status, fields, response.read()
+        status, headers, content = self.connection.exchange(
+            request.method, path, body, request.content_type
+        )
+        compared = ("Content-Type", "Allow", "Location", "X-Content-Type-Options")
+        fields = {name: headers[name] for name in compared}
+        return status, fields | {"cluster": str("X-Etcd-Cluster-Id" in headers)}, content
 
-    def ask(self, request: Request) -> tuple[int, dict[str, str | None], object]:
+    def send(self, request: Request) -> tuple[int, dict[str, str | None], object]:
         status, fields, body = self._raw(request)
         if request.method != "GET":
             # Until it goes on to another entry, a real etcd drops the next change of the members.
@@ -201,24 +197,13 @@ class Server:
 
 def test_random_changes_get_the_same_answers(tmp_path: Path, seed: int) -> None:
     draw = Draw(random.Random(seed))
-    for name in ("ours", "theirs"):
-        (tmp_path / name).mkdir()
-    with (
-        Cluster(KVRAFT, 3, tmp_path / "ours") as ours,
-        Cluster(ETCD, 3, tmp_path / "theirs") as theirs,
-    ):
-        for cluster in (ours, theirs):
-            for member in cluster.members:
-                member.extra_flags = ("--strict-reconfig-check=false", *TIMEOUT_FLAGS)
-        servers = [Server(cluster.start()) for cluster in (ours, theirs)]
-        try:
+    with side_by_side(tmp_path, 3, "--strict-reconfig-check=false", *TIMEOUT_FLAGS) as clusters:
+        servers = [Server(cluster) for cluster in clusters]
+        with closing(servers[0].connection), closing(servers[1].connection):
             for step in range(STEPS):
                 request = draw.request()
-                answers = [server.ask(request) for server in servers]
-                assert answers[0] == answers[1], f"SEED={seed}, step {step}: {request}"
-                draw.note(request, answers[0][0])
-        finally:
-            for server in servers:
-                server.close()
+                responses = [server.send(request) for server in servers]
+                assert responses[0] == responses[1], f"SEED={seed}, step {step}: {request}"
+                draw.note(request, responses[0][0])
     assert draw.added
     assert draw.removed

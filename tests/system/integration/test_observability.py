@@ -6,12 +6,15 @@ import re
 import signal
 import threading
 import time
-from pathlib import Path
 
 import pytest
 
-from jepsen_like.cluster.members import KVRAFT, Cluster, Member, call, wait_until
-from tests.system.integration.test_auth import ask
+from jepsen_like.cluster.members import Member, call, wait_until
+from tests.system.integration.conftest import StartCluster
+from tests.system.integration.support import (
+    log_of,
+    wait_for_log,
+)
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -23,40 +26,33 @@ def metric(member: Member, name: str) -> float:
     return float(value)
 
 
-def log_of(member: Member) -> str:
-    return member.log_file.read_text("utf-8", "replace")
+def test_figures_and_explanations(start_cluster: StartCluster) -> None:
+    cluster = start_cluster(3, "--slow-request-ms", "300", "--enable-pprof")
+    leader, followers = cluster.leader(), cluster.followers()
 
+    before = metric(leader, "etcd_wal_last_index_saved")
+    for number in range(10):
+        assert leader.call("PUT", f"/v2/keys/k{number}", {"value": "v"}).status == 201
+    assert leader.call("GET", "/v2/keys/none").status == 404
+    assert metric(leader, "etcd_wal_last_index_saved") >= before + 10
+    assert metric(leader, 'etcd_http_received_total{method="PUT"}') == 10
+    assert metric(leader, 'etcd_http_successful_duration_second_count{method="PUT"}') == 10
+    assert metric(leader, 'etcd_http_failed_total{code="404",method="GET"}') == 1
+    assert metric(leader, "kvraft_db_keys") == 10
+    assert metric(leader, "etcd_server_file_descriptors_used_total") > 10
+    assert metric(followers[0], "process_open_fds") > 10
+    assert sum(metric(member, "kvraft_is_leader") for member in cluster.members) == 1
+    text = leader.call("GET", "/metrics").body.decode()
+    assert len(re.findall(r"^kvraft_peer_connected\{.*\} 1$", text, re.MULTILINE)) == 2
+    assert re.search(r'message_sent_latency_seconds_count\{msgType="MsgApp"', text)
+    assert leader.call("GET", "/debug/pprof/goroutine").status == 200
 
-def test_figures_and_explanations(tmp_path: Path) -> None:
-    with Cluster(KVRAFT, 3, tmp_path) as cluster:
-        for member in cluster.members:
-            member.extra_flags = ("--slow-request-ms", "300", "--enable-pprof")
-        cluster.start()
-        leader, followers = cluster.leader(), cluster.followers()
+    status = leader.call("GET", "/debug/vars").body["raft.status"]
+    assert (status["raftState"], len(status["progress"])) == ("StateLeader", 3)
 
-        before = metric(leader, "etcd_wal_last_index_saved")
-        for number in range(10):
-            assert leader.call("PUT", f"/v2/keys/k{number}", {"value": "v"}).status == 201
-        assert leader.call("GET", "/v2/keys/none").status == 404
-        assert metric(leader, "etcd_wal_last_index_saved") >= before + 10
-        assert metric(leader, 'etcd_http_received_total{method="PUT"}') == 10
-        assert metric(leader, 'etcd_http_successful_duration_second_count{method="PUT"}') == 10
-        assert metric(leader, 'etcd_http_failed_total{code="404",method="GET"}') == 1
-        assert metric(leader, "kvraft_db_keys") == 10
-        assert metric(leader, "etcd_server_file_descriptors_used_total") > 10
-        assert metric(followers[0], "process_open_fds") > 10
-        assert sum(metric(member, "kvraft_is_leader") for member in cluster.members) == 1
-        text = leader.call("GET", "/metrics").body.decode()
-        assert len(re.findall(r"^kvraft_peer_connected\{.*\} 1$", text, re.MULTILINE)) == 2
-        assert re.search(r'message_sent_latency_seconds_count\{msgType="MsgApp"', text)
-        assert leader.call("GET", "/debug/pprof/goroutine").status == 200
-
-        status = leader.call("GET", "/debug/vars").body["raft.status"]
-        assert (status["raftState"], len(status["progress"])) == ("StateLeader", 3)
-
-        changed = call(leader.client_url, "PUT", "/config/local/log")
-        assert changed.status == 400
-        check_slow_write(leader, followers)
+    changed = leader.call("PUT", "/config/local/log")
+    assert changed.status == 400
+    check_slow_write(leader, followers)
 
 
 def check_slow_write(leader: Member, followers: list[Member]) -> None:
@@ -77,7 +73,7 @@ def check_slow_write(leader: Member, followers: list[Member]) -> None:
         for follower in followers:
             follower.process.send_signal(signal.SIGCONT)
     writer.join()
-    wait_until("the slow write is logged", lambda: "PUT /v2/keys/slow took" in log_of(leader))
+    wait_for_log(leader, "PUT /v2/keys/slow took")
     (line,) = re.findall(r"^.* slow request: PUT /v2/keys/slow .*$", log_of(leader), re.M)
     assert re.search(
         r" W \| etcdhttp: slow request: PUT /v2/keys/slow took \d+\.\d{3}s: "
@@ -88,17 +84,16 @@ def check_slow_write(leader: Member, followers: list[Member]) -> None:
     assert metric(leader, "kvraft_slow_requests_total") > before
 
 
-def test_log_level_at_run_time(tmp_path: Path) -> None:
-    with Cluster(KVRAFT, 1, tmp_path) as cluster:
-        (member,) = cluster.start().members
+def test_log_level_at_run_time(start_cluster: StartCluster) -> None:
+    (member,) = start_cluster(1).members
 
-        def set_level(level: str) -> int:
-            return ask(member, "PUT", "/config/local/log", {"Level": level})[0]
+    def set_level(level: str) -> int:
+        return call(member.client_url, "PUT", "/config/local/log", document={"Level": level}).status
 
-        assert set_level("debug") == 204
-        assert 'N | etcdhttp: globalLogLevel set to "DEBUG"' in log_of(member)
-        assert set_level("CRITICAL") == 204
-        assert set_level("loud") == 400
-        assert "CRITICAL" not in log_of(member), "that line is below the level it sets"
-        assert set_level("INFO") == 204
-        assert 'globalLogLevel set to "INFO"' in log_of(member)
+    assert set_level("debug") == 204
+    assert 'N | etcdhttp: globalLogLevel set to "DEBUG"' in log_of(member)
+    assert set_level("CRITICAL") == 204
+    assert set_level("loud") == 400
+    assert "CRITICAL" not in log_of(member), "that line is below the level it sets"
+    assert set_level("INFO") == 204
+    assert 'globalLogLevel set to "INFO"' in log_of(member)

@@ -6,11 +6,9 @@ import os
 import re
 import signal
 import socket
-import subprocess
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -21,28 +19,18 @@ from jepsen_like.cluster.members import (
     Cluster,
     Member,
     Proxy,
-    call,
     wait_until,
 )
+from tests.system.integration.conftest import NewCluster
+from tests.system.integration.support import (
+    log_of,
+    new_member,
+    run,
+    run_member,
+    start,
+)
 
-CLEAN = {k: v for k, v in os.environ.items() if not k.startswith("ETCD")}
 STAMP = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} ")
-
-
-def run(
-    *words: str, environ: dict[str, str] | None = None, **options: Any
-) -> subprocess.CompletedProcess[str]:
-    """A process that is expected to end by itself."""
-    return subprocess.run(
-        [*KVRAFT, *words],
-        env={**CLEAN, **(environ or {})},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=READY_TIMEOUT_S,
-        check=False,
-        **options,
-    )
 
 
 def lines(text: str) -> list[str]:
@@ -51,22 +39,7 @@ def lines(text: str) -> list[str]:
 
 
 def log(member: Member) -> list[str]:
-    return lines(member.log_file.read_text())
-
-
-@pytest.fixture
-def one(tmp_path: Path) -> Iterator[Member]:
-    """A member that has not been started yet."""
-    cluster = Cluster(KVRAFT, 1, tmp_path)
-    yield cluster.members[0]
-    print(cluster.logs())
-    cluster.kill()
-
-
-def started(member: Member) -> Member:
-    member.start()
-    member.wait_ready()
-    return member
+    return lines(log_of(member))
 
 
 # --- ends by itself ---------------------------------------------------------------------
@@ -74,15 +47,15 @@ def started(member: Member) -> Member:
 
 def test_what_needs_no_member() -> None:
     """One of each kind: nothing but output, a wrong flag, a wrong setting."""
-    shown = run("--version")
+    shown = run(*KVRAFT, "--version")
     assert (shown.returncode, shown.stderr) == (0, "")
     assert shown.stdout.startswith("etcd Version: 2.3.8\n")
-    refused = run("--nope")
+    refused = run(*KVRAFT, "--nope")
     assert (refused.returncode, refused.stdout) == (2, "")
     first, usage, *_ = refused.stderr.splitlines()
     assert first == "flag provided but not defined: -nope"
     assert usage.startswith("usage: kvraft [flags]")
-    refused = run(environ={"ETCD_SNAPSHOT_COUNT": "x"})
+    refused = run(*KVRAFT, environ={"ETCD_SNAPSHOT_COUNT": "x"})
     assert (refused.returncode, refused.stdout) == (1, "")
     assert lines(refused.stderr) == [
         "I | flags: recognized and used environment variable ETCD_SNAPSHOT_COUNT=x",
@@ -92,7 +65,7 @@ def test_what_needs_no_member() -> None:
 
 def test_an_address_in_use_leaves_nothing_behind(one: Member) -> None:
     with socket.create_server(("127.0.0.1", int(one.client_url.rpartition(":")[2]))):
-        ended = run(*one.arguments()[len(KVRAFT) :])
+        ended = run_member(one)
     assert ended.returncode == 1
     assert "bind: address already in use" in lines(ended.stderr)[-1]
     assert not one.data_dir.exists()
@@ -103,7 +76,7 @@ def test_what_a_fresh_member_says_of_itself(one: Member) -> None:
     one.initial_cluster = f"{one.name}={one.peer_url}"
     by_name = one.client_url.replace("127.0.0.1", "localhost")  # one address all the same
     one.extra_flags = ("--listen-client-urls", f"{one.client_url},{by_name},{one.client_url}")
-    started(one)
+    start(one)
     for url in (f"{one.client_url}/v2/members", f"{one.peer_url}/members"):
         with urllib.request.urlopen(url) as answer:
             assert '"name":"\u00e9\\u003c\\u0026\\u003e"'.encode() in answer.read()
@@ -114,10 +87,10 @@ def test_what_a_fresh_member_says_of_itself(one: Member) -> None:
 
 @pytest.mark.parametrize("same_ports", [True, False])
 def test_a_second_process_on_the_same_data(one: Member, tmp_path: Path, same_ports: bool) -> None:
-    started(one)
-    other = one if same_ports else Cluster(KVRAFT, 1, tmp_path).members[0]
+    start(one)
+    other = one if same_ports else new_member(tmp_path, "other")
     other.name, other.data_dir = one.name, one.data_dir
-    ended = run(*other.arguments()[len(KVRAFT) :])
+    ended = run_member(other)
     assert ended.returncode == 1
     assert "C | etcdserver: open wal error: file already locked" in lines(ended.stderr)
     assert one.ready()
@@ -126,24 +99,23 @@ def test_a_second_process_on_the_same_data(one: Member, tmp_path: Path, same_por
 @pytest.mark.realetcd
 def test_data_of_an_etcd_are_left_alone(one: Member) -> None:
     one.command = ETCD
-    started(one)
+    start(one)
     one.terminate()
     before = {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")}
     one.command = KVRAFT
-    ended = run(*one.arguments()[len(KVRAFT) :])
+    ended = run_member(one)
     assert ended.returncode == 1
     assert "was written by etcd 3" in lines(ended.stderr)[-1]
     assert {path: path.stat().st_mtime_ns for path in one.data_dir.rglob("*.wal")} == before
 
 
 def test_check(one: Member) -> None:
-    words = [*one.arguments()[len(KVRAFT) :], "--check"]
-    ended = run(*words)
+    ended = run_member(one, "--check")
     assert (ended.returncode, ended.stderr) == (0, "")
     assert "It could start" in ended.stdout.splitlines()[-1]
     assert not one.data_dir.exists()
-    started(one)
-    ended = run(*words)
+    start(one)
+    ended = run_member(one, "--check")
     assert ended.returncode == 1
     assert "Another process works on" in ended.stdout
     assert "\x1b" not in ended.stdout
@@ -160,7 +132,7 @@ def in_order(found: Sequence[str], wanted: Sequence[str]) -> None:
 
 
 def test_the_lines_of_a_start(one: Member) -> None:
-    started(one)
+    start(one)
     expected = [
         "I | etcdmain: etcd Version: 2.3.8",
         "I | etcdmain: kvraft Version: ",
@@ -181,10 +153,10 @@ def test_the_lines_of_a_start(one: Member) -> None:
     in_order(log(one), expected)
     in_order(log(one), [*expected, "I | raft: "])
     later = {"set the initial cluster version to 2.3", "published {Name:"}
-    wait_until("it is said", lambda: all(part in one.log_file.read_text() for part in later))
+    wait_until("it is said", lambda: all(part in log_of(one) for part in later))
     one.terminate()
     one.log_file.unlink()
-    started(one)
+    start(one)
     member = "the server is already initialized as member before, starting as etcd member..."
     in_order(
         log(one),
@@ -206,7 +178,7 @@ def test_the_lines_of_a_start(one: Member) -> None:
     ("number", "name"), [(signal.SIGTERM, "terminated"), (signal.SIGINT, "interrupt")]
 )
 def test_a_process_ends_by_its_signal(one: Member, number: int, name: str) -> None:
-    started(one)
+    start(one)
     assert one.signal(number) == -number
     assert log(one)[-1] == f"N | osutil: received {name} signal, shutting down..."
 
@@ -214,23 +186,23 @@ def test_a_process_ends_by_its_signal(one: Member, number: int, name: str) -> No
 def test_an_interrupt_that_was_ignored_at_the_start_ends_it_all_the_same(one: Member) -> None:
     """As with a command that a script has put into the background."""
     one.command = ("sh", "-c", 'trap "" INT; exec "$@"', "sh", *KVRAFT)
-    started(one)
+    start(one)
     assert one.signal(signal.SIGINT) == -signal.SIGINT
 
 
 def test_other_signals(one: Member) -> None:
     """Two end nothing, and the last one shows what every thread does."""
-    started(one)
+    start(one)
     for number in (signal.SIGHUP, signal.SIGUSR1):
         os.kill(one.pid, number)
-        assert call(one.client_url, "PUT", "/v2/keys/a", {"value": "b"}).status in (200, 201)
+        assert one.call("PUT", "/v2/keys/a", {"value": "b"}).status in (200, 201)
     assert one.running
     assert one.signal(signal.SIGQUIT) == 2
-    assert "most recent call first" in one.log_file.read_text()
+    assert "most recent call first" in log_of(one)
 
 
 def test_no_password_is_shown(one: Member) -> None:
-    started(one)
+    start(one)
     one.terminate()
     host = one.client_url.removeprefix("http://")
     one.initial_cluster = ""
@@ -240,15 +212,15 @@ def test_no_password_is_shown(one: Member) -> None:
         *("--listen-client-urls", f"http://user:hunter2@{host}"),
     )
     one.environment["ETCD_ROOT_PASSWORD"] = "hunter2"
-    started(one)
-    text = one.log_file.read_text()
+    start(one)
+    text = log_of(one)
     assert "unrecognized environment variable ETCD_ROOT_PASSWORD\n" in text
     assert f"listening for client requests on http://***@{host}" in text
     for path in ("/debug/vars", "/debug/pprof/cmdline"):
         with urllib.request.urlopen(one.client_url + path) as answer:
             text += answer.read().decode()
     assert "hunter2" not in text
-    checked = run(*one.arguments()[len(KVRAFT) :], "--check")
+    checked = run_member(one, "--check")
     assert "hunter2" not in checked.stdout + checked.stderr
 
 
@@ -263,13 +235,13 @@ class Manager:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(str(path))
         self._socket.settimeout(READY_TIMEOUT_S)
-        self.heard: list[str] = []
+        self.received: list[str] = []
 
     def wait(self, wanted: Callable[[str], bool]) -> str:
-        """The next message of this kind; what comes before is kept in `heard`."""
+        """The next message of this kind; what comes before is kept in `received`."""
         while True:
             text = self._socket.recv(4096).decode()
-            self.heard.append(text)
+            self.received.append(text)
             if wanted(text):
                 return text
 
@@ -292,7 +264,7 @@ def test_systemd_hears_of_a_members_life(one: Member, manager: Manager) -> None:
     assert one.ready()
     for _time in range(3):
         manager.wait(lambda text: text == "WATCHDOG=1")
-    status = next(text for text in manager.heard if text.startswith("STATUS=member"))
+    status = next(text for text in manager.received if text.startswith("STATUS=member"))
     assert "of cluster" in status
     os.kill(one.pid, signal.SIGHUP)
     manager.wait(lambda text: text.startswith("RELOADING=1"))
@@ -309,7 +281,7 @@ def test_an_observer_is_ready_once_it_has_a_copy(
     try:
         observer.start()
         manager.wait(lambda text: text == "STATUS=looking for a member to follow")
-        assert "READY=1" not in manager.heard
+        assert "READY=1" not in manager.received
         monkeypatch.delenv("NOTIFY_SOCKET")  # the member has no manager
         cluster.start()
         manager.wait(lambda text: text == "READY=1")
@@ -322,13 +294,9 @@ def test_an_observer_is_ready_once_it_has_a_copy(
 
 
 def test_a_member_without_a_majority_is_not_ready_and_asks_for_time(
-    tmp_path: Path, manager: Manager
+    new_cluster: NewCluster, manager: Manager
 ) -> None:
-    cluster = Cluster(KVRAFT, 3, tmp_path)
-    try:
-        cluster.members[0].start()
-        manager.wait(lambda text: text.startswith("EXTEND_TIMEOUT_USEC="))
-        manager.wait(lambda text: text.endswith("without a leader"))
-        assert "READY=1" not in manager.heard
-    finally:
-        cluster.kill()
+    new_cluster(3).members[0].start()
+    manager.wait(lambda text: text.startswith("EXTEND_TIMEOUT_USEC="))
+    manager.wait(lambda text: text.endswith("without a leader"))
+    assert "READY=1" not in manager.received

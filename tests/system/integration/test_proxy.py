@@ -11,15 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, KVRAFT, Answer, Cluster, Proxy, call, wait_until
+from jepsen_like.cluster.members import Cluster, Proxy, wait_until
 from tests.system.integration.conftest import StartCluster
+from tests.system.integration.support import (
+    SERVERS,
+    log_of,
+    put,
+    start,
+    value_of,
+)
 
 pytestmark = pytest.mark.timeout(120)
-
-FLAVOURS = [
-    pytest.param(KVRAFT, id="kvraft"),
-    pytest.param(ETCD, id="etcd", marks=pytest.mark.realetcd),
-]
 
 
 StartProxy = Callable[..., Proxy]
@@ -29,23 +31,22 @@ StartProxy = Callable[..., Proxy]
 def start_proxy(tmp_path: Path) -> Iterator[StartProxy]:
     started: list[Proxy] = []
 
-    def start(initial_cluster: str, *flags: str) -> Proxy:
+    def start_one(initial_cluster: str, *flags: str) -> Proxy:
         directory = tmp_path / f"proxy{len(started)}"
         directory.mkdir()
         proxy = Proxy(directory, initial_cluster, *flags)
         started.append(proxy)
-        proxy.start()
-        proxy.wait_ready()
+        start(proxy)
         return proxy
 
-    yield start
+    yield start_one
     for proxy in started:
         print(proxy.log_tail())
         if proxy.process is not None:
             proxy.kill()
 
 
-@pytest.fixture(scope="module", params=FLAVOURS)
+@pytest.fixture(scope="module", params=SERVERS)
 def cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
@@ -59,40 +60,31 @@ def initial(cluster: Cluster) -> str:
     return cluster.members[0].initial_cluster
 
 
-def put(url: str, key: str, value: str) -> Answer:
-    return call(url, "PUT", f"/v2/keys/{key}", {"value": value})
-
-
-def value_of(url: str, key: str) -> str | None:
-    answer = call(url, "GET", f"/v2/keys/{key}")
-    return str(answer.body["node"]["value"]) if answer.status == 200 else None
-
-
 def test_members_serve_through_it(cluster: Cluster, start_proxy: StartProxy) -> None:
     proxy = start_proxy(initial(cluster))
     urls = sorted(member.client_url for member in cluster.members)
     assert sorted(proxy.endpoints()) == urls
 
-    created = put(proxy.client_url, "served", "1")
+    created = proxy.call("PUT", "/v2/keys/served", {"value": "1"})
     assert (created.status, created.body["action"]) == (201, "set")
     assert "x-etcd-index" in created.headers
-    wait_until("every member has it", lambda: {value_of(url, "served") for url in urls} == {"1"})
-    assert value_of(proxy.client_url, "served") == "1"
-    missing = call(proxy.client_url, "GET", "/v2/keys/missing")
+    wait_until("all have it", lambda: {value_of(one, "served") for one in cluster.members} == {"1"})
+    assert value_of(proxy, "served") == "1"
+    missing = proxy.call("GET", "/v2/keys/missing")
     assert (missing.status, missing.body["errorCode"]) == (404, 100)
-    deleted = call(proxy.client_url, "DELETE", "/v2/keys/served")
+    deleted = proxy.call("DELETE", "/v2/keys/served")
     assert deleted.body["prevNode"]["value"] == "1"
 
     for path in ("/version", "/v2/machines", "/v2/members", "/health", "/v2/stats/store"):
-        assert call(proxy.client_url, "GET", path).status == 200
-    metrics = call(proxy.client_url, "GET", "/metrics").body.decode()
+        assert proxy.call("GET", path).status == 200
+    metrics = proxy.call("GET", "/metrics").body.decode()
     assert 'etcd_proxy_handled_total{code="201",method="PUT"} 1.0' in metrics
 
 
 def test_a_killed_member_is_left_out(start_cluster: StartCluster, start_proxy: StartProxy) -> None:
     cluster = start_cluster(3)
     proxy = start_proxy(initial(cluster))
-    assert put(proxy.client_url, "a", "1").status == 201
+    put(proxy, "a", "1")
     first = proxy.endpoints()[0]
     victim = next(member for member in cluster.members if member.client_url == first)
     with urllib.request.urlopen(f"{proxy.client_url}/v2/keys/a?wait=true", timeout=20) as watch:
@@ -101,13 +93,12 @@ def test_a_killed_member_is_left_out(start_cluster: StartCluster, start_proxy: S
             watch.read()
     # A read goes to the next endpoint without the client noticing; a write may have to wait for a
     # leader, but not for the proxy.
-    assert value_of(proxy.client_url, "a") == "1"
+    assert value_of(proxy, "a") == "1"
     assert first not in proxy.endpoints()
-    wait_until("a write", lambda: put(proxy.client_url, "a", "2").status == 200)
-    assert f"marked endpoint {first} unavailable" in proxy.log_file.read_text()
+    wait_until("a write", lambda: proxy.call("PUT", "/v2/keys/a", {"value": "2"}).status == 200)
+    assert f"marked endpoint {first} unavailable" in log_of(proxy)
 
-    victim.start()
-    victim.wait_ready()
+    start(victim)
     wait_until("it is tried again", lambda: first in proxy.endpoints())
 
 
@@ -126,8 +117,7 @@ def test_it_finds_the_members_after_a_restart(
     proxy.initial_cluster = "proxy=http://127.0.0.1:1"
     for member in cluster.members[:2]:
         member.kill()
-    proxy.start()
-    proxy.wait_ready()
+    start(proxy)
     text = f'proxy: using peer urls [{" ".join(peers)}] from cluster file "{file}"'
-    assert text in proxy.log_file.read_text()
-    assert call(proxy.client_url, "GET", "/version").status == 200
+    assert text in log_of(proxy)
+    assert proxy.call("GET", "/version").status == 200

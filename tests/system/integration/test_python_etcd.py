@@ -13,37 +13,25 @@ import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import etcd
 import pytest
 from etcd import auth
 
-from jepsen_like.cluster.members import ETCD, KVRAFT, LOCALHOST, Cluster, Member, wait_until
+from jepsen_like.cluster.members import LOCALHOST, Member, wait_until
 from tests.system.integration.conftest import StartCluster
+from tests.system.integration.support import SERVERS
 
 pytestmark = pytest.mark.timeout(120)
 
-SERVERS: Final = [
-    pytest.param(KVRAFT, id="kvraft"),
-    pytest.param(ETCD, id="etcd", marks=pytest.mark.realetcd),
-]
 TIMEOUT_S: Final = 20
-T = TypeVar("T")
+Background = Callable[[Callable[[], Any]], Any]
 
 
 def client_of(member: Member, **options: Any) -> Any:
     """A client of this member only, unless told otherwise."""
     return etcd.Client(LOCALHOST, member.ports[0], **({"read_timeout": TIMEOUT_S} | options))
-
-
-@pytest.fixture(scope="module", params=SERVERS)
-def member(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
-    """One member for all tests of the module; each works below a directory of its own."""
-    with Cluster(request.param, 1, tmp_path_factory.mktemp("python-etcd")) as cluster:
-        cluster.start()
-        yield cluster.members[0]
 
 
 @pytest.fixture
@@ -57,8 +45,8 @@ def top() -> str:
 
 
 @pytest.fixture
-def background() -> Iterator[Callable[[Callable[[], T]], Any]]:
-    """Runs something that blocks; its result has to come within the test's patience."""
+def background() -> Iterator[Background]:
+    """Runs something that blocks; its result must come within TIMEOUT_S."""
     pool = ThreadPoolExecutor(8)
     yield pool.submit
     pool.shutdown(wait=False, cancel_futures=True)
@@ -181,7 +169,7 @@ def test_refresh_tells_no_watcher(client: Any, top: str) -> None:
 
 
 def test_watch_waits_for_the_next_change(
-    member: Member, client: Any, top: str, background: Callable[[Callable[[], Any]], Any]
+    member: Member, client: Any, top: str, background: Background
 ) -> None:
     watching = background(lambda: client_of(member).watch(f"{top}/w", timeout=TIMEOUT_S))
 
@@ -199,7 +187,7 @@ def test_watch_times_out(client: Any, top: str) -> None:
 
 
 def test_eternal_watch_sees_every_change(
-    member: Member, client: Any, top: str, background: Callable[[Callable[[], Any]], Any]
+    member: Member, client: Any, top: str, background: Background
 ) -> None:
     start = client.write(f"{top}/begin", "").modifiedIndex + 1
 
@@ -221,9 +209,7 @@ def test_eternal_watch_sees_every_change(
 # --- locks --------------------------------------------------------------------------------------
 
 
-def test_lock_is_held_by_one_at_a_time(
-    member: Member, background: Callable[[Callable[[], Any]], Any]
-) -> None:
+def test_lock_is_held_by_one_at_a_time(member: Member, background: Background) -> None:
     name = f"lock-{uuid.uuid4().hex}"
     inside: list[int] = []
     order: list[int] = []
@@ -247,9 +233,7 @@ def test_lock_is_held_by_one_at_a_time(
     assert sorted(order) == list(range(5))
 
 
-def test_lock_that_is_held_is_refused_or_waited_for(
-    member: Member, background: Callable[[Callable[[], Any]], Any]
-) -> None:
+def test_lock_that_is_held_is_refused_or_waited_for(member: Member, background: Background) -> None:
     name = f"lock-{uuid.uuid4().hex}"
     first, second = (etcd.Lock(client_of(member), name) for _ in range(2))
     assert first.acquire(lock_ttl=60)
@@ -289,38 +273,37 @@ def test_members_leader_and_figures(member: Member, client: Any, top: str) -> No
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_users_and_roles(server: tuple[str, ...], tmp_path: Path) -> None:
-    with Cluster(server, 1, tmp_path) as cluster:
-        (member,) = cluster.start().members
-        client = client_of(member, username="root", password="secret")
-        root = auth.EtcdUser(client, "root")
-        root.password = "secret"
-        root.write()
-        role = auth.EtcdRole(client, "web")
-        role.grant("/web/*", "RW")
-        role.grant("/public", "R")
-        role.write()
-        user = auth.EtcdUser(client, "ann")
-        user.password = "ann's"
-        user.roles = ["web"]
-        user.write()
-        assert user.roles == {"web"}
-        switch = auth.Auth(client)
-        assert not switch.active
-        switch.active = True
-        assert switch.active
-        guest = auth.EtcdRole(client, "guest")
-        guest.read()
-        guest.revoke("/*", "RW")
-        guest.write()
-        _check_permissions(member, client)
-        _check_roles(client, role)
-        user.delete()
-        with pytest.raises(etcd.EtcdKeyNotFound):
-            user.read()
-        switch.active = False
-        assert not switch.active
-        client_of(member).write("/private", "anybody")
+def test_users_and_roles(server: tuple[str, ...], start_cluster: StartCluster) -> None:
+    (member,) = start_cluster(1, command=server).members
+    client = client_of(member, username="root", password="secret")
+    root = auth.EtcdUser(client, "root")
+    root.password = "secret"
+    root.write()
+    role = auth.EtcdRole(client, "web")
+    role.grant("/web/*", "RW")
+    role.grant("/public", "R")
+    role.write()
+    user = auth.EtcdUser(client, "ann")
+    user.password = "ann's"
+    user.roles = ["web"]
+    user.write()
+    assert user.roles == {"web"}
+    switch = auth.Auth(client)
+    assert not switch.active
+    switch.active = True
+    assert switch.active
+    guest = auth.EtcdRole(client, "guest")
+    guest.read()
+    guest.revoke("/*", "RW")
+    guest.write()
+    _check_permissions(member, client)
+    _check_roles(client, role)
+    user.delete()
+    with pytest.raises(etcd.EtcdKeyNotFound):
+        user.read()
+    switch.active = False
+    assert not switch.active
+    client_of(member).write("/private", "anybody")
 
 
 def _check_permissions(member: Member, root: Any) -> None:
@@ -400,7 +383,7 @@ def test_goes_to_another_member(start_cluster: StartCluster) -> None:
 
 
 def test_watch_goes_on_at_another_member(
-    start_cluster: StartCluster, background: Callable[[Callable[[], Any]], Any]
+    start_cluster: StartCluster, background: Background
 ) -> None:
     cluster = start_cluster(3)
     follower = cluster.followers()[0]

@@ -8,7 +8,7 @@ import signal
 import threading
 import time
 import uuid
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,27 +16,16 @@ import etcd
 import pytest
 import pytest_asyncio
 
-from jepsen_like.cluster.members import ETCD, KVRAFT, LOCALHOST, Cluster, Member
+from jepsen_like.cluster.members import LOCALHOST, Cluster, Member
 from kvraft import Client, SyncClient
 from kvraft.client.errors import LeaseLost, LockLost, LockTimeout
 from kvraft.client.lock import Lock
 from kvraft.client.syncrecipes import SyncLock
+from tests.system.integration.support import SERVERS
 
 pytestmark = [pytest.mark.timeout(120)]
 
-SERVERS: Final = [
-    pytest.param(KVRAFT, id="kvraft"),
-    pytest.param(ETCD, id="etcd", marks=pytest.mark.realetcd),
-]
 TIMEOUT_S: Final = 30
-
-
-@pytest.fixture(scope="module", params=SERVERS)
-def member(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Member]:
-    with Cluster(request.param, 1, tmp_path_factory.mktemp("recipes")) as cluster:
-        yield cluster.start().members[0]
 
 
 @pytest_asyncio.fixture
@@ -219,7 +208,7 @@ async def test_one_holder_at_a_time_while_leaders_die(
             for number in (signal.SIGKILL, signal.SIGSTOP):
                 await asyncio.sleep(1)
                 leader = await asyncio.to_thread(cluster.leader)
-                await _strike(leader, number)
+                await _interrupt(leader, number)
                 goal = len(fences) + 4
                 async with asyncio.timeout(TIMEOUT_S):
                     while len(fences) < goal:  # noqa: ASYNC110
@@ -230,7 +219,7 @@ async def test_one_holder_at_a_time_while_leaders_die(
             await client.close()
 
 
-async def _strike(member: Member, number: signal.Signals) -> None:
+async def _interrupt(member: Member, number: signal.Signals) -> None:
     if number == signal.SIGKILL:
         await asyncio.to_thread(member.kill)
         member.start()

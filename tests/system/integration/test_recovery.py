@@ -4,36 +4,37 @@ from __future__ import annotations
 
 import shutil
 import threading
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from jepsen_like.cluster.members import KVRAFT, Cluster, Member, call, free_ports, wait_until
-from jepsen_like.cluster.membership import ask
-from tests.system.integration import ctl
-from tests.system.integration.conftest import StartCluster
+from jepsen_like.cluster.members import KVRAFT, Member, wait_until
+from tests.system.integration.conftest import NewCluster, StartCluster
+from tests.system.integration.support import (
+    add_member,
+    kvraftctl,
+    log_of,
+    members_of,
+    put,
+    run,
+    run_member,
+    start,
+    value_of,
+    wait_exit,
+)
 
 pytestmark = pytest.mark.timeout(180)
 
 
-tool = partial(ctl.run, *KVRAFT)
-
-
-def put(member: Member, key: str, value: str, **more: str) -> int:
-    """Write a key; its index."""
-    form = {"value": value, **more}
-    answer = call(member.client_url, "PUT", f"/v2/keys/{key}", form)
-    assert answer.status in (200, 201), answer
-    return int(answer.body["node"]["modifiedIndex"])
+tool = partial(run, *KVRAFT)
 
 
 def tree(member: Member) -> dict[str, tuple[Any, ...]]:
     """All keys with value, indices and expiration."""
     found = {}
-    waiting = [call(member.client_url, "GET", "/v2/keys/?recursive=true&quorum=true").body["node"]]
+    waiting = [member.call("GET", "/v2/keys/?recursive=true&quorum=true").body["node"]]
     while waiting:
         node = waiting.pop()
         waiting += node.get("nodes", ())
@@ -46,18 +47,7 @@ def tree(member: Member) -> dict[str, tuple[Any, ...]]:
 
 
 def member_names(member: Member) -> list[str]:
-    members = call(member.client_url, "GET", "/v2/members").body["members"]
-    return sorted(info["name"] for info in members)
-
-
-def has_member(member: Member, name: str) -> bool:
-    return name in member_names(member)
-
-
-def ended(member: Member) -> int:
-    """The status of a member that ends by itself."""
-    process, member.process = member.process, None
-    return process.wait(30)
+    return sorted(info["name"] for info in members_of(member))
 
 
 class Writer:
@@ -88,16 +78,6 @@ class Writer:
             self.acknowledged[f"/{key}"] = put(self._member, key, str(number))
 
 
-@pytest.fixture
-def alone(tmp_path: Path) -> Iterator[Member]:
-    """A member on ports of its own, to be started by the test."""
-    ports = free_ports(2)
-    member = Member(KVRAFT, "alone", tmp_path, (ports[0], ports[1]))
-    yield member
-    if member.process is not None:
-        member.kill()
-
-
 def test_the_last_member_of_a_lost_cluster_goes_on_and_grows_again(
     start_cluster: StartCluster,
 ) -> None:
@@ -106,7 +86,7 @@ def test_the_last_member_of_a_lost_cluster_goes_on_and_grows_again(
     acknowledged = {f"/kept/{number}": put(last, f"kept/{number}", "v") for number in range(60)}
     put(last, "soon", "gone", ttl="1000")
     before = tree(last)
-    cluster_id = call(last.client_url, "GET", "/v2/keys/").headers["x-etcd-cluster-id"]
+    cluster_id = last.call("GET", "/v2/keys/").headers["x-etcd-cluster-id"]
     for member in (lost, also_lost):
         member.kill()
     rescue = last.data_dir.with_name("rescue.backup")
@@ -115,39 +95,34 @@ def test_the_last_member_of_a_lost_cluster_goes_on_and_grows_again(
     assert "keys            61" in tool("verify", str(rescue)).stdout
     last.kill()
 
-    last.extra_flags = ("--force-new-cluster",)
-    last.start()
-    last.wait_ready()
+    start(last, "--force-new-cluster")
     after = tree(last)
     assert after == before
     assert all(after[key][3] == index for key, index in acknowledged.items())
     assert member_names(last) == [last.name]
-    answer = call(last.client_url, "GET", "/v2/keys/")
-    assert answer.headers["x-etcd-cluster-id"] == cluster_id
-    text = last.log_file.read_text()
+    response = last.call("GET", "/v2/keys/")
+    assert response.headers["x-etcd-cluster-id"] == cluster_id
+    text = log_of(last)
     assert "forcing restart of member" in text
     assert f"in cluster {cluster_id} at commit index" in text
     put(last, "new", "life")
     last.terminate()
-    last.extra_flags = ()
-    last.start()
-    last.wait_ready()
+    start(last)
     assert "/new" in tree(last)
 
     # One that was lost comes back: it is told, and ends.
     also_lost.start()
-    assert ended(also_lost) == 0
-    assert "permanently removed from the cluster" in also_lost.log_file.read_text()
+    assert wait_exit(also_lost) == 0
+    assert "permanently removed from the cluster" in log_of(also_lost)
 
     for member in (lost, also_lost):
         shutil.rmtree(member.data_dir)
-        assert ask(last, "POST", "", {"peerURLs": [member.peer_url]})[0] == 201
+        assert add_member(last, member.peer_url) == 201
         known = [m for m in cluster.members if m.process is not None or m is member]
         member.initial_cluster = ",".join(f"{m.name}={m.peer_url}" for m in known)
         member.initial_cluster_state = "existing"
-        member.start()
-        member.wait_ready()
-        wait_until("all have joined", partial(has_member, last, member.name))
+        start(member)
+        wait_until("all have joined", lambda name=member.name: name in member_names(last))
     for member in cluster.members:
         assert tree(member).keys() == after.keys() | {"/new"}
 
@@ -157,22 +132,18 @@ def test_a_living_cluster_is_not_forced(start_cluster: StartCluster) -> None:
     stopped = cluster.followers()[0]
     put(stopped, "a", "1")
     stopped.terminate()
-    stopped.extra_flags = ("--force-new-cluster",)
-    stopped.start()
-    assert ended(stopped) == 1
-    text = stopped.log_file.read_text()
-    assert "--force-new-cluster refused: the cluster is not lost" in text
-    assert "kvraftctl member remove" in text
-    stopped.extra_flags = ()
-    stopped.start()
-    stopped.wait_ready()
+    done = run_member(stopped, "--force-new-cluster")
+    assert done.returncode == 1
+    assert "--force-new-cluster refused: the cluster is not lost" in done.stderr
+    assert "kvraftctl member remove" in done.stderr
+    start(stopped)
     assert len(member_names(stopped)) == 3
 
 
 def test_a_backup_under_load_restores_to_a_cluster_of_three(
-    start_cluster: StartCluster, tmp_path: Path
+    new_cluster: NewCluster, tmp_path: Path
 ) -> None:
-    cluster = start_cluster(3)
+    cluster = new_cluster(3).start()
     source = cluster.followers()[0]
     put(cluster.leader(), "fixed", "v", ttl="10000")
     file = tmp_path / "x.backup"
@@ -187,57 +158,82 @@ def test_a_backup_under_load_restores_to_a_cluster_of_three(
     expected = {k for k, row in full.items() if row[1] or row[3] <= index}
     expected = {k for k in expected if not full[k][1] or full[k][2] <= index}
 
-    directory = tmp_path / "restored"
-    directory.mkdir()
-    restored = Cluster(KVRAFT, 3, directory)
-    with restored:
-        for member in restored.members:
-            done = tool(
-                *("restore", str(file), "--data-dir", str(member.data_dir)),
-                *("--name", member.name, "--initial-cluster", member.initial_cluster),
-                *("--initial-advertise-peer-urls", member.peer_url),
-            )
-            assert done.returncode == 0, done.stderr
-        restored.start()
-        for member in restored.members:
-            found = tree(member)
-            assert found.keys() == expected
-            assert all(found[key] == full[key] for key in expected if not full[key][1])
-            assert member_names(member) == ["m1", "m2", "m3"]
-        ids = {
-            call(m.client_url, "GET", "/v2/keys/").headers["x-etcd-cluster-id"]
-            for m in (*restored.members, source)
-        }
-        assert len(ids) == 2  # the restored cluster's, and the old one's
-        assert put(restored.members[0], "more", "v") > index
-        restored.members[1].terminate()
-        restored.members[1].start()
-        restored.members[1].wait_ready()
+    restored = new_cluster(3)
+    for member in restored.members:
+        done = tool(
+            *("restore", str(file), "--data-dir", str(member.data_dir)),
+            *("--name", member.name, "--initial-cluster", member.initial_cluster),
+            *("--initial-advertise-peer-urls", member.peer_url),
+        )
+        assert done.returncode == 0, done.stderr
+    restored.start()
+    for member in restored.members:
+        found = tree(member)
+        assert found.keys() == expected
+        assert all(found[key] == full[key] for key in expected if not full[key][1])
+        assert member_names(member) == ["m1", "m2", "m3"]
+    ids = {
+        m.call("GET", "/v2/keys/").headers["x-etcd-cluster-id"] for m in (*restored.members, source)
+    }
+    assert len(ids) == 2  # the restored cluster's, and the old one's
+    assert put(restored.members[0], "more", "v") > index
+    restored.members[1].terminate()
+    start(restored.members[1])
 
 
-def test_the_files_of_a_busy_member_are_verified_and_copied(alone: Member, tmp_path: Path) -> None:
-    alone.extra_flags = ("--snapshot-count", "100", "--max-snapshots", "2", "--max-wals", "1")
-    alone.start()
-    alone.wait_ready()
-    with Writer(alone) as writer:
+def test_the_files_of_a_busy_member_are_verified_and_copied(one: Member, tmp_path: Path) -> None:
+    start(one, "--snapshot-count", "100", "--max-snapshots", "2", "--max-wals", "1")
+    with Writer(one) as writer:
         for number in range(2):
             wait_until("there is load", partial(writer.has_written, 200 * (number + 1)))
-            verified = tool("verify", str(alone.data_dir))
+            verified = tool("verify", str(one.data_dir))
             assert (verified.returncode, verified.stderr) == (0, "")
             sure = set(writer.acknowledged)
             file = tmp_path / f"{number}.backup"
-            saved = tool("backup", "--data-dir", str(alone.data_dir), "--out", str(file))
+            saved = tool("backup", "--data-dir", str(one.data_dir), "--out", str(file))
             assert saved.returncode == 0, saved.stderr
             proved = tool("verify", str(file))
             assert proved.returncode == 0
             keys = int(proved.stdout.split("keys")[1].split()[0])
             assert keys >= len(sure)
-    snap = alone.data_dir / "member" / "snap"
+    snap = one.data_dir / "member" / "snap"
     wait_until("old files are purged", lambda: len(list(snap.glob("*.snap"))) == 2)
 
 
-def test_force_without_data_is_refused(alone: Member) -> None:
-    alone.extra_flags = ("--force-new-cluster",)
-    alone.start()
-    assert ended(alone) == 1
-    assert "--force-new-cluster needs the data of a member" in alone.log_file.read_text()
+def test_force_without_data_is_refused(one: Member) -> None:
+    done = run_member(one, "--force-new-cluster")
+    assert done.returncode == 1
+    assert "--force-new-cluster needs the data of a member" in done.stderr
+
+
+def test_kvraftctl_backup_of_one_of_three_becomes_a_cluster(
+    new_cluster: NewCluster, one: Member, tmp_path: Path
+) -> None:
+    """The documented recovery, with logs in directories of their own."""
+    cluster = new_cluster(3)
+    for member in cluster.members:
+        member.extra_flags = ("--wal-dir", str(tmp_path / f"{member.name}.wal"))
+    first = cluster.start().members[0]
+    for number in range(50):
+        put(cluster.members[number % 3], f"k{number}", str(number))
+    wait_until("the first member has it all", lambda: value_of(first, "k49"))
+    old_ids = {each["id"] for each in members_of(first)}
+    places = (
+        *("--data-dir", str(first.data_dir), *first.extra_flags),
+        *("--backup-dir", str(one.data_dir), "--backup-wal-dir", str(tmp_path / "copy.wal")),
+    )
+    done = kvraftctl("backup", *places)  # while the member runs
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+    again = kvraftctl("backup", *places)
+    assert again.returncode == 1
+    assert again.stderr.endswith(" I | file already exists\n")
+    cluster.kill()
+
+    for forcing in (("--force-new-cluster",), ()):
+        start(one, "--wal-dir", str(tmp_path / "copy.wal"), *forcing)
+        values = {key: fields[0] for key, fields in tree(one).items()}
+        assert values == {f"/k{number}": str(number) for number in range(50)}
+        (own,) = members_of(one)
+        assert own["id"] not in old_ids
+        put(one, "k0", "0")
+        one.terminate()

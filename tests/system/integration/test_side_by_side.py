@@ -7,17 +7,21 @@ etcd is a later version than the reference, so what is known to differ between t
 
 from __future__ import annotations
 
-import http.client
 import json
 import random
 import re
 import urllib.parse
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, FORM, KVRAFT, LOCALHOST, Cluster
+from jepsen_like.cluster.members import FORM, Cluster
+from tests.system.integration.support import (
+    Connection,
+    side_by_side,
+)
 
 pytestmark = [pytest.mark.realetcd, pytest.mark.timeout(180)]
 
@@ -81,28 +85,23 @@ class Server:
     """One of the two, over one kept connection, with indices counted from its own start."""
 
     def __init__(self, cluster: Cluster) -> None:
-        port = cluster.members[0].ports[0]
-        self.connection = http.client.HTTPConnection(LOCALHOST, port, timeout=20)
+        self.connection = Connection(cluster.members[0].client_url)
         self.base = 0
-        self.base = int(self.ask(("GET", "/v2/keys/", None))["headers"]["X-Etcd-Index"])
+        self.base = int(self.send(("GET", "/v2/keys/", None))["headers"]["X-Etcd-Index"])
 
-    def ask(self, request: Request) -> dict[str, Any]:
+    def send(self, request: Request) -> dict[str, Any]:
         method, path, form = request
-        headers = {} if form is None else {"Content-Type": FORM}
         body = None if form is None else urllib.parse.urlencode(form)
-        self.connection.request(method, path, body, headers)
-        response = self.connection.getresponse()
-        raw = response.read().decode()
-        fields = {
-            name: response.headers.get(name) for name in ("Content-Type", "Allow", "X-Etcd-Index")
-        }
+        status, headers, content = self.connection.exchange(method, path, body, FORM)
+        raw = content.decode()
+        fields = {name: headers[name] for name in ("Content-Type", "Allow", "X-Etcd-Index")}
         if fields["X-Etcd-Index"] is not None and fields["X-Etcd-Index"] != "0":
             fields["X-Etcd-Index"] = str(int(fields["X-Etcd-Index"]) - self.base)
         try:
             document = self.comparable(json.loads(raw))
         except ValueError:
             document = raw
-        return {"status": response.status, "headers": fields, "body": document}
+        return {"status": status, "headers": fields, "body": document}
 
     def comparable(self, part: Any) -> Any:
         """Without what depends on the clock, and with indices counted from the start."""
@@ -143,26 +142,18 @@ class Server:
 
 def test_random_requests_get_the_same_answers(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
-    for name in ("ours", "theirs"):
-        (tmp_path / name).mkdir()
-    with (
-        Cluster(KVRAFT, 1, tmp_path / "ours") as ours,
-        Cluster(ETCD, 1, tmp_path / "theirs") as theirs,
-    ):
-        servers = [Server(cluster.start()) for cluster in (ours, theirs)]
-        try:
+    with side_by_side(tmp_path, 1) as clusters:
+        servers = [Server(cluster) for cluster in clusters]
+        with closing(servers[0].connection), closing(servers[1].connection):
             index = 0
             for step in range(STEPS):
                 state = rng.getstate()
-                answers = []
+                responses = []
                 for server in servers:
                     # indices in requests are those of the server that is asked
                     rng.setstate(state)
-                    answers.append(server.ask(random_request(rng, index + server.base)))
+                    responses.append(server.send(random_request(rng, index + server.base)))
                 rng.setstate(state)
                 request = random_request(rng, index)
-                assert answers[0] == answers[1], f"SEED={seed}, step {step}: {request}"
-                index = max(index, int(answers[0]["headers"]["X-Etcd-Index"] or 0))
-        finally:
-            for server in servers:
-                server.connection.close()
+                assert responses[0] == responses[1], f"SEED={seed}, step {step}: {request}"
+                index = max(index, int(responses[0]["headers"]["X-Etcd-Index"] or 0))

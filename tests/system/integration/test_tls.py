@@ -6,8 +6,6 @@ import json
 import signal
 import socket
 import ssl
-import subprocess
-import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -19,18 +17,19 @@ from kvraft.client.errors import DidNotHappen, ReadFailed
 from kvraft.client.sync import SyncClient
 from kvraft.server.transport.tls import TlsFiles
 from tests.server.transport.authority import EXPIRED, LONG_AGO, Authority
-from tests.system.integration import ctl
+from tests.system.integration.conftest import NewCluster
+from tests.system.integration.support import (
+    etcdctl,
+    kvraftctl,
+    log_of,
+    run,
+    start,
+    tls_flags,
+    value_of,
+    wait_for_log,
+)
 
 pytestmark = pytest.mark.timeout(120)
-
-
-def flags(files: TlsFiles, prefix: str = "") -> tuple[str, ...]:
-    given = [f"--{prefix}cert-file={files.cert_file}", f"--{prefix}key-file={files.key_file}"]
-    if files.client_cert_auth:
-        given.append(f"--{prefix}client-cert-auth")
-    if files.trusted_ca_file:
-        given.append(f"--{prefix}trusted-ca-file={files.trusted_ca_file}")
-    return tuple(given)
 
 
 def secure(cluster: Cluster, clients: Authority, peers: list[Authority]) -> None:
@@ -40,7 +39,7 @@ def secure(cluster: Cluster, clients: Authority, peers: list[Authority]) -> None
         member.peer_url = member.peer_url.replace("http:", "https:")
         peer_files = authority.issue(f"{member.name}-peer")
         client_files = clients.issue(f"{member.name}-client", "127.0.0.1")
-        member.extra_flags = (*flags(client_files), *flags(peer_files, "peer-"))
+        member.extra_flags = (*tls_flags(client_files), *tls_flags(peer_files, "peer-"))
         member.context = clients.context(clients.issue("somebody"))
     initial = ",".join(f"{member.name}={member.peer_url}" for member in cluster.members)
     for member in cluster.members:
@@ -61,19 +60,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> I
         print(running.logs())
 
 
-def value(member: Member, path: str) -> str | None:
-    answer = member.call("GET", path)
-    node = answer.body.get("node", {})
-    found: str | None = node.get("value")
-    return found
-
-
 def test_a_write_reaches_all_members(cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     assert follower.call("PUT", "/v2/keys/reached", {"value": "1"}).status == 201
     for member in cluster.members:
-        wait_until("it is there", partial(value, member, "/v2/keys/reached"))
-        assert value(member, "/v2/keys/reached") == "1"
+        wait_until("it is there", partial(value_of, member, "reached"))
+        assert value_of(member, "reached") == "1"
 
     def urls() -> list[str]:
         """Of all members; the client URLs of one are there when it has published them."""
@@ -107,19 +99,12 @@ def test_strangers_are_turned_away(cluster: Cluster, authority: Authority, tmp_p
                 member.call("GET", "/v2/keys/a")
         finally:
             member.context = kept
-    wait_until("it is logged", lambda: "rejected connection from" in member.log_file.read_text())
-
-
-def output(*command: str) -> tuple[int, str]:
-    """The exit status of a command, and what it has written on both streams."""
-    done = subprocess.run(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
-    )
-    return done.returncode, done.stdout
+    wait_for_log(member, "rejected connection from")
 
 
 def curl(*arguments: str) -> tuple[int, str]:
-    return output("curl", "-sS", "--max-time", "10", *arguments)
+    done = run("curl", "-sS", "--max-time", "10", *arguments)
+    return done.returncode, done.stdout + done.stderr
 
 
 def test_curl(cluster: Cluster, authority: Authority) -> None:
@@ -155,7 +140,7 @@ def test_a_late_refusal_is_told_by_all_clients(
         text = f"remote error: tls: {reason}"
         own = ("--cert-file", files.cert_file, "--key-file", files.key_file) * bool(files.cert_file)
         words = ("--endpoints", url, "--ca-file", str(authority.file), *own, "get", "/a")
-        assert text in output(sys.executable, "-m", "kvraft_cli.main", *words)[1]
+        assert text in kvraftctl(*words).stderr
         client = SyncClient(
             url,
             ca_file=str(authority.file),
@@ -169,7 +154,7 @@ def test_a_late_refusal_is_told_by_all_clients(
                 client.set("/a", "1")
         own = ("--cert", files.cert_file, "--key", files.key_file) * bool(files.cert_file)
         words = ("--endpoint", url, "--cacert", str(authority.file), *own)
-        assert text in output(*KVRAFT, "backup", *words, "--out", str(tmp_path / "backup"))[1]
+        assert text in run(*KVRAFT, "backup", *words, "--out", str(tmp_path / "backup")).stderr
 
 
 @pytest.mark.etcdctl
@@ -181,12 +166,11 @@ def test_etcdctl(cluster: Cluster, authority: Authority) -> None:
         *("--cert-file", files.cert_file, "--key-file", files.key_file),
     ]
 
-    def etcdctl(*arguments: str) -> str:
-        return ctl.etcdctl(*words, *arguments)
-
-    assert etcdctl("set", "/ctl", "v") == "v\n"
-    assert etcdctl("get", "--quorum", "/ctl") == "v\n"  # the next member may be a moment behind
-    assert etcdctl("cluster-health").endswith("cluster is healthy\n")
+    assert etcdctl(*words, "set", "/ctl", "v") == "v\n"
+    assert (
+        etcdctl(*words, "get", "--quorum", "/ctl") == "v\n"
+    )  # the next member may be a moment behind
+    assert etcdctl(*words, "cluster-health").endswith("cluster is healthy\n")
 
 
 def connected(member: Member) -> ssl.SSLSocket:
@@ -213,8 +197,7 @@ def test_renewed_certificates_need_no_restart(cluster: Cluster, authority: Autho
         assert cluster.members[0].call("PUT", "/v2/keys/a", {"value": "2"}).status in (200, 201)
         assert b'"value":"2"' in open_before.recv(1000), "old connections live on"
     for side in ("client", "peer"):
-        line = f"new connections on the {side} side use the changed files"
-        wait_until(line, lambda: line in member.log_file.read_text())  # noqa: B023 - at once
+        wait_for_log(member, f"new connections on the {side} side use the changed files")
     follower = cluster.followers()[0]
     follower.kill()
     follower.start()  # both dial each other anew, one of them with the new certificate
@@ -226,44 +209,37 @@ def with_one_alone(cluster: Cluster, authority: Authority) -> tuple[Member, Memb
     secure(cluster, authority, [authority] * 2)
     first, second = cluster.members
     first.initial_cluster = f"{first.name}={first.peer_url}"
-    first.start()
-    first.wait_ready()
+    start(first)
     return first, second
 
 
-def test_a_member_joins(tmp_path: Path) -> None:
-    authority = Authority(tmp_path)
-    with Cluster(KVRAFT, 2, tmp_path) as cluster:
-        first, second = with_one_alone(cluster, authority)
-        assert first.call("PUT", "/v2/keys/a", {"value": "1"}).status == 201
-        body = json.dumps({"peerURLs": [second.peer_url]})
-        files = authority.issue("admin")
-        own = ("--cacert", str(authority.file), "--cert", files.cert_file, "--key", files.key_file)
-        json_type = "Content-Type: application/json"
-        url = first.client_url + "/v2/members"
-        assert curl(*own, "-f", "-d", body, "-H", json_type, url)[0] == 0
-        second.initial_cluster_state = "existing"
-        second.start()
-        second.wait_ready()
-        assert value(second, "/v2/keys/a") == "1"
-        print(cluster.logs())
+def test_a_member_joins(new_cluster: NewCluster, authority: Authority) -> None:
+    first, second = with_one_alone(new_cluster(2), authority)
+    assert first.call("PUT", "/v2/keys/a", {"value": "1"}).status == 201
+    body = json.dumps({"peerURLs": [second.peer_url]})
+    files = authority.issue("admin")
+    own = ("--cacert", str(authority.file), "--cert", files.cert_file, "--key", files.key_file)
+    json_type = "Content-Type: application/json"
+    url = first.client_url + "/v2/members"
+    assert curl(*own, "-f", "-d", body, "-H", json_type, url)[0] == 0
+    second.initial_cluster_state = "existing"
+    start(second)
+    assert value_of(second, "a") == "1"
 
 
-def test_a_member_joins_by_itself_with_a_user(tmp_path: Path) -> None:
+def test_a_member_joins_by_itself_with_a_user(
+    new_cluster: NewCluster, authority: Authority
+) -> None:
     """It calls the client port of others with its peer certificate, as a proxy does."""
-    authority = Authority(tmp_path)
-    with Cluster(KVRAFT, 2, tmp_path) as cluster:
-        first, second = with_one_alone(cluster, authority)
-        with SyncClient(first.client_url, tls=first.context) as client:
-            client.auth.add_user("root", "secret")
-            client.auth.enable()
-        second.initial_cluster = ""
-        url = first.client_url.replace("//", "//root:secret@")
-        second.environment = {"ETCD_JOIN": url}
-        second.start()
-        second.wait_ready()
-        assert "secret" not in second.log_file.read_text()
-        print(cluster.logs())
+    first, second = with_one_alone(new_cluster(2), authority)
+    with SyncClient(first.client_url, tls=first.context) as client:
+        client.auth.add_user("root", "secret")
+        client.auth.enable()
+    second.initial_cluster = ""
+    url = first.client_url.replace("//", "//root:secret@")
+    second.environment = {"ETCD_JOIN": url}
+    start(second)
+    assert "secret" not in log_of(second)
 
 
 def test_members_of_different_authorities_do_not_talk_and_say_why(tmp_path: Path) -> None:
@@ -275,14 +251,12 @@ def test_members_of_different_authorities_do_not_talk_and_say_why(tmp_path: Path
         first = apart.members[0]
         wait_until("it serves", lambda: first.call("GET", "/version").status == 200)
         text = "the member's certificate does not verify: "
-        wait_until("the reason is logged", lambda: first.log_file.read_text().count(text) >= 2)
-        wait_until(
-            "and the other side's", lambda: "rejected connection from" in first.log_file.read_text()
-        )
+        wait_until("the reason is logged", lambda: log_of(first).count(text) >= 2)
+        wait_for_log(first, "rejected connection from")
         assert first.call("GET", "/version").body["etcdcluster"] == "not_decided"
         assert first.call("GET", "/v2/members/leader").status == 503
         assert first.call("GET", "/v2/keys/").status == 200
-        log = first.log_file.read_text()
+        log = log_of(first)
         assert "certificate does not verify: self-signed certificate" in log
         assert log.count(text) == 2, "once for each of the others"
         assert "became leader" not in log
@@ -295,14 +269,13 @@ def test_an_expired_certificate_is_warned_of(tmp_path: Path) -> None:
         (member,) = cluster.members
         member.client_url = member.client_url.replace("http:", "https:")
         member.extra_flags = (
-            *flags(files._replace(client_cert_auth=False)),
-            *flags(files, "peer-"),
+            *tls_flags(files._replace(client_cert_auth=False)),
+            *tls_flags(files, "peer-"),
         )
         member.context = ssl.create_default_context()
         member.context.check_hostname = False
         member.context.verify_mode = ssl.CERT_NONE
-        member.start()
-        member.wait_ready()
-        log = member.log_file.read_text()
+        start(member)
+        log = log_of(member)
     assert f"the certificate in {files.cert_file} expired on 2020-01-02 03:04:05 UTC" in log
     assert f"The scheme of peer url {member.peer_url} is http while peer key/cert files" in log
