@@ -1,4 +1,4 @@
-"""Compares the output of a program with that on its page, and renews the page.
+"""Compares the output of a program with what its page shows.
 
 A page shows a real run, so some of it is never the same twice: ids, moments, indices. Such words
 are equal to any other of their kind. Everything else is compared to the letter, but for the
@@ -62,10 +62,3 @@ def _same_line(expected: str, actual: str) -> bool:
         return plain(expected) == plain(actual)
     pattern = ".*".join(re.escape(part) for part in plain(expected).split(_ANY))
     return re.fullmatch(pattern, plain(actual)) is not None
-
-
-def renewed(expected: list[str], actual: list[str]) -> list[str]:
-    """The new lines of the page: the old ones if they are still true."""
-    if same(expected, actual):
-        return expected
-    return [line.rstrip() for line in actual]

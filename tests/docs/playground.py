@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 from typing import Final, Self
 
-from jepsen_like.cluster.members import KVRAFT, call, free_ports, wait_until
+from jepsen_like.cluster.members import KVRAFT, call, wait_until
 from tests.docs.ports import Ports
 
 # The usual ports of `kvraft dev`.
@@ -43,7 +43,7 @@ class Playground:
         """The mapping for a page that uses these members."""
         if self._process is None:
             self._start()
-        return Ports(dict(zip(CLIENT_PORTS, self._ports, strict=True)), lambda: free_ports(1)[0])
+        return Ports(dict(zip(CLIENT_PORTS, self._ports, strict=True)))
 
     def _start(self) -> None:
         log = Path(self._directory.name) / "dev.log"

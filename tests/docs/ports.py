@@ -7,8 +7,10 @@ several pages at a time, so each documented port stands for a free one while a p
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
+
+from jepsen_like.cluster.members import free_ports
 
 _ADDRESS: Final = re.compile(
     r"((?:\b127\.0\.0\.1|\blocalhost|\b0\.0\.0\.0):|\bport=|--client-port )(\d{4,5})\b"
@@ -18,9 +20,8 @@ _ADDRESS: Final = re.compile(
 class Ports:
     """Both directions of the mapping; a port that was never seen gets a free one."""
 
-    def __init__(self, known: dict[int, int], free: Callable[[], int]) -> None:
+    def __init__(self, known: dict[int, int]) -> None:
         self._real = dict(known)
-        self._free = free
 
     def to_real(self, text: str) -> str:
         """Text of a page with the ports that are really used."""
@@ -28,7 +29,7 @@ class Ports:
         def real(match: re.Match[str]) -> str:
             port = int(match[2])
             if port not in self._real:
-                self._real[port] = self._free()
+                self._real[port] = free_ports(1)[0]
             return f"{match[1]}{self._real[port]}"
 
         return _ADDRESS.sub(real, text)

@@ -14,9 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.cluster.members import free_ports
 from tests.docs import markdown
-from tests.docs.compare import renewed, same
+from tests.docs.compare import same
 from tests.docs.markdown import DOES_NOT_WATCH, RUNNABLE, Block, Page, Typed
 from tests.docs.playground import CLIENT_PORTS, Playground, watchers_at
 from tests.docs.ports import Ports
@@ -58,7 +57,7 @@ def run_page(path: Path, playground: Playground, *, renew: bool = False) -> Repo
     report = Report()
     if any(_is_run(page, block) for block in page.blocks):
         with tempfile.TemporaryDirectory(prefix="kvraft-page-") as directory:
-            ports = Ports({}, _free_port)
+            ports = Ports({})
             if page.mark != "own servers":
                 playground.reset()
                 ports = playground.ports()
@@ -372,7 +371,7 @@ class _Run:
     def _compare(self, line: int, typed: Typed, printed: list[str]) -> bool:
         if same(typed.expected, printed):
             return True
-        new = renewed(typed.expected, printed)
+        new = [text.rstrip() for text in printed]
         self._report.replaced.append((line, line + len(typed.expected), new))
         self._fail(
             line,
@@ -384,10 +383,6 @@ class _Run:
 
     def _fail(self, line: int, what: str) -> None:
         self._report.wrong.append(f"{self._path.relative_to(PAGES_ROOT)}:{line}: {what}")
-
-
-def _free_port() -> int:
-    return free_ports(1)[0]
 
 
 def _is_over(screen: Screen) -> bool:
