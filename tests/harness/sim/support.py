@@ -1,6 +1,8 @@
-"""A simulated cluster at work, to which a test does something, and its end."""
+"""A running simulated cluster that a test injects faults into, and its final checks."""
 
 from __future__ import annotations
+
+from typing import Any
 
 from jepsen_like.base import SECOND_NS
 from jepsen_like.sim.config import SimConfig
@@ -31,3 +33,21 @@ def end(run: Run) -> None:
 
 def followers(run: Run, leader: Member) -> list[Member]:
     return [member for member in run.cluster.running() if member is not leader]
+
+
+def act(run: Run, name: str, **details: Any) -> None:
+    run.executor.act(name, details)
+
+
+def isolation(run: Run, member: Member) -> dict[str, Any]:
+    """The details of an action that cuts this member off from all others."""
+    others = sorted(set(run.cluster.members) - {member.number})
+    return {"side": [member.number], "others": others, "into": True, "out": True}
+
+
+def absence(run: Run, member: Member, seconds: float) -> None:
+    """Cut a member off for so long, then give it five seconds to catch up."""
+    act(run, "partition", **isolation(run, member))
+    advance(run, seconds)
+    run.cluster.network.heal()
+    advance(run, 5)

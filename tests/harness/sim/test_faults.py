@@ -13,7 +13,7 @@ from jepsen_like.sim.member import Member
 from jepsen_like.sim.nemesis import Action
 from jepsen_like.sim.run import Run
 from kvraft.core.raft.core import Role
-from tests.harness.sim.support import QUIET, advance, end, followers, started
+from tests.harness.sim.support import QUIET, act, advance, end, followers, isolation, started
 
 POWER = {"calls": 0, "mode": "nothing", "chance": 1, "ms": 100}
 
@@ -43,18 +43,18 @@ def test_actions_for_members_that_are_not_there_do_nothing() -> None:
         "observer": 9, **cut,
     }  # fmt: skip
     run, _ = started()
-    for name, act in ACTIONS.items():
-        accepted = {k: v for k, v in details.items() if k in signature(act).parameters}
+    for name, handler in ACTIONS.items():
+        accepted = {k: v for k, v in details.items() if k in signature(handler).parameters}
         if name == "crash in recovery":
             accepted["calls"] = [1]
-        run.executor.act(name, accepted)
+        act(run, name, **accepted)
     end(run)
 
 
 @pytest.mark.parametrize("steps", [1, 2, 3, 5, 8, 13])
 def test_a_kill_strikes_at_this_very_step(steps: int) -> None:
     run, leader = started()
-    run.executor.act("kill at a step", {"member": leader.number, "steps": steps})
+    act(run, "kill at a step", member=leader.number, steps=steps)
     advance(run, 2)
     assert run.world.faults["killed between two steps"] == 1
     end(run)
@@ -64,10 +64,7 @@ def test_a_kill_strikes_at_this_very_step(steps: int) -> None:
 def test_recoveries_are_struck_again_and_again(power: bool) -> None:
     run, leader = started()
     incarnation = leader.incarnation
-    run.executor.act(
-        "crash in recovery",
-        {"member": leader.number, "calls": [1, 5, 9, 14], "power": power, "ms": 1},
-    )
+    act(run, "crash in recovery", member=leader.number, calls=[1, 5, 9, 14], power=power, ms=1)
     advance(run, 10)
     what = "power cut" if power else "process killed"
     assert run.world.faults[f"{what} during recovery"] >= 3
@@ -78,7 +75,7 @@ def test_recoveries_are_struck_again_and_again(power: bool) -> None:
 
 def test_a_kill_at_a_disk_call_loses_nothing_that_was_written() -> None:
     run, leader = started()
-    run.executor.act("kill at a disk call", {"member": leader.number, "calls": 7, "power": False})
+    act(run, "kill at a disk call", member=leader.number, calls=7, power=False)
     advance(run, 2)
     assert run.world.faults["process killed at a disk call"] == 1
     assert not run.world.faults["power cut"]
@@ -89,7 +86,7 @@ def test_a_kill_at_a_disk_call_loses_nothing_that_was_written() -> None:
 def test_power_fails_at_a_majority(members: int) -> None:
     run, _ = started(QUIET._replace(members=members))
     for number in range(1, members // 2 + 2):
-        run.executor.act("power", {"member": number, **POWER})
+        act(run, "power", member=number, **POWER)
     advance(run, 3)
     assert run.world.faults["power cut"] == members // 2 + 1
     end(run)
@@ -113,11 +110,11 @@ def test_kills_come_in_the_middle_of_writes(monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_a_leader_paused_for_long_comes_back_as_a_follower() -> None:
     run, leader = started(QUIET._replace(think_ms=150))
-    run.executor.act("pause", {"member": leader.number})
+    act(run, "pause", member=leader.number)
     advance(run, 8)
     assert leader.replica.core.role is Role.LEADER  # it has not noticed
     assert run.cluster.members[leader.number].paused
-    run.executor.act("heal pause", {"member": leader.number})
+    act(run, "heal pause", member=leader.number)
     advance(run, 1)
     assert leader.replica.core.role is not Role.LEADER
     end(run)
@@ -128,7 +125,7 @@ def test_slow_syncs_leave_the_heartbeats_alone() -> None:
     term = leader.replica.core.term
     victim = followers(run, leader)[0]
     for member in (leader, victim):
-        run.executor.act("slow disk", {"member": member.number, "ms": 10_000})
+        act(run, "slow disk", member=member.number, ms=10000)
     advance(run, 8)
     assert leader.replica.core.term == term
     assert leader.replica.core.role is Role.LEADER
@@ -138,15 +135,15 @@ def test_slow_syncs_leave_the_heartbeats_alone() -> None:
 def test_an_emptied_directory_is_refused_and_its_owner_comes_back_as_another() -> None:
     run, leader = started()
     victim, helper = followers(run, leader)
-    run.executor.act("empty disk", {"member": victim.number, "ms": 1})
+    act(run, "empty disk", member=victim.number, ms=1)
     advance(run, 1)
     assert run.world.faults["empty directory refused"] == 1
     assert victim.lost
     assert not victim.up
     run.operator.starts_added_members = True
-    run.executor.act("remove member", {"ask": helper.number, "member": victim.number})
+    act(run, "remove member", ask=helper.number, member=victim.number)
     advance(run, 1)
-    run.executor.act("add member", {"ask": helper.number, "urls": ["http://again:2380"]})
+    act(run, "add member", ask=helper.number, urls=["http://again:2380"])
     advance(run, 6)
     assert run.world.faults["membership changed: add"] == 1
     end(run)
@@ -155,9 +152,9 @@ def test_an_emptied_directory_is_refused_and_its_owner_comes_back_as_another() -
 def test_a_directory_that_was_set_back_ends_its_member() -> None:
     run, leader = started()
     victim = followers(run, leader)[0]
-    run.executor.act("copy disk", {"member": victim.number})
+    act(run, "copy disk", member=victim.number)
     advance(run, 2)
-    run.executor.act("old disk", {"member": victim.number, "ms": 1})
+    act(run, "old disk", member=victim.number, ms=1)
     advance(run, 2)
     assert run.world.faults["member with an old directory ended itself"] == 1
     assert not victim.up
@@ -169,12 +166,12 @@ def test_one_way_cuts_are_survived(into: bool) -> None:
     run, leader = started()
     others = [member.number for member in followers(run, leader)]
     details = {"side": [leader.number], "others": others, "into": into, "out": not into}
-    run.executor.act("one way", details)
+    act(run, "one way", **details)
     advance(run, 5)
     new = run.cluster.leader()
     assert new is not None
     assert new is not leader
-    run.executor.act("heal one way", details)
+    act(run, "heal one way", **details)
     assert not run.cluster.network.cut
     end(run)
 
@@ -182,13 +179,13 @@ def test_one_way_cuts_are_survived(into: bool) -> None:
 def test_clients_are_cut_off_while_members_are_not() -> None:
     run, leader = started()
     everybody = sorted(run.cluster.members)
-    run.executor.act("cut off clients", {"members": everybody})
+    act(run, "cut off clients", members=everybody)
     advance(run, 2)
     written = run.workload.written
     advance(run, 5)
     assert run.workload.written == written
     assert run.cluster.leader() is leader
-    run.executor.act("heal cut off clients", {"members": everybody})
+    act(run, "heal cut off clients", members=everybody)
     advance(run, 1)
     assert run.workload.written > written
     end(run)
@@ -196,11 +193,11 @@ def test_clients_are_cut_off_while_members_are_not() -> None:
 
 def test_a_delay_is_as_long_as_asked_for() -> None:
     run, leader = started()
-    run.executor.act("delay", {"members": [leader.number], "ms": 5000, "jitter_ms": 500})
+    act(run, "delay", members=[leader.number], ms=5000, jitter_ms=500)
     lags = [run.cluster.network.lag_ns((1, leader.number)) for _ in range(100)]
     assert 4500 * MILLISECOND_NS <= min(lags) < max(lags) <= 5500 * MILLISECOND_NS
     advance(run, 10)
-    run.executor.act("heal delay", {"members": [leader.number]})
+    act(run, "heal delay", members=[leader.number])
     assert run.cluster.network.lag_ns((1, leader.number)) == 0
     end(run)
 
@@ -208,16 +205,15 @@ def test_a_delay_is_as_long_as_asked_for() -> None:
 def test_two_snapshots_close_to_each_other() -> None:
     run, leader = started(QUIET._replace(snapshot_count=1000, think_ms=20))
     away = followers(run, leader)[0]
-    others = sorted(set(run.cluster.members) - {away.number})
-    cut = {"side": [away.number], "others": others, "into": True, "out": True}
-    run.executor.act("long absence", cut)
+    cut = isolation(run, away)
+    act(run, "long absence", **cut)
     advance(run, 3)
     for _ in range(2):
         applied = leader.replica.applied_index
-        run.executor.act("snapshot", {"members": others})
+        act(run, "snapshot", members=cut["others"])
         while leader.replica.applied_index < applied + 5:
             advance(run, 0.05)
-    run.executor.act("heal long absence", cut)
+    act(run, "heal long absence", **cut)
     advance(run, 3)
     assert run.world.faults["snapshot taken"] == 4
     assert away.replica.snapshot_index
@@ -231,13 +227,12 @@ def test_a_removed_member_that_never_heard_of_it_disturbs_nobody(
     pre_vote, check_quorum = settings
     run, leader = started(QUIET._replace(pre_vote=pre_vote, check_quorum=check_quorum))
     gone = followers(run, leader)[0]
-    others = sorted(set(run.cluster.members) - {gone.number})
-    cut = {"side": [gone.number], "others": others, "into": True, "out": True}
-    run.executor.act("long absence", cut)
-    run.executor.act("remove member", {"ask": leader.number, "member": gone.number})
+    cut = isolation(run, gone)
+    act(run, "long absence", **cut)
+    act(run, "remove member", ask=leader.number, member=gone.number)
     advance(run, 5)
     term = leader.replica.core.term
-    run.executor.act("heal long absence", cut)
+    act(run, "heal long absence", **cut)
     advance(run, 5)
     assert leader.replica.core.term == term
     assert run.world.faults["removed member left"] == 1
@@ -247,15 +242,12 @@ def test_a_removed_member_that_never_heard_of_it_disturbs_nobody(
 def test_strangers_are_sent_away() -> None:
     run, leader = started()
     gone, other = followers(run, leader)
-    run.executor.act("remove member", {"ask": leader.number, "member": gone.number})
+    act(run, "remove member", ask=leader.number, member=gone.number)
     advance(run, 3)
     term = leader.replica.core.term
     for member in (leader, other):
         for sender, foreign in ((gone.number, False), (other.number, True)):
-            run.executor.act(
-                "stranger",
-                {"member": member.number, "sender": sender, "foreign": foreign, "terms": 1000},
-            )
+            act(run, "stranger", member=member.number, sender=sender, foreign=foreign, terms=1000)
     advance(run, 1)
     assert run.world.faults["stranger refused: removed member"] == 2
     assert run.world.faults["stranger refused: request cluster ID mismatch"] == 2
@@ -268,8 +260,8 @@ def test_clocks_drift_and_jump_differently() -> None:
     clocks = [member.clock for member in run.cluster.running()]
     before = [clock.monotonic_ns() for clock in clocks]
     for number, ppm in ((1, 5000), (2, -5000)):
-        run.executor.act("drift", {"member": number, "ppm": ppm})
-        run.executor.act("wall jump", {"member": number, "seconds": ppm // 2})
+        act(run, "drift", member=number, ppm=ppm)
+        act(run, "wall jump", member=number, seconds=ppm // 2)
     assert [clock.monotonic_ns() for clock in clocks] == before  # no jump
     advance(run, 10)
     passed = [clock.monotonic_ns() - at for clock, at in zip(clocks, before, strict=True)]

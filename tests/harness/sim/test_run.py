@@ -192,3 +192,8 @@ def test_a_cluster_whose_members_were_all_removed_ends() -> None:
             break
     assert result.faults["removed member left"] == 3
     assert not run.cluster.running()
+
+
+def test_the_option_shape_prints_the_config(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["sim", "--seed", "8", "--shape"]) == 0
+    assert capsys.readouterr().out.startswith("8 SimConfig(members=")

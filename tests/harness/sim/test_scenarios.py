@@ -5,28 +5,28 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.base import SECOND_NS
-from jepsen_like.sim.member import Member
 from jepsen_like.sim.run import Run
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica.replica import Replica
 from kvraft.core.store.store import Store
-from tests.harness.sim.support import QUIET, advance, end, followers, started
-
-
-def _cut_off(run: Run, member: Member) -> None:
-    others = set(run.cluster.members) - {member.number}
-    run.cluster.network.partition({member.number}, others, into=True, out=True)
+from tests.harness.sim.support import (
+    QUIET,
+    absence,
+    act,
+    advance,
+    end,
+    followers,
+    isolation,
+    started,
+)
 
 
 def test_a_returning_member_leaves_the_leader_alone() -> None:
     run, leader = started()
     term = leader.replica.core.term
-    _cut_off(run, followers(run, leader)[0])
-    advance(run, 30)
-    run.cluster.network.heal()
-    advance(run, 5)
+    absence(run, followers(run, leader)[0], 30)
     assert run.cluster.leader() is leader
     assert leader.replica.core.term == term
     end(run)
@@ -35,10 +35,7 @@ def test_a_returning_member_leaves_the_leader_alone() -> None:
 def test_without_pre_vote_and_stickiness_it_does_not() -> None:
     run, leader = started(QUIET._replace(pre_vote=False, check_quorum=False))
     term = leader.replica.core.term
-    _cut_off(run, followers(run, leader)[0])
-    advance(run, 30)
-    run.cluster.network.heal()
-    advance(run, 5)
+    absence(run, followers(run, leader)[0], 30)
     new = run.cluster.leader()
     assert new is not None
     assert new.replica.core.term > term
@@ -47,7 +44,7 @@ def test_without_pre_vote_and_stickiness_it_does_not() -> None:
 
 def test_a_leader_without_a_majority_steps_down() -> None:
     run, leader = started()
-    _cut_off(run, leader)
+    act(run, "partition", **isolation(run, leader))
     advance(run, 2 * QUIET.election_ns / SECOND_NS + 0.5)
     assert leader.replica.core.role is not Role.LEADER
     end(run)
@@ -58,10 +55,7 @@ def test_a_long_absent_member_gets_a_snapshot_and_its_watchers_go_on() -> None:
     away = followers(run, leader)[0]
     watches = [watch for watch in run.history.watches if watch.member == away.number]
     assert watches
-    _cut_off(run, away)
-    advance(run, 5)
-    run.cluster.network.heal()
-    advance(run, 5)
+    absence(run, away, 5)
     assert run.world.faults["snapshot sent"] >= 1
     assert away.incarnation == 1
     end(run)
@@ -76,10 +70,7 @@ def test_snapshots_that_consensus_ignored_do_not_keep_out_later_ones() -> None:
         meta = SnapshotMeta(core.log.last + beyond, core.term, core.membership)
         message = InstallSnapshot(away.number, leader.number, core.term - 1, meta)
         away.replica.receive_snapshot(message, Store())
-    _cut_off(run, away)
-    advance(run, 5)
-    run.cluster.network.heal()
-    advance(run, 5)
+    absence(run, away, 5)
     assert run.world.faults["snapshot sent"] >= 1
     assert away.replica.applied_index > leader.replica.applied_index - 50
 

@@ -103,7 +103,7 @@ def test_commands_are_judged() -> None:
     for index, tag in enumerate((b"a", b"b"), 1):
         data = encode_request(index, Request(Op.COMMAND, b"", tag))
         agreed.observe(1, index - 1, [Entry(1, index, EntryKind.NORMAL, data)])
-    first = repr(agreed.by_tag[b"a"][0].answer)
+    first = repr(agreed.by_tag[b"a"][0].command_result)
     check_commands([command(b"a", Outcome.OK, 1, first), command(b"b", Outcome.UNKNOWN)], agreed)
     wrong = (
         command(b"a", Outcome.OK, 1, "(2, 0)"),
@@ -115,6 +115,6 @@ def test_commands_are_judged() -> None:
             check_commands([operation], agreed)
     late = command(b"a", Outcome.OK, 1, first)
     late.invoked_ns, late.ended_ns = 20, 30
-    second = command(b"b", Outcome.OK, 2, repr(agreed.by_tag[b"b"][0].answer))
+    second = command(b"b", Outcome.OK, 2, repr(agreed.by_tag[b"b"][0].command_result))
     with pytest.raises(Violation, match="began after"):
         check_commands([second, late], agreed)

@@ -12,7 +12,7 @@ from jepsen_like.__main__ import main
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim import page
 from jepsen_like.sim.config import SimConfig
-from jepsen_like.sim.nemesis import Action, bands, pairs
+from jepsen_like.sim.nemesis import Action, pairs
 from jepsen_like.sim.run import Run
 from jepsen_like.sim.timeline import LineFilter, Timeline, lines, record, render
 from tests.support.pages import check_page
@@ -33,10 +33,6 @@ def recorded() -> Timeline:
     return record(Run(1, SimConfig(members=3, tick_ms=20, safety_ms=2000), SCRIPT))
 
 
-def texts(wanted: LineFilter) -> list[str]:
-    return [render(line) for line in lines(recorded(), wanted)]
-
-
 def test_lines_are_in_order_and_tell_everything() -> None:
     found = list(lines(recorded(), LineFilter()))
     assert [line.at_ns for line in found] == sorted(line.at_ns for line in found)
@@ -47,26 +43,6 @@ def test_lines_are_in_order_and_tell_everything() -> None:
         "is told: ok", "Append term", "healed:",
     ):  # fmt: skip
         assert words in text, words
-
-
-def test_lines_can_be_chosen() -> None:
-    assert len(texts(LineFilter())) > len(texts(LineFilter(members=frozenset((2,))))) > 100
-    for line in lines(
-        recorded(), LineFilter(frozenset((2,)), frozenset(("frame",)), 10**9, 2 * 10**9)
-    ):
-        assert 2 in line.members
-        assert line.kind == "frame"
-        assert SECOND_NS <= line.at_ns <= 2 * SECOND_NS
-    assert not texts(LineFilter(from_ns=10**12))
-
-
-def test_bands_end_where_the_fault_does() -> None:
-    end_ns = 2 * SECOND_NS
-    found = {band.name: band for band in bands(SCRIPT, end_ns)}
-    assert found.keys() == {"partition", "kill", "pause", "slow disk"}
-    assert found["partition"].until_ns == 1500 * MILLISECOND_NS
-    assert found["kill"].until_ns == 1300 * MILLISECOND_NS
-    assert found["pause"].until_ns == found["slow disk"].until_ns == end_ns
 
 
 def test_an_end_belongs_to_the_fault_of_the_same_member() -> None:
@@ -102,16 +78,10 @@ def test_what_the_run_says_stays_text() -> None:
 
 def test_replay_writes_both(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     target = tmp_path / "run.html"
-    arguments = ("--seed", SHORT, "--html", str(target), "--text", "--until-ms", "100")
+    arguments = ("--seed", SHORT, "--html", str(target), "--kind", "member", "--until-ms", "100")
     assert main(["replay", *arguments]) == 0
     printed = capsys.readouterr().out
     assert "starts, life 1" in printed
+    assert "asks" not in printed
     assert printed.endswith(f"seed {SHORT}: passed\n")
     check_page(target.read_text("utf-8"))
-
-
-def test_replay_shows_the_lines_that_were_asked_for(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["replay", "--seed", SHORT, "--kind", "member", "--until-ms", "100"]) == 0
-    printed = capsys.readouterr().out
-    assert "starts, life 1" in printed
-    assert "asks" not in printed

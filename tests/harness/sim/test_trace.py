@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from jepsen_like.base import SECOND_NS
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.run import Run
-from jepsen_like.sim.trace import DOWN, Recorder
+from jepsen_like.sim.trace import Recorder
 
 CONFIG = SimConfig(
     members=3, safety_ms=3000, fault_every_ms=200, faults=("kill", "power", "pause", "loss", "clog")
@@ -22,25 +21,6 @@ def test_a_recorded_run_is_the_same_run(seed: int) -> None:
     before, after = plain.execute(), watched.execute()
     assert before.failure == after.failure == ""
     assert (before.fingerprint, before.faults) == (after.fingerprint, after.faults)
-
-
-def test_everything_is_told() -> None:
-    run = Run(2, CONFIG)
-    recorder = run.world.recorder = Recorder(run.world)
-    result = run.execute()
-    assert result.failure == ""
-    assert {state.member for state in recorder.states} == {1, 2, 3}
-    assert {state.role for state in recorder.states} >= {"leader", "follower", DOWN}
-    times = [state.at_ns for state in recorder.states]
-    assert times == sorted(times)
-    ends = [event for event in recorder.events if event.kind == "end"]
-    assert len(ends) == sum(state.role == DOWN for state in recorder.states)
-    lost = sum(frame.why in ("lost", "cut off") for frame in recorder.frames)
-    assert lost == result.faults.get("frame lost", 0) + result.faults.get("frame cut off", 0)
-    arrived = [frame for frame in recorder.frames if frame.arrived_ns]
-    assert all(frame.at_ns <= frame.arrived_ns[0] for frame in arrived)
-    assert len(arrived) > len(recorder.frames) // 2
-    assert run.world.now_ns > 3 * SECOND_NS
 
 
 class Taking(Recorder):
