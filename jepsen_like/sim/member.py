@@ -395,7 +395,7 @@ class Member(Process):
     def write_files(self, job: DiskJob, finished: JobDone) -> None:
         self.snapshot_queue.submit(job, partial(self._job_finished, finished))
 
-    def _job_finished(self, finished: JobDone, result: object, error: Exception | None) -> None:
+    def _job_finished(self, finished: JobDone, result: object, error: BaseException | None) -> None:
         """Report a disk job's result. If the Ready loop re-raises its error, the process exits."""
         try:
             finished(result, error)
@@ -414,7 +414,7 @@ class Member(Process):
         base_ns = self.rng.randint(MILLISECOND_NS // 10, 3 * MILLISECOND_NS)
         return base_ns + (self.rng.randint(0, self.slow_disk_ns) if self.slow_disk_ns else 0)
 
-    def fatal(self, error: Exception) -> None:
+    def fatal(self, error: BaseException) -> None:
         """Exit on a disk error, by raising Killed."""
         self.world.fault("process ended by a disk error", self.number, repr(error))
         raise Killed

@@ -116,7 +116,7 @@ class Receiver:
         storage, meta = self._member.storage, self._message.meta
         self._member.snapshot_queue.submit(lambda: storage.snapshot_writer(meta), self._begun)
 
-    def _begun(self, writer: SnapshotWriter | None, error: Exception | None) -> None:
+    def _begun(self, writer: SnapshotWriter | None, error: BaseException | None) -> None:
         self._writer = writer
         self._written(None, error)
 
@@ -129,7 +129,7 @@ class Receiver:
         if self._writer is not None and not self._failed:
             self._writer.write(chunk)
 
-    def _written(self, _: object, error: Exception | None) -> None:
+    def _written(self, _: object, error: BaseException | None) -> None:
         if error is None or self._failed:
             return
         self._failed = True
@@ -146,7 +146,7 @@ class Receiver:
         if self._writer is not None and not self._failed:
             self._writer.seal()
 
-    def _committed(self, _: object, error: Exception | None) -> None:
+    def _committed(self, _: object, error: BaseException | None) -> None:
         self._written(None, error)
         if self._failed:
             return
