@@ -22,7 +22,7 @@ PER_ADDRESS: Final = 25_000  # below the 28 232 ports that Linux gives out
 OPENING: Final = 200  # connections begun at once: less than any server's backlog
 # See ip(7): without it each socket searches all ports that are taken, which costs seconds in all.
 IP_BIND_ADDRESS_NO_PORT: Final = 24
-HEAD_END: Final = b"\r\n\r\n"
+HEADERS_END: Final = b"\r\n\r\n"
 EVENT_END: Final = b"}\n"
 
 
@@ -50,12 +50,12 @@ class CountingConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if not self.has_response:
-            head, end, data = (self.tail + data).partition(HEAD_END)
+            headers, end, data = (self.tail + data).partition(HEADERS_END)
             if not end:
-                self.tail = head
+                self.tail = headers
                 return
             self.has_response, self.tail = True, b""
-            self.group.on_response(head)
+            self.group.on_response(headers)
         data = self.tail + data
         self.tail = data[-1:]
         count = data.count(EVENT_END)
@@ -139,9 +139,9 @@ class ConnectionGroup:
         await self._until(lambda: len(self.arrivals_s) == len(self.connections), "its events")
         return self.arrivals_s
 
-    def on_response(self, head: bytes) -> None:
-        if not head.startswith(b"HTTP/1.1 200"):
-            self.rejection = head
+    def on_response(self, headers: bytes) -> None:
+        if not headers.startswith(b"HTTP/1.1 200"):
+            self.rejection = headers
         self.responses += 1
         if self.responses == len(self.connections) or self.rejection:
             self._changed.set()
@@ -162,10 +162,10 @@ class ConnectionGroup:
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
             while self.rejection or not done():
                 if self.lost or self.rejection:
-                    said = self.rejection.decode(errors="replace").partition("\r\n")[0]
+                    status_line = self.rejection.decode(errors="replace").partition("\r\n")[0]
                     raise ConnectionError(
                         f"{self.lost} of {len(self.connections)} connections ended before each had "
-                        f"{what}; last refusal: {said!r}"
+                        f"{what}; last refusal: {status_line!r}"
                     )
                 self._changed.clear()
                 await self._changed.wait()
@@ -189,16 +189,16 @@ class Writer:
     async def change(self, key: str) -> None:
         """Set the key and wait for the response."""
         body = b"value=" + b"v" * VALUE_BYTES
-        head = (
+        headers = (
             f"PUT /v2/keys{key} HTTP/1.1\r\nHost: {self._address[0]}\r\n"
             "Content-Type: application/x-www-form-urlencoded\r\n"
             f"Content-Length: {len(body)}\r\n\r\n"
         )
-        self._writer.write(head.encode() + body)
+        self._writer.write(headers.encode() + body)
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                answer = await self._reader.readuntil(EVENT_END)
+                response = await self._reader.readuntil(EVENT_END)
         except asyncio.IncompleteReadError as error:
             raise ConnectionError("the server hung up on a writer") from error
-        if not answer.startswith(b"HTTP/1.1 20"):
-            raise ConnectionError(f"a write was refused: {answer[:500]!r}")
+        if not response.startswith(b"HTTP/1.1 20"):
+            raise ConnectionError(f"a write was refused: {response[:500]!r}")

@@ -51,9 +51,9 @@ def first_write_s(members: Sequence[Member]) -> tuple[float, float]:
         for member in members:
             assert member.running, member.log_tail()
             try:
-                answer = member.call("PUT", "/v2/keys/first", {"value": "1"}, 1)
+                response = member.call("PUT", "/v2/keys/first", {"value": "1"}, 1)
                 # 200: an earlier attempt timed out, but was applied
-                if answer.status in (200, 201):
+                if response.status in (200, 201):
                     return True
             except OSError:
                 continue

@@ -76,7 +76,7 @@ def dump(scenario: Scenario) -> str:
         for name, value in scenario.config._asdict().items()
         if value != getattr(DEFAULTS, name)
     }
-    head = [
+    header = [
         f' "format": {FORMAT}',
         f' "fails": {json.dumps(scenario.fails)}',
         f' "seed": {scenario.seed}',
@@ -84,7 +84,7 @@ def dump(scenario: Scenario) -> str:
     ]
     actions = ",\n".join("  " + json.dumps(_record(action)) for action in scenario.actions)
     listed = f"[\n{actions}\n ]" if actions else "[]"
-    return "{\n" + ",\n".join([*head, f' "actions": {listed}']) + "\n}\n"
+    return "{\n" + ",\n".join([*header, f' "actions": {listed}']) + "\n}\n"
 
 
 def _record(action: Action) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.connections import ConnectionGroup, Writer, watch
 
-HEAD = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+HEADERS = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 EVENT = b'{"action":"set"}\n'
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -39,25 +39,25 @@ async def serving(handler: Handler) -> AsyncIterator[tuple[str, int]]:
 
 @pytest.mark.asyncio
 async def test_events_are_counted_however_they_are_cut() -> None:
-    go_on = asyncio.Event()
+    resume = asyncio.Event()
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(HEAD[:20])
+        writer.write(HEADERS[:20])
         await writer.drain()
-        writer.write(HEAD[20:])
-        await go_on.wait()
+        writer.write(HEADERS[20:])
+        await resume.wait()
         for piece in (EVENT + EVENT[:-1], b"\n"):
             writer.write(piece)
             await writer.drain()
         await reader.read()
 
     async with (
-        serving(answer) as address,
+        serving(respond) as address,
         ConnectionGroup([address], 5, watch("here", "/key")) as group,
     ):
         group.expect(2)
-        go_on.set()
+        resume.set()
         arrivals_s = await group.arrived()
         assert len(arrivals_s) == 5
         assert arrivals_s == sorted(arrivals_s)
@@ -68,7 +68,7 @@ async def test_events_are_counted_however_they_are_cut() -> None:
 async def test_one_that_is_hung_up_on_ends_the_wait() -> None:
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(HEAD)
+        writer.write(HEADERS)
 
     async def follow(address: tuple[str, int]) -> None:
         async with ConnectionGroup([address], 1, watch("here", "/key")) as group:
@@ -81,7 +81,7 @@ async def test_one_that_is_hung_up_on_ends_the_wait() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_refusal_is_told() -> None:
+async def test_a_rejection_is_reported() -> None:
     async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 502 Bad Gateway\r\n\r\n{}\n")

@@ -20,8 +20,8 @@ _PORT: Final = re.compile(r"^  m\d  http://127\.0\.0\.1:(\d+)", re.MULTILINE)
 
 def watchers_at(url: str) -> int:
     """The number of open watches at a member. Raises OSError if there is none."""
-    answer = call(url, "GET", "/v2/stats/store", timeout_s=REQUEST_TIMEOUT_S)
-    return int(answer.body["watchers"])
+    response = call(url, "GET", "/v2/stats/store", timeout_s=REQUEST_TIMEOUT_S)
+    return int(response.body["watchers"])
 
 
 class Playground:

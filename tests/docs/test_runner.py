@@ -12,7 +12,7 @@ from tests.docs.markdown import MarkdownError, parse, typed
 from tests.docs.playground import Playground
 
 # None of these pages needs a member.
-HEAD = "<!-- page: own servers -->\n\n"
+PAGE_MARK = "<!-- page: own servers -->\n\n"
 # A background command that prints only after the page has written a line to the pipe.
 LATE = "{ read line < pipe; echo late; } &"
 
@@ -20,13 +20,13 @@ LATE = "{ read line < pipe; echo late; } &"
 def run(directory: Path, text: str) -> tuple[list[str], str]:
     """What is wrong with a page, and the page as `--update` rewrites it."""
     path = directory / "page.md"
-    path.write_text(HEAD + text)
+    path.write_text(PAGE_MARK + text)
     with Playground() as playground, pytest.MonkeyPatch.context() as patch:
         patch.setattr(runner, "PAGES_ROOT", directory)
         patch.setattr(runner, "BEGUN_S", 0.0)
         patch.setattr(runner, "STARTED_TIMEOUT_S", 0.0)
         report = runner.run_page(path, playground, renew=True)
-    return report.wrong, path.read_text().removeprefix(HEAD)
+    return report.wrong, path.read_text().removeprefix(PAGE_MARK)
 
 
 @pytest.mark.parametrize(

@@ -46,9 +46,9 @@ def stranger(cluster: Cluster, *, member: int, sender: int, foreign: bool, terms
 
 def _stranger_calls(member: Member, sender: int, foreign: bool, terms: int) -> None:
     hello = Hello(CLUSTER_ID + 1 if foreign else CLUSTER_ID, sender, member.number)
-    refusal = rejection_of(hello, CLUSTER_ID, member.number, member.replica.may_report_removal)
-    if refusal is not None:
-        member.world.faults[f"stranger refused: {refusal[1].partition(' (')[0]}"] += 1
+    rejection = rejection_of(hello, CLUSTER_ID, member.number, member.replica.may_report_removal)
+    if rejection is not None:
+        member.world.faults[f"stranger refused: {rejection[1].partition(' (')[0]}"] += 1
         return
     # This member does not know for certain yet that it was removed.
     term = member.replica.core.term + terms

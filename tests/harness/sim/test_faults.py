@@ -52,7 +52,7 @@ def test_actions_for_members_that_are_not_there_do_nothing() -> None:
 
 
 @pytest.mark.parametrize("steps", [1, 2, 3, 5, 8, 13])
-def test_a_kill_strikes_at_this_very_step(steps: int) -> None:
+def test_a_kill_happens_at_the_given_step(steps: int) -> None:
     run, leader = started()
     act(run, "kill at a step", member=leader.number, steps=steps)
     advance(run, 2)
@@ -61,7 +61,7 @@ def test_a_kill_strikes_at_this_very_step(steps: int) -> None:
 
 
 @pytest.mark.parametrize("power", [True, False])
-def test_recoveries_are_struck_again_and_again(power: bool) -> None:
+def test_repeated_crashes_during_recovery(power: bool) -> None:
     run, leader = started()
     incarnation = leader.incarnation
     act(run, "crash in recovery", member=leader.number, calls=[1, 5, 9, 14], power=power, ms=1)
@@ -178,20 +178,20 @@ def test_one_way_cuts_are_survived(into: bool) -> None:
 
 def test_clients_are_cut_off_while_members_are_not() -> None:
     run, leader = started()
-    everybody = sorted(run.cluster.members)
-    act(run, "cut off clients", members=everybody)
+    members = sorted(run.cluster.members)
+    act(run, "cut off clients", members=members)
     advance(run, 2)
     written = run.workload.written
     advance(run, 5)
     assert run.workload.written == written
     assert run.cluster.leader() is leader
-    act(run, "heal cut off clients", members=everybody)
+    act(run, "heal cut off clients", members=members)
     advance(run, 1)
     assert run.workload.written > written
     end(run)
 
 
-def test_a_delay_is_as_long_as_asked_for() -> None:
+def test_a_delay_has_the_given_length() -> None:
     run, leader = started()
     act(run, "delay", members=[leader.number], ms=5000, jitter_ms=500)
     lags = [run.cluster.network.lag_ns((1, leader.number)) for _ in range(100)]
@@ -221,7 +221,7 @@ def test_two_snapshots_close_to_each_other() -> None:
 
 
 @pytest.mark.parametrize("settings", [(True, False), (False, False)])
-def test_a_removed_member_that_never_heard_of_it_disturbs_nobody(
+def test_a_member_unaware_of_its_removal_causes_no_election(
     settings: tuple[bool, bool],
 ) -> None:
     pre_vote, check_quorum = settings
@@ -269,7 +269,7 @@ def test_clocks_drift_and_jump_differently() -> None:
     end(run)
 
 
-def test_mixed_settings_are_those_of_the_shape() -> None:
+def test_mixed_settings_are_those_of_the_config() -> None:
     run, _ = started(QUIET._replace(settings=((True, False), (False, True), (False, False))))
     found = [
         (member.replica.core.settings.pre_vote, member.replica.core.settings.check_quorum)

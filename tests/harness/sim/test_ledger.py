@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.sim.ledger import DurableState
-from kvraft.core.raft.entry import EMPTY_MEMBERSHIP as NOBODY
+from kvraft.core.raft.entry import EMPTY_MEMBERSHIP as NO_MEMBERS
 from kvraft.core.raft.entry import Entry, EntryKind, HardState, SnapshotMeta
 from kvraft.core.raft.message import AppendReply, Vote, VoteReply
 from kvraft.core.raft.ready import Persist
@@ -15,7 +15,7 @@ def saved(
     state: HardState | None = None, entries: tuple[Entry, ...] = (), snapshot: int = 0
 ) -> DurableState:
     promises = DurableState()
-    meta = SnapshotMeta(snapshot, 1, NOBODY) if snapshot else None
+    meta = SnapshotMeta(snapshot, 1, NO_MEMBERS) if snapshot else None
     promises.take(Persist(state, list(entries), meta, [], sync=True))
     return promises
 
@@ -47,6 +47,6 @@ def test_entries_that_a_later_leader_has_replaced_need_not_be_there() -> None:
     assert not saved(entries=(ENTRY,)).covers(accepted)
 
 
-def test_a_refusal_promises_nothing() -> None:
+def test_a_rejection_needs_no_durable_state() -> None:
     assert saved().covers(VoteReply(2, 1, 3, False, 0, 0))
     assert saved().covers(AppendReply(2, 1, 3, 7, False, 0, 0))

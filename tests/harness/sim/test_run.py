@@ -69,7 +69,7 @@ def test_nothing_is_under_way_in_the_end() -> None:
     assert result.virtual_ns - changes[-1] > SETTLE_NS / 2
 
 
-def test_the_shapes_of_a_few_seeds_differ() -> None:
+def test_the_configs_of_a_few_seeds_differ() -> None:
     shapes = {draw_config(World(seed).rng("shape")) for seed in range(20)}
     assert len(shapes) == 20
     assert {config.members for config in shapes} == {1, 3, 5}
@@ -128,7 +128,7 @@ def test_too_little_progress_is_a_failure() -> None:
     assert "writes succeeded" in run.execute().failure
 
 
-def test_a_member_that_serves_nobody_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_that_serves_no_client_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Replica.read_barrier
 
     def read_barrier(replica: Replica, done: Barrier) -> None:
@@ -147,7 +147,7 @@ def test_a_new_member_that_never_gets_a_vote_is_a_failure(monkeypatch: pytest.Mo
     assert f"[] did not serve, [{situations.NEWCOMER}] got no vote" in run.execute().failure
 
 
-def test_a_new_member_is_told_of_the_others_only() -> None:
+def test_a_new_member_is_given_only_the_other_members() -> None:
     started = situations.at(2100, "start member", member=situations.NEWCOMER)
     run = Run(1, SimConfig(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
     assert not run.execute().failure

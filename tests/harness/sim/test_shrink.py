@@ -71,7 +71,7 @@ def test_a_planted_bug_comes_down_to_a_few_lines(name: str) -> None:
     )
 
 
-def test_the_bounds_hold() -> None:
+def test_the_limits_hold() -> None:
     name = "no sync"
     with patched(name):
         long = failing()
@@ -97,8 +97,8 @@ def test_the_command_writes_a_file_and_says_how_to_see_it(
         first.write_text(dump(failing()), "utf-8")
         assert main(["shrink", str(first), "-o", str(second), "--max-runs", "20"]) == 0
     assert len(load(second).actions) <= len(load(first).actions)
-    picture = second.with_suffix(".html")
-    assert f"python -m jepsen_like replay {second} --html {picture}" in capsys.readouterr().out
+    page = second.with_suffix(".html")
+    assert f"python -m jepsen_like replay {second} --html {page}" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

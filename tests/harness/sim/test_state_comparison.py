@@ -52,7 +52,7 @@ def test_a_mistake_that_all_members_make_is_found() -> None:
         one.compare_batch(0, 2, store(b"x", b"x"), Tally())
 
 
-def test_a_refusal_in_the_place_of_another_outcome_is_found() -> None:
+def test_different_failure_counters_are_found() -> None:
     one, other = pair()
     one.compare_batch(0, 2, store(b"x"), Tally())
     counted = store(b"x")
@@ -91,14 +91,14 @@ def test_digests_are_taken_at_the_same_indexes_everywhere() -> None:
     assert len(run.cluster.reference.events) > 50
 
 
-def command(tag: bytes, outcome: Outcome, index: int = 0, answer: str = "") -> Operation:
+def command(tag: bytes, outcome: Outcome, index: int = 0, result: str = "") -> Operation:
     operation = Operation(0, 1, 1, 0)
     operation.tag, operation.outcome = tag, outcome
-    operation.index, operation.action, operation.ended_ns = index, answer, 10
+    operation.index, operation.action, operation.ended_ns = index, result, 10
     return operation
 
 
-def test_commands_are_judged() -> None:
+def test_commands_are_checked() -> None:
     agreed = CommittedLog(TagOf())
     for index, tag in enumerate((b"a", b"b"), 1):
         data = encode_request(index, Request(Op.COMMAND, b"", tag))

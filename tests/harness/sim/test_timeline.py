@@ -33,7 +33,7 @@ def recorded() -> Timeline:
     return record(Run(1, SimConfig(members=3, tick_ms=20, safety_ms=2000), SCRIPT))
 
 
-def test_lines_are_in_order_and_tell_everything() -> None:
+def test_lines_are_in_order_and_complete() -> None:
     found = list(lines(recorded(), LineFilter()))
     assert [line.at_ns for line in found] == sorted(line.at_ns for line in found)
     text = "\n".join(map(render, found))

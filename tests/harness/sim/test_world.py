@@ -5,7 +5,7 @@ from __future__ import annotations
 from jepsen_like.sim.world import TRACE_EVENTS, World
 
 
-def test_actions_run_by_time_then_by_the_order_they_were_asked_for() -> None:
+def test_actions_run_by_time_then_in_scheduling_order() -> None:
     world = World(1)
     done: list[str] = []
     world.after(20, lambda: done.append("late"))
@@ -16,7 +16,7 @@ def test_actions_run_by_time_then_by_the_order_they_were_asked_for() -> None:
     assert world.now_ns == 30
 
 
-def test_a_run_stops_where_it_is_told_to() -> None:
+def test_a_run_stops_when_its_condition_holds() -> None:
     world = World(1)
     for delay_ns in (1, 2, 3):
         world.after(delay_ns, lambda: None)

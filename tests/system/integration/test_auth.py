@@ -132,7 +132,7 @@ def never_served_while_starting(member: Member) -> int:
     return refused
 
 
-def test_a_restarted_member_serves_nobody_unauthenticated(start_cluster: StartCluster) -> None:
+def test_a_restarted_member_serves_no_unauthenticated_request(start_cluster: StartCluster) -> None:
     (member,) = start_cluster(1).members
     for number in range(200):  # a log that takes a moment to be applied
         put(member, f"k{number}", "1")

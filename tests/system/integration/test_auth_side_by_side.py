@@ -167,7 +167,7 @@ def comparable(connection: Connection, request: Request) -> tuple[int, str | Non
     return status, headers["Allow"], body
 
 
-def test_same_requests_same_answers(tmp_path: Path, seed: int) -> None:
+def test_same_requests_same_responses(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     with (
         side_by_side(tmp_path, 1) as (kvraft, etcd),

@@ -36,7 +36,7 @@ def test_lone_member_keeps_everything_however_it_ends(start_cluster: StartCluste
 
 
 @pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGTERM])
-def test_others_go_on_when_the_leader_ends(
+def test_the_cluster_stays_available_when_the_leader_exits(
     start_cluster: StartCluster, ending: signal.Signals
 ) -> None:
     cluster = start_cluster(3)

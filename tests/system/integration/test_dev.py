@@ -154,9 +154,9 @@ def test_two_at_once_and_a_port_that_is_taken() -> None:
         port = urls[0].rpartition(":")[2]
         with dev("--client-port", port) as refused:
             assert refused.end() == 1
-            said = refused.errors()
-            assert said.startswith(f"kvraft dev: port {port} is taken by ")
-            assert f"(process {one.process.pid}): stop it, or start with --client-port 0" in said
+            output = refused.errors()
+            assert output.startswith(f"kvraft dev: port {port} is taken by ")
+            assert f"(process {one.process.pid}): stop it, or start with --client-port 0" in output
             assert refused.text == ""
 
 

@@ -195,7 +195,7 @@ class Server:
         return text
 
 
-def test_random_changes_get_the_same_answers(tmp_path: Path, seed: int) -> None:
+def test_random_changes_get_the_same_responses(tmp_path: Path, seed: int) -> None:
     draw = Draw(random.Random(seed))
     with side_by_side(tmp_path, 3, "--strict-reconfig-check=false", *TIMEOUT_FLAGS) as clusters:
         servers = [Server(cluster) for cluster in clusters]

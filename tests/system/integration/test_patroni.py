@@ -116,8 +116,8 @@ class Database:
     def state(self) -> dict[str, Any]:
         """Its state in the words of Patroni; empty while it does not answer."""
         try:
-            with urllib.request.urlopen(f"http://{self.api}/patroni", timeout=5) as answer:
-                found: dict[str, Any] = json.load(answer)
+            with urllib.request.urlopen(f"http://{self.api}/patroni", timeout=5) as response:
+                found: dict[str, Any] = json.load(response)
         except urllib.error.HTTPError as error:  # 503: it is not running yet
             found = json.load(error)
         except OSError:
@@ -243,8 +243,8 @@ def test_databases_change_their_leader_only_when_they_lose_it(
 
 def patronictl(database: Database, *words: str) -> bool:
     """Returns whether it was done."""
-    asked = ["patronictl", "-c", str(database.file), *words]
-    return subprocess.run(asked, check=False, timeout=TIMEOUT_S).returncode == 0
+    command = ["patronictl", "-c", str(database.file), *words]
+    return subprocess.run(command, check=False, timeout=TIMEOUT_S).returncode == 0
 
 
 @pytest.mark.parametrize("old", ["raft", pytest.param("etcd", marks=pytest.mark.realetcd)])
@@ -287,5 +287,5 @@ def test_the_section_for_etcd_3_cannot_work(
 ) -> None:
     wrong = database("pg1", {"etcd3": store_of(start_cluster(1))["etcd"]})
     wrong.start()
-    said = "Detected Etcd version 2.3.8 is lower than 3.0.4"
-    until("it says why", lambda: said in wrong.log.read_text())
+    message = "Detected Etcd version 2.3.8 is lower than 3.0.4"
+    until("it says why", lambda: message in wrong.log.read_text())

@@ -78,8 +78,8 @@ def test_what_a_fresh_member_says_of_itself(one: Member) -> None:
     one.extra_flags = ("--listen-client-urls", f"{one.client_url},{by_name},{one.client_url}")
     start(one)
     for url in (f"{one.client_url}/v2/members", f"{one.peer_url}/members"):
-        with urllib.request.urlopen(url) as answer:
-            assert '"name":"\u00e9\\u003c\\u0026\\u003e"'.encode() in answer.read()
+        with urllib.request.urlopen(url) as response:
+            assert '"name":"\u00e9\\u003c\\u0026\\u003e"'.encode() in response.read()
     counters = one.call("GET", "/v2/stats/store").body
     counted_by_etcd = {"getsFail": 1, "setsSuccess": 2, "createSuccess": 1}
     assert {name: value for name, value in counters.items() if value} == counted_by_etcd
@@ -217,8 +217,8 @@ def test_no_password_is_shown(one: Member) -> None:
     assert "unrecognized environment variable ETCD_ROOT_PASSWORD\n" in text
     assert f"listening for client requests on http://***@{host}" in text
     for path in ("/debug/vars", "/debug/pprof/cmdline"):
-        with urllib.request.urlopen(one.client_url + path) as answer:
-            text += answer.read().decode()
+        with urllib.request.urlopen(one.client_url + path) as response:
+            text += response.read().decode()
     assert "hunter2" not in text
     checked = run_member(one, "--check")
     assert "hunter2" not in checked.stdout + checked.stderr
@@ -258,7 +258,7 @@ def manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Manager
     made.close()
 
 
-def test_systemd_hears_of_a_members_life(one: Member, manager: Manager) -> None:
+def test_systemd_is_notified_of_each_state(one: Member, manager: Manager) -> None:
     one.start()
     manager.wait(lambda text: text == "READY=1")
     assert one.ready()

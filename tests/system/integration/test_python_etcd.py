@@ -156,7 +156,7 @@ def test_time_to_live(client: Any, top: str) -> None:
         client.read(f"{top}/t")
 
 
-def test_refresh_tells_no_watcher(client: Any, top: str) -> None:
+def test_refresh_notifies_no_watcher(client: Any, top: str) -> None:
     made = client.write(f"{top}/r", "kept", ttl=60)
     refreshed = client.refresh(f"{top}/r", ttl=120)
     assert (refreshed.action, refreshed.value, refreshed.ttl) == ("update", "kept", 120)
@@ -173,11 +173,11 @@ def test_watch_waits_for_the_next_change(
 ) -> None:
     watching = background(lambda: client_of(member).watch(f"{top}/w", timeout=TIMEOUT_S))
 
-    def told() -> bool:
+    def delivered() -> bool:
         client.write(f"{top}/w", "news")
         return bool(watching.done())
 
-    wait_until("the watch is answered", told)
+    wait_until("the watch is answered", delivered)
     assert watching.result().value == "news"
 
 
@@ -317,14 +317,14 @@ def _check_permissions(member: Member, root: Any) -> None:
         client_of(member, username="ann", password="wrong"),
         client_of(member, username="nobody", password="ann's"),
     ]
-    refusals: list[Callable[[], Any]] = [
+    rejected_calls: list[Callable[[], Any]] = [
         partial(ann.write, "/public", "no"),
         partial(ann.read, "/private"),
         auth.EtcdRole(ann, "web").read,
         *(partial(who.read, "/web/page") for who in strangers),
         *(partial(who.write, "/web/page", "no") for who in strangers),
     ]
-    for refused in refusals:
+    for refused in rejected_calls:
         with pytest.raises(etcd.EtcdInsufficientPermissions):
             refused()
     # A user with roles cannot be read with this library: it puts them in a set, and they are

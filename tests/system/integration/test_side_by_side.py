@@ -134,13 +134,13 @@ class Server:
 
     def comparable_cause(self, cause: str) -> str:
         """An index that was asked for and the one found: `[7 != 9]`."""
-        asked, _, found = cause.strip("[]").partition(" != ")
-        if asked.isdigit() and found.isdigit() and int(found) >= self.base:
-            return f"[{int(asked) - self.base} != {int(found) - self.base}]"
+        requested, _, found = cause.strip("[]").partition(" != ")
+        if requested.isdigit() and found.isdigit() and int(found) >= self.base:
+            return f"[{int(requested) - self.base} != {int(found) - self.base}]"
         return cause
 
 
-def test_random_requests_get_the_same_answers(tmp_path: Path, seed: int) -> None:
+def test_random_requests_get_the_same_responses(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     with side_by_side(tmp_path, 1) as clusters:
         servers = [Server(cluster) for cluster in clusters]

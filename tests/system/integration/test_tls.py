@@ -125,7 +125,7 @@ def test_curl(cluster: Cluster, authority: Authority) -> None:
     assert text == ("HTTP/1.0 400 Bad Request\n\nClient sent an HTTP request to an HTTPS server.\n")
 
 
-def test_a_late_refusal_is_told_by_all_clients(
+def test_all_clients_report_a_late_certificate_rejection(
     cluster: Cluster, authority: Authority, tmp_path: Path
 ) -> None:
     """With TLS 1.3 a member sees the client's certificate when the client has sent already."""

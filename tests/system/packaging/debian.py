@@ -90,6 +90,6 @@ class Debian(machines.Machine):
 
     def do(self, line: str) -> str:
         """The output of a line of shell, which has to succeed."""
-        status, said = self.run(line)
-        assert status == 0, f"{line}: status {status}\n{said}"
-        return said
+        status, output = self.run(line)
+        assert status == 0, f"{line}: status {status}\n{output}"
+        return output

@@ -105,8 +105,8 @@ def members(debian: Debian, flags: str = "") -> str:
 
 
 def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
-    said = debian.do(apt("install ./kvraft.deb"))
-    assert "systemctl enable --now kvraft" in said
+    output = debian.do(apt("install ./kvraft.deb"))
+    assert "systemctl enable --now kvraft" in output
     assert [state(debian, unit) for unit in SERVICES] == ["inactive"] * 5
 
     debian.do("systemctl start kvraft")
@@ -134,8 +134,8 @@ def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
     assert debian.do("kvraftctl get /greeting") == "hello\n"
 
     # purged, without a person to ask, and with one who says yes
-    said = debian.do(apt("purge kvraft"))
-    assert "still in /var/lib/kvraft" in said
+    output = debian.do(apt("purge kvraft"))
+    assert "still in /var/lib/kvraft" in output
     assert debian.run("ls /etc/kvraft")[0] != 0
     debian.do("test -d /var/lib/kvraft/member")
     debian.do(apt("install ./kvraft.deb"))
@@ -192,9 +192,9 @@ def test_a_leader_that_is_stopped_hands_over(debian: Debian) -> None:
         )
         debian.do(f"systemd-run --unit m{n} /usr/bin/kvraft {flags}")
 
-    def leader(asked: int) -> str:
+    def leader(number: int) -> str:
         """The leader, as that member knows it; empty if there is none."""
-        endpoint = f"--no-sync --endpoints http://127.0.0.1:237{asked}"
+        endpoint = f"--no-sync --endpoints http://127.0.0.1:237{number}"
         found = re.search(r"name=(\w+) .*isLeader=true", members(debian, endpoint))
         return found[1] if found else ""
 
@@ -212,8 +212,8 @@ def test_beside_debians_etcd_and_with_its_names(debian: Debian) -> None:
     assert "address already in use" in debian.systemctl("status", "kvraft")
     debian.do("systemctl stop kvraft")
 
-    said = debian.do(apt("install ./kvraft-coreos-names.deb"))
-    assert "systemctl disable --now etcd" in said
+    output = debian.do(apt("install ./kvraft-coreos-names.deb"))
+    assert "systemctl disable --now etcd" in output
     debian.do("systemctl disable --now etcd")
     (debian.root / "root/cloud-config.yml").write_text(CLOUD_CONFIG)
     debian.do("coreos-cloudinit --from-file /root/cloud-config.yml")

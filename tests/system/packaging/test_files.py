@@ -247,7 +247,7 @@ def healthcheck() -> ModuleType:
         ({"ETCD_LISTEN_CLIENT_URLS": "x", "HEALTHCHECK_URL": "http://a:1/"}, "http://a:1/health"),
     ],
 )
-def test_where_the_health_check_asks(
+def test_the_url_of_the_health_check(
     healthcheck: ModuleType, environ: dict[str, str], url: str
 ) -> None:
     assert healthcheck.url_of(environ) == url
@@ -274,9 +274,9 @@ def test_health_check_trusts_what_other_clients_trust(
     ],
 )
 def test_what_the_health_check_says(
-    healthcheck: ModuleType, said: bytes, status: int, monkeypatch: pytest.MonkeyPatch
+    healthcheck: ModuleType, response_bytes: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with Stub(lambda _: said) as server:
+    with Stub(lambda _: response_bytes) as server:
         monkeypatch.setenv("HEALTHCHECK_URL", server.url)
         assert healthcheck.main() == status
 
@@ -293,7 +293,7 @@ def test_the_health_check_ignores_proxies(
         assert healthcheck.main() == 0
 
 
-def test_nobody_answers_the_health_check(
+def test_the_health_check_fails_without_a_server(
     healthcheck: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HEALTHCHECK_URL", "http://127.0.0.1:1")
@@ -341,7 +341,7 @@ def alerts() -> dict[str, str]:
     return dict(found)
 
 
-def test_every_metric_that_is_asked_for_exists() -> None:
+def test_every_queried_metric_exists() -> None:
     known = shown_metrics()
     assert "kvraft_has_leader" in known
     assert "etcd_proxy_handled" in known

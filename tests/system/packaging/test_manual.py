@@ -125,7 +125,7 @@ def test_every_page_is_in_the_index() -> None:
             assert f"]({page.name})" in index
 
 
-def test_units_and_files_are_told_of() -> None:
+def test_units_and_files_are_documented() -> None:
     text = "".join(page.read_text() for page in PAGES)
     for file in PACKAGING.rglob("*"):
         if file.is_file() and not {"__pycache__", "deb"} & set(file.parts):

@@ -105,8 +105,8 @@ class Side:
 
     def index(self) -> int:
         """The index of the store."""
-        answer = self._first().call("GET", "/v2/keys/?quorum=true")
-        return int(answer.headers["x-etcd-index"])
+        response = self._first().call("GET", "/v2/keys/?quorum=true")
+        return int(response.headers["x-etcd-index"])
 
     def learn_ids(self) -> None:
         """Note the id of each member under its name; one that was not started is `new`."""

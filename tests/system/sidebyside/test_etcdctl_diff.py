@@ -51,7 +51,7 @@ EXPLAINED = (
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
-def test_the_same_answers(script, tmp_path):
+def test_the_same_output(script, tmp_path):
     problems = []
     needed = set()
     with clusters(script, tmp_path) as sides, ThreadPoolExecutor(2) as pool:

@@ -48,7 +48,7 @@ def test_every_layer_is_drawn() -> None:
     assert {layer_of_seed(seed) for seed in range(50)} == set(LAYERS)
 
 
-def test_a_failure_tells_its_story_and_how_to_see_it_again(
+def test_a_failure_prints_its_log_and_the_command_that_repeats_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def broken(run: LayerRun) -> Coroutine[Any, Any, Any]:
@@ -69,6 +69,6 @@ def test_a_failure_tells_its_story_and_how_to_see_it_again(
     assert "2 runs (2 fleet), 2 failed [7, 8]" in output
 
 
-def test_one_seed_tells_its_story(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_single_seed_prints_its_log(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["fates", "--seed", "1", "--jobs", "1"]) == 0  # the earlier name still works
     assert "0.0 s  " in capsys.readouterr().out
