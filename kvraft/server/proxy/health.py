@@ -29,7 +29,7 @@ _NS_PER_MS: Final = 1_000_000
 class PendingResponse:
     """A response, or its next piece, that a client is waiting for."""
 
-    __slots__ = ("begun", "endpoint", "max_failed_probes", "on_timeout", "timed_out", "since_ns")
+    __slots__ = ("begun", "endpoint", "max_failed_probes", "on_timeout", "since_ns")
 
     def __init__(
         self,
@@ -42,7 +42,6 @@ class PendingResponse:
         self.endpoint = endpoint
         self.since_ns = since_ns
         self.on_timeout = on_timeout
-        self.timed_out = False
         self.max_failed_probes = max_failed_probes
         self.begun = begun
 
@@ -112,7 +111,6 @@ class PendingResponses:
         for wait in waiting:
             if wait.max_failed_probes <= found.failed_probes:
                 self.leave(wait)
-                wait.timed_out = True
                 wait.on_timeout()
 
 

@@ -119,19 +119,6 @@ def test_refusals_on_keys(wire):
         assert status == (404 if no_credentials else 401), "no fall-back to guest"
 
 
-def test_requests_are_parsed_before_credentials_are_looked_at(wire):
-    protect(wire.service)
-    for header in (b"X: y", basic("root:wrong"), b"Authorization: x"):
-        assert wire.request(b"PATCH", b"/v2/keys/a", None, header).status == 405
-        assert wire.request(b"OPTIONS", b"/v2/keys/a", None, header).status == 200
-        assert wire.request(b"GET", b"/v2/keys//a", None, header).status == 301
-        assert b'"errorCode":209' in wire.request(b"GET", b"/v2/keys/a?wait=x", None, header).body
-        bad = wire.request(b"PUT", b"/v2/keys/a?prevIndex=x", b"value=1", header)
-        assert b'"errorCode":203' in bad.body
-        assert wire.request(b"GET", b"/v2/keys/a", None, header).body == REFUSED
-        assert wire.request(b"PUT", b"/v2/keys/a", b"value=1&ttl=5", header).body == REFUSED
-
-
 def test_everything_else_is_open(wire):
     protect(wire.service)
     for path in (

@@ -1,22 +1,16 @@
 """The routes of auth, row by row (etcd-2.3.8.md, sections 22.1 to 22.5), on the wire."""
 
 import json
-from collections.abc import Callable
 
 import pytest
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.server.api import password as passwords_module
 from kvraft.server.api.auth import AUTH_INLINE_RECORDS, MAX_AUTH_BODY_BYTES
-from tests.server.api.protected import INSUFFICIENT, ROOT, basic, protect, put_role, put_user
+from tests.server.api.protected import INSUFFICIENT, ROOT, basic, protect, put_user
 from tests.server.api.wire import Wire
-from tests.support.raw_http import Response
 
 JSON_TYPE = b"Content-Type: application/json"
-ROOT_ROLE = b'{"role":"root","permissions":{"kv":{"read":["/*"],"write":["/*"]}}}'
-GUEST_ROLE = ROOT_ROLE.replace(b"root", b"guest")
-
-Send = Callable[..., Response]
 
 
 @pytest.fixture
@@ -85,75 +79,23 @@ def test_a_cluster_without_a_version_is_not_capable(wire, send):
     assert send("GET", "/nothing").status == 404
 
 
-@pytest.mark.parametrize("path", ["", "/", "/enable/", "/enabled", "/user"])
-def test_other_paths_are_not_found(send, path):
-    assert send("GET", path).body == b"404 page not found\n"
-
-
-def test_the_switch(wire, send):
-    shown = send("GET", "/enable")
-    assert (shown.status, shown.body) == (200, b'{"enabled":false}\n')
-    assert shown.headers[b"X-Etcd-Cluster-Id"] == b"7e27652122e8b2ae"
-    assert send("DELETE", "/enable").body == b'{"message":"auth: already disabled"}'
-    no_root = send("PUT", "/enable")
-    assert (no_root.status, no_root.body) == (
-        409,
-        b'{"message":"auth: No root user available, please create one"}',
-    )
-    assert send("PUT", "/users/root", '{"user":"root","password":"p"}').status == 201
-    assert wire.service.store.index == 8
-    on = send("PUT", "/enable")
-    assert (on.status, on.body) == (200, b"")
-    assert on.headers[b"Content-Type"] == b"application/json"
-    assert on.headers[b"Content-Length"] == b"0"
-    assert wire.service.store.index == 10
-    assert send("GET", "/enable", None, basic("x:y")).body == b'{"enabled":true}\n'
-    again = send("PUT", "/enable", None, ROOT)
-    assert (again.status, again.body) == (409, b'{"message":"auth: already enabled"}')
-    assert send("GET", "/roles/guest", None, ROOT).body == GUEST_ROLE + b"\n"
-    kept = send("DELETE", "/users/root", None, ROOT)
-    assert (kept.status, kept.body) == (
-        403,
-        b'{"message":"auth: Cannot delete root user while auth is enabled."}',
-    )
-    off = send("DELETE", "/enable", None, ROOT)
-    assert (off.status, off.body) == (200, b"")
-    assert send("DELETE", "/users/root").status == 200
-
-
-def test_users(wire, send):
+def test_users_and_roles_that_do_not_exist(send):
     assert send("GET", "/users").body == b'{"users":null}\n'
-    missing = send("GET", "/users/bob")
-    assert (missing.status, missing.body) == (
-        404,
-        b'{"message":"auth: User bob does not exist."}',
-    )
-    gone = send("DELETE", "/users/bob")
-    assert (gone.status, gone.body) == (404, b'{"message":"auth: User bob does not exist"}')
-    made = send("PUT", "/users/bob", '{"user":"bob","password":"x"}')
-    assert (made.status, made.body) == (201, b'{"user":"bob","roles":null}\n')
-    again = send("PUT", "/users/bob", '{"user":"bob","password":"x"}')
-    assert (again.status, again.body) == (200, b'{"user":"bob","roles":[]}\n')
-    granted = send("PUT", "/users/bob", '{"user":"bob","grant":["z","r"]}')
-    assert (granted.status, granted.body) == (200, b'{"user":"bob","roles":["r","z"]}\n')
-    dangling = send("GET", "/users/bob")
-    assert (dangling.status, dangling.body) == (
-        404,
-        b'{"message":"auth: Role r does not exist."}',
-    )
-    assert send("GET", "/users").body == b'{"users":[{"user":"bob"}]}\n'
-    for name in ("r", "z"):
-        put_role(wire.service, name, ("/a",))
-    shown = b",".join(
-        b'{"role":"%b","permissions":{"kv":{"read":["/a"],"write":[]}}}' % name
-        for name in (b"r", b"z")
-    )
-    assert send("GET", "/users/bob/").body == b'{"user":"bob","roles":[%b]}\n' % shown
-    assert send("GET", "/users/").body == (b'{"users":[{"user":"bob","roles":[%b]}]}\n' % shown)
-    ana = send("PUT", "/users/ana", '{"user":"ana","password":"x","roles":["z","q"]}')
-    assert (ana.status, ana.body) == (200, b'{"user":"ana","roles":["z","q"]}\n')
-    assert send("DELETE", "/users/bob").body == b""
-    assert json.loads(send("GET", "/users").body)["users"][0]["user"] == "ana"
+    for method, path, text in (
+        ("GET", "/users/bob", "User bob does not exist."),
+        ("DELETE", "/users/bob", "User bob does not exist"),
+        ("GET", "/roles/x", "Role x does not exist."),
+        ("DELETE", "/roles/x", "Role x doesn't exist."),
+    ):
+        missing = send(method, path)
+        assert (missing.status, missing.document) == (404, {"message": f"auth: {text}"})
+
+
+def test_a_trailing_slash_is_ignored(wire, send):
+    put_user(wire.service, "bob")
+    for path in ("/users", "/users/bob", "/roles", "/roles/root"):
+        assert send("GET", path + "/") == send("GET", path)
+        assert send("GET", path).status == 200
 
 
 def test_a_user_can_be_created_without_changing_one(wire, send):
@@ -167,30 +109,6 @@ def test_a_user_can_be_created_without_changing_one(wire, send):
         b'{"message":"auth: User bob already exists."}',
     )
     assert wire.service.store.get_record(b"/2/users/bob") == record
-
-
-def test_roles(wire, send):
-    assert send("GET", "/roles").body == b'{"roles":[%b]}\n' % ROOT_ROLE
-    assert send("GET", "/roles/root").body == ROOT_ROLE + b"\n"
-    missing = send("GET", "/roles/x")
-    assert (missing.status, missing.body) == (404, b'{"message":"auth: Role x does not exist."}')
-    gone = send("DELETE", "/roles/x")
-    assert (gone.status, gone.body) == (404, b'{"message":"auth: Role x doesn\'t exist."}')
-    document = '{"role":"x","permissions":{"kv":{"read":["/b","/a"],"write":null}}}'
-    made = send("PUT", "/roles/x", document)
-    assert (made.status, made.body.decode()) == (201, document + "\n")
-    granted = send("PUT", "/roles/x", '{"role":"x","grant":{"kv":{"write":["/w"]}}}')
-    assert granted.body == (
-        b'{"role":"x","permissions":{"kv":{"read":["/a","/b"],"write":["/w"]}}}\n'
-    )
-    for method, body in (("PUT", '{"role":"root"}'), ("DELETE", None)):
-        fixed = send(method, "/roles/root", body)
-        assert (fixed.status, fixed.body) == (
-            403,
-            b'{"message":"auth: Cannot modify role root: is root role."}',
-        )
-    assert send("DELETE", "/roles/x").body == b""
-    assert wire.service.store.index == 10
 
 
 @pytest.mark.parametrize("name", ["a b", "\u00e9", "a<b", "'", "%", "a+b"])

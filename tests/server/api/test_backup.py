@@ -5,13 +5,13 @@ import pytest
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.request import Op, Request
 from kvraft.server.api.backup import MAX_BACKUPS
-from tests.support.raw_http import get, parse_response, parse_responses, request
+from tests.support.raw_http import get
 
 PATH = b"/v2/admin/backup"
 WHOLE = b"head" + b"x" * 100_000 + b"end"
 
 
-def ask(wire, client, data):
+def run(wire, client, data):
     client.send(data)
     wire.loop.run()
     return client.take()
@@ -19,7 +19,7 @@ def ask(wire, client, data):
 
 @pytest.mark.parametrize("query", [b"", b"?quorum=true", b"?quorum=false"])
 def test_a_backup_is_streamed(wire, client, query):
-    found = parse_response(ask(wire, client, get(PATH + query)))
+    found = wire.request(b"GET", PATH + query, client=client)
     assert (found.status, found.body) == (200, WHOLE)
     assert found.headers[b"Content-Type"] == b"application/octet-stream"
     assert found.headers[b"Content-Disposition"] == b'attachment; filename="x.backup"'
@@ -27,11 +27,11 @@ def test_a_backup_is_streamed(wire, client, query):
     assert found.headers[b"X-Etcd-Index"] == b"%d" % wire.service.store.index
     assert (found.headers[b"X-Raft-Index"], found.headers[b"X-Raft-Term"]) == (b"17", b"3")
     assert [backup.closed for backup in wire.service.backups] == [1]
-    assert parse_response(ask(wire, client, get(b"/version"))).status == 200
+    assert wire.request(b"GET", b"/version", client=client).status == 200
 
 
 def test_an_old_client_gets_bare_bytes_and_an_end(wire, client):
-    data = ask(wire, client, get(PATH).replace(b"HTTP/1.1", b"HTTP/1.0"))
+    data = run(wire, client, get(PATH).replace(b"HTTP/1.1", b"HTTP/1.0"))
     assert data.partition(b"\r\n\r\n")[2] == WHOLE
     assert client.over
 
@@ -67,33 +67,33 @@ def test_the_number_at_a_time_is_bounded(wire):
     assert b"2 backups are being sent already" in refused.body
     assert refused.headers[b"Retry-After"] == b"5"
     clients[0].hang_up()
-    assert parse_response(ask(wire, wire.client(), get(PATH))).body == WHOLE
+    assert wire.request(b"GET", PATH).body == WHOLE
 
 
-def test_head_and_methods(wire, client):
-    (head,) = parse_responses(ask(wire, client, request(b"HEAD", PATH)), [0])
+def test_head_and_methods(wire):
+    head = wire.request(b"HEAD", PATH)
     assert head.headers[b"X-Raft-Index"] == b"17"
     assert [backup.closed for backup in wire.service.backups] == [1]
-    refused = parse_response(ask(wire, client, request(b"PUT", PATH)))
+    refused = wire.request(b"PUT", PATH)
     assert (refused.status, refused.headers[b"Allow"]) == (405, b"GET,HEAD")
 
 
 def test_a_quorum_backup_waits_for_the_cluster(wire, client):
     wire.service.held_barriers = []
-    assert ask(wire, client, get(PATH + b"?quorum=true")) == b""
+    assert run(wire, client, get(PATH + b"?quorum=true")) == b""
     assert wire.service.backups == []
     wire.service.held_barriers[0](None)
     wire.loop.run()
     assert client.response().body == WHOLE
     wire.service.held_barriers = None
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
-    refused = parse_response(ask(wire, client, get(PATH + b"?quorum=true")))
+    refused = wire.request(b"GET", PATH + b"?quorum=true", client=client)
     assert (refused.status, refused.body) == (503, b'{"message":"etcdserver: request timed out"}')
 
 
 def test_a_member_that_has_not_caught_up_sends_it_later(wire, client):
     wire.service.ready = False
-    assert ask(wire, client, get(PATH)) == b""
+    assert run(wire, client, get(PATH)) == b""
     wire.service.ready = True
     wire.loop.advance(0.2)
     assert client.response().body == WHOLE
@@ -101,9 +101,9 @@ def test_a_member_that_has_not_caught_up_sends_it_later(wire, client):
 
 def test_with_auth_a_backup_is_for_root(wire, client):
     wire.service.store.apply(Request(Op.PUT_RECORD, b"/2/enabled", b"true"))
-    assert parse_response(ask(wire, client, get(PATH))).status == 401
+    assert wire.request(b"GET", PATH, client=client).status == 401
     assert wire.service.backups == []
 
 
 def test_parameters_are_those_of_the_keys(wire, client):
-    assert parse_response(ask(wire, client, get(PATH + b"?quorum=x"))).status == 400
+    assert wire.request(b"GET", PATH + b"?quorum=x", client=client).status == 400

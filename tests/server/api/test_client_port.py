@@ -4,9 +4,6 @@ import asyncio
 from asyncio import selector_events
 
 from kvraft.core.store.request import Op, Request
-from kvraft.lib import limits as shared_limits
-from kvraft.lib.http import slots
-from kvraft.lib.http.slots import connection_cap
 from kvraft.server.http.connection import MAX_HEAD_BYTES
 from tests.server.api.serving import serving
 from tests.support.loops import each_loop, until
@@ -93,16 +90,6 @@ async def test_hanging_up_is_noticed_at_once():
             assert it.service.store.hub.count == 0
 
 
-def test_the_sweep_takes_turns(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.lib.http.slots.SWEEP_SLICE", 10)
-    clients = [wire.client() for _ in range(35)]
-    wire.loop.now += slots.IDLE_TIMEOUT_S + 1
-    wire.port.start()
-    assert sum(client.over for client in clients) == 10
-    assert wire.loop.run() == 3
-    assert all(client.over for client in clients)
-
-
 def test_the_date_is_refreshed(wire, monkeypatch):
     wire.port.start()
     monkeypatch.setattr("kvraft.server.http.port.http_date", lambda: "later")
@@ -111,14 +98,3 @@ def test_the_date_is_refreshed(wire, monkeypatch):
     wire.loop.advance(1.1)
     for target in (b"/version", KEY, b"/v2/keys/"):
         assert client.request(get(target)).headers[b"Date"] == b"later"
-
-
-def test_the_cap_leaves_descriptors_for_the_server(monkeypatch):
-    for soft, cap in (
-        (1024, 656),
-        (100, 1),
-        (1 << 20, shared_limits.MAX_CLIENT_CONNECTIONS),
-        (-1, 16384),
-    ):
-        monkeypatch.setattr("resource.getrlimit", lambda _, soft=soft: (soft, soft))
-        assert connection_cap() == cap

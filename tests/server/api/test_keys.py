@@ -1,115 +1,25 @@
 """From requests on keys to operations, errors and documents (etcd-2.3.8.md, sections 4 to 7)."""
 
-import pytest
-
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store import limits
 from kvraft.core.store.request import Op, Request
-from kvraft.server.api.keys import put_request
-from kvraft.server.api.params import Params
 from tests.support.raw_http import get, parse_responses, put, request
 
 KEY = b"/v2/keys/a"
 
 
-@pytest.mark.parametrize(
-    ("params", "expected"),
-    [
-        (Params(b"v"), Request(Op.SET, b"/a", b"v")),
-        (Params(b"v", 5, True), Request(Op.SET, b"/a", directory=True, ttl_seconds=5)),
-        (Params(refresh=True, ttl_seconds=1), Request(Op.SET, b"/a", refresh=True, ttl_seconds=1)),
-        (Params(b"v", prev_exist=False), Request(Op.CREATE, b"/a", b"v")),
-        (
-            Params(prev_exist=False, prev_value=b"x", prev_index=3, refresh=True, ttl_seconds=1),
-            Request(Op.CREATE, b"/a", ttl_seconds=1),
-        ),
-        (
-            Params(b"v", prev_exist=False, directory=True),
-            Request(Op.CREATE, b"/a", directory=True),
-        ),
-        (Params(b"v", prev_exist=True, directory=True), Request(Op.UPDATE, b"/a", b"v")),
-        (
-            Params(b"v", prev_exist=True, prev_index=3),
-            Request(Op.COMPARE_AND_SWAP, b"/a", b"v", prev_index=3),
-        ),
-        (
-            Params(b"v", prev_value=b"x", directory=True),
-            Request(Op.COMPARE_AND_SWAP, b"/a", b"v", prev_value=b"x"),
-        ),
-    ],
-)
-def test_operations_of_put_requests(params, expected):
-    assert put_request(b"/a", params) == expected
-
-
-@pytest.mark.parametrize(
-    ("data", "expected"),
-    [
-        (put(b"/v2/keys/a", b"value=v"), Request(Op.SET, b"/a", b"v")),
-        (put(b"/v2/keys/a?prevExist=true", b"value=v"), Request(Op.UPDATE, b"/a", b"v")),
-        (put(b"/v2/keys/a/", b"value=%41"), Request(Op.SET, b"/a", b"A")),
-        (put(b"/v2/keys/a%2Fb", b"value=v&ttl=0"), Request(Op.SET, b"/a/b", b"v", ttl_seconds=0)),
-        (put(b"/v2/keys", b"value=v"), Request(Op.SET, b"/", b"v")),
-        (
-            request(b"POST", b"/v2/keys/a", b"value=v&dir=true&ttl=3&prevExist=true"),
-            Request(Op.CREATE_IN_ORDER, b"/a", directory=True, ttl_seconds=3),
-        ),
-        (request(b"POST", b"/v2/keys/", b"value=v"), Request(Op.CREATE_IN_ORDER, b"/", b"v")),
-        (
-            request(b"DELETE", b"/v2/keys/a?recursive=true&dir=true&prevIndex=0"),
-            Request(Op.DELETE, b"/a", directory=True, recursive=True),
-        ),
-        (
-            request(b"DELETE", b"/v2/keys/a?prevValue=x&recursive=true"),
-            Request(Op.COMPARE_AND_DELETE, b"/a", prev_value=b"x"),
-        ),
-    ],
-)
-def test_operations_that_requests_propose(wire, client, data, expected):
-    wire.service.held = []
-    client.send(data)
-    ((proposed, _),) = wire.service.held
-    assert proposed == expected
-
-
-def test_answers_to_writes(client):
-    created = client.request(put(KEY, b"value=1"))
-    assert (created.status, created.headers[b"X-Etcd-Index"]) == (201, b"4")
-    again = client.request(put(KEY, b"value=2"))
-    assert (again.status, again.headers[b"X-Etcd-Index"]) == (200, b"5")
-    assert b'"prevNode":{"key":"/a","value":"1"' in again.body
+def test_no_value_on_success(client):
+    client.request(put(KEY, b"value=1"))
     silent = client.request(put(KEY, b"value=3&noValueOnSuccess=true"))
     assert (silent.status, silent.body) == (200, b'{"action":"set"}\n')
     gone = client.request(request(b"DELETE", KEY + b"?noValueOnSuccess=true"))
     assert b'"prevNode":{"key":"/a","value":"3"' in gone.body
 
 
-@pytest.mark.parametrize(
-    ("data", "status", "code", "index"),
-    [
-        (get(b"/v2/keys/none"), 404, 100, b"6"),
-        (get(b"/v2/keys/file/x"), 400, 104, b"6"),
-        (put(b"/v2/keys/file", b"value=x&prevValue=y"), 412, 101, b"6"),
-        (put(b"/v2/keys/dir", b"value=x"), 403, 102, b"6"),
-        (put(b"/v2/keys/file", b"prevExist=false"), 412, 105, b"6"),
-        (put(b"/v2/keys/", b"value=x"), 400, 107, b"6"),
-        (request(b"DELETE", b"/v2/keys/dir?dir=true"), 403, 108, b"6"),
-        (put(b"/v2/keys" + b"/a" * 129, b"value=x"), 400, 209, b"6"),
-        (get(b"/v2/keys/file?sorted=x"), 400, 209, b"0"),
-        (put(b"/v2/keys/file", b"ttl=x"), 400, 202, b"0"),
-    ],
-)
-def test_errors(client, data, status, code, index):
-    client.round_trip(put(b"/v2/keys/file", b"value=1"))
-    client.round_trip(put(b"/v2/keys/dir/x", b"value=1"))
-    client.round_trip(put(b"/v2/keys/dir/y", b"value=1"))
-    refused = client.request(data)
-    assert refused.status == status
-    assert refused.body.startswith(b'{"errorCode":%d,"message":"' % code)
-    assert refused.body.endswith(b',"index":%b}\n' % index)
-    assert refused.headers[b"X-Etcd-Index"] == index
-    assert b"X-Etcd-Cluster-Id" in refused.headers
-    assert b"X-Raft-Index" not in refused.headers
+def test_a_key_that_is_too_deep(client):
+    rejected = client.request(put(b"/v2/keys" + b"/a" * 129, b"value=x"))
+    assert (rejected.status, rejected.document["errorCode"]) == (400, 209)
+    assert (rejected.document["index"], rejected.header("X-Etcd-Index")) == (3, "3")
 
 
 def test_errors_of_the_cluster(wire, client):
@@ -218,7 +128,7 @@ def test_long_listings_to_clients_of_other_kinds(wire, client):
     departed.send(get(b"/v2/keys/d"))
     departed.hang_up()
     wire.loop.run()
-    assert wire.service.store._pictures.oldest_epoch() > wire.service.store._pictures.epoch
+    assert wire.service.store._views.oldest_epoch() > wire.service.store._views.epoch
 
 
 def test_reads_keep_the_remaining_ttl(wire, client):

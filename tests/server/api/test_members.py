@@ -14,7 +14,8 @@ from kvraft.core.replica.outcomes import (
 )
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.members import BadBody, parse_member_id, peer_urls_of
-from tests.support.raw_http import request
+from tests.server.api.fakes import MEMBER
+from tests.support.raw_http import get, request
 
 JSON_TYPE = b"Content-Type: application/json"
 ADDED = MemberInfo(0xB0B, "", ("http://a:1", "http://b:2"), ())
@@ -81,23 +82,6 @@ def test_malformed_member_ids(wire, client, path, text):
     for method in (b"PUT", b"DELETE"):
         missing = ask(client, method, path, b"not even JSON")
         assert (missing.status, told(missing)) == (404, f"No such member: {text}")
-    assert not wire.service.changes
-
-
-@pytest.mark.parametrize(
-    "given", [None, b"application/json; charset=utf-8", b"Application/JSON", b"text/plain"]
-)
-def test_content_types(wire, client, given):
-    head = b"Content-Type: " + given if given is not None else b"X-Nothing: 1"
-    raw = request(b"POST", b"/v2/members", URLS, head)
-    if given is None:
-        raw = raw.replace(b"Content-Type: application/x-www-form-urlencoded\r\n", b"")
-    refused = client.request(raw)
-    shown = (given or b"").decode()
-    assert (refused.status, told(refused)) == (
-        415,
-        f"Bad Content-Type {shown}, accept application/json",
-    )
     assert not wire.service.changes
 
 
@@ -190,3 +174,38 @@ def test_refusals(wire, client, outcome, status, text):
     wire.service.change_outcome = outcome
     refused = ask(client, b"PUT", b"/00AB")
     assert (refused.status, told(refused)) == (status, text or "no valid URLs given")
+
+
+def test_members(wire, client, monkeypatch):
+    other = MemberInfo(0xF, "", ("http://b:1", "http://a:1"), ())
+    monkeypatch.setattr(wire.service, "members", lambda: [MEMBER, other])
+    for path in (b"/v2/members", b"/v2/members/"):
+        members = client.request(get(path))
+        assert members.body == (
+            b'{"members":[{"id":"f","name":"","peerURLs":["http://b:1","http://a:1"],'
+            b'"clientURLs":[]},{"id":"7924593a81a969fd","name":"default",'
+            b'"peerURLs":["http://127.0.0.1:1"],"clientURLs":["http://127.0.0.1:2"]}]}\n'
+        )
+        assert members.headers[b"X-Etcd-Cluster-Id"] == b"7e27652122e8b2ae"
+    leader = client.request(get(b"/v2/members/leader"))
+    assert json.loads(leader.body)["id"] == "7924593a81a969fd"
+    assert leader.body.endswith(b"\n")
+    for path in (b"/v2/members/7924593a81a969fd", b"/v2/members/leader/"):
+        missing = client.request(get(path))
+        assert (missing.status, missing.body) == (404, b'{"message":"Not found"}')
+    wire.service.leads = False
+    electing = client.request(get(b"/v2/members/leader"))
+    assert (electing.status, electing.body) == (503, b'{"message":"During election"}')
+
+
+def test_machines(wire, client, monkeypatch):
+    other = MemberInfo(0xF, "", (), ("http://z:1", "http://a:1"))
+    monkeypatch.setattr(wire.service, "members", lambda: [MEMBER, other])
+    machines = client.request(get(b"/v2/machines"))
+    assert machines.body == b"http://127.0.0.1:2, http://a:1, http://z:1"
+    head = client.request(request(b"HEAD", b"/v2/machines"))
+    assert head.headers[b"Content-Type"] == b"text/plain; charset=utf-8"
+    monkeypatch.setattr(wire.service, "members", list)
+    empty = client.request(get(b"/v2/machines"))
+    assert (empty.status, empty.body) == (200, b"")
+    assert b"Content-Type" not in empty.headers

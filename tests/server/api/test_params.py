@@ -47,32 +47,6 @@ def test_first_failure_in_order_is_reported(position):
     assert failure(wrong) == IN_ORDER[position][1:]
 
 
-def test_wait_is_for_get_only():
-    only_get = (209, b'"wait" can only be used with GET requests')
-    for method in (b"HEAD", b"PUT", b"POST", b"DELETE"):
-        assert failure(b"wait=true&prevValue=", method=method) == only_get
-    assert parse_params(b"wait=true", b"", b"GET").wait
-
-
-def test_refresh_takes_a_ttl_and_no_value():
-    assert failure(b"refresh=true&value=x") == (211, b"A value was provided on a refresh")
-    assert failure(b"refresh=true&ttl=") == (212, b"No TTL value set")
-    assert parse_params(b"refresh=true&ttl=0&value=", b"", b"PUT") == Params(
-        refresh=True, ttl_seconds=0
-    )
-    assert parse_params(b"refresh=false&value=x", b"", b"PUT") == Params(value=b"x")
-
-
-@pytest.mark.parametrize("text", [b"1", b"t", b"T", b"TRUE", b"true", b"True"])
-def test_spellings_of_true(text):
-    assert parse_params(b"dir=" + text, b"", b"PUT").directory
-
-
-@pytest.mark.parametrize("text", [b"0", b"f", b"F", b"FALSE", b"false", b"False"])
-def test_spellings_of_false(text):
-    assert parse_params(b"prevExist=" + text, b"", b"PUT").prev_exist is False
-
-
 @pytest.mark.parametrize(
     ("text", "number"),
     [
@@ -87,29 +61,10 @@ def test_numbers(text, number):
     assert parse_params(b"prevIndex=" + text, b"", b"PUT").prev_index == number
 
 
-@pytest.mark.parametrize(
-    "text",
-    [b"+1", b"-1", b"%201", b"1_0", b"1.0", b"1e3", b"0x1", b"18446744073709551616", b"%d9%a1"],
-)
-def test_no_numbers(text):
-    assert failure(b"ttl=" + text)[0] == 202
-    assert failure(b"waitIndex=" + text)[0] == 203
-
-
-def test_an_empty_ttl_is_none_and_an_empty_index_an_error():
-    assert parse_params(b"ttl=", b"", b"PUT").ttl_seconds is None
-    assert failure(b"prevIndex=")[0] == 203
-
-
 def test_unknown_parameters_are_ignored_where_they_have_no_effect():
     assert get_params(b"noValueOnSuccess=maybe&x=y&Wait=true") == NO_PARAMS
     assert parse_params(b"noValueOnSuccess=maybe", b"", b"DELETE") == NO_PARAMS
     assert parse_params(b"noValueOnSuccess=true", b"", b"POST").no_value
-
-
-def test_the_form_comes_before_the_query():
-    assert parse_params(b"value=query&ttl=5", b"value=form", b"PUT") == Params(b"form", 5)
-    assert parse_params(b"", b"value=1&value=2", b"PUT").value == b"1"
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,8 @@
-"""Bounds that hold for all clients together, and less patience when they are near."""
+"""Limits that hold for all clients together, and the shorter timeouts near them."""
 
+from kvraft.lib import limits as shared_limits
 from kvraft.lib.http import slots
-from kvraft.lib.http.slots import NORMAL_TIMEOUTS, PRESSURE_TIMEOUTS
+from kvraft.lib.http.slots import NORMAL_TIMEOUTS, PRESSURE_TIMEOUTS, connection_cap
 from kvraft.server.http.limits import LINGER_TIMEOUT_S
 from tests.support.raw_http import FORM_TYPE, get, parse_responses, put, request
 
@@ -166,3 +167,24 @@ def test_unsent_answers_are_bounded(wire, monkeypatch):
     for client in clients[:2]:
         client.hang_up()
     assert wire.port.unsent_bytes == 0
+
+
+def test_the_sweep_takes_turns(wire, monkeypatch):
+    monkeypatch.setattr("kvraft.lib.http.slots.SWEEP_SLICE", 10)
+    clients = [wire.client() for _ in range(35)]
+    wire.loop.now += slots.IDLE_TIMEOUT_S + 1
+    wire.port.start()
+    assert sum(client.over for client in clients) == 10
+    assert wire.loop.run() == 3
+    assert all(client.over for client in clients)
+
+
+def test_the_cap_leaves_descriptors_for_the_server(monkeypatch):
+    for soft, cap in (
+        (1024, 656),
+        (100, 1),
+        (1 << 20, shared_limits.MAX_CLIENT_CONNECTIONS),
+        (-1, 16384),
+    ):
+        monkeypatch.setattr("resource.getrlimit", lambda _, soft=soft: (soft, soft))
+        assert connection_cap() == cap

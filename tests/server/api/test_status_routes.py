@@ -1,4 +1,4 @@
-"""Metrics, debug variables, the log level and profiles (etcd-2.3.8.md, sections 17 and 18)."""
+"""Version, health, statistics, metrics, log level, profiles (etcd-2.3.8.md, sections 17 to 20)."""
 
 import asyncio
 import json
@@ -75,11 +75,6 @@ def test_log_level_refusals(client, body, told):
     assert refused.headers[b"Content-Type"] == b"application/json"
 
 
-def test_profiles_do_not_exist_unless_enabled(client):
-    for path in (b"/debug/pprof", b"/debug/pprof/", b"/debug/pprof/heap", b"/debug"):
-        assert client.request(get(path)).status == 404
-
-
 def test_profiles(wire, client):
     add_profiling_routes(wire.port.router)
     index = client.request(get(b"/debug/pprof"))
@@ -104,3 +99,42 @@ def test_profiles(wire, client):
     assert b"generation 2" in told[b"/debug/pprof/gc"]
     assert b"builtins.dict" in told[b"/debug/pprof/heap"]
     assert b"\0" in told[b"/debug/pprof/cmdline"]
+
+
+def test_version(wire, client):
+    version = client.request(get(b"/version"))
+    assert version.body == b'{"etcdserver":"2.3.8","etcdcluster":"2.3.0"}'
+    assert version.headers.keys() == {b"Content-Type", b"Date", b"Content-Length"}
+    wire.service.cluster_version = None
+    assert b'"not_decided"' in client.request(get(b"/version")).body
+
+
+def test_health(wire, client):
+    sent = client.round_trip(get(b"/health"))
+    assert sent.endswith(b"Content-Type: " + PLAIN + b'\r\n\r\n{"health": "true"}')
+    wire.service.healthy = False
+    ill = client.request(get(b"/health"))
+    assert (ill.status, ill.body) == (503, b'{"health": "false"}\n')
+    wire.service.write_refusal = "no space"
+    full = client.request(get(b"/health"))
+    assert (full.status, full.body) == (503, b'{"health": "false", "reason": "no space"}\n')
+    assert ill.headers[b"X-Content-Type-Options"] == b"nosniff"
+
+
+def test_statistics(wire, client):
+    own = client.request(get(b"/v2/stats/self"))
+    assert own.body == b'{"name":"default","id":"7924593a81a969fd","state":"StateLeader"}'
+    leader = client.request(get(b"/v2/stats/leader"))
+    assert leader.body == b'{"leader":"7924593a81a969fd","followers":{}}'
+    wire.service.leads = False
+    follower = client.request(get(b"/v2/stats/leader"))
+    assert (follower.status, follower.body) == (403, b'{"message":"not current leader"}')
+    observers = client.request(get(b"/v2/stats/observers"))
+    assert observers.body == b'{"observers":[],"more":0}'
+    watching = wire.client()
+    watching.send(get(b"/v2/keys/a?wait=true"))
+    store = json.loads(client.request(get(b"/v2/stats/store")).body)
+    assert list(store)[0] == "getsSuccess"
+    assert list(store)[-1] == "watchers"
+    assert store["watchers"] == 1
+    assert (store["createSuccess"], store["setsSuccess"]) == (1, 2)

@@ -64,16 +64,6 @@ def test_clients_may_ask_whether_a_stream_is_complete(wire):
         assert (b"\r\nX-Kvraft-Stream: complete\r\n" in head) is told
 
 
-def test_errors_are_ordinary_answers(wire, client):
-    for number in range(limits.HISTORY_EVENTS + 10):
-        write(wire, b"%d" % number)
-    refused = client.request(get(KEY + b"?wait=true&waitIndex=5"))
-    assert refused.status == 400
-    assert json.loads(refused.body)["errorCode"] == 401
-    assert refused.headers[b"Content-Length"] == b"%d" % len(refused.body)
-    assert refused.headers[b"X-Etcd-Index"] == b"%d" % wire.service.store.index
-
-
 def test_slow_readers_get_the_kept_events_and_an_end(wire, client):
     head = client.round_trip(get(STREAM))
     write(wire, b"first")

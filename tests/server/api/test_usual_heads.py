@@ -1,4 +1,4 @@
-"""Requests with a remembered head get the same answers as all others."""
+"""The fast path: requests with cached headers get the same responses as all others."""
 
 import logging
 import random

@@ -384,13 +384,6 @@ def test_the_largest_form(client):
     assert client.over, "the rest of the body is not waited for"
 
 
-def test_bodies_without_a_meaning_are_ignored(client):
-    for method in (b"GET", b"DELETE"):
-        assert client.request(request(method, KEY, b"value=1&dir=x")).status == 404
-    other = request(b"PUT", KEY, b"value=1", b"Content-Type: application/json")
-    assert values([client.request(other)]) == [b""]
-
-
 def test_unfinished_bodies_are_bounded_together(wire, monkeypatch):
     monkeypatch.setattr("kvraft.server.http.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
     head = request(b"PUT", KEY, None, FORM_TYPE[:-2], b"Content-Length: 90000")

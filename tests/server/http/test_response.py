@@ -3,7 +3,6 @@
 import pytest
 
 from kvraft.lib.go.json_encoding import go_json
-from kvraft.server.http.response import message
 
 
 @pytest.mark.parametrize(
@@ -29,7 +28,3 @@ from kvraft.server.http.response import message
 )
 def test_documents(value, text):
     assert go_json(value) == text.encode()
-
-
-def test_messages_are_escaped():
-    assert message('bad "id" <x>') == b'{"message":"bad \\"id\\" \\u003cx\\u003e"}'

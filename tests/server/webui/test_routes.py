@@ -10,7 +10,7 @@ from kvraft.lib.http.guards import Guards
 from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _files, add_web_ui
 from tests.server.api.protected import basic, protect, put_user
 from tests.server.api.wire import Wire
-from tests.support.raw_http import Response, get, put, request
+from tests.support.raw_http import put, request
 
 BROWSER = b"Accept: text/html,application/xhtml+xml;q=0.9,*/*;q=0.8"
 MAX_SIZE = 100_000
@@ -22,54 +22,50 @@ def wire(mode: str) -> Wire:
     return wire
 
 
-def ask(wire: Wire, target: bytes, *headers: bytes) -> Response:
-    client = wire.client()
-    client.send(get(target, *headers))
-    wire.loop.run(100)  # a listing takes some turns
-    return client.response()
-
-
 def test_browsers_get_the_page_and_all_others_what_they_got_before() -> None:
     read = wire("read")
-    page = ask(read, b"/", BROWSER)
+    page = read.request(b"GET", b"/", None, BROWSER)
     assert (page.status, page.headers[b"Content-Type"]) == (200, b"text/html; charset=utf-8")
     assert b'data-mode="read"' in page.body
     assert b"default-src 'self'" in page.headers[b"Content-Security-Policy"]
-    assert ask(read, b"/ui/").body == page.body
-    assert ask(read, b"/mod/dashboard/", BROWSER).body == page.body
+    assert read.request(b"GET", b"/ui/").body == page.body
+    assert read.request(b"GET", b"/mod/dashboard/", None, BROWSER).body == page.body
     plain = Wire()
     for target in (b"/", b"/nothing", b"/ui", b"/mod/dashboard/"):
         for method in (b"GET", b"POST", b"PUT"):
             sent = request(method, target)
             assert read.client().round_trip(sent) == plain.client().round_trip(sent)
-    assert ask(read, b"/nothing", BROWSER).status == 404
+    assert read.request(b"GET", b"/nothing", None, BROWSER).status == 404
 
 
 def test_without_a_page_browsers_get_that_too() -> None:
-    assert ask(wire("off"), b"/", BROWSER).status == 404
-    assert ask(wire("off"), b"/ui/").status == 404
+    assert wire("off").request(b"GET", b"/", None, BROWSER).status == 404
+    assert wire("off").request(b"GET", b"/ui/").status == 404
 
 
 def test_all_files_are_served_and_small() -> None:
     read = wire("read")
     for name in _files():
-        file = ask(read, b"/ui/" + name.encode())
+        file = read.request(b"GET", b"/ui/" + name.encode())
         assert file.status == 200
         assert file.headers[b"X-Content-Type-Options"] == b"nosniff"
     assert sum(map(len, _files().values())) < MAX_SIZE
-    assert ask(read, b"/ui/../routes.py").status == 301
-    assert ask(read, b"/ui/%2e%2e/routes.py").status in (301, 404)
+    assert read.request(b"GET", b"/ui/../routes.py").status == 301
+    assert read.request(b"GET", b"/ui/%2e%2e/routes.py").status in (301, 404)
 
 
 def test_names_are_told_with_the_index_of_the_store() -> None:
     read = wire("read")
     read.client().round_trip(put(b"/v2/keys/a%20b/c", b"value=1"))
-    found = ask(read, b"/ui/names/a%20b/")
+    found = read.request(b"GET", b"/ui/names/a%20b/")
     assert json.loads(found.body)["names"] == [["c", False, 1]]
     assert found.headers[b"Cache-Control"] == b"no-store"
     assert found.headers[b"X-Etcd-Index"] == b"%d" % read.service.store.index
-    assert json.loads(ask(read, b"/ui/names/?recursive=1&text=B%2FC&limit=5").body)["count"] == 1
-    assert json.loads(ask(read, b"/ui/names/?limit=1").body)["complete"]
+    assert (
+        json.loads(read.request(b"GET", b"/ui/names/?recursive=1&text=B%2FC&limit=5").body)["count"]
+        == 1
+    )
+    assert json.loads(read.request(b"GET", b"/ui/names/?limit=1").body)["complete"]
 
 
 def test_a_password_is_checked_whatever_the_user_may_do() -> None:
@@ -83,7 +79,7 @@ def test_a_password_is_checked_whatever_the_user_may_do() -> None:
         (b"Authorization: Bearer x", b"false"),
         (b"X-Nothing: 1", b"false"),
     ):
-        told = ask(edit, b"/ui/login", header)
+        told = edit.request(b"GET", b"/ui/login", None, header)
         assert (told.status, told.body.strip()) == (200, known)
 
 
@@ -101,7 +97,7 @@ def test_a_password_is_checked_whatever_the_user_may_do() -> None:
 def test_what_has_no_names_is_refused(target: bytes, status: int, code: int) -> None:
     read = wire("read")
     read.client().round_trip(put(b"/v2/keys/a", b"value=1"))
-    refused = ask(read, target)
+    refused = read.request(b"GET", target)
     assert (refused.status, json.loads(refused.body)["errorCode"]) == (status, code)
 
 
