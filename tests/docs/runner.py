@@ -15,13 +15,10 @@ from pathlib import Path
 from typing import Final
 
 from tests.docs import markdown
-from tests.docs.compare import same
-from tests.docs.markdown import DOES_NOT_WATCH, RUNNABLE, Block, Page, Typed
-from tests.docs.playground import CLIENT_PORTS, Playground, watchers_at
-from tests.docs.ports import Ports
+from tests.docs.markdown import DOES_NOT_WATCH, RUNNABLE, Block, Page, Typed, same
+from tests.docs.playground import CLIENT_PORTS, Playground, Ports, watchers_at
 from tests.docs.programs import Programs
-from tests.docs.shell import Screen, Shell, ShellError
-from tests.docs.terminal import Terminal
+from tests.docs.shell import Screen, Shell, ShellError, Terminal
 
 ROOT: Final = Path(__file__).parent.parent.parent
 PAGES_ROOT = ROOT  # what the names of pages are relative to

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs import runner
-from tests.docs.compare import same
-from tests.docs.markdown import MarkdownError, parse, typed
+from tests.docs.markdown import MarkdownError, parse, same, typed
 from tests.docs.playground import Playground
 
 # None of these pages needs a member.

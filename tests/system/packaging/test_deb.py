@@ -17,7 +17,7 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster.members import wait_until
-from tests.docs.terminal import Terminal
+from tests.docs.shell import Terminal
 from tests.system.packaging.debian import ROOT, Debian, missing, unpacked
 
 NEEDED: Final = ("python3", "iptables", "curl", "etcd-server", "etcd-client")
