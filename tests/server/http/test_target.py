@@ -1,6 +1,8 @@
 """Request targets: rewriting, decoding, cleaning, redirecting."""
 
 import posixpath
+import re
+from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import pytest
 from hypothesis import given
@@ -8,7 +10,9 @@ from hypothesis import strategies as st
 
 from kvraft.server.http.target import (
     clean_path,
+    decode,
     decode_path,
+    is_well_escaped,
     location,
     normalize_request_line,
     origin_form,
@@ -73,3 +77,20 @@ def test_redirects():
         b"Moved Permanently</a>.\n\n"
     )
     assert location(b"/\xc3\xa9\x00\x7f~[]()*", b"") == b"/%C3%A9%00%7F~%5B%5D%28%29%2A"
+
+
+@given(st.binary())
+def test_decoding_inverts_escaping(data):
+    for safe in ("", "/", "=_ \r\n"):
+        text = quote_from_bytes(data, safe=safe).encode("latin-1")
+        assert is_well_escaped(text)
+        assert decode(text) == data
+
+
+@given(st.text(alphabet="%%%=\r\n _.0aFhg\x00\xff", max_size=12))
+def test_any_mixture_is_judged_and_decoded_right(text):
+    data = text.encode("latin-1")
+    well = re.search(rb"%(?![0-9A-Fa-f]{2})", data) is None
+    assert is_well_escaped(data) == well
+    if well:
+        assert decode(data) == unquote_to_bytes(data)
