@@ -53,7 +53,7 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 Connect = Callable[[], Awaitable[Streams]]
 
 
-class Way(NamedTuple):
+class Behavior(NamedTuple):
     """How a client uses a connection."""
 
     sent: bytes
@@ -62,28 +62,28 @@ class Way(NamedTuple):
     reset: bool = False
 
 
-WAYS = {
-    "says nothing": Way(b"", answered=False),
-    "asks once": Way(GET + b"\r\n"),
-    "asks for several things at once": Way(3 * (GET + b"\r\n")),
-    "sends half a head": Way(GET, answered=False),
-    "sends half a body": Way(PUT + b"\r\nvalue", answered=False),
-    "sends what is no HTTP": Way(b"\x00\x01\r\n\r\n", until_the_end=True),
-    "wants no second answer": Way(GET + b"Connection: close\r\n\r\n", until_the_end=True),
-    "offers another protocol": Way(GET + b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n"),
-    "asks for what there is not": Way(GET.replace(b"version", b"nothing") + b"\r\n"),
-    "goes without a word": Way(GET + b"\r\n", reset=True),
-    "goes before it is answered": Way(GET + b"\r\n", answered=False, reset=True),
+BEHAVIORS = {
+    "says nothing": Behavior(b"", answered=False),
+    "asks once": Behavior(GET + b"\r\n"),
+    "asks for several things at once": Behavior(3 * (GET + b"\r\n")),
+    "sends half a head": Behavior(GET, answered=False),
+    "sends half a body": Behavior(PUT + b"\r\nvalue", answered=False),
+    "sends what is no HTTP": Behavior(b"\x00\x01\r\n\r\n", until_the_end=True),
+    "wants no second answer": Behavior(GET + b"Connection: close\r\n\r\n", until_the_end=True),
+    "offers another protocol": Behavior(GET + b"Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n"),
+    "asks for what there is not": Behavior(GET.replace(b"version", b"nothing") + b"\r\n"),
+    "goes without a word": Behavior(GET + b"\r\n", reset=True),
+    "goes before it is answered": Behavior(GET + b"\r\n", answered=False, reset=True),
 }
 WATCHES = {
-    "watches": Way(GET.replace(b"/version", b"/v2/keys/a?wait=true") + b"\r\n"),
-    "watches until it is gone": Way(
+    "watches": Behavior(GET.replace(b"/version", b"/v2/keys/a?wait=true") + b"\r\n"),
+    "watches until it is gone": Behavior(
         GET.replace(b"/version", b"/v2/keys/a?wait=true&stream=true") + b"\r\n", reset=True
     ),
 }
 
 
-async def use(connect: Connect, way: Way) -> None:
+async def use(connect: Connect, way: Behavior) -> None:
     """One connection from its beginning to its end."""
     reader, writer = await connect()
     writer.write(way.sent)
@@ -103,7 +103,7 @@ def objects() -> Counter[type]:
     return Counter(map(type, gc.get_objects()))
 
 
-async def nothing_stays(name: str, once: Callable[[], Awaitable[None]]) -> None:
+async def assert_no_leak(name: str, once: Callable[[], Awaitable[None]]) -> None:
     """Do something many times: in the end there are no more objects than before."""
     objects()  # fills caches of the abstract classes
     for _ in range(3):
@@ -165,8 +165,8 @@ async def client_port(authority: Authority | None = None) -> AsyncIterator[Conne
 def test_clients_of_a_member() -> None:
     async def main() -> None:
         async with client_port() as connect:
-            for name, way in (WAYS | WATCHES).items():
-                await nothing_stays(name, lambda way=way: use(connect, way))
+            for name, way in (BEHAVIORS | WATCHES).items():
+                await assert_no_leak(name, lambda way=way: use(connect, way))
 
     run(main)
 
@@ -175,7 +175,9 @@ def test_clients_of_a_member_with_tls(tmp_path: Path) -> None:
     async def main() -> None:
         async with client_port(Authority(tmp_path)) as connect:
             for name in ("says nothing", "asks once", "goes without a word", "watches"):
-                await nothing_stays(name, lambda way=(WAYS | WATCHES)[name]: use(connect, way))
+                await assert_no_leak(
+                    name, lambda way=(BEHAVIORS | WATCHES)[name]: use(connect, way)
+                )
 
     run(main)
 
@@ -184,19 +186,19 @@ def test_clients_of_a_proxy(tmp_path: Path) -> None:
     async def main() -> None:
         async with MemberBehindProxy() as member, proxying(tmp_path, member) as (proxy, _):
 
-            async def once(way: Way) -> None:
+            async def once(way: Behavior) -> None:
                 await use(lambda: asyncio.open_connection(*proxy.addresses[0]), way)
                 member.seen.clear()
 
-            for name, way in (WAYS | WATCHES).items():
+            for name, way in (BEHAVIORS | WATCHES).items():
                 if name != "asks for several things at once":  # more than the member here can take
-                    await nothing_stays(name, lambda way=way: once(way))
+                    await assert_no_leak(name, lambda way=way: once(way))
 
     run(main)
 
 
 # aiohttp keeps a cycle for a malformed request, which dies young, and so is collected.
-WELL_FORMED = {name: way for name, way in WAYS.items() if name != "sends what is no HTTP"}
+WELL_FORMED = {name: way for name, way in BEHAVIORS.items() if name != "sends what is no HTTP"}
 
 
 def test_clients_of_the_discovery_service() -> None:
@@ -204,37 +206,37 @@ def test_clients_of_the_discovery_service() -> None:
         async with World() as world:
             host, _, port = world.url.removeprefix("http://").partition(":")
 
-            async def once(way: Way) -> None:
+            async def once(way: Behavior) -> None:
                 await use(lambda: asyncio.open_connection(host, int(port)), way)
 
             for name, way in WELL_FORMED.items():
-                await nothing_stays(name, lambda way=way: once(way))
+                await assert_no_leak(name, lambda way=way: once(way))
 
     run(main)
 
 
 def test_callers_of_the_peer_port() -> None:
     greeting = upgrade_request(STREAM_PATH, "127.0.0.1", HELLO)
-    ways = WAYS | {
-        "is a member": Way(greeting),
-        "is a member of another cluster": Way(
+    ways = BEHAVIORS | {
+        "is a member": Behavior(greeting),
+        "is a member of another cluster": Behavior(
             upgrade_request(STREAM_PATH, "127.0.0.1", HELLO._replace(cluster_id=7)),
             until_the_end=True,
         ),
-        "sends a snapshot": Way(upgrade_request(SNAPSHOT_PATH, "127.0.0.1", HELLO)),
-        "sends broken frames": Way(greeting + b"\xff" * 64, until_the_end=True),
+        "sends a snapshot": Behavior(upgrade_request(SNAPSHOT_PATH, "127.0.0.1", HELLO)),
+        "sends broken frames": Behavior(greeting + b"\xff" * 64, until_the_end=True),
     }
 
     async def main() -> None:
         async with listening(FakeMember()) as port:
 
-            async def once(way: Way) -> None:
+            async def once(way: Behavior) -> None:
                 await use(lambda: asyncio.open_connection("127.0.0.1", port.number), way)
                 port.member.callers.clear()
                 port.member.warnings.clear()
 
             for name, way in ways.items():
-                await nothing_stays(name, lambda way=way: once(way))
+                await assert_no_leak(name, lambda way=way: once(way))
 
     run(main)
 
@@ -258,9 +260,9 @@ def test_connections_within_a_program() -> None:
             connect_protocols(loop, client, port.connection())
             return reader, asyncio.StreamWriter(client.transport, client, reader, loop)
 
-        for name, way in WAYS.items():
+        for name, way in BEHAVIORS.items():
             if not way.reset:
-                await nothing_stays(name, lambda way=way: use(connect, way))
+                await assert_no_leak(name, lambda way=way: use(connect, way))
 
     run(main)
 
@@ -279,6 +281,6 @@ def test_greetings_among_members() -> None:
             b"what?\r\n\r\n",
             ACCEPTANCE,
         ):
-            await nothing_stays(repr(data), lambda data=data: answered(data))
+            await assert_no_leak(repr(data), lambda data=data: answered(data))
 
     run(main)

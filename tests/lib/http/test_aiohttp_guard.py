@@ -24,14 +24,14 @@ LATER_S = 10_000
 class World:
     """An application behind its front, and those who connect to it."""
 
-    def __init__(self, front):
-        self.front = front
+    def __init__(self, server):
+        self.server = server
         self.answering = asyncio.Event()
 
     def sweep(self, later_s):
         """Run the timer's check as if so much time had passed."""
-        self.front.slots.now_s = asyncio.get_running_loop().time() + later_s
-        self.front.slots.sweep()
+        self.server.slots.now_s = asyncio.get_running_loop().time() + later_s
+        self.server.slots.sweep()
 
 
 @pytest_asyncio.fixture
@@ -56,10 +56,10 @@ async def world():
     log = logging.getLogger("kvraft.test")
     guards = Guards(["kv.example"], texts=TEXTS)
     world = World(GuardedApplication(runner, guards, log, PLACES))
-    await world.front.open(host="127.0.0.1", port=0)
-    async with connecting(*world.front.addresses[0]) as world.connect:
+    await world.server.open(host="127.0.0.1", port=0)
+    async with connecting(*world.server.addresses[0]) as world.connect:
         yield world
-    await world.front.cleanup()
+    await world.server.cleanup()
 
 
 async def test_requests_pass_by_host_and_origin(world, tmp_path):
@@ -79,7 +79,7 @@ async def test_requests_pass_by_host_and_origin(world, tmp_path):
         assert await result(method, BROWSER, foreign) == (403, "use curl\n")
     assert await result("GET", BROWSER, foreign) == (200, "GET 0")
     path = str(tmp_path / "socket")
-    await world.front.open(path=path)
+    await world.server.open(path=path)
     client = Connection(*await asyncio.open_unix_connection(path))
     assert await result("PUT", BROWSER, foreign, evil) == (200, "PUT 0")
     await client.close()
@@ -99,10 +99,10 @@ async def test_requests_pass_by_host_and_origin(world, tmp_path):
 async def test_slow_clients_are_cut_off(world, sent, timeout_s):
     client = await world.connect()
     client.writer.write(sent.encode())
-    await until(lambda: world.front.slots.connections)
-    (connection,) = world.front.slots.connections
+    await until(lambda: world.server.slots.connections)
+    (connection,) = world.server.slots.connections
     world.sweep(0)
-    assert connection in world.front.slots.connections
+    assert connection in world.server.slots.connections
     world.sweep(timeout_s + 1)
     assert await client.is_closed()
 
@@ -120,15 +120,15 @@ async def test_a_client_that_waits_for_an_answer_is_not_cut_off(world):
     client = await world.connect()
     client.send("GET", "/slow")
     await world.answering.wait()
-    (connection,) = world.front.slots.connections
+    (connection,) = world.server.slots.connections
     world.sweep(LATER_S)
-    assert connection in world.front.slots.connections
+    assert connection in world.server.slots.connections
     assert not connection.is_evictable()
 
 
 async def test_silent_clients_do_not_keep_others_out(world):
     """Beyond the bound others are refused until the next look, and then get a place."""
-    slots = world.front.slots
+    slots = world.server.slots
     silent = [await world.connect() for _ in range(PLACES)]
     for client in silent:
         client.writer.write(b"GET / HT")

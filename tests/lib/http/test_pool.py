@@ -9,7 +9,7 @@ from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.message import ConnectionLost, ReadTimeout
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.tls import default_context
-from tests.server.proxy.fakes import OK, TIMEOUT_S, say_nothing
+from tests.server.proxy.fakes import OK, TIMEOUT_S, never_respond
 from tests.support.loops import until
 from tests.support.scripted import breaks, sends
 
@@ -60,7 +60,7 @@ async def pool(response_timeout_ms=0):
 
 
 async def test_only_a_watch_may_take_longer_than_members_do(member):
-    member.act = say_nothing
+    member.act = never_respond
     async with pool(response_timeout_ms=50) as opened:
         watch, read = RecordingHandler(), RecordingHandler()
         opened.send(member.url, watch, REQUEST, open_ended=True)

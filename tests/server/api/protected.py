@@ -14,7 +14,7 @@ from tests.server.api.fakes import FakeService
 PASSWORD = "p"
 HASH = bcrypt.hashpw(PASSWORD.encode(), bcrypt.gensalt(4, prefix=b"2a")).decode()
 """Cheap to check; everybody's password here, for tests that make no users of their own."""
-REFUSED = (
+UNAUTHORIZED = (
     b'{"errorCode":110,"message":"The request requires user authentication",'
     b'"cause":"Insufficient credentials","index":0}\n'
 )

@@ -21,8 +21,8 @@ from kvraft.server.api.request_metrics import SHOWN_TEXT_BYTES
 from tests.server.api.fakes import FakeService
 from tests.server.api.protected import (
     INSUFFICIENT,
-    REFUSED,
     ROOT,
+    UNAUTHORIZED,
     basic,
     drop_role,
     protect,
@@ -32,12 +32,12 @@ from tests.server.api.protected import (
 from tests.server.api.wire import Wire
 from tests.support.raw_http import get, parse_responses, put, request
 
-CHEAP_NOBODY = bcrypt.hashpw(b"nobody", bcrypt.gensalt(4, prefix=b"2a"))
+CHEAP_DUMMY_HASH = bcrypt.hashpw(b"nobody", bcrypt.gensalt(4, prefix=b"2a"))
 
 
 @pytest.fixture
 def wire(monkeypatch):
-    monkeypatch.setattr(passwords_module, "_DUMMY_HASH", CHEAP_NOBODY)
+    monkeypatch.setattr(passwords_module, "_DUMMY_HASH", CHEAP_DUMMY_HASH)
     return Wire()
 
 
@@ -103,7 +103,7 @@ def test_refusals_on_keys(wire):
     ]
     for header in wrong:
         refused = wire.request(b"GET", b"/v2/keys/a", None, header)
-        assert (refused.status, refused.body) == (401, REFUSED), header
+        assert (refused.status, refused.body) == (401, UNAUTHORIZED), header
         assert refused.headers[b"X-Etcd-Index"] == b"0"
         assert refused.headers[b"X-Etcd-Cluster-Id"] == b"7e27652122e8b2ae"
         assert refused.headers[b"Content-Type"] == b"application/json"
@@ -233,7 +233,7 @@ def test_every_combination(wire, client, roles, caplog):
 FILE, TREE = b"/v2/keys/plain", b"/v2/keys/tree"
 
 
-def asked_by_both(wire, read, write, *words):
+def guest_and_user_statuses(wire, read, write, *words):
     """The same request of a guest and of a user with the same patterns."""
     protect(wire.service)
     put_user(wire.service, "u", "r")
@@ -259,7 +259,7 @@ def asked_by_both(wire, read, write, *words):
 )  # fmt: skip
 def test_a_file_is_judged_by_its_own_path_however_it_is_spelled(wire, spelled, words):
     method, query, *body = words
-    statuses = asked_by_both(
+    statuses = guest_and_user_statuses(
         wire, ("/plain/*",), ("/plain/*",), method, FILE + spelled + query, *body
     )
     assert statuses <= {401, 301}  # or it is sent to the path that is meant
@@ -268,19 +268,27 @@ def test_a_file_is_judged_by_its_own_path_however_it_is_spelled(wire, spelled, w
 
 def test_a_slash_still_means_a_directory(wire):
     below = ("/tree/*",)
-    assert asked_by_both(wire, below, below, b"GET", TREE + b"/") == {200}
-    assert asked_by_both(wire, below, below, b"GET", TREE + b"/?recursive=true") == {200}
-    assert asked_by_both(wire, below, below, b"GET", TREE + b"/?quorum=true") == {200}
-    assert asked_by_both(wire, below, below, b"POST", TREE + b"/", b"value=x") == {201}
-    assert asked_by_both(wire, below, below, b"DELETE", TREE + b"/?recursive=true") == {200}
-    assert asked_by_both(wire, below, below, b"PUT", TREE + b"/?dir=true&ttl=9", b"") == {403}
+    assert guest_and_user_statuses(wire, below, below, b"GET", TREE + b"/") == {200}
+    assert guest_and_user_statuses(wire, below, below, b"GET", TREE + b"/?recursive=true") == {200}
+    assert guest_and_user_statuses(wire, below, below, b"GET", TREE + b"/?quorum=true") == {200}
+    assert guest_and_user_statuses(wire, below, below, b"POST", TREE + b"/", b"value=x") == {201}
+    assert guest_and_user_statuses(wire, below, below, b"DELETE", TREE + b"/?recursive=true") == {
+        200
+    }
+    assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + b"/?dir=true&ttl=9", b"") == {
+        403
+    }
     lived = b"?dir=true&prevExist=true&ttl=9"
-    assert asked_by_both(wire, below, below, b"PUT", TREE + b"/" + lived, b"") == {200}
-    assert asked_by_both(wire, below, below, b"GET", TREE) == {401}
-    assert asked_by_both(wire, below, below, b"POST", TREE, b"value=x") == {401}
-    assert asked_by_both(wire, below, below, b"DELETE", TREE + b"?recursive=true") == {401}
-    assert asked_by_both(wire, below, below, b"PUT", TREE + lived, b"") == {401}
-    assert asked_by_both(wire, below, ("/tree/",), b"DELETE", TREE + b"/?recursive=true") == {401}
+    assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + b"/" + lived, b"") == {200}
+    assert guest_and_user_statuses(wire, below, below, b"GET", TREE) == {401}
+    assert guest_and_user_statuses(wire, below, below, b"POST", TREE, b"value=x") == {401}
+    assert guest_and_user_statuses(wire, below, below, b"DELETE", TREE + b"?recursive=true") == {
+        401
+    }
+    assert guest_and_user_statuses(wire, below, below, b"PUT", TREE + lived, b"") == {401}
+    assert guest_and_user_statuses(
+        wire, below, ("/tree/",), b"DELETE", TREE + b"/?recursive=true"
+    ) == {401}
     wire.service.store.apply(Request(Op.DELETE, b"/tree", recursive=True))
     wire.service.store.apply(Request(Op.SET, b"/tree", directory=True))
     put_role(wire.service, "guest", below, below)
@@ -306,21 +314,25 @@ def test_a_slash_still_means_a_directory(wire):
 def test_removing_a_tree_takes_permission_for_all_of_it(wire, words):
     method, query, *body = words
     asked = (method, TREE + query, *body)
-    assert asked_by_both(wire, (), ("/tree",), *asked) == {401}
+    assert guest_and_user_statuses(wire, (), ("/tree",), *asked) == {401}
     assert wire.service.store.get(b"/tree/a")
-    assert asked_by_both(wire, (), ("/tree/*",), *asked) == {401}, "it goes itself, too"
-    assert 401 not in asked_by_both(wire, (), ("/tree*",), *asked)
+    assert guest_and_user_statuses(wire, (), ("/tree/*",), *asked) == {401}, "it goes itself, too"
+    assert 401 not in guest_and_user_statuses(wire, (), ("/tree*",), *asked)
     if method != b"DELETE":  # of users etcd asks for one pattern there
-        assert 401 not in asked_by_both(wire, (), ("/tree", "/tree/*"), *asked)
+        assert 401 not in guest_and_user_statuses(wire, (), ("/tree", "/tree/*"), *asked)
 
 
 def test_an_exact_permission_is_enough_for_a_key_and_an_empty_directory(wire):
     exact = ("/plain", "/empty")
     for body in (b"value=x&ttl=5", b"prevExist=true&ttl=5", b"prevExist=true&ttl=5&refresh=true"):
-        assert asked_by_both(wire, (), exact, b"PUT", FILE, body) == {200}
-    assert asked_by_both(wire, (), exact, b"PUT", FILE, b"prevValue=secret&value=x&ttl=5") == {200}
-    assert asked_by_both(wire, (), exact, b"DELETE", FILE) == {200}
-    missing = asked_by_both(wire, (), exact, b"PUT", b"/v2/keys/empty", b"prevExist=true&ttl=5")
+        assert guest_and_user_statuses(wire, (), exact, b"PUT", FILE, body) == {200}
+    assert guest_and_user_statuses(
+        wire, (), exact, b"PUT", FILE, b"prevValue=secret&value=x&ttl=5"
+    ) == {200}
+    assert guest_and_user_statuses(wire, (), exact, b"DELETE", FILE) == {200}
+    missing = guest_and_user_statuses(
+        wire, (), exact, b"PUT", b"/v2/keys/empty", b"prevExist=true&ttl=5"
+    )
     assert missing == {404}
     wire.service.store.apply(Request(Op.SET, b"/empty", directory=True))
     assert wire.request(b"DELETE", b"/v2/keys/empty?dir=true").status == 200
@@ -329,7 +341,7 @@ def test_an_exact_permission_is_enough_for_a_key_and_an_empty_directory(wire):
 # --- what it costs -----------------------------------------------------------------------------
 
 
-def paths_on_the_long_way(wire, monkeypatch):
+def paths_on_the_general_path(wire, monkeypatch):
     """Those of the requests from now on that are not served at once."""
     paths = []
     serve = wire.port.serve
@@ -346,17 +358,17 @@ def test_guests_with_permission_stay_on_the_quick_path(wire, client, monkeypatch
     protect(wire.service)
     put_role(wire.service, "guest", ("/open/*",), ("/open/w*",))
     client.round_trip(get(b"/v2/keys/open/a?quorum=true"))
-    long_way = paths_on_the_long_way(wire, monkeypatch)
+    general_path = paths_on_the_general_path(wire, monkeypatch)
     assert client.request(put(b"/v2/keys/open/w", b"value=1")).status == 201
     assert client.request(put(b"/v2/keys/open/w", b"value=1&prevExist=true")).status == 200
     assert client.request(get(b"/v2/keys/open/w")).status == 200
     assert client.request(get(b"/v2/keys/open/a?quorum=true")).status == 404
-    assert long_way == []
+    assert general_path == []
     assert client.request(put(b"/v2/keys/open/r", b"value=1")).status == 401
     assert client.request(put(b"/v2/keys/open/r", b"value=1&ttl=5")).status == 401
     assert client.request(get(b"/v2/keys/other")).status == 401
     assert client.request(get(b"/v2/keys/other?quorum=true")).status == 401
-    assert len(long_way) == 4
+    assert len(general_path) == 4
 
 
 def test_a_proven_user_is_served_at_once(wire, client, monkeypatch):
@@ -368,7 +380,7 @@ def test_a_proven_user_is_served_at_once(wire, client, monkeypatch):
     for query in (b"quorum=true", b"recursive=true"):  # a process parses each once
         path = b"/v2/keys/r/a?" + query
         assert wire.request(b"GET", path, None, user, client=client).status == 200
-    long_way = paths_on_the_long_way(wire, monkeypatch)
+    general_path = paths_on_the_general_path(wire, monkeypatch)
     for method, path, body, status in (
         (b"GET", b"/v2/keys/r/a", None, 200),
         (b"GET", b"/v2/keys/r/a?quorum=true", None, 200),
@@ -377,13 +389,13 @@ def test_a_proven_user_is_served_at_once(wire, client, monkeypatch):
         (b"PUT", b"/v2/keys/w", b"value=2&prevExist=false", 201),
     ):
         assert client.request(request(method, path, body, user)).status == status, path
-    assert long_way == []
+    assert general_path == []
     for path, others in ((b"/v2/keys/w", user), (b"/v2/keys/r/a", basic("u:x"))):
         assert wire.request(b"GET", path, None, others, client=client).status == 401
     put_user(wire.service, "u", "s")
     assert wire.request(b"GET", b"/v2/keys/r/a", None, user, client=client).status == 401
     assert client.request(get(b"/v2/keys/r/a")).status == 401, "no credentials are kept"
-    assert len(long_way) == 4
+    assert len(general_path) == 4
 
 
 def test_without_auth_no_permission_is_checked(wire, client, monkeypatch):

@@ -33,7 +33,7 @@ def test_a_backup_is_streamed(wire, client, query):
 def test_an_old_client_gets_bare_bytes_and_an_end(wire, client):
     data = run(wire, client, get(PATH).replace(b"HTTP/1.1", b"HTTP/1.0"))
     assert data.partition(b"\r\n\r\n")[2] == WHOLE
-    assert client.over
+    assert client.closed
 
 
 def test_a_backup_pauses_while_the_client_does_not_read(wire, client):

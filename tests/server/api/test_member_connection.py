@@ -24,7 +24,7 @@ SEEN_BEFORE = [
 ]
 
 
-def said(pieces, *, remembers):
+def responses_to(pieces, *, cached):
     """The answers to these pieces from a port that has served other clients."""
     wire = Wire()
     for data in [put(KEY, b"value=0"), *SEEN_BEFORE]:
@@ -33,9 +33,9 @@ def said(pieces, *, remembers):
     client = wire.client()
     received = []
     for piece in pieces:
-        if not remembers:
+        if not cached:
             wire.port.header_cache.clear()
-        received.append((DATE.sub(b"", client.round_trip(piece)), client.over))
+        received.append((DATE.sub(b"", client.round_trip(piece)), client.closed))
     return received
 
 
@@ -65,7 +65,7 @@ def said(pieces, *, remembers):
     ],
 )
 def test_remembered_heads_change_no_answer(pieces):
-    assert said(pieces, remembers=True) == said(pieces, remembers=False)
+    assert responses_to(pieces, cached=True) == responses_to(pieces, cached=False)
 
 
 @pytest.mark.parametrize("seed", range(50))
@@ -76,7 +76,7 @@ def test_random_requests_get_the_same_answers_with_remembered_heads(seed):
         data[rng.randrange(len(data))] = rng.choice(b"\r\n :%/x\x00\xff")
     ends = sorted(rng.sample(range(len(data)), 2))
     pieces = [bytes(data[: ends[0]]), bytes(data[ends[0] : ends[1]]), bytes(data[ends[1] :])]
-    assert said(pieces, remembers=True) == said(pieces, remembers=False)
+    assert responses_to(pieces, cached=True) == responses_to(pieces, cached=False)
 
 
 def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatch, caplog):

@@ -22,11 +22,11 @@ ADDED = MemberInfo(0xB0B, "", ("http://a:1", "http://b:2"), ())
 URLS = b'{"peerURLs":["http://b:2","http://a:1"]}'
 
 
-def ask(client, method, rest=b"", body=URLS):
+def send_change(client, method, rest=b"", body=URLS):
     return client.request(request(method, b"/v2/members" + rest, body, JSON_TYPE))
 
 
-def told(found):
+def message_of(found):
     assert b"X-Etcd-Cluster-Id" in found.headers
     assert found.headers[b"Content-Type"] == b"application/json"
     text = json.loads(found.body)["message"]
@@ -36,7 +36,7 @@ def told(found):
 @pytest.mark.parametrize("path", [b"", b"/", b"/whatever/else"])
 def test_adding(wire, client, path):
     wire.service.change_outcome = ADDED
-    added = ask(client, b"POST", path)
+    added = send_change(client, b"POST", path)
     assert added.status == 201
     assert added.body == (
         b'{"id":"b0b","name":"","peerURLs":["http://a:1","http://b:2"],"clientURLs":[]}\n'
@@ -47,7 +47,7 @@ def test_adding(wire, client, path):
 def test_updating_and_removing(wire, client):
     wire.service.change_outcome = ADDED
     for method, body in ((b"PUT", URLS), (b"DELETE", None)):
-        done = ask(client, method, b"/00B0b", body)
+        done = send_change(client, method, b"/00B0b", body)
         assert (done.status, done.body) == (204, b"")
         assert b"Content-Type" not in done.headers
         assert b"X-Etcd-Cluster-Id" in done.headers
@@ -60,7 +60,7 @@ def test_updating_and_removing(wire, client):
 @pytest.mark.parametrize("method", [b"PUT", b"DELETE"])
 def test_without_an_id(client, method):
     for path in (b"", b"/"):
-        nameless = ask(client, method, path)
+        nameless = send_change(client, method, path)
         assert (nameless.status, nameless.body) == (405, b"Method Not Allowed\n")
         assert b"Allow" not in nameless.headers
         assert b"X-Etcd-Cluster-Id" in nameless.headers
@@ -80,8 +80,8 @@ def test_without_an_id(client, method):
 )
 def test_malformed_member_ids(wire, client, path, text):
     for method in (b"PUT", b"DELETE"):
-        missing = ask(client, method, path, b"not even JSON")
-        assert (missing.status, told(missing)) == (404, f"No such member: {text}")
+        missing = send_change(client, method, path, b"not even JSON")
+        assert (missing.status, message_of(missing)) == (404, f"No such member: {text}")
     assert not wire.service.changes
 
 
@@ -114,12 +114,12 @@ def test_blanks_behind_a_content_type_do_not_count(wire, client):
     ],
 )
 def test_bad_documents(wire, client, body):
-    refused = ask(client, b"POST", b"", body)
+    refused = send_change(client, b"POST", b"", body)
     assert refused.status == 400
-    assert told(refused)
+    assert message_of(refused)
     assert not wire.service.changes
     if body in (b"", b"{", b'{"peerURLs":["http://a'):
-        assert told(refused) == "unexpected end of JSON input"
+        assert message_of(refused) == "unexpected end of JSON input"
 
 
 @pytest.mark.parametrize(
@@ -172,8 +172,8 @@ def test_ids(text, number):
 )
 def test_refusals(wire, client, outcome, status, text):
     wire.service.change_outcome = outcome
-    refused = ask(client, b"PUT", b"/00AB")
-    assert (refused.status, told(refused)) == (status, text or "no valid URLs given")
+    refused = send_change(client, b"PUT", b"/00AB")
+    assert (refused.status, message_of(refused)) == (status, text or "no valid URLs given")
 
 
 def test_members(wire, client, monkeypatch):

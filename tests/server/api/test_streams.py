@@ -178,7 +178,7 @@ def test_a_watch_that_begins_while_the_port_drains(wire, client):
     wire.service.ready = True
     wire.loop.advance(1)
     assert client.take().endswith(b"Transfer-Encoding: chunked\r\n\r\n")
-    assert client.over
+    assert client.closed
     assert wire.service.store.hub.count == 0
 
 
@@ -188,13 +188,13 @@ def test_a_poll_that_the_member_gives_up_is_no_document(wire, client):
     watcher.overflowed = True
     watcher.owner.watch_ready(watcher)
     assert client.take() == b""
-    assert client.over
+    assert client.closed
 
 
 async def _drain_and_release(wire, clients):
     draining = asyncio.ensure_future(wire.port.drain(10))
     await until(lambda: clients[0].transport.closed)
-    assert not clients[-1].over
+    assert not clients[-1].closed
     wire.service.release()
     for each in clients:
         assert each.transport.closed

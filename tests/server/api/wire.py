@@ -163,7 +163,7 @@ class Client:
         self.connection.connection_lost(None)
 
     @property
-    def over(self) -> bool:
+    def closed(self) -> bool:
         """Whether the server has ended the connection."""
         return self.transport.closed or self.transport.eof_sent
 

@@ -71,7 +71,7 @@ def http_answer(status, body=b"", index=7):
 
 async def forwarded(world, request):
     """The answer of the service to a request."""
-    reply = await world.ask(request.method, request.target, request.body.decode() or None)
+    reply = await world.request(request.method, request.target, request.body.decode() or None)
     return http_answer(reply.status, reply.body, int(reply.headers["X-Etcd-Index"]))
 
 
@@ -123,7 +123,7 @@ async def registered(world, path, count):
     """Wait until so many members have registered."""
     async with asyncio.timeout(10):
         while True:
-            nodes = (await world.ask("GET", path)).document["node"].get("nodes", [])
+            nodes = (await world.request("GET", path)).document["node"].get("nodes", [])
             if len(nodes) >= count:
                 return
             await asyncio.sleep(0.01)
@@ -212,7 +212,7 @@ async def test_a_proxy_only_looks(world):
     members = [join(url, 0), join(url, 1)]
     await asyncio.gather(*members)
     assert await looking == f"m0={peer(0)},m1={peer(1)}"
-    nodes = (await world.ask("GET", path)).document["node"]["nodes"]
+    nodes = (await world.request("GET", path)).document["node"]["nodes"]
     assert len(nodes) == 2
 
 
@@ -221,7 +221,7 @@ async def test_a_member_with_several_urls(world):
     urls = ("http://127.0.0.1:36703", "http://127.0.0.1:36702")
     found = await join(world.url + path, 0, "multi", peers=urls)
     assert found == "multi=http://127.0.0.1:36702,multi=http://127.0.0.1:36703"
-    (node,) = (await world.ask("GET", path)).document["node"]["nodes"]
+    (node,) = (await world.request("GET", path)).document["node"]["nodes"]
     assert node["value"] == found
 
 
@@ -345,7 +345,7 @@ async def test_sizes_of_no_use(world, size):
     world.put(f"{TOKEN_PATH}/_config/size", size)
     url = world.url + TOKEN_PATH
     assert shown(await error_of(join(url, 0))) == failed(url, "discovery: size key is bad")
-    assert (await world.ask("GET", TOKEN_PATH)).document["node"].get("nodes") is None
+    assert (await world.request("GET", TOKEN_PATH)).document["node"].get("nodes") is None
 
 
 async def test_a_token_that_is_none(world):

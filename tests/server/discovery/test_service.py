@@ -37,7 +37,7 @@ async def token(world):
 
 @pytest.mark.parametrize(("query", "stored"), [("", "3"), ("?size=5", "5"), ("?size=%2B5", "5")])
 async def test_new_tokens(world, query, stored):
-    response = await world.ask("GET", f"/new{query}")
+    response = await world.request("GET", f"/new{query}")
     assert response.status == 200
     assert response.header("Content-Type") == "text/plain; charset=utf-8"
     found = re.fullmatch(re.escape(world.url) + r"/([0-9a-f]{32})", response.text)
@@ -54,7 +54,7 @@ async def test_new_tokens(world, query, stored):
 )
 async def test_sizes_that_are_none(world, query, problem):
     before = world.store.store.index
-    response = await world.ask("GET", f"/new?{query}")
+    response = await world.request("GET", f"/new?{query}")
     assert (response.status, response.text) == (400, problem)
     assert response.header("X-Content-Type-Options") == "nosniff"
     assert world.store.store.index == before
@@ -65,7 +65,7 @@ async def test_sizes_that_are_none(world, query, problem):
     [("PUT", "9"), ("POST", "9"), ("PATCH", "9"), ("GET", "4"), ("DELETE", "4"), ("QUERY", "4")],
 )
 async def test_any_method_will_do_and_some_have_forms(world, method, stored):
-    response = await world.ask(method, "/new?size=4", "size=9")
+    response = await world.request(method, "/new?size=4", "size=9")
     assert world.value(f"/{response.text[-32:]}/_config/size") == stored
 
 
@@ -73,14 +73,14 @@ async def test_multipart_and_other_bodies(world):
     multipart = {"Content-Type": "multipart/form-data; boundary=x"}
     form = '--x\r\nContent-Disposition: form-data; name="size"\r\n\r\n9\r\n--x--\r\n'
     for query, stored in (("", "9"), ("?size=4", "4")):
-        response = await world.ask("POST", f"/new{query}", form, **multipart)
+        response = await world.request("POST", f"/new{query}", form, **multipart)
         assert world.value(f"/{response.text[-32:]}/_config/size") == stored
     json_type = {"Content-Type": "application/json"}
-    response = await world.ask("POST", "/new", '{"size": 9}', **json_type)
+    response = await world.request("POST", "/new", '{"size": 9}', **json_type)
     assert world.value(f"/{response.text[-32:]}/_config/size") == "3"
-    response = await world.ask("POST", "/new", "no boundary", **multipart)
+    response = await world.request("POST", "/new", "no boundary", **multipart)
     assert world.value(f"/{response.text[-32:]}/_config/size") == "3"
-    head = await world.ask("HEAD", "/new")
+    head = await world.request("HEAD", "/new")
     assert (head.status, head.body) == (200, b"")
     assert head.header("Content-Length") == str(len(world.url) + 33)
 
@@ -88,19 +88,19 @@ async def test_multipart_and_other_bodies(world):
 async def test_tokens_that_are_forgotten():
     async with World(token_ttl_s=60) as world:
         token = await world.new()
-        document = (await world.ask("GET", token)).document
+        document = (await world.request("GET", token)).document
         assert document["node"]["ttl"] == 60
-        assert (await world.ask("PUT", f"{token}/m?prevExist=false", "value=a")).status == 201
-        assert (await world.ask("GET", token)).document["node"]["ttl"] == 60
+        assert (await world.request("PUT", f"{token}/m?prevExist=false", "value=a")).status == 201
+        assert (await world.request("GET", token)).document["node"]["ttl"] == 60
 
 
 async def test_an_address_may_not_ask_without_end():
     now_s = 0.0
     async with World(new_rate=RateLimit(2, lambda: now_s)) as world:
-        statuses = [(await world.ask("GET", "/new")).status for _ in range(3)]
+        statuses = [(await world.request("GET", "/new")).status for _ in range(3)]
         assert statuses == [200, 200, 429]
         now_s = 30.0
-        assert (await world.ask("GET", "/new")).status == 200
+        assert (await world.request("GET", "/new")).status == 200
 
 
 # --- the other pages -------------------------------------------------------------------
@@ -109,31 +109,31 @@ async def test_an_address_may_not_ask_without_end():
 @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "OPTIONS", "HEAD"])
 async def test_pages_for_any_method(world, method):
     head = method == "HEAD"
-    robots = await world.ask(method, "/robots.txt")
+    robots = await world.request(method, "/robots.txt")
     assert robots.header("Content-Type") == "text/plain; charset=utf-8"
     assert robots.header("Content-Length") == "25"
     assert robots.text == ("" if head else "User-agent: *\nDisallow: /")
-    health = await world.ask(method, "/health")
+    health = await world.request(method, "/health")
     assert (health.status, health.text) == (200, "" if head else "OK")
-    root = await world.ask(method, "/")
+    root = await world.request(method, "/")
     assert (root.status, root.header("Location")) == (301, DOCUMENTATION_URL)
     page = f'<a href="{DOCUMENTATION_URL}">Moved Permanently</a>.\n\n'
     assert root.text == (page if method == "GET" else "")
-    assert (await world.ask(method, "/metrics")).status == 200
+    assert (await world.request(method, "/metrics")).status == 200
 
 
 async def test_unknown_pages(world):
-    response = await world.ask("GET", "/v2/keys")
+    response = await world.request("GET", "/v2/keys")
     assert (response.status, response.text) == (404, "404 page not found\n")
     assert response.header("X-Content-Type-Options") == "nosniff"
     assert response.header("Content-Type") == "text/plain; charset=utf-8"
 
 
 async def test_paths_are_cleaned(world):
-    response = await world.ask("GET", f"//{TOKEN}/../new?size=4")
+    response = await world.request("GET", f"//{TOKEN}/../new?size=4")
     assert (response.status, response.header("Location")) == (301, "/new?size=4")
     assert response.text == '<a href="/new?size=4">Moved Permanently</a>.\n\n'
-    assert (await world.ask("GET", "/%zz")).status == 400
+    assert (await world.request("GET", "/%zz")).status == 400
 
 
 @pytest.mark.parametrize(
@@ -150,22 +150,22 @@ async def test_methods_that_are_not_allowed(world, token, path, methods):
     before = world.store.store.index
     for method in methods.split():
         for query in ("", "?recursive=true"):
-            response = await world.ask(method, f"{token}{path}{query}")
+            response = await world.request(method, f"{token}{path}{query}")
             assert (response.status, response.body) == (405, b"")
     assert world.store.store.index == before
     assert world.value(f"{token}/_config/size") == "3"
 
 
 async def test_metrics_count_what_the_pages_answer(world, token):
-    await world.ask("GET", "/new?size=x")
-    await world.ask("PUT", f"{token}/m", "value=a")
-    await world.ask("GET", f"{token}/_config/size")
-    await world.ask("GET", "/health")
-    await world.ask("QUERY", "/new")
+    await world.request("GET", "/new?size=x")
+    await world.request("PUT", f"{token}/m", "value=a")
+    await world.request("GET", f"{token}/_config/size")
+    await world.request("GET", "/health")
+    await world.request("QUERY", "/new")
     for path in ("/x", "/robots.txt"):
-        await world.ask("GET", path)
-    await world.ask("DELETE", token)
-    response = await world.ask("GET", "/metrics")
+        await world.request("GET", path)
+    await world.request("DELETE", token)
+    response = await world.request("GET", "/metrics")
     assert response.header("Content-Type") == "text/plain; version=0.0.4; charset=utf-8"
     text = "How many /{0} requests processed, partitioned by status code and HTTP method."
     counts = {
@@ -186,8 +186,8 @@ async def test_metrics_count_what_the_pages_answer(world, token):
 
 
 async def test_the_access_log_is_in_the_common_format(world, token):
-    await world.ask("GET", token)
-    await world.ask("GET", '/"x')
+    await world.request("GET", token)
+    await world.request("GET", '/"x')
     lines = world.access_log.getvalue().splitlines()
     when = r"\[\d\d/[A-Z][a-z]{2}/\d{4}:\d\d:\d\d:\d\d [+-]\d{4}\]"
     for line, rest in zip(
@@ -206,7 +206,7 @@ async def test_the_access_log_is_in_the_common_format(world, token):
 
 
 async def test_a_member_sees_the_store(world, token):
-    listing = await world.ask("GET", f"{token}/?quorum=false&recursive=false&sorted=false")
+    listing = await world.request("GET", f"{token}/?quorum=false&recursive=false&sorted=false")
     assert listing.document == {
         "action": "get",
         "node": {
@@ -219,15 +219,15 @@ async def test_a_member_sees_the_store(world, token):
     for name in ("X-Etcd-Cluster-Id", "X-Etcd-Index", "X-Raft-Index", "X-Raft-Term"):
         assert listing.header(name)
     assert listing.header("Content-Type") == "application/json"
-    assert (await world.ask("PUT", f"{token}/m?prevExist=false", "value=a%3Db")).status == 201
-    again = await world.ask("PUT", f"{token}/m?prevExist=false", "value=a%3Db")
+    assert (await world.request("PUT", f"{token}/m?prevExist=false", "value=a%3Db")).status == 201
+    again = await world.request("PUT", f"{token}/m?prevExist=false", "value=a%3Db")
     assert (again.status, again.document["errorCode"]) == (412, 105)
-    assert (await world.ask("GET", f"{token}/m")).document["node"]["value"] == "a=b"
-    assert (await world.ask("GET", f"{token}/_config")).document["node"]["dir"]
-    assert (await world.ask("DELETE", f"{token}/m")).document["action"] == "delete"
-    bad = await world.ask("GET", f"{token}?wait=perhaps")
+    assert (await world.request("GET", f"{token}/m")).document["node"]["value"] == "a=b"
+    assert (await world.request("GET", f"{token}/_config")).document["node"]["dir"]
+    assert (await world.request("DELETE", f"{token}/m")).document["action"] == "delete"
+    bad = await world.request("GET", f"{token}?wait=perhaps")
     assert (bad.status, bad.document["errorCode"]) == (400, 209)
-    bad = await world.ask("PUT", f"{token}/m", "value=%zz")
+    bad = await world.request("PUT", f"{token}/m", "value=%zz")
     assert (bad.status, bad.document["errorCode"]) == (400, 210)
 
 
@@ -273,13 +273,13 @@ async def test_a_client_that_leaves_takes_its_wait_along(world, token):
 
 async def test_a_wait_ends_some_time(world, token, monkeypatch):
     monkeypatch.setattr(discovery_limits, "SERVED_WAIT_S", 0.05)
-    response = await world.ask("GET", f"{token}?wait=true")
+    response = await world.request("GET", f"{token}?wait=true")
     assert (response.status, response.body) == (200, b"")
 
 
 async def test_a_stop_ends_waits_properly(world, token):
     client, _ = await watch(world, f"{token}?wait=true")
-    await world.front.stop()
+    await world.server.stop()
     assert await client.chunk() == b""
 
 
@@ -287,14 +287,14 @@ async def test_long_listings(world, token):
     count = store_limits.GET_INLINE_NODES + 10
     for number in range(count):
         world.put(f"{token}/{number}", "x")
-    assert len((await world.ask("GET", token)).document["node"]["nodes"]) == count
+    assert len((await world.request("GET", token)).document["node"]["nodes"]) == count
 
 
 async def test_only_new_makes_tokens(world):
     before = world.store.store.index
     cause = f'"cause":"/_etcd/registry/{TOKEN}"'
     for path in (f"/{TOKEN}", f"/{TOKEN}/m"):
-        response = await world.ask("PUT", path, "value=x")
+        response = await world.request("PUT", path, "value=x")
         assert (response.status, response.document["errorCode"]) == (404, 100)
         assert cause in response.text or '"cause":"/_etcd"' in response.text
     assert world.store.store.index == before
@@ -314,7 +314,7 @@ async def test_only_new_makes_tokens(world):
 )
 async def test_a_token_cannot_be_changed_itself(world, token, method, path):
     before = world.store.store.index
-    response = await world.ask(method, f"{token}{path}", "value=x" if method == "PUT" else None)
+    response = await world.request(method, f"{token}{path}", "value=x" if method == "PUT" else None)
     assert response.status == 403
     key = f"/_etcd/registry{token}" + ("/_config" if "onfig" in path else "")
     assert response.text == (
@@ -327,7 +327,7 @@ async def test_a_token_cannot_be_changed_itself(world, token, method, path):
 
 async def test_a_health_check_leaves_no_token(world):
     before = world.store.store.index
-    assert (await world.ask("GET", "/health")).text == "OK"
+    assert (await world.request("GET", "/health")).text == "OK"
     assert world.store.store.index == before + 2
 
 
@@ -343,11 +343,11 @@ async def backend_at(server):
 
 
 async def test_bodies_have_a_bound(world, token):
-    response = await world.ask(
+    response = await world.request(
         "PUT", f"{token}/m", "value=" + "x" * discovery_limits.MAX_BODY_BYTES
     )
     assert response.status == 413
-    response = await world.ask("POST", "/new", "size=" + "0" * discovery_limits.MAX_BODY_BYTES)
+    response = await world.request("POST", "/new", "size=" + "0" * discovery_limits.MAX_BODY_BYTES)
     assert response.status == 413
 
 
@@ -379,14 +379,14 @@ async def test_a_request_typed_by_hand(world):
 
 async def test_pages_of_others_spoil_no_token(world, token):
     browser = {"User-Agent": "Mozilla/5.0"}
-    response = await world.ask("GET", "/new", **browser, Host="evil.example")
+    response = await world.request("GET", "/new", **browser, Host="evil.example")
     assert (response.status, "--host http://NAME:PORT" in response.text) == (403, True)
-    response = await world.ask(
+    response = await world.request(
         "PUT", f"{token}/m", "value=x", **browser, Origin="http://evil.example"
     )
     assert (response.status, "use curl" in response.text) == (403, True)
     assert " 403 " in world.access_log.getvalue()
-    assert (await world.ask("GET", "/health", **browser, Host="HOST:80")).status == 200
+    assert (await world.request("GET", "/health", **browser, Host="HOST:80")).status == 200
 
 
 async def test_too_many_connections_are_turned_away():
@@ -407,12 +407,12 @@ class Down:
 
 async def test_without_a_store():
     async with World(Down) as world:
-        response = await world.ask("GET", "/new")
+        response = await world.request("GET", "/new")
         assert (response.status, response.text) == (400, "Unable to generate token\n")
-        response = await world.ask("GET", "/health")
+        response = await world.request("GET", "/health")
         assert (response.status, response.text) == (400, "health failed to setupToken\n")
         for method in ("GET", "PUT", "DELETE"):
-            response = await world.ask(method, f"/{TOKEN}/m")
+            response = await world.request(method, f"/{TOKEN}/m")
             assert (response.status, response.body) == (500, b"")
 
 
@@ -423,7 +423,7 @@ async def test_a_store_that_forgets_how_to_delete():
         backend_at(server) as backend,
         World(lambda _: backend) as world,
     ):
-        response = await world.ask("GET", "/health")
+        response = await world.request("GET", "/health")
         assert (response.status, response.text) == (400, "health failed to deleteToken\n")
 
 
@@ -432,7 +432,7 @@ async def test_a_defect_is_a_clean_error(world, monkeypatch):
         raise RuntimeError("for the test")
 
     monkeypatch.setattr(Store, "get_body", broken)
-    assert (await world.ask("GET", f"/{TOKEN}")).status == 500
+    assert (await world.request("GET", f"/{TOKEN}")).status == 500
 
 
 async def test_a_store_that_redirects_is_followed():
@@ -479,7 +479,7 @@ async def test_a_store_that_breaks_off():
         World(lambda _: backend) as world,
     ):
         with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
-            await world.ask("GET", f"/{TOKEN}")
+            await world.request("GET", f"/{TOKEN}")
 
 
 async def test_a_write_asks_the_store_whether_there_is_such_a_token():
@@ -492,8 +492,8 @@ async def test_a_write_asks_the_store_whether_there_is_such_a_token():
 
     async with World(Recording) as world:
         token = await world.new()
-        await world.ask("PUT", f"{token}/m?prevExist=false", "value=a")
-        await world.ask("GET", f"{token}/m")
+        await world.request("PUT", f"{token}/m?prevExist=false", "value=a")
+        await world.request("GET", f"{token}/m")
     assert sent == [
         f"PUT /_etcd/registry{token}/_config/size?prevExist=false",
         f"GET /_etcd/registry{token}/_config/size?quorum=true",

@@ -36,21 +36,21 @@ class World:
         self.service = DiscoveryService(
             backend(self.store), "http://host", token_ttl_s=token_ttl_s, new_rate=new_rate
         )
-        self.front = DiscoveryListener(self.service, max_connections, self.access_log)
+        self.server = DiscoveryListener(self.service, max_connections, self.access_log)
         self.url = ""
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        port = await self.front.start("http://127.0.0.1:0")
+        port = await self.server.start("http://127.0.0.1:0")
         self.url = self.service.host = f"http://127.0.0.1:{port}"
         self.connect = await self._running.enter_async_context(connecting("127.0.0.1", port))
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._running.aclose()
-        await self.front.stop()
+        await self.server.stop()
 
-    async def ask(
+    async def request(
         self, method: str, target: str, body: str | None = None, **headers: str
     ) -> Response:
         """One request on a new connection; a body is a form unless the headers say otherwise."""
@@ -62,7 +62,7 @@ class World:
 
     async def new(self, size: int = 3) -> str:
         """A new token; its path on the service."""
-        reply = await self.ask("GET", f"/new?size={size}")
+        reply = await self.request("GET", f"/new?size={size}")
         assert reply.status == 200, reply
         return reply.text.removeprefix(self.url)
 

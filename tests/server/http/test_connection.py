@@ -135,7 +135,7 @@ def test_expect_continue(wire, client):
 def test_other_expectations(client):
     sent = client.round_trip(request(b"PUT", KEY, None, b"Expect: gold", b"Content-Length: 7"))
     assert sent.startswith(b"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\nDate: ")
-    assert client.over
+    assert client.closed
 
 
 def test_head_and_methods(client):
@@ -158,7 +158,7 @@ def test_versions_and_keeping_alive(wire):
     two = wire.client()
     sent = two.round_trip(b"GET /version HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     assert b"Connection: keep-alive\r\n" in sent
-    assert not two.over
+    assert not two.closed
     three = wire.client()
     sent = three.round_trip(get(b"/version", b"Connection: close") + get(b"/version"))
     assert parse_response(sent).headers[b"Connection"] == b"close"
@@ -255,7 +255,7 @@ def test_absolute_targets_and_other_spellings(client):
 )
 def test_malformed_requests(wire, client, data):
     assert client.round_trip(data) == BAD_REQUEST
-    assert client.over
+    assert client.closed
     assert client.round_trip(get(KEY)) == b"", "nothing that follows is looked at"
 
 
@@ -277,7 +277,7 @@ def test_requests_typed_by_hand(wire, client):
         piecewise = slow.response()
         assert piecewise.status in (200, 405)
         assert whole.status in (piecewise.status, 201)
-    assert client.over, "as HTTP/1.0 has it"
+    assert client.closed, "as HTTP/1.0 has it"
 
 
 def test_old_clients_are_not_told_to_go_on(client):
@@ -341,7 +341,7 @@ def test_a_connection_at_rest_keeps_no_old_head(client, target):
         kept, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert not client.over
+    assert not client.closed
     assert kept < 50_000
 
 
@@ -379,9 +379,9 @@ def test_the_largest_form(client):
         refused = send(MAX_FORM_BYTES + excess)
         assert (refused.status, refused.headers[b"X-Etcd-Index"]) == (400, b"0")
         assert b'"cause":"http: POST too large"' in refused.body
-        assert not client.over
+        assert not client.closed
     assert send(MAX_FORM_BYTES + 2 * MAX_DISCARD_BYTES).status == 400
-    assert client.over, "the rest of the body is not waited for"
+    assert client.closed, "the rest of the body is not waited for"
 
 
 def test_unfinished_bodies_are_bounded_together(wire, monkeypatch):
@@ -419,12 +419,12 @@ def test_slow_senders_are_cut_off(wire, client):
         wire.loop.advance(1.0)
         other.send(b"x")
         body.send(b"x")
-    assert not client.over
-    assert not other.over
+    assert not client.closed
+    assert not other.closed
     wire.loop.advance(3.0)
     assert client.transport.aborted
     assert other.transport.aborted
-    assert not body.over
+    assert not body.closed
     wire.loop.advance(slots.REQUEST_TIMEOUT_S)
     assert body.transport.aborted
 
@@ -436,10 +436,10 @@ def test_idle_connections_are_closed(wire, client):
     wire.loop.advance(slots.IDLE_TIMEOUT_S - 2)
     client.round_trip(get(KEY))
     wire.loop.advance(10)
-    assert not client.over
+    assert not client.closed
     wire.loop.advance(slots.IDLE_TIMEOUT_S)
     assert client.transport.aborted
-    assert not waiting.over, "a watch may take as long as it takes"
+    assert not waiting.closed, "a watch may take as long as it takes"
 
 
 def test_a_client_that_never_reads_is_cut_off(wire, client):
@@ -447,7 +447,7 @@ def test_a_client_that_never_reads_is_cut_off(wire, client):
     client.send(get(KEY + b"?wait=true&stream=true"))
     client.connection.pause_writing()
     wire.loop.advance(slots.STALL_TIMEOUT_S - 2)
-    assert not client.over
+    assert not client.closed
     wire.loop.advance(4)
     assert client.transport.aborted
 

@@ -9,7 +9,7 @@ from tests.support.raw_http import FORM_TYPE, get, parse_responses, put, request
 KEY = b"/v2/keys/a"
 
 
-class SealedTransport:
+class TlsTransport:
     """A transport with TLS, which cannot end one direction only."""
 
     def __init__(self, client):
@@ -25,18 +25,18 @@ class SealedTransport:
         raise NotImplementedError
 
 
-def sealed(wire):
+def tls_client(wire):
     client = wire.client()
-    client.connection.transport = SealedTransport(client)
+    client.connection.transport = TlsTransport(client)
     return client
 
 
 def test_a_refused_client_may_read_its_answer_with_tls_too(wire):
     wire.port.start()
-    client = sealed(wire)
+    client = tls_client(wire)
     client.send(get(b"/a b"))
     assert client.take().startswith(b"HTTP/1.1 400 ")
-    assert not client.over, "unread bytes would make its system throw the answer away"
+    assert not client.closed, "unread bytes would make its system throw the answer away"
     client.send(b"more of the same")
     while not client.transport.closed:
         wire.loop.advance(0.5)
@@ -46,7 +46,7 @@ def test_a_refused_client_may_read_its_answer_with_tls_too(wire):
 
 
 def test_an_answered_client_is_closed_at_once_with_tls(wire):
-    client = sealed(wire)
+    client = tls_client(wire)
     client.send(get(KEY, b"Connection: close"))
     assert client.transport.closed
 
@@ -59,13 +59,13 @@ def test_idle_and_slow_clients_go_sooner_when_there_is_hardly_room(wire):
     slow.send(b"GET / HT")
     watching.send(get(KEY + b"?wait=true"))
     wire.loop.advance(slots.PRESSURE_IDLE_TIMEOUT_S + 3)
-    assert not any(client.over for client in (*idle, slow)), "8 of 10: there is room"
+    assert not any(client.closed for client in (*idle, slow)), "8 of 10: there is room"
     more = wire.client()
     wire.loop.advance(1.5)
     assert wire.port.timeouts is PRESSURE_TIMEOUTS
-    assert all(client.over for client in (*idle, slow))
-    assert not watching.over
-    assert not more.over, "it has only just come"
+    assert all(client.closed for client in (*idle, slow))
+    assert not watching.closed
+    assert not more.closed, "it has only just come"
     for client in (*idle, slow):
         client.hang_up()
     wire.loop.advance(1.1)
@@ -85,8 +85,8 @@ def test_newcomers_take_the_places_of_the_silent(wire):
     newcomers = [wire.client() for _ in range(3)]
     assert silent.transport.aborted
     assert slow.transport.aborted
-    assert not watching.over
-    assert not busy.over, "it has asked since it was seen at rest"
+    assert not watching.closed
+    assert not busy.closed, "it has asked since it was seen at rest"
     assert [client.request(get(KEY)).status for client in newcomers[:2]] == [404, 404]
     assert newcomers[2].take().startswith(b"HTTP/1.1 503 ")
     wire.service.release()
@@ -107,7 +107,7 @@ def test_heads_count_like_bodies(wire, monkeypatch):
     first, second = wire.client(), wire.client()
     for client in (first, second):
         client.send(b"GET / HTTP/1.1\r\nX: " + b"x" * 60_000)
-    assert not first.over
+    assert not first.closed
     assert second.take().startswith(b"HTTP/1.1 503 ")
     first.hang_up()
     assert wire.port.buffered_bytes == 0
@@ -174,9 +174,9 @@ def test_the_sweep_takes_turns(wire, monkeypatch):
     clients = [wire.client() for _ in range(35)]
     wire.loop.now += slots.IDLE_TIMEOUT_S + 1
     wire.port.start()
-    assert sum(client.over for client in clients) == 10
+    assert sum(client.closed for client in clients) == 10
     assert wire.loop.run() == 3
-    assert all(client.over for client in clients)
+    assert all(client.closed for client in clients)
 
 
 def test_the_cap_leaves_descriptors_for_the_server(monkeypatch):

@@ -17,19 +17,19 @@ from tests.support.scripted import Act, Scripted, Seen, answer, sends
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
 TIMEOUT_S = 10.0
-answer_ok: Final = sends(OK)
-say_nothing: Final = sends(b"")
+respond_ok: Final = sends(OK)
+never_respond: Final = sends(b"")
 
 
 class FakeMember(Scripted):
     """Serves both the client port and the peer port of a member on one port."""
 
-    def __init__(self, act: Act = answer_ok, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, act: Act = respond_ok, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(act, tls=tls)
         self.lister: Act = sends(self._list)
-        self.life_sign: Act = answer_ok  # to the proxy's own question whether it is there
+        self.on_probe: Act = respond_ok  # to the proxy's own question whether it is there
         self.checks = 0
-        self.lists_asked = 0
+        self.list_requests = 0
         self.client_urls: list[str] | None = None  # in the member list; its own by default
         self.members_text: bytes | None = None
         self.lost = asyncio.Event()  # a connection has been closed by the other side
@@ -40,11 +40,11 @@ class FakeMember(Scripted):
 
     async def take(self, seen: Seen, writer: asyncio.StreamWriter) -> None:
         if str(seen) == "GET /members":
-            self.lists_asked += 1
+            self.list_requests += 1
             await self.lister(seen, writer)
         elif str(seen) == "GET /version" and "via" not in seen.headers:
             self.checks += 1
-            await self.life_sign(seen, writer)
+            await self.on_probe(seen, writer)
         else:
             await super().take(seen, writer)
 

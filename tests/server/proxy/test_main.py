@@ -12,7 +12,7 @@ from kvraft.lib.clock import ManualClock
 from kvraft.lib.net.tls import TlsError
 from kvraft.server.bootstrap import proxy_state
 from kvraft.server.proxy.main import ProxyServer
-from tests.server.proxy.fakes import FakeMember, no_fatal, proxying, say_nothing, settings
+from tests.server.proxy.fakes import FakeMember, never_respond, no_fatal, proxying, settings
 from tests.server.transport.authority import Authority
 from tests.support.loops import until
 from tests.support.scripted import breaks
@@ -31,7 +31,7 @@ async def test_members_are_found_through_the_first_peer_that_answers(member, tmp
         async with proxying(tmp_path, gone, member, other) as (_, connect):
             response = await (await connect()).request("GET", "/v2/config/local/proxy")
             assert response.body == b'{"endpoints":["%b"]}\n' % member.url.encode()
-            assert (member.lists_asked, other.lists_asked) == (1, 0)
+            assert (member.list_requests, other.list_requests) == (1, 0)
             assert f'proxy: endpoints found ["{member.url}"]' in lines
             url = "http://127.0.0.1:0"
             assert lines[-1] == f"etcdmain: proxy: listening for client requests on {url}"
@@ -47,7 +47,7 @@ async def test_the_list_is_refreshed_and_kept(member, tmp_path, lines):
         assert len([line for line in lines if "endpoints found" in line]) == 1
         async with FakeMember() as moved:
             member.members_text = b'[{"id":1,"peerURLs":["%b"]}]' % moved.url.encode()
-            await until(lambda: moved.lists_asked > 0)
+            await until(lambda: moved.list_requests > 0)
             assert saved(tmp_path) == (moved.url,)
 
 
@@ -62,8 +62,8 @@ async def test_a_malformed_member_list_counts_as_no_answer(member, tmp_path, tex
 async def test_endpoints_stay_while_no_peer_answers(member, tmp_path, lines):
     async with proxying(tmp_path, member, flags=FAST) as (proxy, _):
         member.members_text = b"nonsense"
-        asked = member.lists_asked
-        await until(lambda: member.lists_asked >= asked + 3)
+        asked = member.list_requests
+        await until(lambda: member.list_requests >= asked + 3)
         assert proxy._director.available() == [member.url]
         complaint = "could not retrieve cluster information from the given urls"
         assert [line for line in lines if complaint in line] == [f"etcdmain: proxy: {complaint}"]
@@ -82,7 +82,7 @@ async def test_without_endpoints_it_listens_and_looks_every_second(member, tmp_p
 
 async def test_a_silent_peer_does_not_keep_it_from_listening(member, tmp_path, monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.FIRST_REFRESH_S", 0.05)
-    member.lister = say_nothing
+    member.lister = never_respond
     async with proxying(tmp_path, member) as (_, connect):
         assert (await (await connect()).request("GET", "/v2/keys/a")).status == 503
 
@@ -110,7 +110,7 @@ async def test_available_again_after_the_failure_wait(tmp_path, lines):
 
 async def test_silent_members_are_asked_last(member, tmp_path):
     async with FakeMember() as stuck:
-        stuck.life_sign = breaks()
+        stuck.on_probe = breaks()
         member.client_urls = [stuck.url, member.url]
         async with proxying(tmp_path, member) as (proxy, _):
             await until(lambda: proxy._director.available() == [member.url, stuck.url])
@@ -150,7 +150,7 @@ async def test_an_address_in_use(member, tmp_path):
 
 
 async def test_stopping_cuts_watches(member, tmp_path, lines):
-    member.act = say_nothing
+    member.act = never_respond
     async with proxying(tmp_path, member) as (proxy, connect):
         client = await connect()
         client.send("GET", "/v2/keys/a?wait=true")

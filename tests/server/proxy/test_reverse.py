@@ -11,7 +11,7 @@ from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.guards import FOREIGN_ORIGIN, READS_ONLY
 from kvraft.server.http.connection import MAX_HEAD_BYTES
 from kvraft.server.proxy.health import MAX_FAILED_PROBES
-from tests.server.proxy.fakes import OK, FakeMember, answer_ok, proxying, say_nothing
+from tests.server.proxy.fakes import OK, FakeMember, never_respond, proxying, respond_ok
 from tests.support.loops import until
 from tests.support.scripted import Close, answer, breaks, sends
 
@@ -277,7 +277,7 @@ async def test_requests_that_are_sent_at_once_are_answered_in_order(member, clie
 
 
 async def test_a_client_that_goes_away_takes_its_request_along(member, client, lines):
-    member.act = say_nothing
+    member.act = never_respond
     client.send("GET", "/v2/keys/a?wait=true")
     await until(lambda: bool(member.seen))
     host, port = client.writer.get_extra_info("sockname")
@@ -324,7 +324,7 @@ async def test_a_half_closed_client_gets_the_rest_unless_it_is_a_watch(tmp_path,
 
 
 @asynccontextmanager
-async def in_order(tmp_path, act=answer_ok, clock=None):
+async def in_order(tmp_path, act=respond_ok, clock=None):
     """Two members, and a client of a proxy that asks the first of them first."""
     async with (
         FakeMember(act) as first,
@@ -422,7 +422,7 @@ async def test_no_endpoint_answers(member, client):
 async def test_reads_time_out_where_that_is_wanted(tmp_path):
     flags = ("--proxy-read-timeout", "50")
     async with (
-        FakeMember(say_nothing) as member,
+        FakeMember(never_respond) as member,
         proxying(tmp_path, member, flags=flags) as (_, connect),
     ):
         assert (await (await connect()).request("GET", "/v2/keys/a")).status == 502
@@ -432,7 +432,7 @@ async def test_reads_time_out_where_that_is_wanted(tmp_path):
 
 
 @asynccontextmanager
-async def stuck_first(tmp_path, script=say_nothing):
+async def stuck_first(tmp_path, script=never_respond):
     """A proxy whose first endpoint no longer shows any sign of life, and whose clock runs."""
     clock = ManualClock()
 
@@ -442,7 +442,7 @@ async def stuck_first(tmp_path, script=say_nothing):
             await asyncio.sleep(0.01)
 
     async with in_order(tmp_path, script, clock) as (stuck, member, client):
-        stuck.life_sign = breaks()
+        stuck.on_probe = breaks()
         running = asyncio.create_task(run_clock())
         try:
             yield stuck, member, client
@@ -487,7 +487,7 @@ async def test_late_answers_are_waited_for(tmp_path):
         writer.write(OK)
 
     async with stuck_first(tmp_path, script) as (slow, member, client):
-        slow.life_sign = answer_ok
+        slow.on_probe = respond_ok
         for method in ("GET", "PUT"):
             assert (await client.request(method, "/v2/keys/a")).status == 200
         assert (len(slow.seen), member.seen) == (2, [])
