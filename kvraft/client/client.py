@@ -6,8 +6,8 @@
             async for event in events:
                 ...
 
-`kvraft.client.errors` lists the exceptions. The table in `kvraft.client.endpoints` tells which
-requests are tried again.
+`kvraft.client.errors` lists the exceptions. The table in `kvraft.client.endpoints` shows which
+requests are retried.
 """
 
 from __future__ import annotations

@@ -77,7 +77,7 @@ class Disposition(Enum):
     """What a response implies about its request."""
 
     FINAL = "final"
-    """A success or a rejection: another endpoint would answer the same."""
+    """A success or a rejection: another endpoint would return the same."""
     NOT_APPLIED = "not applied"
     """This endpoint cannot serve it now, and has certainly done nothing."""
     UNKNOWN = "unknown"

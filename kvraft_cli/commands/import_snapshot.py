@@ -85,7 +85,7 @@ class SnapshotImport:
         return sum(isinstance(item, Key) for item in self._walk())
 
     def run(self, writers: Sequence[Write], show: Show) -> None:
-        """Write all keys, and tell `show` of each directory and key.
+        """Write all keys, and call `show` for each directory and key.
 
         Raises the error of the first failing worker, or LookupFailed for a directory that is not in
         the snapshot; the keys begun before that have ended then.

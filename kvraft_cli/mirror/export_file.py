@@ -11,7 +11,7 @@ a directory before its content. `time` is when the response arrived, in seconds 
 `ttl` are the seconds that were left then, `expiration` the same as the server writes it; both are
 missing where a key stays. Each key is at or below `key`, or one of `hidden`. The digest is that of
 all bytes before the end line. Unknown fields are ignored, unknown numbers of the format are
-refused.
+rejected.
 
 A file that breaks off has no end line, and is rejected as a whole, as is one that says something
 else than was written.

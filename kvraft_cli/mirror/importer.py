@@ -202,7 +202,7 @@ class Importer:
         `problem`: why the outcome of an earlier attempt is unknown.
         """
         key, wanted = missing.key, missing.entry
-        ours = problem is not None  # an unanswered write of ours may have happened
+        ours = problem is not None  # an earlier write of ours may have been applied
         for attempt in range(LOAD_ATTEMPTS):
             if attempt:
                 self.retries += 1

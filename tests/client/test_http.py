@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from kvraft import Client, DidNotHappen, OutcomeUnknown
+from kvraft import Client
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown, ReadFailed
 from tests.client.conftest import InOrder
 from tests.conftest import Run

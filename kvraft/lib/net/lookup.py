@@ -45,7 +45,7 @@ def look_up(host: str, port: int, timeout_s: float | None) -> Addresses:
 
 
 def first_name_server(path: str = RESOLVER_FILE) -> str:
-    """The name server that the system asks first; empty if none is configured."""
+    """The name server that the system queries first; empty if none is configured."""
     try:
         with open(path, encoding="utf-8", errors="replace") as lines:
             for line in lines:

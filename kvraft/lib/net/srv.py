@@ -98,7 +98,7 @@ class _Connected(socket.socket):
 
 
 class _NameServer(dns.nameserver.Do53Nameserver):
-    """A name server that is asked over a connected socket."""
+    """A name server that is queried over a connected socket."""
 
     def query(
         self,
