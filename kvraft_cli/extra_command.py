@@ -129,8 +129,8 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
     """Parse the words and do the work on an event loop; returns the exit code."""
     parser = parser_of(command)
     if command.verbatim:
-        words, behind = _split(parser, words)
-        parser.set_defaults(command=behind)
+        words, command_line = _split(parser, words)
+        parser.set_defaults(command=command_line)
     settings = parser.parse_args(words)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
@@ -147,17 +147,17 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
 def _split(parser: Parser, words: Sequence[str]) -> tuple[Sequence[str], list[bytes]]:
     """The words for the parser, and the command line behind `--`."""
     end = words.index("--") if "--" in words else len(words)
-    behind = [word.encode("utf-8", "surrogateescape") for word in words[end + 1 :]]
-    if not behind and not {"-h", "--help"} & set(words):
+    command_line = [word.encode("utf-8", "surrogateescape") for word in words[end + 1 :]]
+    if not command_line and not {"-h", "--help"} & set(words):
         parser.error("there is no COMMAND: write it behind `--`, as in `lock nightly -- report`")
-    if behind and not shutil.which(behind[0]):
+    if command_line and not shutil.which(command_line[0]):
         name = words[end + 1]
-        if found := shutil.which(behind[0], os.F_OK):
+        if found := shutil.which(command_line[0], os.F_OK):
             parser.error(f"{name!r} is not executable: run `chmod +x {os.fsdecode(found)}`")
-        if "/" in name and os.path.isdir(behind[0]):
+        if "/" in name and os.path.isdir(command_line[0]):
             parser.error(f"{name!r} is a directory: give the path of a program")
         parser.error(f"there is no program {name!r}: install it, or give its path")
-    return words[:end], behind
+    return words[:end], command_line
 
 
 def _end_output(context: Context) -> None:
@@ -312,11 +312,11 @@ def login_at(context: Context, settings: Settings, side: str) -> Login:
 
         password = read_password(f"Password at the {side}: ", context.stdin.buffer, context.stderr)
         given = f"{given}:{password}"
-    usual = context.tls_files()
-    files = (getattr(settings, f"{side}_{kind}_file") for kind in usual._fields)
+    defaults = context.tls_files()
+    files = (getattr(settings, f"{side}_{kind}_file") for kind in defaults._fields)
     return Login(
         split_user(given),
-        TlsFiles(*(file or other for file, other in zip(files, usual, strict=True))),
+        TlsFiles(*(file or other for file, other in zip(files, defaults, strict=True))),
     )
 
 

@@ -102,7 +102,7 @@ class Session:
         self._deadline: float | None = None
         self._credentials = credentials
         self._report = report
-        self._doubtful = False  # whether the endpoints list neither members nor peers
+        self._may_not_be_etcd = False  # whether the endpoints list neither members nor peers
 
     def clone(self) -> Session:
         """The same cluster over connections of its own, for another thread."""
@@ -168,7 +168,11 @@ class Session:
             if response.status // 100 == 5:
                 attempts.append(_server_error(endpoint, response))
                 continue
-            if self._doubtful and response.status == 404 and not response.body.startswith(b"{"):
+            if (
+                self._may_not_be_etcd
+                and response.status == 404
+                and not response.body.startswith(b"{")
+            ):
                 attempts.append(ServerError(NOT_ETCD))
                 continue
             self._in_use = self.endpoints.index(endpoint)
@@ -335,7 +339,7 @@ class Session:
                 responded = True
         if not responded:
             raise command_failure(failed)
-        self._doubtful = True
+        self._may_not_be_etcd = True
         return []
 
 

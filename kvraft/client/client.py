@@ -378,6 +378,6 @@ def _context(
         return client_context(ca_file or "", cert_file or "", key_file or "")
     except TlsError as error:
         # Programs may catch what the ssl module raised here before, and look at its attributes.
-        refused = ssl.SSLError(ssl.SSL_ERROR_SSL, str(error))
-        refused.library, refused.reason = "SSL", str(error)
-        raise refused from None
+        invalid = ssl.SSLError(ssl.SSL_ERROR_SSL, str(error))
+        invalid.library, invalid.reason = "SSL", str(error)
+        raise invalid from None

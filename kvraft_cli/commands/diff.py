@@ -26,7 +26,7 @@ from kvraft_cli.extra_command import (
     shortened,
 )
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.status import find_hidden, left_behind
+from kvraft_cli.mirror.status import find_hidden, omitted_data
 from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ async def run(context: Context, settings: Settings) -> int:
                 argument = "--prefix" if root == settings.prefix else "--hidden"
                 raise CommandFailed(f"{argument}: neither SOURCE nor TARGET has a key {root}")
             read.append((ours, theirs))
-        omitted = [] if settings.quiet else await left_behind(source, target, roots)
+        omitted = [] if settings.quiet else await omitted_data(source, target, roots)
     tolerance_s = float("inf") if settings.ignore_ttl else settings.tolerance
     found = (each for trees in read for each in compare(*trees, tolerance_s))
     count = _show(context, settings, found)

@@ -29,7 +29,7 @@ from kvraft_cli.extra_command import (
 )
 from kvraft_cli.json_stream import NotStreamable
 from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode, in_order, records_of
-from kvraft_cli.mirror.status import find_hidden, left_behind
+from kvraft_cli.mirror.status import find_hidden, omitted_data
 from kvraft_cli.mirror.store_io import RecordListing
 from kvraft_cli.mirror.tree import REPLACEMENT
 from kvraft_cli.terminal import Progress
@@ -69,7 +69,7 @@ async def run(context: Context, settings: Settings) -> int:
             if not settings.no_auto_hidden:
                 settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))
             head, records = await _read(client, settings, progress)
-            omitted = await left_behind(client, None, (settings.key, *settings.hidden))
+            omitted = await omitted_data(client, None, (settings.key, *settings.hidden))
         lines = encode(head, _counted(records, progress))
         if output.is_stdout and context.stdout.isatty():
             progress.close()  # the bar would cover the first line

@@ -68,26 +68,26 @@ def _round(context: Context, members: Sequence[MemberRecord]) -> bool:
 
 def _check(context: Context, member: MemberRecord) -> bool:
     """Print the health of one member, or why it is unknown. Returns whether it is healthy."""
-    say = context.stdout.write
+    write = context.stdout.write
     failures: list[Exception] = []
     for url in _urls(context, member, failures):
         try:
             response = _request(context, f"{url}/health")
             healthy = is_healthy(document_of(response))
         except (RequestError, ValueError) as error:
-            say(f"failed to check the health of member {member.id} on {url}: {error}\n")
+            write(f"failed to check the health of member {member.id} on {url}: {error}\n")
             failures.append(error)
             continue
         word = "healthy" if healthy else "unhealthy"
-        say(f"member {member.id} is {word}: got {word} result from {url}\n")
+        write(f"member {member.id} is {word}: got {word} result from {url}\n")
         if reason := "" if healthy else health_reason(response.body):
-            say(f"member {member.id} takes no writes: {one_line(reason)}\n")
+            write(f"member {member.id} takes no writes: {one_line(reason)}\n")
         return healthy
     if member.client_urls:
         urls = " ".join(member.client_urls)
-        say(f"member {member.id} is unreachable: [{urls}] are all unreachable\n")
+        write(f"member {member.id} is unreachable: [{urls}] are all unreachable\n")
     else:
-        say(f"member {member.id} is unreachable: no available published client urls\n")
+        write(f"member {member.id} is unreachable: no available published client urls\n")
     return False
 
 

@@ -101,15 +101,15 @@ async def run(context: Context, settings: Settings) -> int:
     head, wanted, expired = _load(settings, context.stdin.buffer)
     roots = _roots(head, settings, wanted)
     async with connect(context) as client:
-        there = await _read_existing(client, roots, wanted)
+        existing = await _read_existing(client, roots, wanted)
         # the keys that have another value on the server
         others = [
-            key for key, entry in wanted.items() if there.get(key, entry.value) != entry.value
+            key for key, entry in wanted.items() if existing.get(key, entry.value) != entry.value
         ]
-        _check_conflicts(settings, there, others)
-        count = sum(1 for _ in _missing_keys(settings, wanted, there))
+        _check_conflicts(settings, existing, others)
+        count = sum(1 for _ in _missing_keys(settings, wanted, existing))
         if settings.dry_run:
-            _show_plan(context, settings, wanted, there)
+            _show_plan(context, settings, wanted, existing)
             print_line(context.stdout, f"dry run: {plural(count, 'key')} would be written")
             return 0
         async with bulk_writer_of(client, login(context)) as bulk_writer:
@@ -117,7 +117,7 @@ async def run(context: Context, settings: Settings) -> int:
             try:
                 with contextlib.closing(Progress(context, settings.quiet)) as progress:
                     await importer.run(
-                        _missing_keys(settings, wanted, there),
+                        _missing_keys(settings, wanted, existing),
                         settings.concurrency,
                         lambda done: progress("importing", done, count),
                     )
@@ -131,9 +131,9 @@ async def run(context: Context, settings: Settings) -> int:
                 _report_interruption(context, importer, count)
                 print_line(context.stderr, f"kvraftctl import-json: {explain(first)}")
                 return DIFFERENT
-        already = len(there) - len(others)
-        there = await _read_existing(client, roots, wanted)
-    lost = _lost(importer, _missing_keys(settings, wanted, there))
+        already = len(existing) - len(others)
+        existing = await _read_existing(client, roots, wanted)
+    lost = _lost(importer, _missing_keys(settings, wanted, existing))
     kept = len(others) if settings.if_absent else 0
     return _report(context, settings, importer, already, kept, expired, lost)
 
@@ -194,17 +194,17 @@ def _converted(first: bytes, file: IO[bytes], encoding: str) -> Iterator[bytes]:
 
 
 async def _read_existing(client: Client, roots: Sequence[str], wanted: Tree) -> ExistingKeys:
-    there: ExistingKeys = {}
+    existing: ExistingKeys = {}
 
     def take(entries: Iterable[tuple[str, Entry]]) -> None:
         for key, entry in entries:
             if (ours := wanted.get(key)) is not None:
                 # Equal values are kept once.
-                there[key] = ours.value if entry.value == ours.value else entry.value
+                existing[key] = ours.value if entry.value == ours.value else entry.value
 
     for root in roots:
         await store_io.scan(client, root, time.monotonic, lambda: take)
-    return there
+    return existing
 
 
 def _roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
@@ -220,7 +220,7 @@ def _roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
     return roots
 
 
-def _check_conflicts(settings: Settings, there: ExistingKeys, others: Sequence[str]) -> None:
+def _check_conflicts(settings: Settings, existing: ExistingKeys, others: Sequence[str]) -> None:
     """Raise CommandFailed if wanted keys have other values that may not be replaced."""
     if not others or settings.if_absent:
         return
@@ -230,7 +230,7 @@ def _check_conflicts(settings: Settings, there: ExistingKeys, others: Sequence[s
             f"{others[0]} is the first; say --overwrite to replace, or --if-absent to keep "
             "what is there (nothing was written)"
         )
-    full = next((key for key in others if there[key] is None), None)
+    full = next((key for key in others if existing[key] is None), None)
     if full is not None:
         raise CommandFailed(
             f"--overwrite: {full} is a directory at the server and a file in the export; "
@@ -238,12 +238,12 @@ def _check_conflicts(settings: Settings, there: ExistingKeys, others: Sequence[s
         )
 
 
-def _missing_keys(settings: Settings, wanted: Tree, there: ExistingKeys) -> Iterator[MissingKey]:
+def _missing_keys(settings: Settings, wanted: Tree, existing: ExistingKeys) -> Iterator[MissingKey]:
     """The keys to write; with --if-absent none that the server holds otherwise, or below that."""
     kept: set[str] = set()
     for key, entry in wanted.items():
-        other = key in there
-        if other and there[key] == entry.value:
+        other = key in existing
+        if other and existing[key] == entry.value:
             continue
         if settings.if_absent and other:
             kept.add(key)
@@ -251,9 +251,9 @@ def _missing_keys(settings: Settings, wanted: Tree, there: ExistingKeys) -> Iter
             yield MissingKey(key, entry, other)
 
 
-def _show_plan(context: Context, settings: Settings, wanted: Tree, there: ExistingKeys) -> None:
+def _show_plan(context: Context, settings: Settings, wanted: Tree, existing: ExistingKeys) -> None:
     for verb, other in (("replace", True), ("create", False)):
-        for missing in _missing_keys(settings, wanted, there):
+        for missing in _missing_keys(settings, wanted, existing):
             if missing.other is other:
                 context.stdout.write(f"{verb} {missing.key} {shortened(missing.entry.value)}\n")
 
@@ -288,7 +288,7 @@ def _report(
 ) -> int:
     parts = [f"{plural(importer.written, 'key')} written"]
     for count, text in (
-        (already + importer.there, "there already"),
+        (already + importer.existing, "there already"),
         (kept, "left alone"),
         (expired, "expired since the export"),
         (len(importer.skipped), "changed by somebody else meanwhile"),

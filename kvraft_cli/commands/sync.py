@@ -38,7 +38,7 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
-from kvraft_cli.mirror.status import DIFFERENCE, WELL_KNOWN, find_hidden, left_behind, undetectable
+from kvraft_cli.mirror.status import DIFFERENCE, WELL_KNOWN, find_hidden, omitted_data, undetectable
 from kvraft_cli.mirror.tree import Difference, DifferenceKind
 
 if TYPE_CHECKING:
@@ -152,7 +152,7 @@ async def run(context: Context, settings: Settings) -> int:
             raise CommandFailed(f"--prefix: neither SOURCE nor TARGET has a key {settings.prefix}")
         _show_survey(context, mirror, found)
         if settings.dry_run:
-            omitted = await left_behind(source, target, roots)
+            omitted = await omitted_data(source, target, roots)
             for text in omitted + await undetectable(source, settings.prefix):
                 print_line(context.stdout, f"not copied: {text}")
             _show_plan(context, settings, found)
@@ -306,7 +306,7 @@ class _SyncRun:
             async with asyncio.timeout(FINISH_S if self._wanted_end.is_set() else None):
                 found = await self._settle()
                 before = mirror.status.source_index
-                omitted = await left_behind(self._source, self._target, mirror.roots)
+                omitted = await omitted_data(self._source, self._target, mirror.roots)
                 after = await mirror.source_index()
                 await mirror.drained()  # a key may have expired at the source just now
                 identical, lines = mirror.status.verdict(found, before, after, not omitted)

@@ -61,8 +61,8 @@ _DOCUMENTS: Final = (
     "/v2/stats/observers",
     "/health",
 )
-_USUAL: Final = ("follower", "candidate", "observer", "observers")
-_STYLES: Final = {"leader": "bold", **dict.fromkeys(_USUAL, "")}
+_UNSTYLED_STATES: Final = ("follower", "candidate", "observer", "observers")
+_STYLES: Final = {"leader": "bold", **dict.fromkeys(_UNSTYLED_STATES, "")}
 _OTHER_LINES: Final = 5  # the summary, the head of the table, how to quit, and two empty ones
 
 

@@ -117,7 +117,7 @@ class Mirror:
             delete_extra=settings.delete_extra,
             grace_s=settings.grace_s,
         )
-        self._there: Tree = {}  # the target's initial tree, until the first steps are made
+        self._initial_target: Tree = {}  # the target's initial tree, until the first steps are made
         self._surveyed: tuple[Tree, int, Tree] | None = None  # the source, its index, the target
         self._tasks: list[asyncio.Task[None]] = []
         self._reading = asyncio.Lock()  # one tree of the source at a time: they must not overtake
@@ -145,8 +145,10 @@ class Mirror:
             self._writer.grace_s = 0.0
         if live or len(self._roots) > 1:
             surveyed = None
-        self._there = surveyed[2] if surveyed else (await self._read_all(self._target, {}))[0]
-        for key, entry in self._there.items():
+        self._initial_target = (
+            surveyed[2] if surveyed else (await self._read_all(self._target, {}))[0]
+        )
+        for key, entry in self._initial_target.items():
             if entry.expires_at is not None:
                 self._writer.given[key] = entry.expires_at
         self._last_event = self._clock()
@@ -163,7 +165,7 @@ class Mirror:
             self._start(self._writer.work())
         if live:
             await self._until(lambda: all(root.adopted for root in self._roots))
-        self._there = {}
+        self._initial_target = {}
         if live:
             self._start(self._poll_ttls())
             self._start(self._check_periodically())
@@ -254,7 +256,7 @@ class Mirror:
     # --- the source ---------------------------------------------------------------------
 
     async def _follow(self, root: _Root) -> None:
-        tree, index = await self._read(self._source, root.key, self._there)
+        tree, index = await self._read(self._source, root.key, self._initial_target)
         self._adopt_first(root, tree, index)
         del tree
         watch = self._source.watch(root.key, recursive=True, after_index=index)
@@ -282,11 +284,11 @@ class Mirror:
         root.model = Model(root.key, tree)
         root.index = index
         root.adopted = True
-        there = self._part_of(self._there, root.model)
+        existing = self._part_of(self._initial_target, root.model)
         if self._settings.delete_extra:
-            self._add(removals_between(there, tree))
-        self._add(writes_between(there, tree, NEVER))
-        self._add(self._wrong_ttls(there, None))
+            self._add(removals_between(existing, tree))
+        self._add(writes_between(existing, tree, NEVER))
+        self._add(self._wrong_ttls(existing, None))
 
     def _resync(self, root: _Root, item: Resync, now: float) -> None:
         self.status.resyncs += 1
@@ -419,8 +421,8 @@ class Mirror:
         found: list[Difference] = []
         extra = 0
         for root in self._roots:
-            there = self._part_of(target, root.model)
-            for difference in compare(root.model.entries, there, NEVER):
+            existing = self._part_of(target, root.model)
+            for difference in compare(root.model.entries, existing, NEVER):
                 if difference.kind is DifferenceKind.TTL or difference.key in touched:
                     continue
                 if difference.kind is DifferenceKind.EXTRA:

@@ -139,7 +139,7 @@ class Importer:
         self, server: KeyOperations, bulk_writer: BulkWriter | None, clock: Callable[[], float]
     ) -> None:
         self.written = 0
-        self.there = 0  # another client had written the same meanwhile
+        self.existing = 0  # another client had written the same meanwhile
         self.skipped: list[str] = []  # another client had written something else
         self.retries = 0
         self._server = server
@@ -219,7 +219,7 @@ class Importer:
                 found = await self._read_existing(key)
                 if found is not None and found.value == wanted.value:
                     self.written += ours
-                    self.there += not ours
+                    self.existing += not ours
                     return
                 if isinstance(problem, KeyExists) and found is not None:
                     self.skipped.append(key)

@@ -136,7 +136,7 @@ async def _lookup(client: Client, key: str) -> KeyNode | None:
         return None
 
 
-async def left_behind(source: Client, target: Client | None, roots: Sequence[str]) -> list[str]:
+async def omitted_data(source: Client, target: Client | None, roots: Sequence[str]) -> list[str]:
     """What a copy of these roots omits, as far as the source shows it; each with its fix.
 
     A copy of one directory is not expected to include the rest of the cluster.
@@ -145,11 +145,11 @@ async def left_behind(source: Client, target: Client | None, roots: Sequence[str
     if hidden := await find_hidden(source, roots):
         found.append(f"the hidden keys {_names(hidden)}; add --hidden KEY")
     if "/" in roots:
-        found += await _auth_left_behind(source, target)
+        found += await _omitted_auth(source, target)
     return found
 
 
-async def _auth_left_behind(source: Client, target: Client | None) -> list[str]:
+async def _omitted_auth(source: Client, target: Client | None) -> list[str]:
     found = []
     try:
         if await source.auth.is_enabled() and not (target and await target.auth.is_enabled()):

@@ -54,7 +54,7 @@ class Transport:
         self._tls = tls
         self._connect_timeout_s = connect_timeout_s
         self._dial_instead = dial
-        self._kept: dict[tuple[str, str], Connection] = {}
+        self._connections: dict[tuple[str, str], Connection] = {}
         self._found: dict[tuple[str, int], tuple[Sequence[AddrInfoType], float]] = {}
         self._looked_up_s = 0.0
 
@@ -70,8 +70,8 @@ class Transport:
         return time.monotonic() - self._looked_up_s
 
     def close(self) -> None:
-        while self._kept:
-            self._kept.popitem()[1].close()
+        while self._connections:
+            self._connections.popitem()[1].close()
 
     def exchange(
         self,
@@ -94,7 +94,7 @@ class Transport:
             raise DeadlineExceeded
         header_deadline = None
         try:
-            connection = self._kept_to(url)
+            connection = self._take_connection(url)
             if connection is None and self._dial_instead is None:
                 self._look_up(url.address)
             if header_timeout_s is not None:
@@ -130,7 +130,7 @@ class Transport:
             text = str(error)
             raise TransportError(text, dialing=text.startswith("dial "), unsent=unsent) from None
         if connection.response.keep_alive:
-            self._kept[url.scheme, url.host] = connection
+            self._connections[url.scheme, url.host] = connection
         else:
             connection.close()
         return response
@@ -138,8 +138,8 @@ class Transport:
     def _left_s(self, moment: float | None) -> float | None:
         return None if moment is None else max(moment - self.now_s(), 0.001)
 
-    def _kept_to(self, url: Url) -> Connection | None:
-        connection = self._kept.pop((url.scheme, url.host), None)
+    def _take_connection(self, url: Url) -> Connection | None:
+        connection = self._connections.pop((url.scheme, url.host), None)
         if connection is not None and connection.is_stale():
             connection.close()
             return None

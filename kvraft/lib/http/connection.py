@@ -219,10 +219,10 @@ class Connection(asyncio.Protocol):
         self._since_s = self._loop.time()
         self._repeatable = b""
         if self._fresh and not self._head_only:
-            usual = _COMMON_RESPONSE(data)
-            if usual is not None:
-                status, kind, indices, date, length, size = usual.groups()
-                end = usual.end()
+            common = _COMMON_RESPONSE(data)
+            if common is not None:
+                status, kind, indices, date, length, size = common.groups()
+                end = common.end()
                 if len(data) == end + int(size):
                     self._handler = None
                     self._used = True

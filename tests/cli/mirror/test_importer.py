@@ -63,5 +63,5 @@ async def test_unknown_outcomes_are_looked_at_and_counted_once(monkeypatch):
         await importer.run(missing, 4, lambda done: None)
         assert len((await server.get("/d")).node.nodes) == 40
     assert importer.written == 41
-    assert importer.there == 0
+    assert importer.existing == 0
     assert importer.retries > 0
