@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
-from kvraft.core.store.store import Restorer
+from kvraft.core.store.codec import Restorer
+from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull
 
 if TYPE_CHECKING:
@@ -151,7 +152,7 @@ class Receiver:
         if self._failed:
             return
         member = self._member
-        store = self._restorer.finish()
+        store = Store(self._restorer.finish())
         member.replica.receive_snapshot(self._message, store)
         self._ended(True)
 
