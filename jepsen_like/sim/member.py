@@ -244,7 +244,7 @@ class Member(Process):
                 raise Killed
 
     def accepting(self) -> bool:
-        return self.replica.accepting()
+        return self.replica.readiness.accepting()
 
     def serve(self) -> None:
         """Check, before a client is served, that the member has applied all that it knew to be
