@@ -128,8 +128,8 @@ def _serve(server: socket.socket) -> None:
 
 
 def _respond(query: dns.message.Message) -> dns.message.Message:
-    answer = dns.message.make_response(query)
-    answer.flags |= dns.flags.RA
+    response = dns.message.make_response(query)
+    response.flags |= dns.flags.RA
     (question,) = query.question
     name = question.name.to_text(omit_final_dot=True).lower()
     services = {f"_{kind}._tcp.etcd.{DOMAIN}": port for kind, port in _SERVICES}
@@ -139,11 +139,11 @@ def _respond(query: dns.message.Message) -> dns.message.Message:
     elif name in HOSTS and question.rdtype == dns.rdatatype.A:
         records = [address(HOSTS.index(name))]
     elif name not in (*HOSTS, *services):
-        answer.set_rcode(dns.rcode.NXDOMAIN)
+        response.set_rcode(dns.rcode.NXDOMAIN)
     if records:
         kind = dns.rdatatype.to_text(question.rdtype)
-        answer.answer.append(dns.rrset.from_text(question.name, 60, "IN", kind, *records))
-    return answer
+        response.answer.append(dns.rrset.from_text(question.name, 60, "IN", kind, *records))
+    return response
 
 
 _SERVICES: Final = (("etcd-server", PEER_PORT), ("etcd-client", CLIENT_PORT))

@@ -1,4 +1,4 @@
-"""Very many connections at once, here a few to a server of the test's own."""
+"""`ConnectionGroup` and `Writer`, against a server of the test's own."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def serving(handler: Handler) -> AsyncIterator[tuple[str, int]]:
         try:
             await handler(reader, writer)
         except ConnectionError:
-            pass  # the crowd breaks off
+            pass  # the group aborts its connections
         finally:
             writer.close()
             with suppress(ConnectionError):

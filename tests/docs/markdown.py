@@ -1,7 +1,7 @@
-"""The blocks of a page: what is typed, what it prints, and how the page wants them to be run.
+"""Parses the blocks of a page, and compares the output that they show with real output.
 
-Knows Markdown's fences and indented blocks only, and nothing of running. What a reader need not see
-stands in a comment on the lines above a block:
+Only fenced and indented blocks are recognized. Instructions for the runner, which readers need not
+see, are comments above a block:
 
     <!-- not run: REASON -->      it cannot run here
     <!-- file: NAME -->           it is not run but saved, for later blocks to use
@@ -183,6 +183,11 @@ def plain(line: str) -> str:
 
 
 def same(expected: list[str], actual: list[str]) -> bool:
+    """Whether the output matches the page.
+
+    Ids, times and indices differ in each run, so they match any other of their kind. Within a line
+    `...` matches anything; alone on a line it matches any number of lines.
+    """
     if not expected:
         return not actual
     if expected[0].strip() == _ANY:

@@ -1,4 +1,8 @@
-"""The cluster that pages are run against, and how it becomes empty again between two pages."""
+"""The cluster that pages run against, its reset between two pages, and the mapping of ports.
+
+Pages use port 2379, as readers would. A test machine may have something else there, and runs
+several pages at once, so each documented port is mapped to a free one while a page runs.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +15,10 @@ from typing import Final, Self
 
 from jepsen_like.cluster.members import KVRAFT, call, free_ports, wait_until
 
+CLIENT_PORTS: Final = (2379, 22379, 32379)  # the defaults of `kvraft dev`
+REQUEST_TIMEOUT_S: Final = 5.0
+STOP_TIMEOUT_S: Final = 10.0
+_PORT: Final = re.compile(r"^  m\d  http://127\.0\.0\.1:(\d+)", re.MULTILINE)
 _ADDRESS: Final = re.compile(
     r"((?:\b127\.0\.0\.1|\blocalhost|\b0\.0\.0\.0):|\bport=|--client-port )(\d{4,5})\b"
 )
@@ -53,13 +61,6 @@ class Ports:
     def url(self, port: int) -> str:
         """The URL of a documented port as it is run."""
         return self.to_real(f"http://127.0.0.1:{port}")
-
-
-# The usual ports of `kvraft dev`.
-CLIENT_PORTS: Final = (2379, 22379, 32379)
-REQUEST_TIMEOUT_S: Final = 5.0
-STOP_TIMEOUT_S: Final = 10.0
-_PORT: Final = re.compile(r"^  m\d  http://127\.0\.0\.1:(\d+)", re.MULTILINE)
 
 
 def watchers_at(url: str) -> int:

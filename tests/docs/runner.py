@@ -1,4 +1,4 @@
-"""Runs all blocks of a page in order and says where it shows something else than happens."""
+"""Runs all blocks of a page in order, and reports where the real output differs."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""A terminal for a page's commands: one bash, so that variables, folders and jobs stay.
+"""Runs a page's commands: `Shell` is one bash that keeps variables, directories and jobs.
 
-Each command has a screen of its own, to which all that it leaves in the background goes on writing:
-such output is told apart from that of later commands, however late it comes. Standard output and
-standard error go to that one screen. Each command's end is reported on a channel of its own, so
-that nothing a program prints can be taken for it.
+Each command has its own `Screen` for stdout and stderr. Its background jobs keep writing there, so
+their output is never mistaken for that of later commands. A command's exit is reported on a
+separate channel, so no output can be mistaken for it. Servers run on a `Terminal`, where they
+behave as they do for a reader: `kvraft dev` accepts commands there.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ done
 # The size of a screen that is not read for a while.
 _SCREEN_BYTES: Final = 1 << 18
 _READ_BYTES: Final = 65536
+STOP_TIMEOUT_S: Final = 3.0
 
 
 class ShellError(Exception):
@@ -87,7 +88,7 @@ class Screen:
 
 
 class Shell:
-    """A bash in a folder, in a process group of its own."""
+    """A bash in a directory, in a process group of its own."""
 
     def __init__(self, directory: Path, environment: Mapping[str, str]) -> None:
         command_end, self._commands = os.pipe()
@@ -159,10 +160,6 @@ class Shell:
             os.close(descriptor)
         for screen in self._screens:
             screen.close()
-
-
-STOP_TIMEOUT_S: Final = 3.0
-_READ_BYTES: Final = 65536
 
 
 class Terminal:

@@ -1,4 +1,4 @@
-"""The manual's crontab works as its user, in the folder that its page makes."""
+"""The manual's crontab works as its user, in the directory that its page creates."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Every example of the manual is run, and does what its page shows.
+"""The manual: its examples do what they show, its links work, and it builds without warnings.
 
-`python -m tests.docs` does the same with figures; with `--update` it renews what pages show.
+`python -m tests.docs` runs the examples with statistics; `--update` rewrites their output.
 """
 
 from __future__ import annotations

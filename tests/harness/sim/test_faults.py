@@ -1,4 +1,4 @@
-"""Each fault is injected when it is asked for, and has its effect; the run goes on to pass."""
+"""Each fault has its intended effect, and the run still passes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What counts as promised, and when it may be told to others."""
+"""Which frames may be sent, given the durable state."""
 
 from __future__ import annotations
 

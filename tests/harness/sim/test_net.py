@@ -1,4 +1,4 @@
-"""The network loses, doubles, cuts and clogs as it is told, and keeps order otherwise."""
+"""The network loses, duplicates, cuts and clogs on demand, and otherwise keeps the order."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Runs that once found a bug in production code.
 
-Their shapes are written out, so that they do not change with what seeds draw. A change of what
-happens inside makes other runs of them; the test of the part concerned keeps the bug itself out.
+Their configs are written out, so that they do not depend on what seeds draw. Internal changes still
+alter these runs; the unit test of the affected part is what keeps each bug out.
 """
 
 from __future__ import annotations

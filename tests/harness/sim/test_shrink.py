@@ -1,4 +1,4 @@
-"""Shrinking: planted bugs come down to a few lines that show them, the same ones each time."""
+"""Shrinking reduces injected bugs to a few actions, deterministically."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A run as text and as a page: complete, filtered as asked for, and nothing but data in it."""
+"""Recording does not change a run, and its text and page are complete and safely escaped."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Hostile clients by the thousand: the members keep their leader, their memory and their manners.
+"""Thousands of hostile clients: members keep their leader, limit their memory and stay available.
 
-The attackers run in the test's own process, on the same processors as the members, so latencies
-are printed rather than judged; elections, memory and survival are judged.
+The clients run in the test's process, on the same CPUs as the members, so latencies are only
+printed. Elections, memory and survival are checked.
 """
 
 from __future__ import annotations

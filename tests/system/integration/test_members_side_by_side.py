@@ -1,8 +1,8 @@
-"""A real etcd and kvraft, asked the same random things about members, give the same answers.
+"""A real etcd and kvraft give the same responses to the same random requests about members.
 
-Debian's etcd is a later version than the reference, so what is known to differ is not asked for
-or not compared: `unix` URLs, parameters of a Content-Type, the texts of JSON errors. Each cluster
-has three members that run, and never more than two that do not, so that it keeps its quorum.
+Debian's etcd is newer than the reference, so known differences are not requested or not compared:
+`unix` URLs, parameters of a Content-Type, the texts of JSON errors. Each cluster has three running
+members and at most two unstarted ones, so that it keeps its quorum.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Moving from a real etcd to kvraft while programs write: `make migrate` in short."""
+"""Moving from a real etcd to kvraft while programs write: a short `migrate` run."""
 
 from __future__ import annotations
 

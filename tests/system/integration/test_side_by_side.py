@@ -1,8 +1,7 @@
-"""A real etcd and kvraft, given the same random writes and reads, give the same answers.
+"""A real etcd and kvraft give the same responses to the same random writes and reads.
 
-The recorded cases pin down what somebody thought of; this looks for what nobody did. Debian's
-etcd is a later version than the reference, so what is known to differ between the two
-(etcd-2.3.8.md, section 14) is not asked for here.
+The recorded cases cover what their authors thought of; this test looks for the rest. Debian's etcd
+is newer than the reference, so known differences (etcd-2.3.8.md, section 14) are not requested.
 """
 
 from __future__ import annotations

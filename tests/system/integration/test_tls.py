@@ -1,4 +1,4 @@
-"""Members with TLS as processes: they find each other, turn strangers away, renew certificates."""
+"""Member processes with TLS: peers connect, unknown clients are rejected, certificates reload."""
 
 from __future__ import annotations
 

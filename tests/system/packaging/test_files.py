@@ -1,6 +1,6 @@
-"""The files for operators say what is so: settings exist, paths exist, metrics exist.
+"""The files for operators name only settings, paths and metrics that exist.
 
-The programs these files are made for are not needed; where systemd is installed it is asked, too.
+The programs that read these files are not needed; where systemd is installed, it checks the units.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""One command line on one server: run, and told without what must differ between two servers.
+"""Runs one command line against one cluster, and normalizes its output for comparison.
 
-Ids, ports, moments and paths are replaced by placeholders; indices are counted from where the
-server was when the first command came, so that each one that a command consumes shows.
+Ids, ports, times and paths are replaced by placeholders. Indices are counted from the index at the
+first command, so that each index that a command consumes is visible.
 """
 
 from __future__ import annotations

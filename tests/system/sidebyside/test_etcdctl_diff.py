@@ -1,6 +1,4 @@
-"""Debian's etcdctl against kvraft and against a real etcd: same command lines, same answers.
-
-    make etcdctl-diff
+"""Debian's etcdctl against kvraft and against a real etcd: same command lines, same output.
 
 Runs the command lines of `scripts.py` on fresh clusters of both kinds and compares exit code,
 stdout and stderr, with ids, ports and times replaced and indices counted from the start.
