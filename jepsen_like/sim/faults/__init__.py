@@ -11,24 +11,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from jepsen_like.sim.faults import clocks, disks, logs, network, observers, processes
+from jepsen_like.sim.faults import disks, network, observers, processes
 
 if TYPE_CHECKING:
     from jepsen_like.sim.faults.chooser import FaultChooser
 
-DRAWS: dict[str, Callable[[FaultChooser], None]] = {
-    **processes.DRAWS,
-    **network.DRAWS,
-    **disks.DRAWS,
-    **clocks.DRAWS,
-    **logs.DRAWS,
-    **observers.DRAWS,
-}
-ACTIONS: dict[str, Callable[..., None]] = {
-    **processes.ACTIONS,
-    **network.ACTIONS,
-    **disks.ACTIONS,
-    **clocks.ACTIONS,
-    **logs.ACTIONS,
-    **observers.ACTIONS,
-}
+DRAWS: dict[str, Callable[[FaultChooser], None]] = (
+    processes.DRAWS | network.DRAWS | disks.DRAWS | observers.DRAWS
+)
+ACTIONS: dict[str, Callable[..., None]] = (
+    processes.ACTIONS | network.ACTIONS | disks.ACTIONS | observers.ACTIONS
+)

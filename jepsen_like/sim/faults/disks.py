@@ -1,5 +1,7 @@
 """Disk faults: slow or full disks, failed syncs, flipped bits, old or empty data directories.
 
+Snapshots at bad moments and consistency checks of the stored data are also here.
+
 At most a minority of the disks is corrupted in a run, and a corrupted member that refuses to start
 returns only as a new member: the cluster does not guarantee to survive more.
 """
@@ -73,6 +75,26 @@ def old_disk(cluster: Cluster, *, member: int, ms: int) -> None:
         cluster.restart_later(victim, ms)
 
 
+def snapshot(cluster: Cluster, *, members: list[int]) -> None:
+    """These members take a snapshot now, however little has changed since the last one."""
+    for number in members:
+        member = cluster.members.get(number)
+        if member is not None:
+            member.deliver(member.incarnation, member.take_snapshot_now)
+
+
+def check(cluster: Cluster, *, number: int) -> None:
+    """The leader has all members compare their data at one entry of the log."""
+    leader = cluster.leader()
+    if leader is not None:
+        replica = leader.replica
+
+        def propose() -> None:
+            replica.propose_check(number)
+
+        leader.deliver(leader.incarnation, propose)
+
+
 ACTIONS: dict[str, Callable[..., None]] = {
     "slow disk": slow_disk,
     "heal slow disk": slow_disk,
@@ -83,6 +105,8 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "empty disk": empty_disk,
     "copy disk": copy_disk,  # this and the next: only in the scenarios of tests and mutants
     "old disk": old_disk,
+    "snapshot": snapshot,
+    "check": check,
 }
 
 # --- random draws --------------------------------------------------------------------------
@@ -139,10 +163,23 @@ def _draw_empty_disk(chooser: FaultChooser) -> None:
         chooser.later(5000, "add member", ask=target, urls=[f"http://again{member.number}:2380"])
 
 
+def _draw_two_snapshots(chooser: FaultChooser) -> None:
+    """Shortly after each other, with a member cut off before them that needs one."""
+    rng, members = chooser.rng, chooser.numbers()
+    for ms in (0, rng.choice((5, 30, 200))):
+        chooser.later(ms, "snapshot", members=members)
+
+
+def _draw_check(chooser: FaultChooser) -> None:
+    chooser.act("check", number=chooser.chance())
+
+
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "slow disk": _draw_slow_disk,
     "full disk": _draw_full_disk,
     "failed sync": _draw_failed_sync,
     "bit flip": _draw_bit_flip,
     "empty disk": _draw_empty_disk,
+    "two snapshots": _draw_two_snapshots,
+    "check": _draw_check,
 }

@@ -1,4 +1,4 @@
-"""Network faults: cut, slow, clogged or lossy links, and clients that cannot get through."""
+"""Network faults: cut, slow, clogged or lossy links, blocked clients, and foreign peers."""
 
 from __future__ import annotations
 
@@ -6,10 +6,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
+from jepsen_like.sim.recovery import CLUSTER_ID
+from kvraft.core.raft.message import Vote
+from kvraft.server.transport.handshake import Hello, rejection_of
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.faults.chooser import FaultChooser
+    from jepsen_like.sim.member import Member
 
 # --- actions -------------------------------------------------------------------------------
 
@@ -67,6 +71,25 @@ def let_clients_in(cluster: Cluster, *, members: list[int]) -> None:
 
 CUTS = ("partition", "isolate leader", "one way", "bridge", "long absence")
 
+
+def stranger(cluster: Cluster, *, member: int, sender: int, foreign: bool, terms: int) -> None:
+    """A removed member, or one of another cluster, connects and requests votes in a high term."""
+    called = cluster.members.get(member)
+    if called is not None:
+        called.deliver(called.incarnation, lambda: _stranger_calls(called, sender, foreign, terms))
+
+
+def _stranger_calls(member: Member, sender: int, foreign: bool, terms: int) -> None:
+    hello = Hello(CLUSTER_ID + 1 if foreign else CLUSTER_ID, sender, member.number)
+    rejection = rejection_of(hello, CLUSTER_ID, member.number, member.replica.may_report_removal)
+    if rejection is not None:
+        member.world.faults[f"stranger refused: {rejection[1].partition(' (')[0]}"] += 1
+        return
+    # This member does not know for certain yet that it was removed.
+    term = member.replica.core.term + terms
+    member.replica.receive(Vote(member.number, sender, term, 0, 0, False, 0, 0))
+
+
 ACTIONS: dict[str, Callable[..., None]] = {
     **dict.fromkeys(CUTS, cut),
     **{f"heal {name}": heal for name in CUTS},
@@ -82,6 +105,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "heal delay": no_delay,
     "cut off clients": cut_off_clients,
     "heal cut off clients": let_clients_in,
+    "stranger": stranger,
 }
 
 # --- random draws --------------------------------------------------------------------------
@@ -185,6 +209,16 @@ def _draw_cut_off_clients(chooser: FaultChooser) -> None:
     chooser.later(chooser.rng.choice((300, 1000, 3000)), "heal cut off clients", members=members)
 
 
+def _draw_stranger(chooser: FaultChooser) -> None:
+    rng = chooser.rng
+    removed = sorted(chooser.cluster.agreed.removed)
+    foreign = not removed or rng.random() < 0.5
+    sender = rng.choice(chooser.numbers() if foreign else removed)
+    for number in chooser.numbers():
+        if number != sender:
+            chooser.act("stranger", member=number, sender=sender, foreign=foreign, terms=1000)
+
+
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "partition": _draw_partition,
     "isolate leader": _draw_isolate_leader,
@@ -198,4 +232,5 @@ DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "slow link": _draw_slow_link,
     "delay": _draw_delay,
     "cut off clients": _draw_cut_off_clients,
+    "stranger": _draw_stranger,
 }

@@ -1,15 +1,22 @@
-"""Process faults: pauses, kills and power cuts, at any step or disk call, also during recovery."""
+"""Process and machine faults: pauses, kills, power cuts, and clocks that jump or drift.
+
+Kills and power cuts can happen at any step or disk call, also during recovery.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from jepsen_like.base import SECOND_NS
 from jepsen_like.sim.disk import MODES
+from jepsen_like.sim.world import MAX_DRIFT_PPM
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.faults.chooser import FaultChooser
+
+HOUR_S = 3600
 
 # --- actions -------------------------------------------------------------------------------
 
@@ -70,6 +77,19 @@ def resume(cluster: Cluster, *, member: int) -> None:
         victim.resume()
 
 
+def wall_jump(cluster: Cluster, *, member: int, seconds: int) -> None:
+    victim = cluster.members.get(member)
+    if victim is not None:
+        victim.clock.wall_offset_ns += seconds * SECOND_NS
+
+
+def drift(cluster: Cluster, *, member: int, ppm: int) -> None:
+    """From now on the clock gains `ppm` millionths."""
+    victim = cluster.members.get(member)
+    if victim is not None:
+        victim.clock.set_drift(ppm)
+
+
 ACTIONS: dict[str, Callable[..., None]] = {
     "kill": kill,
     "kill at a step": kill_at_step,
@@ -79,6 +99,8 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "crash in recovery": crash_in_recovery,
     "pause": pause,
     "heal pause": resume,
+    "wall jump": wall_jump,
+    "drift": drift,
 }
 
 # --- random draws --------------------------------------------------------------------------
@@ -178,6 +200,30 @@ def _draw_pause(chooser: FaultChooser) -> None:
         chooser.later(ms, "heal pause", member=member.number)
 
 
+def _jump(chooser: FaultChooser, number: int) -> None:
+    rng = chooser.rng
+    seconds = rng.choice((-HOUR_S, -1, 1, HOUR_S, rng.randint(-HOUR_S, HOUR_S)))
+    chooser.act("wall jump", member=number, seconds=seconds)
+
+
+def _draw_wall_jump(chooser: FaultChooser) -> None:
+    member = chooser.running()
+    if member is not None:
+        _jump(chooser, member.number)
+
+
+def _draw_wall_jumps(chooser: FaultChooser) -> None:
+    for number in chooser.numbers():
+        _jump(chooser, number)
+
+
+def _draw_drift(chooser: FaultChooser) -> None:
+    member = chooser.running()
+    if member is not None and chooser.cluster.config.drift:
+        ppm = chooser.rng.randint(-MAX_DRIFT_PPM, MAX_DRIFT_PPM)
+        chooser.act("drift", member=member.number, ppm=ppm)
+
+
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "kill": _draw_kill,
     "kill leader": _draw_kill_leader,
@@ -191,4 +237,7 @@ DRAWS: dict[str, Callable[[FaultChooser], None]] = {
     "power majority": _draw_power_majority,
     "power everywhere": _draw_power_everywhere,
     "pause": _draw_pause,
+    "wall jump": _draw_wall_jump,
+    "wall jumps": _draw_wall_jumps,
+    "drift": _draw_drift,
 }
