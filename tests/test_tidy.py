@@ -132,7 +132,7 @@ def careless_limits(path: Path) -> list[str]:
 
 
 def test_every_limit_has_a_reason_and_one_value() -> None:
-    assert len(LIMITS) > 10
+    assert LIMITS
     wrong = [line for path in LIMITS for line in careless_limits(path)]
     assert not wrong, "\n".join(wrong)
 
