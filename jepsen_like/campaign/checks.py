@@ -1,7 +1,7 @@
-"""All checkers and workloads on one trial, each with its answer.
+"""Runs all checkers and all workload checks on one test run.
 
-All are run, also after one has found something: what a second checker says of the same history
-helps to understand the first. A checker that fails itself gives no pass either.
+Every check runs even after another has failed, since a second view of the same history helps to
+understand the first. A checker that raises an unexpected error yields `unknown`, never a pass.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from jepsen_like.workloads.clients import ROOT
 
 TRACEBACK: Final = "Traceback (most recent call last)"
 HARNESS_LOG: Final = "harness.txt"
-"""In the directory of a stage: where the harness itself failed."""
+"""The file in a stage's directory that receives the harness's own tracebacks."""
 MIN_WRITES: Final = 50  # fewer prove nothing
 CLOCKS_APART_NS: Final = 2 * 3600 * SECOND_NS  # where a first leader's clock may be set
 
@@ -69,7 +69,7 @@ def _recovery(test_run: TestRun) -> str:
 
 
 def recovery(ends_ns: list[int], healed_ns: list[int]) -> str:
-    """Whether writes succeeded again in time, each time everything was healed.
+    """Check that writes succeeded again in time after each heal.
 
     `ends_ns`: when writes were acknowledged. Raises Violation.
     """
@@ -106,7 +106,7 @@ def _workloads(test_run: TestRun) -> list[CheckResult]:
 
 
 def evidence_of(test_run: TestRun) -> Evidence:
-    """All that clients and watchers know, and when faults were in force."""
+    """Collect what clients and watchers recorded, and when faults were active."""
     history, job = test_run.recorder.history, test_run.job
     zero_ns = time.monotonic_ns() - round(test_run.fault_context.now_s * SECOND_NS)
     moments = [
@@ -118,7 +118,7 @@ def evidence_of(test_run: TestRun) -> Evidence:
         for injection in test_run.fault_context.injections
     ]
     return Evidence(
-        server="kvraft" if job.kind == KVRAFT else Path(job.kind[0]).name,
+        server="kvraft" if job.server == KVRAFT else Path(job.server[0]).name,
         command=f"{job.fault.name}, {job.members} members, seed {job.seed}",
         operations=history.operations,
         watches=history.watches,
@@ -131,7 +131,7 @@ def evidence_of(test_run: TestRun) -> Evidence:
 
 
 def _final_reads(test_run: TestRun) -> list[FinalRead]:
-    """All servers have shown the same; how the trial waits for that is its own matter."""
+    """The final state, once per server; `Convergence` has verified that all show the same."""
     if test_run.shown is None:
         return []
     at_ns = max(operation.ended_ns for operation in test_run.recorder.history.operations)

@@ -1,4 +1,4 @@
-"""`python -m jepsen_like run`: the words of the command line."""
+"""`python -m jepsen_like run`: the command line of a campaign."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def run(options: argparse.Namespace) -> int:
     out = options.out or Path("build") / f"jepsen-{datetime.now():%Y%m%d-%H%M%S}-{options.seed}"
     try:
         out.mkdir(parents=True, exist_ok=True)
-        (out / runner.STAGES).mkdir(exist_ok=True)  # it may be there, and not for this user
+        (out / runner.STAGES).mkdir(exist_ok=True)  # it may exist and belong to another user
     except OSError as error:
         print(f"the result cannot go there: {error_text(error)}; say --out DIR", file=sys.stderr)
         return USAGE_ERROR

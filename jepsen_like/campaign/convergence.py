@@ -1,7 +1,7 @@
-"""The end of a stage: all members up, a write through each, and then the same from all.
+"""The end of a stage: each server must take a write, and all must show the same state.
 
-What clients can read is compared byte for byte. The rest (hidden keys, users, members' records, the
-history for watchers) the members compare themselves, by digests at one place of the log.
+What clients can read is compared byte for byte. The members compare the rest (hidden keys, users,
+member records, the event history) themselves, by digests at one log index.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class SharedState(NamedTuple):
     store_index: int
     body: bytes
     seconds: float
-    """How long it took until all of them did."""
+    """How long the servers took to converge."""
     compared_index: int = 0
     """The entry of the log at which all had the same digest; 0 if there was nothing to compare."""
 
@@ -54,13 +54,13 @@ class Convergence:
             await self._write_through(number)
 
     async def same(self) -> SharedState:
-        """Wait until members and watchers have arrived at the same. Raises Violation."""
+        """Wait until all servers and watchers have reached the same state. Raises Violation."""
         began_s = time.monotonic()
         self._deadline = Deadline(SETTLE_LIMIT_S, RETRY_S)
         while True:
-            # A member that came back noted that after the last write, a key expired, or a program
-            # that records nothing wrote elsewhere. Only a later event tells the watchers how far
-            # they have seen everything.
+            # The index may have moved since the last write: a restarted member published itself, a
+            # key expired, or an unrecorded client wrote elsewhere. Only a later event shows that
+            # the watchers have seen everything up to there.
             await self._write_through(self._cluster.numbers()[0])
             await wait_for_watchers(self._context, self._recorder.highest_index, self._deadline)
             index, body = await self._agreed()
@@ -68,10 +68,7 @@ class Convergence:
                 return SharedState(index, body, time.monotonic() - began_s)
 
     async def compared(self) -> int:
-        """Wait until the members have found their digests equal anew, and tell at which entry.
-
-        Raises Violation.
-        """
+        """Wait for a new comparison of digests; return its log index. Raises Violation."""
         self._deadline = Deadline(SETTLE_LIMIT_S, RETRY_S)
         before = max(await self._everywhere(COMPARED))
         while True:

@@ -34,12 +34,12 @@ MINUTES: Final = 10.0
 WATCHERS: Final = 20_000
 OBSERVERS: Final = 12
 START_S: Final = 120.0  # for processes to load, and watchers to return
-RECONNECTED_SHARE: Final = 0.9  # of all watchers, before the next strike
+RECONNECTED_SHARE: Final = 0.9  # of all watchers, before the next injection
 MAX_OBSERVERS: Final = 2  # observers at each process: half of twelve find no place at three members
 
 
 class FanoutRun(TestRun):
-    """A trial whose clients are the watchers."""
+    """A test run whose only workload is the watchers."""
 
     def __init__(self, job: Job, directory: Path, watchers: int) -> None:
         self._watchers = watchers
@@ -66,17 +66,17 @@ class FanoutRun(TestRun):
         await super().inject_faults()
 
     async def inject(self) -> None:
-        """See `TestRun.inject`; it ends when all members listen, and most watchers are back.
+        """Inject one fault, and wait until all members listen and most watchers have reconnected.
 
         So the machine sets the pace: a kill sends thousands of watchers to other observers, and the
-        next one must not find them still on their way.
+        next fault must not hit them while they reconnect.
         """
         await super().inject()
         deadline = Deadline(START_S)
         for number in self.cluster.numbers():
             while not await self._listens(number):
                 await deadline.wait(f"member {number + 1} does not listen")
-        reports = self.fanout.reports + 2  # the first one may have been written before the strike
+        reports = self.fanout.reports + 2  # the first may predate the fault
         while (
             self.fanout.reports < reports
             or self.fanout.open < RECONNECTED_SHARE * self.fanout.watchers
@@ -126,7 +126,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def with_observers(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:
-    """The same faults, in a cluster with so many observers."""
+    """The same faults, in a cluster with `count` observers."""
     return tuple(
         replace(
             fault,

@@ -40,8 +40,8 @@ from jepsen_like.workloads.workload import Context
 MEMBERS: Final = 3
 AGENT_TTL_S: Final = 30  # the default
 REQUEST_TIMEOUT_S: Final = 10.0
-SETTLED_S: Final = 30.0  # in which daemons finish what their start has begun
-GROWN_MB: Final = 10.0  # of one daemon; Python's memory comes and goes by some
+SETTLED_S: Final = 30.0  # for daemons to finish starting up
+GROWN_MB: Final = 10.0  # per daemon; Python's memory use fluctuates by a few MB
 GROWN_DESCRIPTORS: Final = 10
 _REQUESTS: Final = re.compile(rb"^etcd_http_received_total\{[^}]*\} (\S+)$", re.MULTILINE)
 ROW: Final = "{:>8}  {:<8} {:>6}  {:>13}  {:>11}  {:>9}"
@@ -81,7 +81,7 @@ async def requests(cluster: ProcessCluster) -> int:
 def rows(
     at_s: float, daemons: list[Daemon], before: dict[str, ProcessUsage], seconds: float
 ) -> list[str]:
-    """One for each kind of daemon: mean and maximum of what they take."""
+    """One table row per kind of daemon, with its mean and maximum resource usage."""
     found = []
     for kind in dict.fromkeys(daemon.kind for daemon in daemons):
         names = [daemon.name for daemon in daemons if daemon.kind == kind]
@@ -102,7 +102,7 @@ def rows(
 
 
 class IdleDaemons:
-    """Starts all daemons, and then measures what they take."""
+    """Starts all daemons, and then measures their resource usage."""
 
     def __init__(self, cluster: ProcessCluster, options: argparse.Namespace) -> None:
         self._cluster = cluster
@@ -110,7 +110,7 @@ class IdleDaemons:
         self.problems: list[str] = []
 
     async def run(self) -> None:
-        """Start everything, then measure. Raises Violation if it does not come to work."""
+        """Start everything, then measure. Raises Violation if the daemons fail to start."""
         cluster, options = self._cluster, self._options
         cluster.start(cluster.numbers())
         await asyncio.to_thread(cluster.wait_ready)

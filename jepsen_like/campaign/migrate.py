@@ -59,7 +59,7 @@ class MigrationOutcome(NamedTuple):
 
 
 class MixedWriter(Client):
-    """One program that writes, in one of these ways again and again."""
+    """A client that repeats one of these write patterns."""
 
     def __init__(self, cluster: ProcessCluster, recorder: Recorder, rng: random.Random) -> None:
         super().__init__(cluster, recorder, rng, RESPONSE_TIMEOUT_S)
@@ -80,7 +80,7 @@ class MixedWriter(Client):
             await self.write(Request(Op.CREATE, path, b"a"))
 
     async def leases(self) -> None:
-        """Short ones are left to expire; others are kept alive, which no watcher hears of."""
+        """Short TTLs are left to expire; others are refreshed, which causes no event."""
         rng = self._rng
         if self._kept and rng.random() < 0.6:
             path = rng.choice(self._kept)
@@ -233,7 +233,7 @@ def migrate(
 
 
 async def _disturb(target: ProcessCluster, seconds: float, kills: int, rng: random.Random) -> None:
-    """Let the time pass; now and then a member of the target is killed, and comes back."""
+    """Wait for `seconds`, killing and restarting a member of the target `kills` times."""
     ends_s = time.monotonic() + seconds
     for _ in range(kills):
         await asyncio.sleep(seconds / (kills + 1))

@@ -29,7 +29,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def try_stage(mutant: Mutant, run: ProcessRun) -> tuple[str, bool, str]:
-    """Where it was tried, whether it was caught, and what the verdict says."""
+    """Return where the mutant was tried, whether it was caught, and the reason."""
     where = f"real processes, {run.fault}, {run.members} members"
     missing = BY_NAME[run.fault].missing()
     if missing:

@@ -1,7 +1,7 @@
-"""Which stages there are, in which order, and how long each may take.
+"""Plans the stages of a campaign: which ones, in which order, and for how long.
 
-The time for all of them is given. What stages cost beside their load (starting, settling,
-judging) is measured as they go, and what is left is shared out anew before each.
+The total time is given. The overhead of a stage (starting, converging, checking) is measured as the
+campaign runs, and the remaining time is divided again before each stage.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SIZES: Final = (1, 3, 5)
 ALONE_ROWS: Final = frozenset((1, 3, 6))
 """Rows that can lose an acknowledged write of a cluster of one; others need more members."""
 MIN_LOAD_S: Final = 5.0  # shorter proves little, however many stages there are
-MAX_INJECTION_S: Final = 30.0  # for each kind of strike; rather another round with other seeds
+MAX_INJECTION_S: Final = 30.0  # per kind of fault; beyond it, another round with other seeds
 FIRST_OVERHEAD_S: Final = 4.0  # before anything has been measured
 
 
@@ -30,7 +30,7 @@ class Planned(NamedTuple):
 
 
 class UnknownNameError(ValueError):
-    """Nothing has this name; the text says what may have been meant."""
+    """An unknown name; the message suggests similar ones."""
 
 
 def chosen(names: Iterable[str]) -> list[Fault]:
@@ -76,7 +76,7 @@ def stages(
 
 
 def _weight(fault: Fault | Mix) -> int:
-    """Its share of the time: a strike of each of its kinds, and one more."""
+    """A stage's share of the time: one injection per kind of fault, plus one."""
     return len(parts_of(fault)) + 1
 
 
@@ -89,7 +89,7 @@ class Budget:
         self._overheads_s = [FIRST_OVERHEAD_S]
 
     def next_s(self) -> float:
-        """Seconds of load for the next stage, so that there is enough left for all behind it."""
+        """Seconds of load for the next stage, leaving enough time for all later stages."""
         if not self._weights:
             return MIN_LOAD_S
         left_s = max(0.0, self._ends_s - time.monotonic())
@@ -99,6 +99,6 @@ class Budget:
         return max(MIN_LOAD_S, min(load_s * share, MAX_INJECTION_S * self._weights[0]))
 
     def done(self, load_s: float, seconds: float) -> None:
-        """Note that the next stage was given so much load and has taken so long."""
+        """Record the load time and the total duration of the stage that has just finished."""
         del self._weights[0]
         self._overheads_s.append(max(0.0, seconds - load_s))

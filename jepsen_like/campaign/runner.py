@@ -1,4 +1,4 @@
-"""All stages of a campaign, one after the other, and what a person sees meanwhile."""
+"""Runs the stages of a campaign in sequence, and prints progress and results."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class CampaignSettings(NamedTuple):
 def run_campaign(
     planned: Sequence[Planned], options: CampaignSettings, run: Runner | None = None
 ) -> Campaign:
-    """Run all stages; an interruption ends it with what is there. The result is written down."""
+    """Run all stages and save the result, which is partial after an interruption."""
     run_one = run or (lambda job, place: run_stage(job, place, keep=options.keep))
     options.out.mkdir(parents=True, exist_ok=True)
     began_s = time.monotonic()
@@ -157,7 +157,7 @@ def _save_results(campaign: Campaign, out: Path) -> None:
 
 
 class ProgressBar:
-    """On a terminal: how far the campaign is and what runs, drawn anew twice a second."""
+    """Shows the campaign's progress on a terminal, redrawn twice a second."""
 
     def __init__(
         self, done: int, total: int, job: Job, stream: TextIO, more: Callable[[], str] = str

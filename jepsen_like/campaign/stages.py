@@ -1,4 +1,4 @@
-"""A stage: a trial as a result that is written down. What failed is kept, the rest goes."""
+"""Turns a test run into a `Stage`. Its files are deleted if it passes, and kept otherwise."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""One fault on one cluster, from the first start until all members show the same.
+"""One test run: workloads and one fault on one cluster, until all members converge.
 
-Clients work and watchers watch all the time. After a first progress the fault strikes about every
-five seconds; between two strikes the cluster is mostly, but not always, given the time to make
-progress again: a strike into an election or a recovery is worth more than one into a quiet
-cluster. After the last strike everything heals, writes must succeed again in time, and clients
-go on for a while without any fault before the work is stopped.
+Clients and watchers run throughout. After the first acknowledged write the fault is injected about
+every five seconds. Between injections the cluster usually, but not always, gets time to recover: a
+fault during an election or a recovery finds more than one in a quiet cluster. After the last
+injection everything is healed, writes must succeed again in time, and clients continue for a while
+without faults.
 
-A member that ends by itself ends the trial at once, unless the fault has announced it.
+A member that exits by itself fails the run at once, unless the fault has announced the exit.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ OWN_FLAGS: Final = ("--corrupt-check-interval=1",)  # seconds
 SNAPSHOT_COUNTS: Final = (50, 100, 1000)  # small, so that snapshots are made and sent all the time
 RECOVERY_LIMIT_S: Final = 10 * ELECTION_MS / 1000  # what is promised
 PROGRESS_LIMIT_S: Final = 45.0  # waited for, to tell a slow recovery from none at all
-INJECTION_LIMIT_S: Final = 150.0  # a strike that takes longer is a defect of the harness
-AWAIT_PROGRESS_SHARE: Final = 0.75  # how often progress is waited for between strikes
-BETWEEN_S: Final = (3.5, 6.5)  # from one strike to the next
-FIRST_S: Final = (0.3, 1.5)  # from the first progress to the first strike
+INJECTION_LIMIT_S: Final = 150.0  # a longer injection is a defect of the harness
+AWAIT_PROGRESS_SHARE: Final = 0.75  # how often the run waits for a write between injections
+BETWEEN_S: Final = (3.5, 6.5)  # from one injection to the next
+FIRST_S: Final = (0.3, 1.5)  # from the first write to the first injection
 QUIET_SHARE: Final = 0.15  # of the load's time, without faults in the end
 QUIET_S: Final = (1.0, 4.0)  # but not shorter and not longer
 QUIET_WRITES: Final = 300  # fewer say nothing about the rarer operations
 QUIET_LIMIT_S: Final = 15.0
-UNSEEN_LIMIT: Final = 500  # half of what a member remembers for watchers
+UNSEEN_LIMIT: Final = 500  # half of a member's event history
 POLL_S: Final = 0.02
 GUARD_S: Final = 0.1
 
@@ -53,13 +53,13 @@ class Job(NamedTuple):
     members: int
     seed: int
     seconds: float
-    """Of load."""
+    """The duration of the load."""
     mutant: str = ""
-    """A known bug to plant in all members."""
-    kind: tuple[str, ...] = KVRAFT
+    """A mutant to inject into all members."""
+    server: tuple[str, ...] = KVRAFT
     """The command line of the server under test."""
     workloads: tuple[str, ...] = ()
-    """Empty for those that the fault is about."""
+    """Empty for the fault's own choice."""
 
 
 class TestRun:
@@ -70,10 +70,10 @@ class TestRun:
     def __init__(self, job: Job, directory: Path) -> None:
         self.job = job
         self.recorder = Recorder()
-        self._foreign = job.kind != KVRAFT
+        self._foreign = job.server != KVRAFT
         self.work = plan_workloads(job.workloads, job.fault.config)
         self.cluster = ProcessCluster(
-            job.members, directory, self._flags(), self.work.config, job.kind, mutant=job.mutant
+            job.members, directory, self._flags(), self.work.config, job.server, mutant=job.mutant
         )
         self.fault_context = FaultContext(self.cluster, self.recorder, self._rng("fault"))
         self.context = Context(
@@ -102,7 +102,7 @@ class TestRun:
         self.load.add_named(self.work.names, self.work.rate_per_s)
 
     async def execute(self) -> None:
-        """Run it from the first start to the last answer. Raises Violation, in a group maybe."""
+        """Run the test. Raises Violation, possibly in an exception group."""
         try:
             self.cluster.start(self.cluster.servers())
             await asyncio.to_thread(self.cluster.wait_ready)
@@ -124,16 +124,16 @@ class TestRun:
         return random.Random(f"{self._seed()}/{name}")
 
     def _flags(self) -> tuple[str, ...]:
-        """The fault's own flags are added behind these, except for what it sets itself."""
+        """The flags for all members, without those that the fault sets itself."""
         count = self._rng("flags").choice(SNAPSHOT_COUNTS)
         drawn = (*MEMBER_FLAGS, f"--snapshot-count={count}", *(() if self._foreign else OWN_FLAGS))
         chosen = {flag.partition("=")[0] for flag in self.job.fault.config.flags}
         return tuple(flag for flag in drawn if flag.partition("=")[0] not in chosen)
 
-    # --- meanwhile ------------------------------------------------------------------------
+    # --- background tasks -----------------------------------------------------------------
 
     async def _guard(self, group: asyncio.TaskGroup) -> None:
-        """Notice members that have ended, and watch those that join."""
+        """Detect members that have exited, and start watchers for those that join."""
         while True:
             self.cluster.check_alive()
             self._watch_all(group)
@@ -144,12 +144,12 @@ class TestRun:
             self._follow.add(group.create_task(watcher.run()))
 
     def watchers_follow(self) -> bool:
-        """Whether the watchers see every change before the members forget it."""
+        """True while the watchers receive changes before the members clear them."""
         seen = max(watched_indexes(self.context), default=0)
         return self.recorder.highest_index - seen < UNSEEN_LIMIT
 
     async def _work(self) -> None:
-        """Run clients and strikes at once; the failure of either ends both."""
+        """Run the workloads and the faults concurrently; a failure of either stops both."""
         stopped = asyncio.Event()
         self.began_ns = time.monotonic_ns()
         quiet_s = min(max(QUIET_SHARE * self.job.seconds, QUIET_S[0]), QUIET_S[1])
@@ -174,10 +174,10 @@ class TestRun:
                 return
             await asyncio.sleep(POLL_S)
 
-    # --- strikes --------------------------------------------------------------------------
+    # --- faults ---------------------------------------------------------------------------
 
     async def inject_faults(self) -> None:
-        """Strike as often as there is time for. Raises Violation."""
+        """Inject the fault repeatedly until the time is up. Raises Violation."""
         await self._pause(self._pauses.uniform(*FIRST_S))
         least = len(parts_of(self.job.fault))
         while self.fault_context.left_s > 0 or self._injected < least:
@@ -191,10 +191,7 @@ class TestRun:
             await self._pause(self._pauses.uniform(*BETWEEN_S) - gone_s)
 
     async def inject(self) -> None:
-        """Once, however long it takes; nothing of it stays, and all members are up again.
-
-        Raises Violation.
-        """
+        """Inject the fault once, heal, and restart all members that are down. Raises Violation."""
         began_s = self.fault_context.now_s
         fault = self._next_fault()
         injection = Injection(began_s, began_s, fault.name)
@@ -210,7 +207,7 @@ class TestRun:
         restore(self.cluster)
 
     def _next_fault(self) -> Fault:
-        """The next part of a mix. Each time round the order is drawn anew."""
+        """The next part of a mix. The order is shuffled for each pass."""
         if not self._deck:
             self._deck = list(parts_of(self.job.fault))
             self._pauses.shuffle(self._deck)

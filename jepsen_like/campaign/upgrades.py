@@ -84,7 +84,7 @@ class UpgradeRun(TestRun):
             await self._start(number)
 
     async def _start(self, number: int) -> None:
-        """Start a member, and wait until it says that it is healthy. Raises Violation."""
+        """Start a member, and wait until it reports that it is healthy. Raises Violation."""
         self.cluster.start([number])
         deadline = Deadline(HEALTHY_S)
         while True:
@@ -153,7 +153,7 @@ def upgraded(job: Job, place: Path, programs: Sequence[Program]) -> tuple[Stage,
 
 
 def installed(wanted: Sequence[Package]) -> dict[str, Program]:
-    """Their command lines, by name. Says why a package is left out."""
+    """Install the packages; return their command lines by name. Prints why one is omitted."""
     programs = {}
     for package in wanted:
         reason = packages.missing(package)

@@ -1,4 +1,7 @@
-"""The checkers: given what clients did and were told, could a correct server have done so?
+"""The checkers: could a correct server have produced the history that the clients recorded?
 
-Used by `sim` and `campaign`: simulated members, real processes and a real etcd are judged alike.
+Start with `history.py` (the data) and `checkers.py`, which runs all checkers on a history from real
+processes. `explain.py` finds the order of changes, and `replay.py` applies it to `model.py`. The
+simulator knows the order from `committed_log.py` instead. Responses, watches and TTLs are compared
+with the model in both cases. `result.py` has the result type of every check in the harness.
 """

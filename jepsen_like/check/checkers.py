@@ -1,6 +1,6 @@
-"""All checkers over one history, each with its verdict and a sentence.
+"""Runs all checkers on one history; each returns a `CheckResult`.
 
-A checker that rests on another one's result says `unknown` when there is none: that is no pass.
+A checker that depends on another's result returns `unknown` without it, which is not a pass.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ def check_history(evidence: Evidence, budget_steps: int = BUDGET_STEPS) -> list[
 
 
 class _Undecided(Exception):
-    """A checker cannot judge, since one that it rests on found no answer."""
+    """A checker cannot decide, usually because one that it depends on has failed."""
 
 
 class _HistoryChecker:
-    """Asks the checkers in the order in which they rest on each other."""
+    """Runs the checkers in the order of their dependencies."""
 
     def __init__(self, evidence: Evidence, budget_steps: int) -> None:
         self._evidence = evidence
@@ -119,7 +119,7 @@ class _HistoryChecker:
             raise _Undecided("there is no state to compare with")
         return self._model
 
-    # --- promises -----------------------------------------------------------------------
+    # --- guarantees ---------------------------------------------------------------------
 
     def _real_time(self) -> str:
         check_real_time(self._explanation())

@@ -1,4 +1,4 @@
-"""`python -m jepsen_like check FILE...`: judge recorded histories again."""
+"""`python -m jepsen_like check FILE...`: check recorded histories again."""
 
 from __future__ import annotations
 
@@ -32,9 +32,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print what each checker says.
+    """Print each checker's result.
 
-    Returns 0 if all passed, 1 if a promise was broken, 2 for no history, 3 if something is unknown.
+    Returns 0 if all passed, 1 for a violation, 2 for an unreadable history, 3 if something is
+    unknown.
     """
     statuses = [0]
     for name in options.files:

@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 
 class Tally:
-    """Counts commands and remembers their order: a `kvraft.core.store.machine.Machine`."""
+    """A `kvraft.core.store.machine.Machine` whose state depends on every command and its order.
+
+    A lost, repeated or reordered command therefore shows in every later result.
+    """
 
     def __init__(self) -> None:
         self.state: tuple[int, int] = (0, 0)  # how many, and a checksum over all of them
@@ -44,10 +47,10 @@ class Tally:
 
 
 def check_commands(commands: Iterable[Operation], agreed: CommittedLog) -> None:
-    """Each command was carried out once if answered, not at all if it failed, in real-time order.
+    """Each command was applied once if acknowledged, never if it failed, and in real-time order.
 
-    An answered operation has the command's place in the log as its `index`, and the machine's
-    answer as its `action`. Raises Violation.
+    An acknowledged operation has the command's log index as its `index`, and the machine's result
+    as its `action`. Raises Violation.
     """
     completed = []
     for operation in commands:
@@ -77,7 +80,7 @@ Result = Change | Rejection | None
 
 
 class Applied:
-    """One entry of the agreed log and what it did."""
+    """One committed entry and its effect."""
 
     __slots__ = (
         "command_result",
@@ -118,7 +121,7 @@ class CommittedLog:
         self.digests: dict[int, tuple[int, bytes]] = {}  # log index -> member, digest
 
     def observe(self, member: int, applied: int, entries: Sequence[Entry], term: int = 0) -> None:
-        """Note that a member, which stood at `applied`, applies these entries now, in `term`."""
+        """Record that a member, which had applied up to `applied`, applies `entries` in `term`."""
         for entry in entries:
             if entry.index != applied + 1:
                 raise Violation(
@@ -214,7 +217,7 @@ class TagOf:
 
 
 def execute(model: Model, request: Request) -> Change | Rejection | list[Change]:
-    """Carry out one request on the model."""
+    """Apply one request to the model."""
     op, path, ttl = request.op, request.path, request.ttl_seconds
     value = None if request.directory else request.value
     if op == Op.SET:

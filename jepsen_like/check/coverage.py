@@ -1,7 +1,7 @@
-"""All events that watchers were shown, and the ranges of indexes in which they missed nothing.
+"""The events that watchers received, and the index ranges in which they missed nothing.
 
-Each connection of a watcher is a session of its own with the range of indexes in which it missed
-nothing, so that an event which one session shows and another one leaves out is found.
+Each request of a watcher is a session with a range of its own, so an event that one session
+contains and another omits is found.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ EVERYTHING: Final = b"/"
 
 
 class ReceivedEvent(NamedTuple):
-    """One event as a watcher was told it."""
+    """One event as a watcher received it."""
 
     change_index: int
     text: bytes
@@ -35,7 +35,7 @@ class ReceivedEvent(NamedTuple):
 
 
 class Session:
-    """The events of one connection that watches all below a directory."""
+    """The events of one recursive watch on a directory."""
 
     __slots__ = ("events", "first_index", "member", "root")
 

@@ -1,9 +1,9 @@
-"""One order of changes that explains a history: which operation was carried out at which index.
+"""Finds the order of changes behind a history: which operation was applied at which index.
 
-An acknowledged write stands at the index it was given, a write of unknown outcome where a watcher
-saw it happen, an expiry where a watcher saw it. Watchers are not shown a refresh: one of unknown
-outcome is found by the version that it left behind. An index that no client was told of must be the
-server's own bookkeeping: within the reach of the watchers nothing else can hide there.
+An acknowledged write has the index in its response. A write of unknown outcome, and an expiry, have
+the index of their event. A refresh causes no event, so one of unknown outcome is found by the
+version that it left. Any other index within the watchers' ranges must be the server's own
+bookkeeping.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ Key = tuple[str, bytes, bytes]
 
 
 class Explanation:
-    """See the module's description. Raises Violation if accounts contradict each other."""
+    """Maps indexes to operations and expiries. Raises Violation if the records conflict."""
 
     def __init__(self, operations: list[Operation], coverage: Coverage) -> None:
         self.operations = operations
@@ -109,7 +109,7 @@ class Explanation:
                 self.by_index[index] = waiting[path].pop(0)
 
     def _versions(self) -> Iterator[tuple[bytes, int]]:
-        """Every version of a key that an answer or an event names."""
+        """Every version of a key that a response or an event names."""
         for operation in self.operations:
             if operation.outcome is Outcome.OK:
                 yield operation.node_path, operation.node_modified
@@ -124,7 +124,7 @@ class Explanation:
 
 
 def is_silent(request: Request) -> bool:
-    """Whether watchers are not told of it."""
+    """True if the request causes no event."""
     return bool(request.refresh)
 
 
@@ -138,7 +138,7 @@ def silent_indexes(explanation: Explanation, final_index: int) -> Counter[str]:
 
 
 def previous_of(document: dict[str, Any]) -> tuple[bytes | None, int] | None:
-    """Value and version of the node before the change, as an answer or an event shows them."""
+    """Value and modified index of the previous node in a response or an event."""
     previous = document.get("prevNode")
     return None if previous is None else (value_of(previous), previous["modifiedIndex"])
 

@@ -1,8 +1,7 @@
-"""The operations and watches of clients, and all else that a verdict rests on.
+"""The history of a run: the clients' operations and watches, and all other input of checkers.
 
-An answer is `ok`, `failed` (certainly not done) or `unknown`. Every write carries a tag that
-no other write of the run has; the tag travels through the log inside the request, so that a write
-can be found there whatever became of its answer.
+An outcome is `ok`, `refused`, `failed` (certainly not applied) or `unknown`. Every write carries a
+unique tag inside its request, so it can be found in the log even if its response was lost.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ ANY_INDEX: Final = 1 << 62  # beyond all that a run can reach
 class Outcome(Enum):
     PENDING = "pending"
     OK = "ok"
-    REFUSED = "refused"  # an answer of the key space: evaluated in order, changed nothing
+    REFUSED = "refused"  # rejected by the key space: evaluated in order, changed nothing
     FAILED = "failed"  # certainly not done
     UNKNOWN = "unknown"
 
@@ -134,7 +133,7 @@ class Moment(NamedTuple):
 
 @dataclass
 class Evidence:
-    """All that a verdict rests on: what clients, watchers and last readers saw, and the faults.
+    """The input of the checkers: what clients, watchers and final reads saw, and the faults.
 
     Times are nanoseconds of one monotonic clock.
     """

@@ -1,15 +1,13 @@
-"""Whether one register's history has any order that explains it, found by search, without the
-indexes.
+"""Searches for a linearization of one register's history, without using the indexes.
 
-Wing and Gong's search with Lowe's refinements: calls and returns lie in one linked list in order of
-time; a call that is carried out is lifted out of it together with its return; reaching the return
-of a call that was not carried out means going back. A combination of "these are done" and "this is
-the state" is never tried twice.
+Wing and Gong's algorithm with Lowe's refinements: calls and returns are in one linked list, ordered
+by time. A call that is linearized is lifted out together with its return; reaching the return of a
+call that was not linearized means backtracking. No pair of linearized set and state is tried twice.
 
-A call whose outcome is unknown has no return: it may be carried out at any time after it began, or
-never. A call that changes nothing is carried out as soon as it fits; that can never hurt, and so
-there is no going back behind it. The search is exponential at worst, which is why it has a budget,
-and why a verdict may be `unknown`; that is no pass.
+A call of unknown outcome has no return: it may take effect at any time after it began, or never. A
+call that changes nothing is linearized as soon as it fits; that is always safe, so the search never
+backtracks into it. The search is exponential at worst. It therefore has a budget, and its verdict
+may be `unknown`, which is not a pass.
 
 G. Lowe, "Testing for linearizability", Concurrency and Computation 29 (2017).
 """
@@ -30,7 +28,7 @@ SHOWN_CALLS: Final = 12  # of the longest explanation, its end
 
 
 class Precondition(Enum):
-    """The state that a call needs to have had its answer."""
+    """The state that a call requires in order to have had its response."""
 
     ANYTHING = "anything"
     EQUAL = "equal"
@@ -70,7 +68,7 @@ class SearchResult(NamedTuple):
 
 
 def search(calls: Sequence[Call], budget_steps: int = BUDGET_STEPS) -> SearchResult:
-    """Look for an order of `calls`, beginning without a key, that agrees with answers and time."""
+    """Find an order of `calls`, starting without a key, that agrees with responses and time."""
     return _Search(calls).run(budget_steps)
 
 
@@ -122,16 +120,17 @@ class _Search:
         return known
 
     def _state_after(self, call: Call, met: set[bytes | None]) -> int:
-        """Values that no other call speaks of are one state: nothing can tell them apart."""
+        """Values that no other call mentions are one state, since nothing distinguishes them."""
         if isinstance(call.leaves, Keep):
             return _KEEP
         spoken_of = call.leaves is None or call.leaves in met
         return self._number(call.leaves if spoken_of else _NOBODYS)
 
     def _twins(self) -> list[int]:
-        """For each call the one that has to come before it, as a bit; 0 for none.
+        """For each call, the call that must precede it, as a bit; 0 for none.
 
-        Of unanswered calls that differ in their beginning only, the earlier one will always do.
+        Of calls without a response that differ only in their start, the earlier one always
+        suffices.
         """
         twins = [0] * len(self.calls)
         latest: dict[tuple[int, int, int], int] = {}
@@ -249,7 +248,7 @@ def _shown(state: bytes | None) -> str:
 
 
 def _useful(calls: Sequence[Call]) -> list[Call]:
-    """Leave out what cannot help: unanswered reads, and unanswered writes that no client met."""
+    """Drop what cannot help: reads without a response, and such writes that no client saw."""
     kept = [call for call in calls if call.ended_ns is not None or call.leaves is not KEEP]
     if any(call.needs is Precondition.OTHER for call in kept):  # any value at all may help these
         return kept

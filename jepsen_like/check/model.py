@@ -1,9 +1,8 @@
 """A model of the key space: what the requests of the log must have done.
 
-Written from the API's description and sharing no code with the store, so that both do not make
-the same mistake: a flat table of paths where the real store has a tree of nodes. It keeps every
-version of every key, so that an answer given at any index can be compared with the state at that
-index. It has no statistics.
+It is written from the API's description and shares no code with the store, so that both do not make
+the same mistake: a flat table of paths where the store has a tree of nodes. It keeps every version
+of every key, so a response can be compared with the state at its index. It has no statistics.
 """
 
 from __future__ import annotations
@@ -133,7 +132,7 @@ class Model:
         return Rejection(kind, cause, self.index)
 
     def _obstacle(self, path: bytes) -> Rejection | None:
-        """The first thing between the root and `path` that is no directory."""
+        """The first ancestor of `path` that is missing or is not a directory."""
         walked = b""
         for part in path.split(b"/")[1:-1]:
             walked += b"/" + part

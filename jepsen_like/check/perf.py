@@ -1,4 +1,4 @@
-"""Availability, gaps, recoveries and latencies, out of what clients recorded."""
+"""Computes availability, gaps, recovery times and latencies from recorded operations."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NS_PER_MS: Final = 1e6
 
 @dataclass
 class Slice:
-    """A tenth of a second of answers: how many of each outcome, and latencies in ms (ok ones)."""
+    """The responses of a tenth of a second: counts by outcome, and latencies of successes."""
 
     at_s: float
     ok: int
@@ -31,7 +31,7 @@ class Slice:
 
 
 def counts(operations: Iterable[Operation]) -> dict[str, int]:
-    """Operations by outcome. One that was broken off is of unknown outcome, too."""
+    """Count operations by outcome. One that is still pending counts as unknown."""
     found = Counter(_outcome(operation) for operation in operations)
     return {name: found[name] for name in ("ok", "refused", "failed", "unknown")}
 
@@ -70,7 +70,7 @@ def recoveries_s(ends_ns: Sequence[int], healed_ns: Iterable[int]) -> list[float
 
 
 def slices(operations: Iterable[Operation], began_ns: int, ended_ns: int) -> list[Slice]:
-    """Each tenth of a second: what was answered in it, and how fast."""
+    """Counts and latencies for each tenth of a second."""
     responses: dict[int, Counter[str]] = defaultdict(Counter)
     latencies: dict[int, list[float]] = defaultdict(list)
     for operation in operations:
@@ -99,7 +99,7 @@ def slices(operations: Iterable[Operation], began_ns: int, ended_ns: int) -> lis
 
 
 def latencies_ms(operations: Iterable[Operation]) -> dict[str, list[float]]:
-    """Kind of operation -> p50, p90, p99 and maximum of its ok answers."""
+    """Kind of operation -> p50, p90, p99 and maximum latency of the successful ones."""
     taken: dict[str, list[float]] = defaultdict(list)
     for operation in operations:
         if operation.outcome is Outcome.OK:

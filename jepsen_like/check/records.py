@@ -1,16 +1,16 @@
-"""A history as a file of one JSON object per line, so that it can be judged again.
+"""Saves and loads a history as JSON Lines, so that it can be checked again.
 
 The first line is `{"kind": "history", "format": 1, "server": ..., "command": ...,
 "writes_expected": ..., "skew_ns": ...}`. Each other line is one of
 
-    operation   one request of one client, with what it asked for and what it was told
-    session     what one connection of a watcher of everything was shown, events as documents
-    watch       one watch of a workload
-    look        what one member showed in the end
+    operation   one request of one client, and its response
+    session     the events of one request of a watcher of everything, as documents
+    watch       one watch request, and its events
+    look        the final state of one member
     moment      a fault while it lasted
 
 in any order. Times are nanoseconds of one monotonic clock. Keys and values are bytes, written as
-text; what is no UTF-8 is kept by surrogate escapes. A field that has its usual value is left out.
+text; invalid UTF-8 is kept by surrogate escapes. A field that has its default value is omitted.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FORMAT: Final = 1
-LINE_BYTES_MAX: Final = 64 << 20  # a last look at a large tree is the longest
+LINE_BYTES_MAX: Final = 64 << 20  # the final read of a large tree is the longest
 
 
 class RecordError(Exception):
-    """A file that is no history: which line, and what is wrong with it."""
+    """A malformed history file; the message names the line and the error."""
 
 
 def save(evidence: Evidence, path: Path) -> None:
@@ -208,7 +208,7 @@ def _request_of(record: dict[str, Any]) -> Request:
     return Request(**fields)
 
 
-# --- watches and looks -------------------------------------------------------------------
+# --- watches and final reads -------------------------------------------------------------
 
 
 def _session(session: Session) -> dict[str, Any]:

@@ -1,8 +1,8 @@
-"""Which keys of a history were used as plain registers, as calls for the search in `linear.py`.
+"""Finds the keys that were used as plain registers, and searches each for a linearization.
 
-A key that expires, is a directory, may vanish with a directory above it, or was named by the server
-is none: its changes are not all among the operations on it. Conditions on indexes are told as what
-is known of values.
+A key is not a register if it expires, is a directory, may vanish with a parent directory, or was
+named by the server: then not all of its changes are operations on it. Conditions on indexes are
+translated into what they imply about values.
 """
 
 from __future__ import annotations
@@ -43,10 +43,9 @@ def search_registers(
     calls_max: int = CALLS_MAX,
     unknown_max: int = CALLS_MAX,
 ) -> dict[bytes, SearchResult]:
-    """Search the registers of the history. `local`: plain reads, too, as if they promised it.
+    """Search each register of the history; with `local`, as if local reads were linearizable.
 
-    Those that more clients used, or more often, than a search can cope with are left to the
-    checkers that go by the index.
+    Registers with too many clients or calls for a search are left to the index-based checkers.
     """
     done = list(operations)
     found = registers_of(done, local=local)
@@ -65,7 +64,7 @@ def search_registers(
 
 
 def check_registers(operations: Iterable[Operation]) -> None:
-    """No register of the history may be without an order that explains it."""
+    """Raise Violation unless every register of the history is linearizable."""
     for path, result in search_registers(operations, unknown_max=UNKNOWN_MAX).items():
         if result.verdict is not Verdict.PASSED:
             raise Violation(f"{path.decode()} is no register: {result.explanation}")
@@ -136,7 +135,7 @@ def _call(operation: Operation, *, local: bool) -> Call | None:
 
 
 def _of_response(operation: Operation) -> tuple[Precondition, bytes | None]:
-    """The state that a read, or a refusal, tells of."""
+    """The state that a read or a rejection implies."""
     if operation.outcome is Outcome.OK:
         return Precondition.EQUAL, operation.node_value
     if operation.error == "KEY_NOT_FOUND":
@@ -149,7 +148,7 @@ def _of_response(operation: Operation) -> tuple[Precondition, bytes | None]:
 
 
 def _of_condition(request: Request) -> tuple[Precondition, bytes | None]:
-    """The state that a request needs to be carried out."""
+    """The state that a request requires in order to succeed."""
     if request.op == Op.SET:
         return Precondition.ANYTHING, None
     if request.op == Op.CREATE:

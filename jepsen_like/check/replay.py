@@ -1,7 +1,7 @@
-"""Replays all writes in the order of their indexes on a small model of the store (`model.py`).
+"""Replays all writes in index order on the model of the store (`model.py`).
 
-All answers and events must match it, and so must the final state of the members. The model's time
-is when the client sent the request, so a key cannot expire before its node's `expiration_ns`.
+All responses and events must match the model, and so must the members' final state. The model's
+time is when the client sent the request, so a key cannot expire before its node's `expiration_ns`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ NEVER_NS: Final = 1 << 62  # when an operation of unknown outcome ends
 
 
 def replay(explanation: Explanation) -> Model:
-    """Carry out the order, compare it with all answers to writes and all events."""
+    """Apply the changes in order, comparing all write responses and all events."""
     model = Model()
     refused: dict[int, list[Operation]] = defaultdict(list)
     for operation in explanation.operations:

@@ -1,7 +1,8 @@
-"""Every answer against the agreed log: what was done, and the state that a read has named.
+"""Checks responses: against the committed log and the model, and against real time.
 
-A write that was acknowledged is in the log exactly once with just this result; one that `failed` is
-not there; one of unknown outcome is there at most once. A request may be sent again after that.
+An acknowledged write is in the log exactly once, with the same result. One that `failed` is absent,
+and one of unknown outcome is there at most once; it may have been sent again. Responses carry
+indexes, so linearizability means that index order agrees with real time.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def check_responses(operations: Iterable[Operation], agreed: CommittedLog) -> None:
-    """Every answer against what the log says was done.
+    """Compare every write's response with the committed log.
 
     Operations with the same tag are one request that was sent more than once.
     """
@@ -33,7 +34,7 @@ def check_responses(operations: Iterable[Operation], agreed: CommittedLog) -> No
 
 
 def _check_attempts(attempts: list[Operation], found: list[Applied]) -> None:
-    """Each answer has an entry of its own. What is left is of attempts that may have been made."""
+    """Each response needs an entry of its own; other entries need attempts of unknown outcome."""
     places = [applied.entry.index for applied in found]
     if len(found) > len(attempts):
         raise Violation(f"applied {len(found)} times, at {places}: {attempts[-1].describe()}")
@@ -54,7 +55,7 @@ def _check_attempts(attempts: list[Operation], found: list[Applied]) -> None:
 
 
 def check_response(operation: Operation, result: Result) -> None:
-    """Compare what an operation was told with what the model says it did."""
+    """Compare an operation's response with the model's result."""
     if not _explains(result, operation):
         raise Violation(f"the model says {result}: {operation.describe()}")
 
@@ -136,9 +137,9 @@ def check_order(operations: Iterable[Operation]) -> None:
 
 
 def check_local_reads(operations: Iterable[Operation]) -> None:
-    """On one member, while it runs, nothing goes back: plain reads neither, though they may lag.
+    """Within one process of a member, indexes never decrease, although local reads may lag.
 
-    `Operation.member` names one process of a member: another one after each start.
+    `Operation.member` identifies the process: it changes with each start.
     """
     incarnations: dict[int, list[Operation]] = {}
     for operation in operations:
@@ -151,9 +152,9 @@ def check_local_reads(operations: Iterable[Operation]) -> None:
 def sweep(
     done: Sequence[Done], began_ns: Callable[[Done], int], ended_ns: Callable[[Done], int]
 ) -> Iterator[tuple[Done, list[Done]]]:
-    """Go through time: each as it begins, with those that have ended since the last one began.
+    """Yield each item in order of start, with those that have ended since the previous start.
 
-    What had ended before another began came before it, for certain.
+    An item that ended before another started certainly precedes it.
     """
     by_end = sorted(done, key=ended_ns)
     place = 0

@@ -1,4 +1,4 @@
-"""Nothing expires early, and under a healthy leader nothing late."""
+"""Checks that no key expires early and, under a healthy leader, none expires late."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ RECOVERY_NS: Final = 10 * SECOND_NS  # after a fault, until a leader is sure to 
 def check_ttls(
     operations: Iterable[Operation], agreed: CommittedLog, healthy_ns: int = -1, late_ns: int = 0
 ) -> None:
-    """No key went before its ttl had passed since the client asked for it.
+    """No key expired before its TTL had passed since the client sent the request.
 
-    Nor, from `healthy_ns` on and under one leader, more than `late_ns` after its time.
+    From `healthy_ns` on and under one leader, none expired more than `late_ns` late.
     """
-    # A directory keeps its version when its ttl is changed, so that it does not tell who did it.
+    # A directory keeps its version when its TTL changes, so the version identifies no write.
     requested: dict[tuple[bytes, int], tuple[Operation, int, Applied]] = {}
     for operation in operations:
         for applied in agreed.by_tag.get(operation.tag, []) if operation.tag else []:
@@ -54,7 +54,7 @@ def check_ttls(
                     f"expired after {lived_ns / SECOND_NS:.3f} s: {operation.describe()}"
                 )
             healthy = 0 <= healthy_ns <= operation.invoked_ns
-            # An election may come between the end's way into the log and its commit, too.
+            # An election may also happen between appending the expiry and committing it.
             if healthy and written.entry.term == applied.entry.term == applied.term:
                 overdue_ns = applied.at_ns - written.at_ns - ttl_ns
                 if overdue_ns > ttl_ns * TTL_DRIFT + late_ns:
@@ -74,11 +74,10 @@ def check_expired(agreed: CommittedLog, paths: Iterable[bytes]) -> None:
 def check_expiries(
     explanation: Explanation, model: Model, moments: Sequence[Moment], skew_ns: int
 ) -> int:
-    """The same by what watchers saw, without the log; returns by how much the latest expiry was
-    late.
+    """Check expiries by the watchers' events, without the log; return the greatest lateness.
 
-    `model` is that of `replay`: an expiration is the moment of the request and the ttl. Late is a
-    finding only where the request was answered, and no fault lasted or had just ended.
+    `model` comes from `replay`: an expiration is the request's time plus the TTL. Lateness is a
+    violation only if the request was acknowledged, and no fault was active or had just ended.
     """
     latest_ns = 0
     setters = _setters(explanation)
@@ -105,9 +104,9 @@ def check_expiries(
 
 
 def _setters(explanation: Explanation) -> dict[tuple[bytes, int], Operation]:
-    """Key and expiration -> who asked for it.
+    """Key and expiration -> the operation that set it.
 
-    Refreshes of unknown outcome are left out: several of them cannot be told apart.
+    Refreshes of unknown outcome are omitted: several of them cannot be distinguished.
     """
     found = {}
     for operation in explanation.by_index.values():

@@ -1,8 +1,8 @@
-"""Whether a fleet keeps its promises about units, judged by the processes that ran at each moment.
+"""Checks fleet's guarantees about units against samples of the running processes.
 
-Used by `workloads/fleetunits.py`; daemons' own reports do not count. A machine is silent while its
-daemon is down or paused. It stays unsettled until it has had `grace_s` with a store that works,
-as only then it must have stopped what others have taken over.
+Used by `workloads/fleet.py`; the daemons' own reports do not count. A machine is silent while its
+daemon is down or paused. It stays unsettled until it has had `grace_s` with a working store, since
+only then must it have stopped the units that other machines have taken over.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ class FleetSample(NamedTuple):
     wanted: Mapping[str, int]
     """Versions that were ordered, or `NOT_AT_ALL`; without units whose last order is in doubt."""
     silent: frozenset[str] = frozenset()
-    """Machines struck since the look before, or still down."""
+    """Machines that had a fault since the previous sample, or are still down."""
     leaving: frozenset[str] = frozenset()
-    """Machines that end in order: their units may go, but begin nowhere before that."""
+    """Machines that shut down gracefully: their units may stop, but start nowhere before that."""
     store_fails: bool = False
-    """Whether any member was struck since the look before, or is still down."""
+    """True if any member had a fault since the previous sample, or is still down."""
 
 
 class UnitsReport(NamedTuple):
     problems: list[str]
     moves: int
     longest_wait_s: float
-    """That a unit was not as ordered."""
+    """The longest time that a unit was not in its desired state."""
 
 
 class _UnitChecker:
-    """Compares each look with the one before, and knows which machines may be wrong now."""
+    """Compares each sample with the previous one, and tracks which machines are unsettled."""
 
     def __init__(self, first: FleetSample, grace_s: float) -> None:
         self._before = first
@@ -127,7 +127,7 @@ class _UnitChecker:
 
 
 def check_units(samples: Sequence[FleetSample], grace_s: float) -> UnitsReport:
-    """Whether every unit ran where and as long as it had to. The first look is not judged."""
+    """Check that every unit ran where and when it had to. The first sample is the baseline."""
     if not samples:
         return UnitsReport([], 0, 0.0)
     checker = _UnitChecker(samples[0], grace_s)

@@ -1,4 +1,4 @@
-"""Every event that a watch is owed, once, in order, up to a declared end."""
+"""Checks that each watch received exactly its events: once, in order and without gaps."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ def _matches(watch: Watch, change: Change) -> str:
         below = change.path[len(prefix) - 1 :]
         if b"/_" not in below:
             return "must"
-        # Hidden. A look into the history passes over the hidden children of the watched key only;
-        # after a received snapshot it may have taken the place of what would have come live.
+        # Hidden. A search of the history skips only the hidden children of the watched key; after a
+        # received snapshot such a search may have replaced live delivery.
         if below.startswith(b"/_") or change.index > watch.recalled_index:
             return "no"
         return "must" if change.index <= watch.registered_index else "may"
     if change.action in ("delete", "expire") and path.startswith(change.path + b"/"):
         if path in change.removed:
             return "must"
-        # The history cannot know whether the watched key existed; live watchers are told if so.
+        # The history cannot know whether the watched key existed; live watchers get it if it did.
         return "may" if change.index <= watch.recalled_index else "no"
     return "no"
 

@@ -1,9 +1,8 @@
-"""Wrong wall clocks, one per member: libfaketime, loaded into its process.
+"""A separate wall clock for each member, through libfaketime.
 
-Only the wall clock is touched. Monotonic clocks, file times and the length of sleeps stay real:
-a member measures its own patience by them, and no machine sets those. A process looks at its file
-once a second or two, so a change shows within that time. (With `FAKETIME_XRESET` set it would never
-show.)
+Only the wall clock changes. Monotonic clocks, file times and sleeps stay real: members measure
+timeouts with them, and no machine sets those. A process rereads its file every second or two, so a
+change takes effect within that time. (With `FAKETIME_XRESET` set it never would.)
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _SHARED: Final = re.compile(r"(?:sem\.)?faketime_(?:sem|shm)_(\d+)")
 _SHARED_MEMORY: Final = Path("/dev/shm")
 _CACHE_S: Final = 1
 SEEN_S: Final = 2.0
-"""How long a running process may go on with the clock that it had."""
+"""How long a running process may keep using its previous clock."""
 _TIMEOUT_S: Final = 20.0
 _NAP_S: Final = 0.2
 _HAND_OVER_S: Final = 0.002  # 0.00002 as a rule
@@ -129,7 +128,7 @@ def library() -> Path | None:
 
 
 def side_effect(environment: dict[str, str]) -> str:
-    """What a clock an hour ahead does to a process beside that; empty if nothing."""
+    """Describe the side effects of a clock set one hour ahead; empty if there are none."""
     wall, began = time.time(), time.monotonic()
     done = subprocess.run(
         [sys.executable, "-c", _PROBE],

@@ -13,7 +13,7 @@ class NetworkMode(StrEnum):
     NAMESPACES = "namespaces"
     """Each member is a host of its own; packets can be dropped between any two, or a client."""
     PROXY = "proxy"
-    """Peer connections pass a program that knows their frames."""
+    """Peer connections pass through a proxy that understands their frames."""
 
 
 class DiskMode(StrEnum):
@@ -25,7 +25,7 @@ class DiskMode(StrEnum):
 
 
 class ClusterConfig(NamedTuple):
-    """The cluster that a fault needs."""
+    """The features of the cluster that a fault requires."""
 
     network: NetworkMode = NetworkMode.LOOPBACK
     disk: DiskMode = DiskMode.PLAIN
@@ -34,18 +34,18 @@ class ClusterConfig(NamedTuple):
     own_clocks: bool = False
     """The wall clock of each member can be set."""
     starts_under_them: bool = False
-    """And a member may start, and lead at once, under one that has been set."""
+    """A member may also start, and lead at once, under a clock that has been set."""
     released: bool = False
     """Every other member begins with the program of the first release."""
     flags: tuple[str, ...] = ()
     """Further flags of the server."""
     observers: int = 0
-    """How many follow the members; clients ask them as well."""
+    """The number of observers; clients send requests to them as well."""
     workloads: tuple[str, ...] = ()
-    """By name; empty for all of `workloads.registry.DEFAULT`."""
+    """By name; empty for `workloads.load.DEFAULT`."""
 
     def needs(self) -> list[str]:
-        """Means that such a cluster needs of the machine, see `probes`."""
+        """The capabilities that such a cluster requires of the machine; see `probes`."""
         needed = {
             "namespaces": self.network is NetworkMode.NAMESPACES,
             "iptables": self.network is NetworkMode.NAMESPACES,

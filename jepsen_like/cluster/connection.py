@@ -1,7 +1,7 @@
-"""A connection to a client port that knows whether a request may have reached the server.
+"""An HTTP connection that knows whether a request may have reached the server.
 
-That difference decides what a client may claim later: a refused connection means that nothing was
-done, an error after the first byte was sent leaves the outcome unknown.
+That decides the operation's outcome: a refused connection means that nothing was applied, whereas
+an error after the first byte was sent leaves the outcome unknown.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from urllib.parse import urlencode
 
 CONNECT_TIMEOUT_S = 1.0
 SMALL_SEGMENT_BYTES = 536  # the kernel of the other end buffers in proportion to them
-LINE_BYTES = 1 << 20  # the longest line of an answer that is read at once
+LINE_BYTES = 1 << 20  # the longest line of a response that is read at once
 
-# A client that only waits never learns that the other end is gone if that word was lost on the way.
+# Without keepalive, a client that only waits never notices a peer whose reset was lost.
 KEEPALIVE = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 3),
@@ -36,11 +36,11 @@ class NotSentError(Exception):
 
 
 class ConnectionLostError(Exception):
-    """The connection ended or went silent after the request was sent."""
+    """The connection closed or timed out after the request was sent."""
 
 
 class Response(NamedTuple):
-    """One HTTP answer; header names are in lower case."""
+    """One HTTP response; header names are in lower case."""
 
     status: int
     headers: dict[str, str]
@@ -85,7 +85,7 @@ class Connection:
     async def request(
         self, method: str, target: str, form: dict[str, str] | None, timeout_s: float
     ) -> Response:
-        """Send a request and wait for its whole answer. Raises BrokenError."""
+        """Send a request and read the whole response. Raises ConnectionLostError."""
         try:
             async with asyncio.timeout(timeout_s):
                 self._send(method, target, form)
@@ -99,9 +99,9 @@ class Connection:
         return Response(status, headers, body)
 
     async def begin(self, target: str, timeout_s: float) -> tuple[int, dict[str, str]]:
-        """Ask for something that may take long: status and headers, which come at once.
+        """Send a long-running GET; return status and headers, which come at once.
 
-        Raises BrokenError. `lines` gives the rest.
+        Raises ConnectionLostError. `lines` reads the body.
         """
         try:
             async with asyncio.timeout(timeout_s):
@@ -111,7 +111,7 @@ class Connection:
             raise ConnectionLostError(repr(error)) from error
 
     async def lines(self, headers: dict[str, str]) -> AsyncIterator[bytes]:
-        """The body as it comes, line by line; a body of known length in one. Raises BrokenError."""
+        """Yield a chunked body line by line, any other whole. Raises ConnectionLostError."""
         try:
             if headers.get("transfer-encoding") != "chunked":
                 yield await self._reader.readexactly(int(headers.get("content-length", "0")))
@@ -173,7 +173,7 @@ async def _connected(address: Address, buffer_bytes: int) -> socket.socket:
 
 
 async def get_once(address: Address, target: str, timeout_s: float) -> Response:
-    """GET on a connection of its own. Raises NotSentError or BrokenError."""
+    """GET on a connection of its own. Raises NotSentError or ConnectionLostError."""
     connection = await Connection.open(address)
     try:
         return await connection.request("GET", target, None, timeout_s)

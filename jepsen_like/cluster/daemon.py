@@ -1,6 +1,6 @@
-"""A process that works with the store, which faults strike, too: a daemon of fleet, a client.
+"""Client processes that faults are injected into: fleet's daemons, confd, lock holders.
 
-One that ends by itself is a finding, as with members.
+As with members, an unexpected exit is a violation.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ class Daemon(Process):
         """Set by its workload, as soon as there is something that a fault could break."""
         self.paused = False
         self.leaving = False
-        """From when it was asked to end until it has ended."""
+        """True from SIGTERM until it has exited."""
         self.fault_count = 0
-        """How often it was struck so far."""
+        """The number of faults injected into it so far."""
         self.switch_off = switch_off
         self._environment = dict(environment or {})
         self._log_begin = 0  # where the output of its present process begins
@@ -74,7 +74,7 @@ class Daemon(Process):
             self.paused = False
 
     def kill(self) -> None:
-        """End it by SIGKILL; what it has started runs on."""
+        """Send SIGKILL; its child processes keep running."""
         process, self.process, self.paused = self.process, None, False
         self.fault_count += 1
         if process is not None:
@@ -88,9 +88,9 @@ class Daemon(Process):
             self.switch_off()
 
     async def stop(self) -> None:
-        """Ask it to end. Raises Violation if it does not, or not in order.
+        """Send SIGTERM. Raises Violation unless it exits in time with status 0.
 
-        While its interpreter starts, the signal ends it as it ends any process.
+        Death by the signal is accepted while its interpreter is still starting.
         """
         process, self.process = self.process, None
         assert process is not None, f"{self.name} is not running"
@@ -109,7 +109,7 @@ class Daemon(Process):
             raise Violation(f"{self.name} ended with {status} on SIGTERM:\n{self.log_tail()}")
 
     def check_alive(self) -> None:
-        """Raises Violation if it has ended by itself."""
+        """Raises Violation if it has exited unexpectedly."""
         if self.process is not None and (status := self.process.poll()) is not None:
             self.process = None
             raise Violation(f"{self.name} ended by itself, status {status}:\n{self.log_tail()}")

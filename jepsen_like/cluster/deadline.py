@@ -1,4 +1,4 @@
-"""A deadline for conditions that are polled, and the end of background tasks."""
+"""A deadline for polling loops, and the cancellation of background tasks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Deadline:
         self._until_s = time.monotonic() + limit_s
 
     async def wait(self, what: str | Callable[[], str]) -> None:
-        """Pause before the next look. Raises Violation if the time is up."""
+        """Pause before the next poll. Raises Violation if the time is up."""
         if time.monotonic() > self._until_s:
             text = what if isinstance(what, str) else what()
             raise Violation(f"for {self._limit_s:.0f} s: {text}")

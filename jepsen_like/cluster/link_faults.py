@@ -1,16 +1,14 @@
-"""Faults of the frames of one connection on their way; no sockets here.
+"""Applies faults to the frames of one connection; no sockets here.
 
-**What loss means.** TCP loses nothing in the middle of a stream: it delivers, or it breaks. But a
-member drops whole frames by itself when a peer is not connected or too far behind, and a broken
-connection takes along what was under way; afterwards both sides go on from frame to frame. Each
-frame says in full what it means, and nothing counts them. So loss here takes single whole frames
-out of a stream that stays up, as the simulator does. That is harsher than a real network: nobody
-notices, while a member reports what it drops. The same holds for repeated and overtaken frames,
-which in reality need two connections of the same sender. The bytes of a snapshot are exempt: a
-transfer arrives as it is, later, or breaks.
+**Loss.** TCP loses nothing within a stream: it delivers or breaks. But a member drops whole frames
+when a peer is disconnected or too far behind, and a broken connection loses the frames in flight.
+Frames are self-contained and not counted. So loss here removes whole frames from a stream that
+stays up, as in the simulator. That is harsher than a real network, because the sender does not
+notice. The same holds for duplicated and reordered frames, which in reality need two connections of
+one sender. Snapshot data is exempt: a transfer arrives intact, late, or breaks.
 
-**What damage means.** A single flipped bit anywhere in a frame, and bytes that are no frame at all,
-sealed as one or not. Each has to end the connection, and nothing of it may be acted on.
+**Corruption.** One flipped bit anywhere in a frame, or bytes that are not a frame, with or without
+a valid header. Each must close the connection, and none of it may be acted on.
 
 Invariant: frames that no rule touches arrive once, whole and in order.
 """
@@ -46,18 +44,18 @@ class Rule(NamedTuple):
     truncate: float = 0.0
     """Half of a frame, then the end of the connection."""
     flip: float = 0.0
-    """One bit of a frame is another one."""
+    """One bit of a frame is flipped."""
     garbage: float = 0.0
-    """In place of a frame: bytes that are none."""
+    """A frame is replaced by bytes that are not a frame."""
     oversize: float = 0.0
-    """In place of a frame: the beginning of one that is too long to be taken."""
+    """A frame is replaced by the header of one that exceeds the limit."""
     silent: bool = False
     """Connections open and stay open, and nothing passes; the sender sees no fault. When it ends
     they break, as if the other side had been without power and came back."""
     snapshot_cut: float = 0.0
     """A transfer breaks in the middle."""
     snapshot_flip: float = 0.0
-    """One bit of a transfer's content is another one."""
+    """One bit of a transfer's content is flipped."""
 
     @property
     def timed(self) -> bool:
@@ -88,7 +86,7 @@ class FaultyLink:
     """One direction of one connection: bytes go in, and come out as the rule says."""
 
     def __init__(self, rng: random.Random, counts: Counter[str], *, snapshot: bool) -> None:
-        """Each frame that a rule strikes is counted in `counts` under the name of the rule."""
+        """Each affected frame is counted in `counts` under the name of the rule."""
         self._rng = rng
         self._counts = counts
         self._pieces = RecordDecoder(limits.MAX_SNAPSHOT_CHUNK_BYTES)
@@ -111,7 +109,7 @@ class FaultyLink:
     # --- in -----------------------------------------------------------------------------
 
     def take(self, data: bytes, rule: Rule, now_s: float) -> None:
-        """Bytes from the sender. Raises MalformedFrame if they are no pieces."""
+        """Take bytes from the sender. Raises MalformedFrame if they are not frames."""
         for body in self._pieces.feed(data):
             piece = record_header(body) + body
             if self.ended:

@@ -1,9 +1,8 @@
-"""Machines with a systemd of their own on this host, by namespaces; for the tests of fleet.
+"""Machines with their own systemd on this host, built from namespaces; for the tests of fleet.
 
-Such a machine sees the host's disk, where it can write to its own folder; /run and /tmp are its
-own, and so are its processes and control groups. The network is the host's. It boots what a fleet
-needs and nothing else, the journal and the bus, within a second. When it ends, or the process that
-started it, nothing is left of it.
+A machine sees the host's disk and can write to its own directory. It has its own /run, /tmp,
+processes and control groups, and the host's network. It boots only the journal and the bus, within
+a second. Nothing is left of it when it stops, or when the process that started it exits.
 """
 
 from __future__ import annotations
@@ -85,7 +84,7 @@ def _remove_stale(groups: Path) -> None:
 
 
 class Machine:
-    """A machine that boots when entered. Its folder has to be empty."""
+    """A machine that boots when entered. Its directory must be empty."""
 
     def __init__(self, directory: Path, machine_id: str, units: Mapping[str, str] = {}) -> None:
         self.id = machine_id
@@ -131,7 +130,7 @@ class Machine:
             raise TimeoutError(f"{error}\n{output}") from error
 
     def _boot_command(self) -> list[str | Path]:
-        """The words that make the machine's namespaces, and boot it there."""
+        """The command that creates the machine's namespaces and boots it."""
         return [*NAMESPACES, "sh", _BOOT, self.directory]
 
     def _is_up(self) -> bool:
@@ -149,12 +148,12 @@ class Machine:
         wait_until(f"{self._group} is empty", lambda: _remove(self._group))
 
     def command(self, *words: str) -> list[str]:
-        """The words that run a command inside. It ends with the process that runs them."""
+        """The command line that runs `words` inside. It dies with the process that runs it."""
         enter = ["nsenter", "-t", str(self._init), *"-m -u -i -p -C --".split()]
         return [*enter, "setpriv", "--pdeathsig", "KILL", *words]
 
     def beside(self, *words: str) -> tuple[str, ...]:
-        """The words that run a command with the machine's disk and bus, but not as its process."""
+        """The command line that runs `words` with the machine's disk and bus, but outside of it."""
         return ("nsenter", "-t", str(self._init), "-m", "--", *words)
 
     def systemctl(self, *words: str) -> str:
@@ -167,7 +166,7 @@ class Machine:
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def programs(self, *names: str) -> Path:
-        """A folder of programs which run those of the machine."""
+        """Create a directory of wrappers for these programs of the machine."""
         directory = self.directory / "bin"
         directory.mkdir(exist_ok=True)
         for name in names:

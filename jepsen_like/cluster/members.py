@@ -1,10 +1,10 @@
-"""Real members as processes: start, wait until they serve, stop, kill, and read what they used up.
+"""Members as processes: start them, wait until they serve, stop them, and read their usage.
 
-Knows nothing of the server but its command line, HTTP API and exit, so that it drives kvraft and
-a real etcd alike. The black-box tests use it as well as the benchmarks.
+Only a server's command line, HTTP API and exit status are used, so this drives kvraft and a real
+etcd alike. The black-box tests and the benchmarks use it too.
 
-Ports are taken from below the range that the kernel hands out to outgoing connections: a member
-that is down must find its own port free when it comes back.
+Ports are taken from below the kernel's ephemeral range: a member that is down must find its own
+port free when it restarts.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 
 class Response(NamedTuple):
-    """One HTTP answer; ``body`` is the decoded JSON, or the bytes where it is not JSON."""
+    """One HTTP response; `body` is the decoded JSON, or the bytes if it is not JSON."""
 
     status: int
     headers: dict[str, str]
@@ -62,8 +62,9 @@ def call(
     context: ssl.SSLContext | None = None,
     document: object = None,
 ) -> Response:
-    """One request on a connection of its own, with a form or a JSON document; https needs a
-    context. Raises OSError when there is no answer.
+    """Send one request, with a form or a JSON document, on a new connection.
+
+    HTTPS needs a context. Raises OSError if there is no response.
     """
     target = urllib.parse.urlsplit(url)
     assert target.hostname is not None
@@ -95,10 +96,10 @@ def call(
 
 
 def free_ports(count: int) -> list[int]:
-    """Free ports, which no other process that asks here gets while this one lives.
+    """Reserve free ports; no other caller gets them while this process lives.
 
     Two tests that drew the same port would not notice: one member fails to start, and both talk to
-    the other. So each port is taken by a lock on a file of its name, which ends with the process.
+    the other. So each port is held by a lock on a file of its name, which ends with the process.
     """
     found: list[int] = []
     for port in random.SystemRandom().sample(PORTS, len(PORTS)):
@@ -202,7 +203,7 @@ class Process:
         return self.process.pid
 
     def cpu_seconds(self) -> float:
-        """Processor time of all threads, in user and in kernel mode."""
+        """CPU time of all threads, in user and in kernel mode."""
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         ticks = int(fields[11]) + int(fields[12])  # utime and stime; see proc(5)
         return ticks / os.sysconf("SC_CLK_TCK")
@@ -238,8 +239,8 @@ class Member(Process):
         self.host = host
         self.ports = ports
         self.client_url = f"http://{host}:{ports[0]}"
-        self.peer_url = f"http://{host}:{ports[1]}"  # what the others are told
-        self.listen_peer_url = ""  # where it listens, if that is not what the others are told
+        self.peer_url = f"http://{host}:{ports[1]}"  # as advertised
+        self.listen_peer_url = ""  # where it listens, if that differs
         self.data_dir = directory / f"{name}.data"
         self.initial_cluster = f"{name}={self.peer_url}"
         self.initial_cluster_state = "new"
@@ -249,7 +250,7 @@ class Member(Process):
     def call(
         self, method: str, path: str, form: dict[str, str] | None = None, timeout_s: float = 10.0
     ) -> Response:
-        """One request to this member. Raises OSError when there is no answer."""
+        """Send one request to this member. Raises OSError if there is no response."""
         return call(self.client_url, method, path, form, timeout_s, self.context)
 
     def arguments(self) -> list[str]:

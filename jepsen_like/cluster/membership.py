@@ -1,6 +1,6 @@
-"""Adds and removes members of a running cluster, as an operator does it.
+"""Adds and removes members of a running cluster, as an operator does.
 
-A change whose answer was lost is looked up before it is asked for again.
+If the response to a change is lost, the member list is read before the change is retried.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from jepsen_like.cluster.members import Member, call
 from jepsen_like.cluster.process_cluster import ProcessCluster
 
 STEP_S: Final = 60.0  # until a change has to be made, a member has to have joined or ended
-RESPONSE_TIMEOUT_S: Final = 9.0  # longer than a member takes to say that it does not know
+RESPONSE_TIMEOUT_S: Final = 9.0  # longer than a member takes to time out itself
 RETRY_S: Final = 0.1
 RETRY_STATUSES: Final = (404, 409, 410, 500, 503)  # not now, or it is done already
 
@@ -71,7 +71,7 @@ class MembershipChanges:
         raise Violation(f"the member at {url} is not listed")
 
     async def members(self) -> list[dict[str, Any]]:
-        """The members as the leader has them, behind a linearizable read."""
+        """The leader's member list, read after a linearizable read."""
         deadline = Deadline(STEP_S, RETRY_S)
         while True:
             for number in self._able():
@@ -95,7 +95,7 @@ class MembershipChanges:
         body: dict[str, Any] | None,
         made: Callable[[list[dict[str, Any]]], bool],
     ) -> None:
-        """Ask until it is made; what came of a lost answer is looked up first."""
+        """Retry a change until `made` confirms it; after a lost response, check that first."""
         deadline = Deadline(STEP_S, RETRY_S)
         last: Any = None
         while True:
@@ -124,7 +124,7 @@ class MembershipChanges:
 
 
 def members_request(via: Member, method: str, rest: str, document: object) -> tuple[int, Any]:
-    """One request about members. Raises OSError when there is no answer."""
+    """Send one request to the members API. Raises OSError if there is no response."""
     path = "/v2/members" + rest
     response = call(via.client_url, method, path, timeout_s=RESPONSE_TIMEOUT_S, document=document)
     return response.status, response.body

@@ -1,12 +1,11 @@
-"""Each member a host of its own: network namespaces on a bridge, and packets dropped between them.
+"""One network namespace per member, on a bridge, with packet filters for partitions.
 
-The harness itself stays outside and reaches the members through the bridge, as clients do. What is
-cut is cut inside the namespaces, by rules that end with them; nothing on this machine's own network
-is changed but for the bridge and one link per member.
+The harness stays outside and reaches the members through the bridge, as clients do. The filter
+rules live inside the namespaces and vanish with them. The host's own network gains only the bridge
+and one link per member.
 
-A network has a number, and everything that belongs to it carries the number in its name. Who holds
-the lock of a number owns all of it. So everything that carries a number whose lock is free was left
-by a run that was killed, and the next network that is made removes it.
+A network has a number, which is in the names of all its parts. The holder of a number's lock owns
+them. Parts whose lock is free were left by a killed run, and the next network removes them.
 """
 
 from __future__ import annotations
@@ -29,30 +28,30 @@ from typing import Final, NamedTuple
 from jepsen_like.base import Closing
 
 NUMBERS: Final = range(512)
-"""198.18.0.0/15 is set aside for trials such as these: room for so many networks of 254 hosts."""
+"""198.18.0.0/15 is reserved for benchmarks: room for this many networks of 254 hosts."""
 PREFIX: Final = "kvj"
 _OURS: Final = re.compile(rf"{PREFIX}(\d+)(?:[nv]\d+)?")
 _FIRST_HOST: Final = 2
 _MAX_MEMBERS: Final = 253
 _COMMAND_TIMEOUT_S: Final = 30.0
 _CALLS: Final = "-p tcp --dport 1:32767"
-"""Calls go to ports below, answers to ports from 32768 on (see `members`)."""
+"""Requests go to ports below 32768, responses to ports from there on (see `members`)."""
 _CLONE_NEWNET: Final = 0x40000000
 
 
 class NetworkError(OSError):
-    """The machine did not do what was asked of its network."""
+    """A command that configures the network has failed."""
 
 
 class Cut(NamedTuple):
-    """One member no longer hears another one, or all clients (`source` None)."""
+    """A member receives no packets from another one, or from clients (`source` None)."""
 
     source: int | None
     responses: bool
 
 
 class Namespaces(Closing):
-    """The hosts of one run; see the module's description. A context manager.
+    """The bridge and the namespaces of one run. A context manager.
 
     All methods that change something block for some milliseconds and raise NetworkError.
     """
@@ -86,7 +85,7 @@ class Namespaces(Closing):
         return self._address(_FIRST_HOST + number)
 
     def prefix(self, number: int) -> tuple[str, ...]:
-        """Words before a command that make it run on the host of this member."""
+        """The command prefix that runs a program in this member's namespace."""
         return ("ip", "netns", "exec", self.namespace(number))
 
     def namespace(self, number: int) -> str:
@@ -144,7 +143,7 @@ class Namespaces(Closing):
                 self._apply(destination)
 
     def cut_client(self, number: int) -> None:
-        """Drop everything between a member and the clients; the other members still hear it."""
+        """Drop all packets between a member and the clients; its peers still reach it."""
         with self._changing:
             self._cuts.setdefault(number, set()).add(Cut(None, responses=True))
             self._apply(number)
@@ -234,7 +233,7 @@ def _number_in(name: str) -> int | None:
 
 
 def _remove(number: int) -> None:
-    """Remove all that carries this number; only for who holds its lock."""
+    """Remove all parts of a network; the caller must hold its lock."""
     namespaces = [name for name in present(number) if "n" in name]
     links = [name for name in present(number) if "n" not in name]
     for name in namespaces:

@@ -1,7 +1,7 @@
-"""Versions of kvraft as people install them: each kind of package in an environment of its own.
+"""Builds and installs versions of kvraft as users do, each in an environment of its own.
 
-They are kept in `build/packages`, so that a second run builds only what has changed since. What is
-left half made by an interruption is made anew.
+They are cached in `build/packages`, so a second run builds only what has changed. An interrupted
+build is repeated.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ TODAY: Final = (Package(NOW, "plain"), Package(NOW, "compiled"), Package(NOW, "d
 
 
 class NotBuiltError(Exception):
-    """A package could not be made or installed; the text ends with what its tools said."""
+    """A package could not be built or installed; the message ends with the tool's output."""
 
 
 def missing(package: Package) -> str:
@@ -81,7 +81,7 @@ def _debian_package() -> Path | None:
 
 
 def _made_of(package: Package) -> str:
-    """Changes whenever the package has to be made anew."""
+    """A fingerprint that changes whenever the package must be rebuilt."""
     if package.kind == "deb":
         file = _debian_package()
         assert file is not None

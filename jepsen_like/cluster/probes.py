@@ -1,6 +1,6 @@
-"""The means that this machine allows: each is tried out once, and a missing one says why.
+"""Probes this machine's capabilities, each once; a missing one comes with the reason.
 
-A fault that needs what is missing is skipped with that sentence; it never just passes.
+A fault that needs a missing capability is skipped with that reason; it never just passes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ with socket.create_server((sys.argv[1], int(sys.argv[2]))) as server:
 
 
 def missing(*names: str) -> str:
-    """Why this machine lacks one of these means (a key of PROBES); empty if it has them all."""
+    """Why this machine lacks one of these capabilities (keys of PROBES); empty if it has all."""
     return "; ".join(reason for name in names if (reason := _probe(name)))
 
 
@@ -161,4 +161,4 @@ PROBES: Final[dict[str, Callable[[], str]]] = {
     "pyroute2": _pyroute2,
     "release": released.missing,
 }
-"""Each returns why not, or nothing."""
+"""Each returns why the capability is missing, or an empty string."""

@@ -1,11 +1,10 @@
-"""The member processes of one run: which of them should be running, where, and since which start.
+"""The processes of one test run: which should be running, where, and since which start.
 
-Members are counted from 0; a number is never used again. Ports are taken once and kept, so a member
-returns to its own address. A member that ends by itself is a finding, whatever the clients saw,
-unless a fault has announced that it may end, or it was removed.
+Members are numbered from 0, and a number is never reused. Ports are reserved once, so a member
+restarts at its own address. An exit is a violation, whatever the clients saw, unless a fault has
+announced it or the member was removed.
 
-Observers are counted with the members, and belong to no cluster. Daemons that work with the store
-have no number.
+Observers are numbered with the members, but are not part of the cluster. Daemons have no number.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ BALLAST_PIECE: Final = 1 << 16
 
 
 class ProcessCluster(Closing):
-    """See the module's description. A context manager: leaving it kills what still runs."""
+    """A cluster for faults. A context manager: leaving it kills what still runs."""
 
     def __init__(
         self,
@@ -66,25 +65,27 @@ class ProcessCluster(Closing):
         *,
         mutant: str = "",
     ) -> None:
-        """`kind` is the command line of a server; `mutant` a known bug to plant in all members."""
+        """`kind` is the command line of a server; `mutant` is injected into all members."""
         self.directory = directory
         self.config = config
         self.members: list[Member] = []
         self.paused: set[int] = set()
         self.may_end: dict[int, str] = {}
-        """Members whose own end a fault has caused, with the reason; until they are started."""
+        """Members that a fault expects to exit, with the reason; cleared when they are started."""
         self.present: list[int] = []
         """Those that have not been removed."""
         self.leaving: set[int] = set()
         """Removed, or about to be; their processes may end by themselves, with status 0."""
         self.observers: list[int] = []
-        """Those that follow the members; clients may ask them, too."""
+        """The observers; clients may send requests to them too."""
         self.daemons: list[Daemon] = []
         """Programs that work with the store, see the workloads that start them."""
         self.joining: set[int] = set()
         """Added, and not known to count for majorities yet."""
         self.others: dict[int, tuple[str, ...]] = {}
-        """Command lines of those that run another program than `kind`, another version say."""
+        """Command lines of the members that run another program than `kind`, such as an old
+        release.
+        """
         self._kind = tuple(kind)
         self._flags = (*flags, *config.flags)
         self._mutant = mutant
@@ -126,7 +127,7 @@ class ProcessCluster(Closing):
         return list(self.present)
 
     def servers(self) -> list[int]:
-        """The members of the cluster and the observers: clients may ask all of them."""
+        """The members and the observers: all that serve clients."""
         return [*self.present, *self.observers]
 
     def pick(self, rng: random.Random) -> int:
@@ -157,7 +158,7 @@ class ProcessCluster(Closing):
         self.members[number].command = self._command(number, orders)
 
     def incarnation(self, number: int) -> int:
-        """The present process of a member, as a number that no other start of any member has."""
+        """A number that identifies the member's current process among all starts of all members."""
         return number * STARTS_PER_MEMBER + self._starts[number]
 
     def running(self) -> list[int]:
@@ -239,9 +240,9 @@ class ProcessCluster(Closing):
             await asyncio.to_thread(process.wait)
 
     async def ended(self, number: int, within_s: float) -> int | None:
-        """Wait until a member has ended by itself; its exit status, None if it still runs.
+        """Wait for a member to exit; return its exit status, or None if it still runs.
 
-        Afterwards it counts as down. A negative status is the signal that ended it.
+        Afterwards it counts as down. A negative status is the signal that killed it.
         """
         member = self.members[number]
         if member.process is not None:
@@ -277,9 +278,9 @@ class ProcessCluster(Closing):
         self.paused.discard(number)
 
     def check_alive(self) -> None:
-        """Raises Violation if a member or a daemon has ended by itself that had no reason to.
+        """Raise Violation if a member or a daemon has exited unexpectedly.
 
-        One that had a reason counts as down from now on.
+        A member whose exit was expected counts as down from now on.
         """
         for daemon in self.daemons:
             daemon.check_alive()
@@ -326,7 +327,7 @@ class ProcessCluster(Closing):
                     return number
         return None
 
-    # --- surroundings ---------------------------------------------------------------------
+    # --- network, disks and clocks --------------------------------------------------------
 
     def _command(self, number: int, armed: Sequence[str] = ()) -> tuple[str, ...]:
         if number in self.others:

@@ -1,4 +1,4 @@
-"""The harness's side of the proxy between members: which rule holds on which link.
+"""Controls the proxy between members (`proxy.py`): which rule applies to which link.
 
 All methods block for about a millisecond; they may be called from several threads.
 """
@@ -50,7 +50,7 @@ class Proxies(Closing):
         return HOST
 
     def prefix(self, number: int) -> tuple[str, ...]:
-        """Nothing has to stand before a member's command."""
+        """A member's command needs no prefix."""
         return ()
 
     def peer_url(self, number: int) -> str:

@@ -1,13 +1,12 @@
-"""`python -m jepsen_like.cluster.proxy`: a program between members, which knows their frames.
+"""`python -m jepsen_like.cluster.proxy`: a proxy between members that understands their frames.
 
-Started by `proxies.py`. Every member advertises a port of this program, which calls the member's
-own port in turn. The greeting tells who calls (its advertised URL is one of ours), so each directed
-link has rules of its own. Requests for documents pass unchanged, apart from their delay.
+Started by `proxies.py`. Every member advertises a port of the proxy, which connects to the member's
+real port. The handshake identifies the caller by its advertised URL, so each directed link has its
+own rule. Plain HTTP requests pass unchanged, apart from their delay.
 
-It is a process of its own: what it does to thousands of frames neither waits for the harness nor
-holds it up. Commands come as JSON lines on its input, each is answered by one on its output (see
-`proxies`); at the end of the input it ends. What it keeps is bounded: a link that holds back
-`MAX_HELD_BYTES` is not read any further, and the sender notices as it would with a slow network.
+It is a separate process, so that handling thousands of frames and the harness do not delay each
+other. It reads commands as JSON lines from stdin, responds to each on stdout, and exits at the end
+of the input. A link that holds `MAX_HELD_BYTES` is not read further, like a slow network.
 """
 
 from __future__ import annotations
@@ -127,7 +126,7 @@ class ProxiedConnection:
         self._far: asyncio.StreamWriter | None = None
         self._sender: int | None = None
         self._faulty_link: FaultyLink | None = None
-        self._dropped = False  # something was swallowed, so the connection cannot go on
+        self._dropped = False  # data was dropped, so the connection cannot continue
         self._wake = asyncio.Event()
         self._room = asyncio.Event()
 
@@ -171,7 +170,7 @@ class ProxiedConnection:
             writer.close()
 
     async def _swallow(self) -> None:
-        """Accept, and never answer; ends when the connection does."""
+        """Accept, and never respond; returns when the connection closes."""
         reader, _ = self._near
         while await reader.read(_READ_BYTES):
             continue
@@ -199,7 +198,7 @@ class ProxiedConnection:
             self._far.transport.abort()
 
     async def _responses(self, far_reader: asyncio.StreamReader) -> None:
-        """The member's answers: to the greeting, and when it has a snapshot."""
+        """Forward the member's responses: to the handshake, and to a complete snapshot."""
         writer = self._near[1]
         while data := await far_reader.read(_READ_BYTES):
             if self._sender is not None:
@@ -270,7 +269,7 @@ def greeting_of(head: bytes, member_at: Callable[[str], int | None]) -> Greeting
 
 
 async def run_command(proxy: Proxy, command: dict[str, Any]) -> dict[str, Any]:
-    """Carry out one command; what to answer."""
+    """Execute one command and return its response."""
     match command["do"]:
         case "listen":
             return {"port": await proxy.listen(command["member"], command["port"])}

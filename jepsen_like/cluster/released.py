@@ -1,7 +1,7 @@
-"""Released programs, taken out of this repository's history; above all that of the first release.
+"""Extracts released versions, by default the first, from this repository's history.
 
-A cluster is upgraded member by member, so members of both versions have to live together, and
-clients of one have to get along with servers of the other.
+A cluster is upgraded member by member, so members of both versions must work together, and clients
+of one must work with servers of the other.
 """
 
 from __future__ import annotations

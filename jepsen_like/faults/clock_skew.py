@@ -1,7 +1,7 @@
-"""Row 23: the wall clocks of members jump and drift, and differ.
+"""Row 23: the members' wall clocks jump, drift and differ.
 
-Keys expire by the time in the log, which the leader measures on a clock that cannot be set. So no
-key may go early for these, nor late; nothing else may care at all.
+Keys expire by the time in the log, which the leader measures on a monotonic clock. So no key may
+expire early or late, and nothing else may be affected.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ def anywhere(rng: random.Random) -> float:
 async def jump(
     context: FaultContext, by: Jump, victims: Victims = anybody, *, new_leader: bool = False
 ) -> None:
-    """Clocks are set, once or several times, and in the end set right, which is a jump, too.
+    """Set clocks once or several times; healing them afterwards is a jump too.
 
-    For a `new_leader` the old one is killed meanwhile: another member has to say what time it is.
+    With `new_leader` the leader is killed meanwhile, so another member must supply the time.
     """
     clocks, rng = clocks_of(context), context.rng
     for _ in range(rng.randint(1, 2)):

@@ -1,7 +1,7 @@
-"""Stored data is damaged, or gone, or older than it was, when a member starts.
+"""Rows 12 and 13: a member starts with data that is corrupt, missing or outdated.
 
-The member must refuse to start, change nothing and say what to do; or start with what is certainly
-right. One that was refused is replaced as its message says: removed, and added as a new member.
+The member must either refuse to start, change nothing and log what to do, or start with data that
+is certainly correct. One that refuses is replaced as its message advises: removed, and added again.
 """
 
 from __future__ import annotations
@@ -33,10 +33,9 @@ NOTICED_S: Final = 10.0
 
 
 async def damage(context: FaultContext, corrupt: Corrupt, *, must_refuse: bool) -> None:
-    """The files of a stopped member are spoiled.
+    """Corrupt the files of a stopped member, and start it.
 
-    Unless it `must_refuse` it may also start: what was spoiled may not be needed, or there is
-    another.
+    Unless `must_refuse`, it may start: the corrupt file may be unneeded, or have a substitute.
     """
     cluster = context.cluster
     number = cluster.pick(context.rng)
@@ -75,7 +74,7 @@ async def empty(context: FaultContext) -> None:
 
 
 async def restore_old_copy(context: FaultContext) -> None:
-    """An older copy of a follower's whole directory takes its place; its leader leads on."""
+    """Replace a follower's directory by an older copy, while the leader stays the same."""
     cluster = context.cluster
     leader = await steps.a_leader(context)
     number = context.rng.choice([other for other in cluster.numbers() if other != leader])
@@ -87,7 +86,7 @@ async def restore_old_copy(context: FaultContext) -> None:
     await steps.wait_until_serving(context, number)
     await steps.wait_for_writes(context, OLDER_WRITES)
     await steps.catch_up(cluster, number)  # a busy machine may have kept these writes from it
-    await steps.wait_for_writes(context, OLDER_WRITES)  # so the leader has heard that it has them
+    await steps.wait_for_writes(context, OLDER_WRITES)  # so the leader knows that it has them
     await cluster.kill([number])
     shutil.rmtree(data_dir)
     copy.rename(data_dir)
@@ -123,7 +122,7 @@ async def try_to_start(context: FaultContext, number: int) -> bool:
 
 
 def check_refused_to_start(context: FaultContext, number: int, words: str) -> None:
-    """Raises Violation unless a member has ended as a refusal should, with these words."""
+    """Raise Violation unless the member has exited with status 1 and logged `words`."""
     member = context.cluster.member(number)
     status = context.cluster.status(number)
     if status != REFUSED or words not in member.log_tail():
@@ -142,7 +141,7 @@ def _damaged(name: str, corrupt: Corrupt, *, must_refuse: bool) -> Fault:
 
 
 Corrupt = Callable[[Path, random.Random], Path | None]
-"""Changes something below a data directory; returns what, None if there is nothing of that kind."""
+"""Corrupts a data directory; returns the affected file, or None if there is none of that kind."""
 
 _LENGTH_BYTES = range(4, 8)  # of a record's header; see storage/record.py
 

@@ -1,7 +1,7 @@
-"""Row 30: the store fails under the daemons of the layers, the daemons themselves, or both.
+"""Row 30: faults of the store under the layers' daemons, of the daemons, or of both.
 
-One daemon of each layer is struck at a time. Mostly no other fault follows until everything has to
-work again: what is promised after a single fault shows only then.
+One daemon of each layer is affected at a time. Usually no other fault follows until the recovery
+time has passed, since only then can the guarantees after a single fault be checked.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from jepsen_like.workloads.workload import AGENT_TTL_S, LAYERS, RECOVERY_S
 
 ROW: Final = 30
 CONFIG: Final = ClusterConfig(workloads=LAYERS)
-AT_WORK_S: Final = 120.0  # some fifteen interpreters that start on a machine with two processors
+AT_WORK_S: Final = 120.0  # about fifteen interpreters starting on a machine with two CPUs
 SHORT_S: Final = (0.5, AGENT_TTL_S)  # some of it just too short for a machine to count as lost
 LONG_S: Final = (AGENT_TTL_S, 2 * RECOVERY_S)
 AWAIT_RECOVERY_SHARE: Final = 0.75  # how often no fault follows until everything works again
@@ -39,13 +39,13 @@ async def one_of_each(context: FaultContext) -> list[Daemon]:
 
 
 def _duration_s(context: FaultContext) -> float:
-    """A time for something to be gone."""
+    """Draw the duration of an outage."""
     seconds = context.rng.uniform(*context.rng.choice((SHORT_S, LONG_S)))
     return max(SHORT_S[0], min(seconds, context.left_s))
 
 
 async def wait_for_recovery(context: FaultContext) -> None:
-    """Mostly wait until everything has to work again."""
+    """Usually wait until everything must work again."""
     if context.rng.random() < AWAIT_RECOVERY_SHARE:
         await asyncio.sleep(min(RECOVERY_S + 1, context.left_s))
 
@@ -63,7 +63,7 @@ async def _pause(daemon: Daemon) -> None:
 
 
 async def inject(context: FaultContext, what: str, inject_one: DaemonFault) -> None:
-    """One daemon of each layer is struck, and is back after a while."""
+    """Inject a fault into one daemon of each layer, and restore them after a while."""
     victims = await one_of_each(context)
     seconds = _duration_s(context)
     context.note(f"{what} for {seconds:.1f} s: {', '.join(daemon.name for daemon in victims)}")
@@ -81,7 +81,7 @@ def _daemons(what: str, inject_one: DaemonFault) -> Callable[[FaultContext], Awa
 
 
 async def outage(context: FaultContext) -> None:
-    """No member answers for a while; it ends when a write succeeds again."""
+    """Kill or pause all members for a while; returns when a write succeeds again."""
     cluster, numbers = context.cluster, context.cluster.numbers()
     seconds = _duration_s(context)
     context.note(f"no store for {seconds:.1f} s")
@@ -106,7 +106,7 @@ async def _store(context: FaultContext) -> None:
 
 
 async def _runner(context: FaultContext) -> None:
-    """Kill the process that looks after a unit. The unit does not notice, and gets another one."""
+    """Kill the runner of a unit. The unit is unaffected, and gets a new runner."""
     await one_of_each(context)
     if found := await asyncio.to_thread(runners, context.cluster):
         os.kill(context.rng.choice(found), signal.SIGKILL)

@@ -1,8 +1,8 @@
-"""Disks that fail, take only a part, run full, or are slow.
+"""Rows 9 to 11: disks that fail, write short, fill up or are slow.
 
-A failed sync must end the process, with a message and a status that is not zero: what the disk
-holds is unknown from then on, and nothing may be acknowledged any more. A full disk is survived:
-writes are refused, reads go on, and it is over when there is space again.
+A failed sync must stop the process, with a message and a nonzero status: the disk's content is
+unknown from then on, so nothing may be acknowledged. A member must survive a full disk: writes are
+rejected, reads continue, and it recovers when there is space again.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ async def fail_call(context: FaultContext, point: str = "") -> None:
 
 
 async def fail_system_call(context: FaultContext) -> None:
-    """The same by `strace`, which answers the system call, on a member as users run it."""
+    """Fail a sync with `strace`, on a member that runs without the harness."""
     cluster = context.cluster
     number = cluster.pick(context.rng)
     cluster.may_end[number] = "a failing sync"
@@ -57,7 +57,7 @@ async def fail_system_call(context: FaultContext) -> None:
 
 
 async def _ends_and_returns(context: FaultContext, number: int) -> None:
-    """The process has to end and say why. Then it is started again."""
+    """The process must exit and log the reason. Then it is restarted."""
     await steps.wait_for_end(context, number, (FAILED,), steps.END_S)
     member = context.cluster.member(number)
     if os.strerror(errno.EIO).lower() not in member.log_tail().lower():
@@ -104,7 +104,7 @@ async def run_full(context: FaultContext, victims: Victims) -> None:
                 context, number, partial(context.cluster.control(number).disk, full=True)
             )
     minority = _is_minority(context, numbers)
-    # While all disks are full nearly every answer is unknown, which proves little.
+    # While all disks are full nearly every outcome is unknown, which proves little.
     await asyncio.sleep(context.rng.uniform(0.5, 3.0 if minority else 1.0))
     for number in numbers:
         await _still_reads(context, number)
@@ -115,7 +115,7 @@ async def run_full(context: FaultContext, victims: Victims) -> None:
 
 
 def _is_minority(context: FaultContext, numbers: list[int]) -> bool:
-    """Whether the others are enough to go on without these."""
+    """True if the other members form a quorum without these."""
     return len(numbers) <= (context.cluster.size - 1) // 2
 
 

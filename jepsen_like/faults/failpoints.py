@@ -1,8 +1,8 @@
-"""A member dies exactly between two steps: the strikes go through all failpoints in turn.
+"""Rows 2 and 5: a member is killed or stalled exactly between two steps, at a failpoint.
 
-Which moment of a member's work a random kill hits is left to chance, and the short ones are never
-hit; here each has its turn. A point that only a start passes is armed for the next start, one that
-only a member far behind passes while it is away.
+A random kill never hits the short phases of a member's work, so the injections go through all
+failpoints in turn. A failpoint of the startup is armed for the next start, and one that only a
+lagging member passes is armed while that member is down.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ async def _arm(context: FaultContext, number: int, point: str, after: int) -> No
 
 
 async def absent(context: FaultContext, number: int) -> None:
-    """Kill a member, and wait until the others have moved on beyond what they keep for it."""
+    """Kill a member, and wait until the others have discarded the entries that it needs."""
     await context.cluster.kill([number])
     await steps.wait_for_writes(context, AWAY_WRITES, AWAY_S)
 

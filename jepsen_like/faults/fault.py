@@ -1,8 +1,10 @@
-"""A fault on real members, what it needs of the machine and of the cluster, and where it acts.
+"""The `Fault` type, the context in which a fault is injected, and the fault matrix.
 
-A fault is struck again and again in the course of a stage. It need not clean up: after each strike
-the trial heals everything that the cluster's setting lets faults break (see `steps.heal`), and
-brings back members that are down or paused.
+A fault is injected repeatedly during a stage. It need not clean up: after each injection the test
+run heals everything (see `steps.heal`), and restores members that are down or paused.
+
+Starting and checking a stage takes seconds. So faults of one row that need the same cluster share a
+stage as a `Mix`, and half an hour is enough for every fault on every cluster size.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ RECENT: Final = 64  # more operations than are in flight at any time
 
 @dataclass
 class Injection:
-    """One strike of a fault, or a moment worth knowing (`until_s` equal to `at_s`)."""
+    """One injection of a fault, or a notable moment (`until_s` equal to `at_s`)."""
 
     at_s: float
     until_s: float
@@ -48,7 +50,7 @@ class FaultContext:
         self._until_s = 0.0
 
     def begin(self, seconds: float) -> None:
-        """Let faults strike from now on, for so long."""
+        """Allow faults from now on, for `seconds`."""
         self._began_s = time.monotonic()
         self._until_s = self._began_s + seconds
 
@@ -92,15 +94,15 @@ class Fault:
     row: int
     """The row of the table of faults in the manual."""
     inject: Inject
-    """Begins, holds for a while, ends. Raises Violation if the cluster does not bear it."""
+    """Injects the fault, holds it, and ends it. Raises Violation if the cluster misbehaves."""
     smallest: int = 1
     """The smallest cluster in which it makes sense."""
     config: ClusterConfig = ClusterConfig()
     needs: tuple[str, ...] = ()
-    """Means that it needs beside those of the setting, see `probes`."""
+    """Capabilities that it needs beyond those of `config`; see `probes`."""
 
     def missing(self) -> str:
-        """Why this machine cannot do it; empty if it can. Asked once, before anything starts."""
+        """Why this machine cannot inject it; empty if it can. Called before anything starts."""
         return probes.missing(*self.config.needs(), *self.needs)
 
 
@@ -156,7 +158,7 @@ class Mix:
 
 
 def parts_of(fault: Fault | Mix) -> tuple[Fault, ...]:
-    """The parts of a mix; a fault that is no mix is its only part."""
+    """The parts of a mix; any other fault is its own only part."""
     return fault.parts if isinstance(fault, Mix) else (fault,)
 
 

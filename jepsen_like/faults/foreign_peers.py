@@ -1,9 +1,9 @@
-"""Row 21: processes that do not belong to the cluster keep calling.
+"""Row 21: processes that are not members keep connecting to the peer ports.
 
-A removed member whose old disk is started again, one that never heard of its removal, a member of
-another cluster. No member may take a word of theirs: they would win votes, or drive the term up
-until no leader lasts. A removed member is told so (status 410) and has to end with exit status 0;
-calls from another cluster, or meant for another member, get 412.
+A removed member restarts on its old disk, one has missed its removal, or a member of another
+cluster connects. No member may accept their messages: they could win votes, or raise the term until
+no leader lasts. A removed member gets status 410 and must exit with status 0. Requests from another
+cluster, or addressed to another member, get 412.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ FAR_TERM: Final = 1 << 40
 """No election gets there by itself."""
 RESPONSE_TIMEOUT_S: Final = 3.0
 LEAVES_S: Final = 60.0
-KNOWN_S: Final = 30.0  # until all members have heard of a removal and say so
+KNOWN_S: Final = 30.0  # until all members have applied a removal
 ROUNDS: Final = 10
 PAUSE_S: Final = 0.1
 FOREIGN_S: Final = (2.0, 5.0)
 MISMATCH: Final = 412
 NO_RESPONSE: Final = 0
-"""Of a call: the member did not take it, or hung up."""
+"""The member did not accept the connection, or closed it."""
 
 
 class Identities(NamedTuple):
@@ -47,9 +47,9 @@ class Identities(NamedTuple):
 
 
 async def call_as_peer(url: str, hello: Hello) -> int:
-    """Call a peer port and, whatever it answers, ask for votes in a term far away.
+    """Connect to a peer port and, whatever it responds, request votes in a far future term.
 
-    The status of the answer, or NO_ANSWER.
+    Returns the status of the response, or NO_RESPONSE.
     """
     target = urlsplit(url)
     frames = [
@@ -72,7 +72,7 @@ async def call_as_peer(url: str, hello: Hello) -> int:
 
 
 async def identities(context: FaultContext) -> Identities:
-    """The identities as one member tells them."""
+    """Read the cluster's and the members' IDs from one member."""
     cluster = context.cluster
     listed = await Operator(context).changes.members()
     by_url = {one["peerURLs"][0]: int(one["id"], 16) for one in listed}
@@ -89,9 +89,9 @@ async def identities(context: FaultContext) -> Identities:
 async def call_all(
     context: FaultContext, ids: Identities, cluster_id: int, sender: int, status: int
 ) -> None:
-    """Call every member again and again. Raises Violation if one takes the call.
+    """Connect to every member repeatedly. Raises Violation if one accepts.
 
-    They must all answer with this status, soon at the latest.
+    All of them must soon respond with `status`.
     """
     cluster = context.cluster
     deadline = Deadline(KNOWN_S, PAUSE_S)
@@ -108,7 +108,7 @@ async def call_all(
 
 
 async def quiet_terms(context: FaultContext, before: int) -> None:
-    """Raises Violation if a stranger has driven up the term of the cluster."""
+    """Raise Violation if a foreign peer has raised the cluster's term."""
     check_no_storm(before, await highest_term(context), "strangers")
 
 

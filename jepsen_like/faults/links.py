@@ -1,8 +1,8 @@
-"""Rows 15 to 18: bad links between members, by the proxy that knows their frames.
+"""Rows 15 to 18: faulty links between members, through the frame-aware proxy.
 
-Rates are drawn anew for every strike, up to what the fault matrix asks for. Frames that are none
-must end a connection and nothing else; whatever happens on the wire, no member may grow without
-bound for it.
+Rates are drawn for every injection, up to the limits of the fault matrix. A malformed frame must
+close the connection and do nothing else. No fault of a link may make a member's memory grow without
+limit.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CONFIG: Final = ClusterConfig(network=NetworkMode.PROXY)
 MEMORY_LIMIT_BYTES: Final = 512 << 20
 """A member of these clusters takes 60 MB; frames under way may add 64 MB per peer and direction."""
 REFUSED: Final = "closing the stream from member"
-"""A member writes this into its log when it gets what is no frame."""
+"""A member logs this when it receives a malformed frame."""
 EFFECT_S: Final = 30.0
 HOLD_S: Final = (1.5, 4.0)
 LONG_S: Final = (4.0, 8.0)
@@ -99,10 +99,10 @@ async def degrade(
     works: bool = False,
     both_ways: bool = True,
 ) -> None:
-    """A rule on all links of the victims, for a while.
+    """Apply a rule to all links of the victims, for a while.
 
-    `works`: writes have to succeed while it lasts. Unless it holds `both_ways`, only what the
-    victims send may be struck, or only what they get.
+    With `works`, writes must succeed meanwhile. Without `both_ways`, the rule may apply only to
+    what the victims send, or only to what they receive.
     """
     proxies, rng = proxies_of(context), context.rng
     affected = await victims(context)
@@ -142,7 +142,7 @@ async def hang_up(context: FaultContext) -> None:
 
 
 async def break_snapshots(context: FaultContext) -> None:
-    """A member needs a snapshot, and the transfers break or are damaged before one arrives."""
+    """A member needs a snapshot, and the first transfers break or are corrupted."""
     proxies, rng = proxies_of(context), context.rng
     rule = rng.choice((Rule(snapshot_cut=1.0), Rule(snapshot_flip=1.0)))
     every_link = dict.fromkeys(links_of(context, context.cluster.numbers()), rule)
@@ -192,7 +192,7 @@ def describe(rule: Rule) -> str:
 
 
 def rejections(cluster: ProcessCluster) -> int:
-    """How often members have refused what was no frame, in all their lives."""
+    """How many malformed frames the members have rejected, over all their starts."""
     return sum(
         _lines_with(cluster.member(number).log_file, REFUSED) for number in cluster.numbers()
     )

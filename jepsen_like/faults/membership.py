@@ -1,9 +1,8 @@
-"""Row 20: members come and go, and meanwhile others are killed, paused or cut off.
+"""Row 20: members are added and removed while others are killed, paused or partitioned.
 
-Each strike is one scene: an operator changes the cluster, perhaps something happens to a member at
-the worst moment, and then the cluster has to become whole: all members are up and named, those
-removed have ended by themselves, and writes succeed. The number of members stays near to where it
-began.
+Each injection is one scenario: an operator changes the membership, perhaps a member fails at the
+worst moment, and then the cluster must become whole: all members are up and have published their
+names, removed ones have exited, and writes succeed. The cluster's size stays near the initial one.
 """
 
 from __future__ import annotations
@@ -97,9 +96,9 @@ class Operator:
         self.context.note(f"removed {names([number])}")
 
     async def accepted(self, method: str, rest: str, body: dict[str, Any] | None) -> bool:
-        """Ask for a change until the answer is clear; whether it was made.
+        """Request a change until the response is definite; return True if it was made.
 
-        A refusal is status 500, its reason is in the server's log only. So it has to come again.
+        A rejection is status 500, with the reason only in the server's log, so it must repeat.
         """
         cluster = self.cluster
         deadline = Deadline(STEP_S, RETRY_S)
@@ -119,7 +118,7 @@ class Operator:
                     return True
                 rejections += status == 500
                 if method == "POST" and status == 409:
-                    return True  # by an attempt whose answer was lost
+                    return True  # by an attempt whose response was lost
             await deadline.wait(f"{method} {rest}: no definite answer; last: {last!r}")
         return False
 
@@ -166,7 +165,7 @@ NOTICED_S: Final = 3.0  # after three election timeouts a leader knows who is no
 Scenario = Callable[[Operator], Awaitable[None]]
 
 
-# --- scenes ---------------------------------------------------------------------------------
+# --- scenarios ------------------------------------------------------------------------------
 
 
 async def _add(operator: Operator) -> None:
@@ -249,7 +248,7 @@ async def _remove_the_paused(operator: Operator) -> None:
 
 
 async def _replace(operator: Operator) -> None:
-    """One is lost for good, the others go on. While its successor joins, the leader may fall."""
+    """Replace a member that is lost permanently. The leader may fail while the new one joins."""
     number = operator.any_member()
     await operator.cluster.kill([number])
     await wait_for_writes(operator.context, WITHOUT_ONE)
@@ -316,7 +315,7 @@ async def _move(operator: Operator) -> None:
 
 
 async def _never_started(operator: Operator) -> None:
-    """Members are added that never come, until one more could cost the quorum: that is refused."""
+    """Add members that never start, until one more could cost the quorum and is rejected."""
     cluster = operator.cluster
     urls: list[str] = []
     while True:
@@ -381,7 +380,7 @@ async def _during_a_partition(operator: Operator) -> None:
 
 
 def one_of(*scenarios: Scenario) -> Callable[[FaultContext], Awaitable[None]]:
-    """Play one of these scenes at every strike."""
+    """Run one of these scenarios at every injection."""
 
     async def inject(context: FaultContext) -> None:
         operator = Operator(context)

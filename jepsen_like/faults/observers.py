@@ -44,7 +44,7 @@ async def a_source(context: FaultContext) -> list[int]:
 
 
 async def source_of(cluster: ProcessCluster, observer: int) -> int:
-    """The server that an observer follows; the first member if it does not say."""
+    """The server that an observer follows; the first member if it does not report one."""
     response = await cluster.get(observer, "/metrics", REQUEST_TIMEOUT_S)
     found = None if response is None else _SOURCE.search(response.body)
     urls = {cluster.member(number).peer_url: number for number in cluster.servers()}

@@ -1,8 +1,7 @@
-"""Row 14: the network is cut between members, or between a member and its clients.
+"""Row 14: network partitions between members, or between a member and its clients.
 
-Cuts last either shorter than an election timeout, so that it may pass unnoticed, or longer, so that
-a leader has to go. In a long one writes have to succeed again while it still holds, wherever a
-majority hears each other.
+A partition is either shorter than an election timeout, and may go unnoticed, or long enough to
+depose a leader. During a long one, writes must succeed again if a majority is still connected.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ def between(one: Iterable[int], other: Iterable[int]) -> tuple[tuple[int, int], 
 
 
 async def halves(context: FaultContext) -> Cuts:
-    """Two sides of any size, whoever leads."""
+    """Two sides of any size, regardless of the leader."""
     numbers = context.cluster.numbers()
     side = set(context.rng.sample(numbers, context.rng.randint(1, len(numbers) - 1)))
     rest = set(numbers) - side
@@ -99,7 +98,7 @@ async def mute(context: FaultContext) -> Cuts:
 
 
 async def no_clients(context: FaultContext) -> Cuts:
-    """Clients do not reach a member, or not even a majority; the members hear each other."""
+    """Clients cannot reach a member, or even a majority; the members stay connected."""
     victims = {await steps.leader_or_any(context)}
     if context.rng.random() < 0.3:
         numbers = context.cluster.numbers()
@@ -113,7 +112,7 @@ async def any_shape(context: FaultContext) -> Cuts:
 
 
 async def partition(context: FaultContext, shape: Topology, *, majority: bool = True) -> None:
-    """One shape, for a while; unless it is short, a `majority` that hears itself has to work."""
+    """Hold one partition for a while; during a long one, a connected `majority` must work."""
     is_long = context.rng.random() < LONG_SHARE
     await apply_cuts(context, await shape(context))
     await asyncio.sleep(context.rng.uniform(*(LONG_S if is_long else SHORT_S)))

@@ -48,7 +48,7 @@ RECOVERY: Final = (
 
 
 async def slow(context: FaultContext, numbers: list[int]) -> None:
-    """Let syncs take long for a moment: a cut then finds members that answer before the sync."""
+    """Slow down syncs briefly, so that a power cut exposes responses sent before the sync."""
     delay_s = context.rng.choice((0.0, 0.05, 0.3))
     for number in numbers if delay_s else ():
         disk = context.cluster.control(number).disk

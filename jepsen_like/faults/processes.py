@@ -1,7 +1,7 @@
-"""Members are killed by SIGKILL, or paused by SIGSTOP and resumed.
+"""Members are killed (SIGKILL), paused (SIGSTOP), kept down for long, or upgraded.
 
-A kill at any moment mostly hits a member that waits for something. So most kills are held back
-until a write is on its way, which is when there is something to lose.
+A kill at a random moment usually hits an idle member. So most kills are delayed until a write is in
+flight, which is when there is something to lose.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PENDING_LIMIT_S: Final = 0.5
 PENDING_POLL_S: Final = 0.001
 DOWN_S: Final = 1.5  # the longest that a killed member stays down
 PAUSE_S: Final = (1.0, 30.0)
-IN_FLIGHT_S: Final = 1.0  # until the last answers are in that were given before a kill
+IN_FLIGHT_S: Final = 1.0  # for responses sent before a kill to arrive
 WITHOUT_MAJORITY_S: Final = 3.0
 
 
@@ -86,7 +86,7 @@ def names(numbers: Iterable[int]) -> str:
 
 
 def on(victims: Victims, inject: Callable[[FaultContext, list[int]], Awaitable[None]]) -> Inject:
-    """Strike the members that are chosen at that moment."""
+    """Inject a fault into the members that `victims` chooses at that moment."""
 
     async def act(context: FaultContext) -> None:
         await inject(context, await victims(context))
@@ -103,7 +103,7 @@ async def _kill_again(context: FaultContext) -> None:
 
 
 async def _without_majority(context: FaultContext) -> None:
-    """Until a majority is back no write is acknowledged, and the others answer plain reads."""
+    """Without a majority no write is acknowledged, and the others still serve local reads."""
     cluster = context.cluster
     numbers = await majority(context)
     await cluster.kill(numbers)
@@ -155,7 +155,7 @@ AWAY_LIMIT_S: Final = 60.0
 
 
 async def away(context: FaultContext, writes: int) -> int:
-    """Kill a member, start it when so many writes have succeeded without it; which one it was."""
+    """Kill a member, restart it after `writes` writes, and return its number."""
     number = context.cluster.pick(context.rng)
     await context.cluster.kill([number])
     context.note(f"{names([number])} is away for {writes} writes")
@@ -194,7 +194,7 @@ async def _mix_versions(context: FaultContext) -> None:
 
 
 async def stop(context: FaultContext, number: int) -> None:
-    """Stop it as an operator does; a leader hands over first. Raises Violation if it runs on."""
+    """Stop a member gracefully; a leader transfers leadership first. Raises Violation."""
     context.cluster.may_end[number] = "it was asked to stop"
     os.kill(context.cluster.member(number).pid, signal.SIGTERM)
     await steps.wait_for_end(context, number, STOPPED, steps.END_S)

@@ -1,4 +1,4 @@
-"""All faults that real members can be struck with. `python -m jepsen_like faults` lists them."""
+"""All faults for real members, by name. `python -m jepsen_like faults` lists them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Steps that many faults on harnessed members are made of."""
+"""Steps that many faults share: choosing victims, waiting for the cluster, and healing.
+
+Victims are chosen at the moment of injection, since the membership and the leader change.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ END_S: Final = 15.0
 KILLED: Final = -9
 STORM_TERMS: Final = 6  # one election may be split once or twice; a storm goes on and on
 REQUEST_TIMEOUT_S: Final = 1.0
-TERM_S: Final = 3.0  # a member that does not tell its term in time is not compared
+TERM_S: Final = 3.0  # a member that does not report its term in time is not compared
 CATCH_UP_S: Final = 30.0
 
 
@@ -43,10 +46,10 @@ async def wait_for_writes(
 async def call_harness(
     context: FaultContext, number: int, call: Callable[[], Awaitable[None]]
 ) -> bool:
-    """Tell the harness of a member something; it may still be starting.
+    """Call the harness inside a member, retrying while the member starts.
 
-    False if the member has ended, or ends while it is told. Raises Violation if it never hears, or
-    had no reason to end.
+    Returns False if the member has exited or exits meanwhile. Raises Violation if the harness never
+    listens, or if the exit was unexpected.
     """
     deadline = Deadline(REACH_S)
     while True:
@@ -90,9 +93,9 @@ async def wait_until_serving(context: FaultContext, number: int) -> None:
 
 
 async def wait_until_all_vote(cluster: ProcessCluster) -> None:
-    """Wait until all added members count for majorities. Raises Violation if that does not come.
+    """Wait until all added members are voters. Raises Violation on timeout.
 
-    Until then fewer may be struck than the number of members says.
+    Until then the cluster tolerates fewer faults than its size suggests.
     """
     deadline = Deadline(PROGRESS_S)
     while cluster.joining and not await _count_all(cluster):
@@ -102,7 +105,7 @@ async def wait_until_all_vote(cluster: ProcessCluster) -> None:
 
 
 async def _count_all(cluster: ProcessCluster) -> bool:
-    """Whether all members know that all of them vote; a program that cannot tell is believed."""
+    """True if all members report that all are voters; a server without the metric counts."""
     responses = await cluster.get_all(cluster.numbers(), "/metrics", REQUEST_TIMEOUT_S)
     return responses is not None and all(
         response.metric("kvraft_voters") in (cluster.size, None) for response in responses
@@ -110,7 +113,7 @@ async def _count_all(cluster: ProcessCluster) -> bool:
 
 
 async def a_leader(context: FaultContext) -> int:
-    """The leader, or any member if none says that it leads."""
+    """The leader, or any member if none claims to be the leader."""
     leader = await context.cluster.leader()
     return leader if leader in context.cluster.numbers() else context.cluster.pick(context.rng)
 
@@ -123,7 +126,7 @@ async def leader_or_any(context: FaultContext) -> int:
 
 
 async def store_index(cluster: ProcessCluster, number: int) -> int:
-    """The index of a member's own state; 0 if it does not answer."""
+    """The store index of a member's local state; 0 if it does not respond."""
     return await _header(cluster, number, "x-etcd-index", REQUEST_TIMEOUT_S)
 
 
@@ -167,8 +170,7 @@ async def start_again(context: FaultContext, numbers: list[int], spread_s: float
 
 
 async def heal(context: FaultContext) -> None:
-    """Undo what is still in force of any strike, at any time: no link is cut, spoiled or slow, all
-    clocks are right, disks take what they are given, and no failpoint is armed."""
+    """Undo every active fault of links, clocks, disks and failpoints; safe at any time."""
     cluster = context.cluster
     if cluster.network is not None:
         await asyncio.to_thread(cluster.network.heal)
@@ -181,7 +183,7 @@ async def heal(context: FaultContext) -> None:
 
 
 async def disarm(context: FaultContext) -> None:
-    """Disarm all failpoints, and mend all disks."""
+    """Disarm all failpoints, and repair all disks."""
     for number in context.cluster.running():
         control = context.cluster.control(number)
         with contextlib.suppress(OSError, asyncio.IncompleteReadError):

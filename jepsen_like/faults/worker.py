@@ -1,8 +1,8 @@
-"""Row 30: a worker machine reboots. It has a proxy, an announced service, and follows a setting.
+"""Row 30: a worker machine reboots. It has a proxy, a registered service, and watches a setting.
 
-The announcement has a time to live and is refreshed while the machine runs. All of it goes through
-the proxy, so the worker knows nothing of the members. Programs that follow the announcements must
-hear of one end when the machine dies, and of one announcement when it is back.
+The registration has a TTL and is refreshed while the machine runs. All requests go through the
+proxy, so the worker knows nothing of the members. Clients that watch the registrations must receive
+exactly one expiry when the machine dies, and one registration when it is back.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ SETTING_KEY: Final = "/worlds/settings/colour"
 
 
 class Worker:
-    """See the module's description. A reboot loses everything that it had in memory."""
+    """A machine with a proxy and a client. A reboot loses everything in its memory."""
 
     def __init__(self, proxy: Proxy) -> None:
         self.setting = ""
-        """The setting as it has seen it in this life."""
+        """The setting's value as seen since the last boot."""
         self._proxy = proxy
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -55,7 +55,7 @@ class Worker:
             group.create_task(self._follow(client))
 
     async def _announce(self, client: Client) -> None:
-        """Once, and again only if it was forgotten: watchers are not told of a refresh."""
+        """Register once, and again only after an expiry: a refresh causes no event."""
         known = False
         while True:
             try:
@@ -78,7 +78,7 @@ class Worker:
 
 
 async def _dependent(url: str, after_index: int, reported: list[str]) -> None:
-    """A program that follows the announcements at one member, and notes what it is told."""
+    """Watch the registrations at one member, and record the action of each event."""
     async with (
         Client(url) as client,
         client.watch(SERVICES_KEY, recursive=True, after_index=after_index) as changes,
@@ -97,7 +97,7 @@ async def _reboot(context: FaultContext) -> None:
     reported: list[list[str]] = [[] for _ in urls]
 
     async def all_received(*expected: str) -> None:
-        """Wait until all dependents were told this, and nothing else."""
+        """Wait until all dependents have received these actions, and no others."""
 
         def reached() -> bool:
             for actions in reported:
@@ -133,7 +133,7 @@ async def _reboot(context: FaultContext) -> None:
             await all_received("set", "expire", "set")
             context.note("the worker is back, announced once, and has what was set meanwhile")
             await worker.die()
-            await all_received("set", "expire", "set", "expire")  # the next strike begins anew
+            await all_received("set", "expire", "set", "expire")  # the next injection starts clean
         finally:
             await worker.die()
             release_ports(proxy.ports[:1])

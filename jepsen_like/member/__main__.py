@@ -1,8 +1,8 @@
-"""`python -m jepsen_like.member --control SOCKET [...] -- <flags of kvraft>`: a member to hurt.
+"""`python -m jepsen_like.member --control SOCKET [...] -- <flags of kvraft>`: a harnessed member.
 
-Runs the production server in this process, on a disk that loses what was not synced, with
-failpoints around its steps and a control socket (`control.py`). `--arm` sets a failpoint from the
-start on, as a member may have recovered before the socket is asked.
+Runs the production server in this process, on a disk that loses unsynced data, with failpoints
+around its steps and a control socket (`control.py`). `--arm` sets a failpoint from the start,
+because recovery may be over before the first command arrives on the socket.
 """
 
 from __future__ import annotations

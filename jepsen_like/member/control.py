@@ -1,8 +1,8 @@
-"""The control socket of a member under the harness: both of its ends.
+"""Both ends of the control socket of a harnessed member.
 
-Each call is one connection. The member's end has threads of its own, so that it answers while the
-event loop stands still. A request is one JSON object a line: it names what to `call`, and has its
-arguments by name. The answer has `result`, or `error`:
+Each call is one connection. The member's end has its own threads, so it responds while the event
+loop is blocked. A request is one line of JSON with the name of the `call` and its named arguments.
+The response has `result` or `error`:
 
     {"call": "arm", "point": "before log sync", "do": "power", "after": 3, "seconds": 0,
      "mode": "torn"}
@@ -24,7 +24,7 @@ Calls = Mapping[str, Callable[..., Any]]
 
 
 class Control:
-    """Calls raise ConnectionError if the member is not there, or does not know how."""
+    """The client end. Calls raise ConnectionError if the member is down or rejects them."""
 
     def __init__(self, path: str | Path) -> None:
         self.path = str(path)
@@ -40,7 +40,7 @@ class Control:
         await self._call("disarm")
 
     async def block(self, seconds: float) -> None:
-        """Let the event loop stand still for so long; returns at once."""
+        """Block the event loop for `seconds`; returns at once."""
         await self._call("block", seconds=seconds)
 
     async def power_cut(self, mode: str = "nothing", seed: int = 0) -> None:
@@ -52,14 +52,14 @@ class Control:
             await self._call("power_cut", mode=mode, seed=seed)
 
     async def disk(self, **how: float) -> None:
-        """Let the disk misbehave as `lossy.Faults` says; what is not named stays as it is."""
+        """Set fields of `lossy_files.Faults`; the others stay as they are."""
         await self._call("disk", **how)
 
     async def points(self) -> list[str]:
         return list(await self.passed())
 
     async def passed(self) -> dict[str, int]:
-        """How often each failpoint has been passed in this life."""
+        """How often this process has passed each failpoint."""
         counts: dict[str, int] = await self._call("passed")
         return counts
 
@@ -106,6 +106,6 @@ def handle_call(calls: Calls, line: bytes) -> dict[str, Any]:
 def serve(path: str, calls: Calls) -> None:
     """Listen at `path` for as long as the process lives. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(path)  # of an earlier life
+        os.unlink(path)  # left by an earlier process
     server = _Server(path, calls)
     threading.Thread(target=server.serve_forever, name="control", daemon=True).start()

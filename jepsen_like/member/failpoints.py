@@ -1,9 +1,8 @@
-"""Failpoints: named moments in a member's work, and what is to happen when one is reached.
+"""Failpoints: named points in a member's work, and the action to take when one is reached.
 
-A failpoint that is not armed costs a look into an empty table. One that strikes is disarmed. What
-can strike: "kill" (SIGKILL), "power" (a power cut, on a lossy disk), "sleep" (the thread that
-passes stands still: the event loop or a disk thread), "error" (a disk that fails, where the disk is
-what is called).
+An unarmed failpoint costs one dictionary lookup. One that fires is disarmed. The actions are "kill"
+(SIGKILL), "power" (a power cut, on a lossy disk), "sleep" (blocks the calling thread: the event
+loop or a disk thread) and "error" (a disk error, only around disk calls).
 """
 
 from __future__ import annotations
@@ -98,7 +97,7 @@ class Failpoints:
 
 
 def parse_action(text: str) -> tuple[str, FailpointAction]:
-    """`NAME=DO[:AFTER[:SECONDS]]` as a name and an order. Raises ValueError."""
+    """Parse `NAME=DO[:AFTER[:SECONDS]]` into a name and an action. Raises ValueError."""
     name, _, rest = text.partition("=")
     do, *numbers = rest.split(":")
     if not name or len(numbers) > 2:

@@ -1,6 +1,6 @@
-"""Failpoints around the calls of a disk: there a test can kill the member, or have the call fail.
+"""Failpoints around disk calls, where a test can kill the member or make the call fail.
 
-Writes and syncs are told apart by what the file is for.
+Writes and syncs have separate failpoints for each kind of file.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _NAME_MOMENTS: Final = tuple(
 
 
 class WatchedFiles:
-    """`kvraft.lib.files.Files` handing every call on to `files`."""
+    """A `kvraft.lib.files.Files` that passes failpoints and delegates to `files`."""
 
     def __init__(self, files: Files, points: Failpoints) -> None:
         self._files = files

@@ -1,7 +1,7 @@
-"""Where the failpoints are: parts of the production code, wrapped from outside.
+"""The failpoints in the production code: functions that are wrapped from outside.
 
-The production code knows nothing of it. A part that no longer exists under its name is an error
-at once: a failpoint that is never reached would prove nothing.
+The production code is unaware of them. A function that no longer exists under its name is an error
+at startup, because a failpoint that is never reached would prove nothing.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Programs that take one lock of the client library in turn.
+"""Processes that take turns holding one lock of the client library.
 
-They are killed and paused like daemons. No program may be sure to hold the lock when another one
-has already got it, and later holders have greater fences. A program that was killed or paused keeps
-the others waiting no longer than the lock's TTL.
+They are killed and paused like daemons. No process may consider the lock held after another has
+acquired it, and later holders have greater fencing indexes. A killed or paused holder blocks the
+others no longer than the lock's TTL.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def parse_lines(who: str, text: str) -> list[HolderLine]:
 
 
 def check_holders(lines: Iterable[HolderLine]) -> list[str]:
-    """Whether each holder was alone."""
+    """Check that no two holders overlapped, and that fencing indexes increased."""
     problems = []
     newest: HolderLine | None = None
     for line in sorted(lines):

@@ -1,9 +1,8 @@
-"""Recording clients: they write down all requests and answers.
+"""Recording clients, which add every request and its response to the history.
 
-Each write that has a value carries one that no other write of the run has, so that it can be
-recognised in events and answers whatever became of its own. An operation is `failed` only where
-nothing was sent; every other way of not getting an answer makes it `unknown`, and so does an
-answer that says that the server does not know.
+Each written value is unique within the run, so it can be recognized in events and responses even if
+its own response is lost. An operation is `failed` only if nothing was sent. Any other missing
+response makes it `unknown`, and so does a response in which the server reports no definite outcome.
 """
 
 from __future__ import annotations
@@ -35,10 +34,10 @@ if TYPE_CHECKING:
 ROOT: Final = b"/c"
 TIMEOUT_S: Final = 2.0
 REFUSED_PAUSE_S: Final = 0.02  # between attempts while no member listens
-MAX_TIMEOUT_FACTOR: Final = 16.0  # a client without answers waits up to so many timeouts
+MAX_TIMEOUT_FACTOR: Final = 16.0  # a client without responses waits up to this many timeouts
 MAX_TIMEOUT_S: Final = 3.0  # but no longer than this, or its timeout
-FINAL_TIMEOUT_S: Final = 10.0  # an answer after all faults may be long, and the machine busy
-LAST_LIMIT_S: Final = 60.0  # until one of a series of attempts must have been answered
+FINAL_TIMEOUT_S: Final = 10.0  # a final response may be large, and the machine busy
+LAST_LIMIT_S: Final = 60.0  # for one of a series of attempts to get a response
 
 KEY_ERRORS: Final = {
     100: "KEY_NOT_FOUND",
@@ -91,7 +90,7 @@ class Recorder:
 
 
 class Client:
-    """One client: one operation at a time, at one member or observer as long as that answers."""
+    """Sends one operation at a time, to one member or observer while that responds."""
 
     def __init__(
         self,
@@ -117,7 +116,7 @@ class Client:
         return b"c%d-%d" % (self.number, self._count)
 
     def pin_to(self, member: int) -> None:
-        """Ask this member from now on, as long as it answers."""
+        """Send to this member from now on, while it responds."""
         self.change_member()
         self._member = member
 
@@ -142,7 +141,7 @@ class Client:
     async def read_directory(
         self, path: bytes, *, quorum: bool = True, recursive: bool = False
     ) -> Operation:
-        """Read a directory: into `listing` what is in it, or into `tree` all that is below it."""
+        """Read a directory into the operation's `listing`, or recursively into its `tree`."""
         query = {"sorted": "true"} | ({"recursive": "true"} if recursive else {})
         http = _http_of_read(path, quorum, query)
         operation, document = await self._execute(None, path, http, quorum)
@@ -155,26 +154,26 @@ class Client:
         return operation
 
     async def last_read(self, path: bytes) -> Operation:
-        """A quorum read after all faults. Raises Violation if no member answers it."""
+        """A quorum read after all faults. Raises Violation if no member responds."""
         return await self._retry(partial(self.read, path, quorum=True))
 
     async def final_tree(self, path: bytes) -> dict[bytes, tuple[bytes | None, int]]:
-        """All below a directory after all faults, as `Operation.tree` has it.
+        """Read a directory recursively after all faults, as `Operation.tree`.
 
-        Empty if there is no such directory. Raises Violation if no member answers.
+        Empty if there is no such directory. Raises Violation if no member responds.
         """
         operation = await self._retry(partial(self.read_directory, path, recursive=True))
         return operation.tree or {}
 
     async def last_write(self, make: Callable[[], Request]) -> Operation:
-        """Change until it is certain that it was done, or refused. Raises Violation.
+        """Retry a write until its outcome is definite. Raises Violation.
 
         Each attempt is a request of its own, with a value of its own.
         """
         return await self._retry(lambda: self.write(make()))
 
     async def _retry(self, attempt: Callable[[], Awaitable[Operation]]) -> Operation:
-        """Try until there is an answer: all faults are over."""
+        """Retry until there is a response; all faults are over."""
         usual_s, self._timeout_s = self._timeout_s, FINAL_TIMEOUT_S
         deadline = Deadline(LAST_LIMIT_S, 0.0)
         try:
@@ -195,7 +194,7 @@ class Client:
         http: tuple[str, str, dict[str, str] | None],
         quorum: bool = False,
     ) -> tuple[Operation, dict[str, Any]]:
-        """One operation, and the document that it was answered with."""
+        """Send and record one operation; also return the response's document."""
         operation = self._recorder.begin(self.number)
         operation.request, operation.node_path, operation.quorum = request, path, quorum
         if request is not None:
@@ -215,7 +214,7 @@ class Client:
             self.change_member()
             await asyncio.sleep(REFUSED_PAUSE_S)
             return operation, document
-        except (ConnectionLostError, ValueError):  # what is no JSON is no answer of a member
+        except (ConnectionLostError, ValueError):  # a member's response is always JSON
             outcome = Outcome.UNKNOWN
         self._recorder.end(operation, outcome)
         if outcome is Outcome.UNKNOWN:
@@ -278,7 +277,7 @@ def _target(path: bytes, query: dict[str, str]) -> str:
 
 
 def read_response(operation: Operation, response: Response, document: dict[str, Any]) -> Outcome:
-    """Take an answer into the operation; what it means for the client."""
+    """Copy a response into the operation, and return its outcome."""
     if response.status in (200, 201):
         node = document["node"]
         operation.action = document["action"]
@@ -301,7 +300,7 @@ def read_response(operation: Operation, response: Response, document: dict[str, 
 
 
 def flat(nodes: list[dict[str, Any]]) -> dict[bytes, tuple[bytes | None, int]]:
-    """All nodes of a recursive answer: path -> value, None for a directory, and version."""
+    """All nodes of a recursive read: path -> value (None for a directory) and version."""
     found = {}
     waiting = list(nodes)
     while waiting:

@@ -1,6 +1,6 @@
-"""Files that `kvraft-confd -watch` makes of keys which change all the time.
+"""Files that `kvraft-confd -watch` renders from keys that change constantly.
 
-Readers find a complete file at any time. Soon after the last fault each file agrees with the keys.
+Readers always find a complete file. Soon after the last fault each file matches the keys.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def text_of(keys: dict[str, str]) -> str:
 
 
 class ReadFile:
-    """A file as its program reads it, which keeps it open and may read on at any time."""
+    """A reader of a rendered file, which keeps it open and may read it again at any time."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -48,7 +48,7 @@ class ReadFile:
         self._open: TextIO | None = None
 
     def read(self) -> str:
-        """Read it once more; what is wrong, or nothing."""
+        """Read the file again; return the problem, or an empty string."""
         self.reads += 1
         if self._open is not None:
             self._open.seek(0)

@@ -1,11 +1,11 @@
-"""Programs that follow keys with the client's watch while others write them.
+"""Consumers that follow keys with the client library's watch while others write them.
 
-Some are fast and some are slow. Some follow one key, others the whole tree. Some sleep while the
-members forget what they missed, and some end their watch and begin another one where it ended.
+Some are fast and some slow; some watch one key, others the whole tree. Some sleep until the members
+have cleared the events they missed, and some close their watch and open another where it stopped.
 
-In the end the order of all changes is known. Each consumer must have been told every change of its
-keys exactly once and in order. What it missed has to lie in the range of an explicit Resync, whose
-tree has to be the state of that index. Consumers that keep up are told of no Resync.
+Each consumer must receive every change of its keys exactly once and in order. Missed changes must
+be covered by an explicit Resync, whose tree must be the state at its index. Consumers that keep up
+must receive no Resync.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ POLL_S: Final = 0.05
 
 
 class Consumer:
-    """Follows a key, or all below it, and notes what it is told."""
+    """Watches a key or a directory, and records what it receives."""
 
     def __init__(
         self, name: str, client: Client, key: str, rng: random.Random, *, recursive: bool = False
@@ -158,7 +158,7 @@ class Consumers(Keys):
         await super().run(stopped)
 
     async def finish(self) -> None:
-        """Write once more, and wait until all consumers have been told everything."""
+        """Write once more, and wait until all consumers have received everything."""
         for consumer in self._consumers:
             consumer.hurry = True
         client = self._clients[0]

@@ -1,7 +1,7 @@
-"""Counting, in two ways: by reading and swapping one key, and by in-order keys.
+"""Two counters: one by compare-and-swap on a key, one by in-order keys.
 
-Every acknowledged increment must be in the final number, and beyond them only increments of unknown
-outcome. The swapped value names its writer beside the number, so that it is unique.
+The final count must include every acknowledged increment, and otherwise only increments of unknown
+outcome. The swapped value contains its writer as well as the number, so that it is unique.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Packets between the containers of hosts that `kvraft-flanneld` connects.
 
-Hosts ask each other all the time, from their addresses in the network of the containers. The routes
-are in the kernels: packets arrive also while members or daemons are down.
+Hosts ping each other constantly from their container addresses. The routes are in the kernels, so
+packets must also arrive while members or daemons are down.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ BRIDGE: Final = "cbr0"
 PORT: Final = 7000
 PING_S: Final = 0.25
 PINGED: Final = 8  # by each host at once: one process looks after all packets
-LATE_S: Final = 5.0  # a host of a busy machine answers by then
+LATE_S: Final = 5.0  # a host on a busy machine replies by then
 
 
 class Ping(NamedTuple):
-    """A packet that waits for its answer."""
+    """A packet that awaits its reply."""
 
     at_s: float
     way: str
 
 
 class Traffic:
-    """Questions between all pairs of sockets, and which had no answer."""
+    """Sends pings between the sockets, and counts those without a reply."""
 
     def __init__(self, sockets: dict[str, socket.socket]) -> None:
         self._sockets = sockets
@@ -55,7 +55,7 @@ class Traffic:
         self.lost: Counter[str] = Counter()
 
     def listen(self) -> None:
-        """Answer and take answers from now on."""
+        """Reply to pings and receive replies from now on."""
         loop = asyncio.get_running_loop()
         for each in self._sockets.values():
             each.setblocking(False)
@@ -69,7 +69,7 @@ class Traffic:
             each.close()
 
     def ping(self) -> None:
-        """Each asks those that follow it; of a few, all others."""
+        """Each socket pings the next `PINGED` sockets of the ring."""
         ring = list(self._sockets.items())
         for place, (name, each) in enumerate(ring):
             for step in range(1, min(len(ring), PINGED + 1)):
@@ -84,7 +84,7 @@ class Traffic:
         self._waiting.clear()
 
     def count_lost(self) -> None:
-        """Take down what has waited too long."""
+        """Count the pings that have waited too long as lost."""
         latest_s = time.monotonic() - LATE_S
         late = [number for number, one in self._waiting.items() if one.at_s < latest_s]
         self.lost.update(self._waiting.pop(number).way for number in late)
@@ -111,7 +111,7 @@ def _send(each: socket.socket, data: bytes, to: tuple[str, int]) -> None:
     try:
         each.sendto(data, to)
     except OSError:
-        pass  # there is no way: it stays without an answer
+        pass  # no route: the ping gets no reply
 
 
 class FlannelPackets:

@@ -1,7 +1,7 @@
-"""Units of a fleet: `kvraft-fleetd` on several machines, and an operator who orders this and that.
+"""A fleet: `kvraft-fleetd` on several machines, and an operator who starts and destroys units.
 
-Some units are to run all the time, others come, change and go. Twice a second the processes say
-what really runs; `check.units` judges that.
+Some units must run all the time; others come, change and go. Twice a second the running processes
+are sampled, and `check/units.py` checks the samples.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class FleetUnits:
                 await self._sample(clients_write=not stopped.is_set())
 
     async def _sample(self, *, clients_write: bool) -> None:
-        """Take down what runs, and who was struck; then pause."""
+        """Record which units run and which machines had a fault; then pause."""
         wanted = dict(self._wanted)
         running = await asyncio.to_thread(self._processes.running)
         certain = {unit: version for unit, version in wanted.items() if unit in self._wanted}
@@ -115,7 +115,7 @@ class FleetUnits:
         await asyncio.sleep(SAMPLE_S)
 
     async def _update_silence(self, machine: Daemon) -> None:
-        """Note whether a machine is silent: from when it is struck until it answers again."""
+        """A machine is silent from a fault until it responds again."""
         affected = machine.fault_count != self._fault_counts[machine.name]
         self._fault_counts[machine.name] = machine.fault_count
         if affected:
@@ -127,7 +127,7 @@ class FleetUnits:
                 self._silent.discard(machine.name)
 
     async def _operate(self, stopped: asyncio.Event) -> None:
-        """Give orders, one after the other, each until it is taken."""
+        """Send commands one after the other, each until it is accepted."""
         rng = self._context.rng
         while not await set_within(stopped, rng.uniform(*ORDER_S)):
             unit = f"ordered{rng.randrange(ORDERED)}.service"
@@ -135,7 +135,7 @@ class FleetUnits:
             await self._order(unit, rng.choice((self._versions[unit], NOT_AT_ALL)))
 
     async def _order(self, unit: str, version: int) -> None:
-        """Have this version run, or nothing; ask again until a machine says that it is done."""
+        """Request this version of a unit, or none; retry until a machine acknowledges it."""
         self._wanted.pop(unit, None)
         path = f"/fleet/v1/units/{unit}"
         options = self._processes.unit(version)
@@ -163,7 +163,7 @@ class FleetUnits:
     # --- the end ------------------------------------------------------------------------------
 
     async def finish(self) -> None:
-        """Look on until what runs is what was ordered, and each machine says so."""
+        """Keep sampling until the desired units run, and each machine reports that."""
         deadline = Deadline(2 * RECOVERY_S, 0.0)
         try:
             while problem := await self._differs():
@@ -174,7 +174,7 @@ class FleetUnits:
         await retire(self._machines)
 
     async def _differs(self) -> str:
-        """Where what runs, what was ordered and what a machine tells differ; empty if nowhere."""
+        """Describe how running, desired and reported units differ; empty if they agree."""
         running = await asyncio.to_thread(self._processes.running)
         real = {unit: sorted(p.machine for p in programs) for unit, programs in running.items()}
         right = {unit for unit, version in self._wanted.items() if version}
@@ -203,7 +203,7 @@ class FleetUnits:
 
 
 def active(cluster: dict[str, Any]) -> dict[str, list[str]]:
-    """The machines on which each unit is active, as a fleetd tells it."""
+    """The machines on which each unit is active, as a fleetd reports it."""
     found: dict[str, list[str]] = defaultdict(list)
     for state in cluster["states"]:
         if state["systemdActiveState"] == "active":

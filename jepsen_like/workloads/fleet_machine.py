@@ -1,6 +1,6 @@
-"""Makes the machines of `fleetunits.py`: a `kvraft-fleetd` each, and what runs its units.
+"""The machines of `fleet.py`: a `kvraft-fleetd` each, and the backend that runs its units.
 
-Every other machine has a systemd of its own, where there can be one.
+Every second machine has its own systemd, if this host allows that.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ MARK: Final = "KVRAFT_TRIAL"
 
 
 def new_machine(cluster: ProcessCluster, number: int, port: int, agent_ttl_s: int) -> Daemon:
-    """A machine that works with the members of `cluster`, and answers at this port once started."""
+    """A machine that uses the members of `cluster`, and listens at `port` once started."""
     name = f"{number + 1:04}" * 8
     place = cluster.directory.absolute() / f"fleetd{number + 1}"  # as its units' processes name it
     settings = {

@@ -1,6 +1,6 @@
-"""Every kind of change and of read on a few keys and one queue, in any order.
+"""Every kind of write and read on a few keys and one queue, in any order.
 
-It has no invariant of its own: what it did is judged by the checkers of the whole history.
+It has no invariant of its own: the checkers of the whole history check it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
 KEYS: Final = 10
-LEAVES: Final = 0.01  # how often a client asks another member next, without a reason
+LEAVES: Final = 0.01  # how often a client switches to another member for no reason
 
 # operation, or None for a read -> how often
 MIX: Final[dict[Op | None, int]] = {

@@ -1,4 +1,4 @@
-"""The load of a stage: which workloads, side by side in one history, at a rate that they share."""
+"""The table of workloads, and the load of a stage: several of them at a shared rate."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ class WorkloadPlan(NamedTuple):
 
 
 def plan_workloads(wanted: Sequence[str], config: ClusterConfig) -> WorkloadPlan:
-    """The workloads that were asked for, or else what the fault is about, or all of clients."""
+    """Choose the `wanted` workloads, or else the fault's own, or else the default ones."""
     names = list(wanted or config.workloads or DEFAULT)
     skipped = {}
     if "flannel" in names:

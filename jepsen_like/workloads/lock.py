@@ -1,10 +1,9 @@
-"""A lock with a time to live, and the index of its acquisition as fencing token.
+"""A lock with a TTL, whose acquisition index is the fencing token.
 
-Such a lock is no mutual exclusion. A holder that was stalled does not know that its time is up, and
-continues beside the next holder; overlaps are therefore counted, not forbidden. What has to hold is
-that later holders have larger tokens, and that the resource, which takes no older token than it has
-seen, never does. The resource is a key that is changed by compare-and-swap, so the rule is kept by
-the cluster and not by this process.
+Such a lock does not guarantee mutual exclusion: a stalled holder does not know that its TTL has
+expired, and overlaps with the next holder. Overlaps are therefore counted, not forbidden. Later
+holders must have larger tokens, and the resource must never accept a token older than one it has
+seen. The resource is a key changed by compare-and-swap, so the cluster enforces that rule.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ class LockJournal:
         self.early: list[str] = []
 
     def note(self, operation: Operation) -> None:
-        """Take down every state of the resource that an answer speaks of."""
+        """Record every state of the resource that a response mentions."""
         if operation.outcome is Outcome.OK:
             shown = [(operation.node_value, operation.node_modified)]
             shown += [operation.previous] if operation.previous is not None else []

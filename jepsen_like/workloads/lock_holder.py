@@ -1,9 +1,9 @@
-"""A program that takes a lock again and again, and says when it certainly holds it.
+"""A program that takes a lock repeatedly, and prints when it certainly holds it.
 
     python -m jepsen_like.workloads.lock_holder async|sync NAME TTL URL...
 
-Lines are `WORD NANOSECONDS FENCE`: `take` once it holds the lock, and `hold` each time that it
-asked the lock, with the time from before the question. The clock is that of the whole machine.
+Lines are `WORD NANOSECONDS FENCE`: `take` once it has acquired the lock, and `hold` each time that
+`lock.held` is true, with the time from before that check. The clock is system-wide.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ TAKE: Final = "take"
 HOLD: Final = "hold"
 POLL_S: Final = 0.05
 HOLDS: Final = 40
-"""The longest time with a lock, in questions."""
+"""The longest time with a lock, in polls."""
 
 
 def report(word: str, at_ns: int, fence: int) -> None:
@@ -67,7 +67,7 @@ def hold_sync(urls: list[str], name: str, ttl_s: int) -> None:
 
 
 def main() -> None:
-    """See the module's description. SIGTERM ends it in order: the lock is given back."""
+    """Hold the lock until SIGTERM, which releases it."""
     kind, name, ttl, *urls = sys.argv[1:]
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:

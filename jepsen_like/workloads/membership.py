@@ -1,7 +1,7 @@
-"""The list of members as clients see it, while a fault may be changing it.
+"""Polls the member list while a fault may be changing it.
 
-One member's list never shows a member again that was gone, and in the end all lists are the same,
-without removed members.
+A removed member never reappears in one server's list. In the end all lists are equal, and contain
+no removed member.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Membership:
 
 
 async def read_members(cluster: ProcessCluster, number: int, timeout_s: float) -> Members | None:
-    """The list as one member shows it; None if it does not answer."""
+    """The list as one member reports it; None if it does not respond."""
     try:
         response = await get_once(cluster.address(number), TARGET, timeout_s)
         if response.status != 200:

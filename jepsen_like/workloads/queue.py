@@ -1,8 +1,8 @@
-"""A queue of in-order keys: producers append, consumers take the smallest away.
+"""A queue of in-order keys: producers append, and consumers remove the smallest key.
 
-A consumer looks through a quorum and removes the first key by compare-and-delete. Nothing that was
-acknowledged may be lost, nothing be taken twice, keys must be in the order of time, and no consumer
-may be shown a head before which something older is waiting.
+A consumer does a quorum read and removes the first key by compare-and-delete. No acknowledged item
+may be lost or taken twice, keys must be in real-time order, and no read may show a head while an
+older item is waiting.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from jepsen_like.workloads.workload import ClientWorkload, Context, clients_of
 from kvraft.core.store.request import Op, Request
 
 CLIENTS: Final = 4
-LONGEST: Final = 40  # then producers consume; each look reads the whole queue
+LONGEST: Final = 40  # then producers consume; each read returns the whole queue
 LAST_ATTEMPTS: Final = 50
 NEVER_NS: Final = 1 << 62
 
@@ -80,7 +80,7 @@ class Queue(ClientWorkload):
             await self._take(client)
 
     async def _take(self, client: Client) -> bool:
-        """Look at the head and take it; whether that was acknowledged."""
+        """Read the head and remove it; return True if that was acknowledged."""
         read = await client.read_directory(self._path, recursive=True)
         if read.outcome not in (Outcome.OK, Outcome.REFUSED):
             return False
@@ -162,7 +162,7 @@ def check_heads(journal: QueueJournal) -> list[str]:
 def _certainly_waiting(
     waiting: list[bytes], tried_ns: Mapping[bytes, int], read: ShownHead
 ) -> bytes:
-    """An item older than the head that no consumer had begun to take when the look ended."""
+    """An item older than the head that no consumer had begun to take when the read ended."""
     older: Iterable[bytes] = (path for path in waiting if path < read.head)
     return next((path for path in older if tried_ns.get(path, NEVER_NS) > read.ended_ns), b"")
 

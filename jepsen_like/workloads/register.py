@@ -1,10 +1,9 @@
-"""Registers that are read, written and compared; judged without the indexes that answers carry.
+"""Registers that are read, written and swapped, and checked without using indexes.
 
-A third each of reads, writes and compare-and-swaps on ten keys. What clients were told about a key
-is given to a search that knows nothing of indexes. The search is exponential at worst, so a key is
-given up for a fresh one after some operations, and few clients share it. Half of the reads go
-through a quorum and take part in the search; plain reads are local and are judged by their index
-only, like everything in the history.
+Reads, writes and compare-and-swaps each make up a third of the operations on ten keys. Each key's
+history goes to the linearizability search. That is exponential at worst, so few clients share a key
+and it is replaced by a fresh one after some operations. Half of the reads are quorum reads and take
+part in the search; local reads are checked only by their index, like the rest of the history.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ NEVER_WRITTEN: Final = b"nobody wrote this"
 
 
 class Slot:
-    """One key at a time, and what was last heard of it."""
+    """A register's current key, and its last known value."""
 
     def __init__(self, root: bytes, number: int) -> None:
         self._prefix = b"%b/k%d" % (root, number)

@@ -20,12 +20,12 @@ CALLS_MAX: Final = 3000  # on one key; while writes stand still readers go on, a
 
 
 class StaleReads:
-    """Plain reads at every member while others write: stale ones are allowed, and looked for.
+    """Local reads at every member during writes; stale reads are allowed, and expected.
 
-    A reader stays at its member whatever happens, and asks again when it is not answered. While the
-    member is stopped, requests wait in the kernel; when it goes on it answers them from what it
-    knew before, unless it hears of the newer writes first. A key is given up for a fresh one after
-    some writes, so that the search stays short.
+    A reader stays at its member and retries on timeout. While the member is paused, requests wait
+    in the kernel; on resuming it serves them from its old state, unless it receives the newer
+    writes first. A key is replaced by a fresh one after some writes, so that the search stays
+    short.
     """
 
     def __init__(self, context: Context) -> None:

@@ -1,7 +1,7 @@
-"""Clients that write without a pause of their own, to measure those of the cluster.
+"""Clients that write continuously, to measure the cluster's pauses.
 
-Each begins at a member of its own, and asks the next one when that does not answer. They wait for
-an answer as long as programs do. Every write makes a key, which has to be there in the end.
+Each starts at a member of its own, and moves to the next if that does not respond within a typical
+application timeout. Every write creates a key, which must exist in the end.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from jepsen_like.workloads.clients import Client
 from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
-RESPONSE_TIMEOUT_S: Final = 3.0  # until a client asks the next member
+RESPONSE_TIMEOUT_S: Final = 3.0  # until a client tries the next member
 RATE_PER_S: Final = 100.0  # of each client: a pause is known to a hundredth of a second
 ALL_WRITE_S: Final = 30.0
 LONGEST_S: Final = 10.0  # that a client may wait for an acknowledged write, whatever happens
 
 
 class StickyClient(Client):
-    """Stays with its member while that answers, then tries the others in order."""
+    """Stays with its member while that responds, then tries the others in order."""
 
     def change_member(self) -> None:
         self.hang_up()
@@ -67,7 +67,7 @@ class Steady(ClientWorkload):
         )
 
     async def all_write(self) -> None:
-        """Wait until each client has been answered once more. Raises Violation."""
+        """Wait until each client has had one more write acknowledged. Raises Violation."""
         now_ns = time.monotonic_ns()
         deadline = Deadline(ALL_WRITE_S)
         while min(self._acknowledged_ns.values()) < now_ns:

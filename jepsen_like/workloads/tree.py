@@ -33,7 +33,7 @@ State = dict[bytes, bytes | None]
 
 
 class Subtree:
-    """A subtree: what is there, what else may be there, and which change comes next."""
+    """One client's subtree: its expected state, and the generator of its changes."""
 
     def __init__(self, root: bytes, rng: random.Random) -> None:
         self.root = root

@@ -47,7 +47,7 @@ class Lease:
         """Its client leaves it alone."""
 
     def extend(self, operation: Operation) -> None:
-        """Take a write or refresh into account that was answered, or may have been done."""
+        """Account for a write or refresh that was acknowledged, or may have been applied."""
         assert operation.request is not None
         assert operation.request.ttl_seconds is not None
         ttl_ns = operation.request.ttl_seconds * SECOND_NS
@@ -85,7 +85,7 @@ class Ttl(ClientWorkload):
             await asyncio.sleep(POLL_S)
 
     def check(self) -> CheckResult:
-        """Compare what was told of each key's end with what was asked for."""
+        """Compare the time of each key's expiry with its TTL."""
         ends = expiry_times(self._context.recorder.sessions, self._leases)
         error_ns = round(self._context.clock_error_s * SECOND_NS)
         late_ns = round(self._context.late_s * SECOND_NS)
@@ -133,7 +133,7 @@ class Ttl(ClientWorkload):
         self._check_not_gone_early(lease, operation)
 
     def _check_not_gone_early(self, lease: Lease, operation: Operation) -> None:
-        """Whether an answer says that the key is gone, and may."""
+        """If the response says that the key is gone, check that its TTL had passed."""
         if operation.outcome is not Outcome.REFUSED:
             return
         lease.over = True
@@ -172,7 +172,7 @@ def check_not_early(
 
 
 def check_not_late(leases: Iterable[Lease], ends: Mapping[bytes, int], late_ns: int) -> list[str]:
-    """Which of the keys that nothing disturbed went too late, or were never told to have gone."""
+    """Find undisturbed keys that expired too late, or whose expiry was never reported."""
     problems = []
     for lease in leases:
         end = ends.get(lease.path)

@@ -1,10 +1,9 @@
-"""Watchers of all kinds beside writers: streams and single events, slow ones and crowds.
+"""Watchers of all kinds beside writers: streams and one-shot watches, slow and idle ones.
 
-Through each member one endless stream of everything; watchers of single keys that chain one event
-to the next; some that reconnect to another member, begin in the future, are too slow, or read
-nothing from their open connection; and a crowd on quiet keys, beside which far more happens than
-members remember. In the end each key is written once more, and all who still watch it have to be
-told.
+Each member has one endless stream of everything. Watchers of single keys chain one event to the
+next. Some reconnect to another member, begin in the future, are too slow, or never read. Many wait
+on quiet keys while far more changes happen than the event history holds. In the end each key is
+written once more, and everyone still watching it must receive that event.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ class WatchWorkload(ClientWorkload):
         await super().run(stopped)
 
     async def finish(self) -> None:
-        """Write each key once more, and wait until all watchers were told."""
+        """Write each key once more, and wait until all watchers have received that."""
         for watcher in self._watchers:
             watcher.hurry = True
         client = self._clients[0]
@@ -123,7 +122,7 @@ class WatchWorkload(ClientWorkload):
         yield WatcherSettings(root + b"/hot", recursive=True, stream=True, abandons=True)
 
     def _late(self) -> list[Watcher]:
-        """Followers who ought to have been told of the last writes, and were not."""
+        """Watchers that should have received the last writes, and have not."""
         present = self._context.cluster.servers()
         return [
             watcher
@@ -134,7 +133,7 @@ class WatchWorkload(ClientWorkload):
         ]
 
     def _goal(self, watcher: Watcher) -> int:
-        """The index of the last write that a follower has to be told of."""
+        """The index of the last write that a watcher must receive."""
         path, recursive = watcher.settings.path, watcher.settings.recursive
         return max(
             (

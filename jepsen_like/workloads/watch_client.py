@@ -41,7 +41,7 @@ class WatcherSettings(NamedTuple):
     recursive: bool = False
     stream: bool = False
     member: int | None = None
-    """The only member it asks; None for any."""
+    """The only member it connects to; None for any."""
     ahead: int = 0
     """How far in the future each of its watches begins."""
     leaves: float = 0.0
@@ -49,14 +49,14 @@ class WatcherSettings(NamedTuple):
     slow_s: float = 0.0
     """How long it pauses in each watch, and reads no event meanwhile."""
     begins_now: bool = False
-    """Asks for no index: what happens between its watches is lost on purpose."""
+    """Sends no index, so it misses the changes between its watches on purpose."""
     abandons: bool = False
     """Reads nothing, but keeps its connection for a while."""
     complete: bool = False
     """Reports all changes at its member to the checkers, as sessions; see `watch_new_servers`."""
 
     def must_follow(self) -> bool:
-        """Whether such a follower is told of everything sooner or later."""
+        """True if such a watcher must eventually receive every event."""
         return not (self.ahead or self.begins_now or self.abandons)
 
 

@@ -1,8 +1,8 @@
-"""What all workloads have in common: what they are given, how they run, and their verdict.
+"""The interface of workloads, their context, and the pacing of their clients.
 
-All workloads of a stage run side by side, each below a directory of its own, in one history. The
-checkers of the whole history (one order, real time, watches) know nothing of them; `check` is what
-only the workload itself can say: no increment lost, no two holders of one fencing token.
+All workloads of a stage run concurrently, each below its own directory, in one history. The
+checkers of the whole history (one order, real time, watches) are independent of them; `check` adds
+what only the workload knows: no increment lost, no two holders of one fencing token.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 LAYERS: Final = ("fleet", "confd", "flannel", "locks")
 """The workloads that run daemons or programs, by name."""
 BEGIN_S: Final = 120.0  # for all their interpreters to start together
-AGENT_TTL_S: Final = 10  # shorter, and a busy machine is taken for lost; longer, and few are struck
+AGENT_TTL_S: Final = 10  # shorter, and a busy machine counts as lost; longer, and few faults fit
 RECOVERY_S: Final = AGENT_TTL_S + 5.0
 """After any single fault everything has to work again by then."""
 
@@ -84,7 +84,11 @@ ClientStep = Callable[[Client], Awaitable[None]]
 
 
 class Pace:
-    """One turn after the other, `interval_s` apart on average."""
+    """Spaces a client's operations `interval_s` apart on average; missed turns are dropped.
+
+    Catching up after a stall would hit a cluster that has just recovered with all the missed
+    operations at once, and the members share the machine with the load.
+    """
 
     def __init__(self, interval_s: float, rng: random.Random) -> None:
         self._interval_s = interval_s

@@ -1,7 +1,6 @@
-"""The same work under the same faults on a real etcd and on kvraft, side by side.
+"""The control experiment: the same workloads and faults on a real etcd and on kvraft.
 
-A harness that finds nothing proves something only if it can be seen to find what is known to be
-there. Plain reads are local on both servers, and may be stale. Read on purpose while a member is
-stopped or cut off, they have to be found by the search for linearizability, and to be in order
-all the same where no more than that is promised.
+A harness that finds nothing proves something only if it does find known anomalies. Local reads may
+be stale on both servers. They are sent on purpose while a member is paused or partitioned: the
+linearizability search must find them, and the checkers of the weaker guarantees must accept them.
 """

@@ -50,7 +50,7 @@ class ControlOutcome:
     """Checker -> verdict and text."""
     operations: dict[str, int] = field(default_factory=dict)
     stale_keys: int = 0
-    """Keys whose plain reads no order explains; allowed, and to be found."""
+    """Keys whose local reads are not linearizable; this is allowed, and expected."""
     longest_gap_s: float = 0.0
     """Without an acknowledged write."""
     kept: str = ""
@@ -69,8 +69,8 @@ class ControlRun(TestRun):
 def run_control(
     server: str, fault: Fault, seed: int, seconds: float, directory: Path
 ) -> ControlOutcome:
-    """Keeps the data of a run that found something. Raises nothing but an interruption."""
-    job = Job(fault, MEMBERS, seed, seconds, kind=SERVERS[server], workloads=WORKLOADS)
+    """Run one fault on one server. Keeps the data unless it passes; raises only if interrupted."""
+    job = Job(fault, MEMBERS, seed, seconds, server=SERVERS[server], workloads=WORKLOADS)
     stage, test_run = run_test(ControlRun, job, directory)
     outcome = ControlOutcome(server, fault.name, longest_gap_s=stage.longest_gap_s)
     for one in stage.verdicts:

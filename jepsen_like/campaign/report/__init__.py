@@ -1,1 +1,1 @@
-"""Results of campaigns, written down, and the page that shows them."""
+"""Campaign results: the JSON file (`result.py`), and its text and HTML reports."""

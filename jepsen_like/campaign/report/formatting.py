@@ -1,4 +1,4 @@
-"""Numbers and verdicts as people read them; used by the page and by the text alike."""
+"""Formats numbers and verdicts for the HTML and text reports."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def duration(value: float) -> str:
 
 
 def milliseconds(value: float) -> str:
-    """Two digits that mean something."""
+    """One decimal below 10 ms, none above."""
     return f"{value:.1f}" if value < 10 else f"{value:,.0f}"
 
 
 def count(value: float) -> str:
-    """Thousands apart."""
+    """With thousands separators."""
     return f"{value:,}"
 
 

@@ -1,7 +1,7 @@
-"""A campaign as one HTML page: no script, nothing from elsewhere, light and dark.
+"""A campaign as one self-contained HTML page without scripts, in a light and a dark theme.
 
-Summary, what went wrong, all stages in a table, the fault matrix, then each stage with its plot,
-its verdicts and the command that repeats it. All texts of a stage are escaped.
+Summary, failures, a table of all stages, the fault matrix, then each stage with its plot, its
+verdicts and the command that repeats it. All text from a stage is escaped.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def _wrong(campaign: Campaign) -> Iterator[str]:
 
 
 def _matrix(campaign: Campaign) -> Iterator[str]:
-    """The rows that were struck; the others are folded."""
+    """The rows that were tested; the others are collapsed."""
     affected = {stage.row for stage in campaign.stages}
     others = ROWS.keys() - affected
     yield "<section><h2>Fault matrix</h2>"

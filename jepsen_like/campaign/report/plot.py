@@ -1,8 +1,7 @@
-"""A stage over time as one small SVG: answers a second by outcome, latencies, faults as bands.
+"""A stage over time as one small SVG: responses per second by outcome, latencies, and faults.
 
-Drawn here and not by a plotting library: inside the page the curves take the colours of its light
-or dark scheme, a pointer shows what a band is, and a stage costs a third of the bytes.
-Everything is bounded: many slices are merged into at most `COLUMNS`.
+No plotting library is used: inline curves take the colors of the page's theme, fault bands get
+tooltips, and a stage costs a third of the bytes. Slices are merged into at most `COLUMNS`.
 """
 
 from __future__ import annotations
@@ -170,7 +169,7 @@ def _steps(
 def _latencies(
     columns: Sequence[Slice], width_s: float, across: Across, top: float
 ) -> Iterator[str]:
-    """On a logarithmic scale; where nothing was answered there is no line."""
+    """On a logarithmic scale, with gaps where no request succeeded."""
     highest = max(one.longest_ms for one in columns)
     powers = max(1, math.ceil(math.log10(max(highest, 1.0) / LOWEST_MS)))
 

@@ -38,7 +38,7 @@ class Stage:
     """From the end of the last fault to the next acknowledged write."""
     slices: list[Slice] = field(default_factory=list)
     latencies_ms: dict[str, list[float]] = field(default_factory=dict)
-    """Kind of operation -> p50, p90, p99, maximum of its ok answers."""
+    """Kind of operation -> p50, p90, p99 and maximum latency of the successful ones."""
     verdicts: list[CheckResult] = field(default_factory=list)
     kept: str = ""
     """Directory with data, logs and history, where they were kept."""
@@ -68,7 +68,7 @@ def save(campaign: Campaign, path: Path) -> None:
 
 
 def load(path: Path) -> Campaign:
-    """Read one back. Raises ValueError if it is none, or of another format."""
+    """Read a result file. Raises ValueError if it is malformed or has another format."""
     try:
         document = json.loads(path.read_text("utf-8"))
         if not isinstance(document, dict) or document.get("format") != FORMAT:

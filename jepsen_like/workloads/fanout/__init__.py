@@ -1,1 +1,4 @@
-"""Very many watchers on observers, each of which has to be told everything once, under faults."""
+"""The workload of `fanout`: very many watchers on observers, each owed every event once.
+
+`load.py` writes and checks; the watchers live in processes of `holder.py`.
+"""

@@ -1,9 +1,9 @@
 """A process that holds very many watchers open; its one argument is its settings.
 
-Started by `watcherload.py`. A watcher whose connection ends reconnects, perhaps to another server,
-and asks for what follows the last change that it was told. Every second the process prints its
-`PoolStatus` as a line of JSON. A line on its stdin has the index of the last change. Once all have
-been told that, or after `LAST_LIMIT_S`, the process prints its findings and exits.
+Started by `load.py`. A watcher whose connection closes reconnects, perhaps to another server, and
+resumes after its last event. Every second the process prints its `PoolStatus` as a line of JSON. A
+line on stdin gives the index of the last change. Once all watchers have received that change, or
+after `LAST_LIMIT_S`, the process prints its findings and exits.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from kvraft.lib.program.process import runner
 
 OPENING: Final = 200  # connections opened at once: less than any backlog
 CONNECT_S: Final = 5.0
-# A server that has fallen silent accepts some connections only as far as its kernel can. Of these
-# the client hears nothing for two minutes.
+# The kernel of an unresponsive server still accepts some connections. On those the client receives
+# nothing for two minutes.
 RESPONSE_TIMEOUT_S: Final = 10.0
 AVOID_S: Final = 1.0
 RETRY_S: Final = (0.1, 1.0)  # a thousand watchers must not return in one moment
 REPORT_S: Final = 1.0
-LAST_LIMIT_S: Final = 60.0  # after all faults, until all watchers have been told everything
+LAST_LIMIT_S: Final = 60.0  # after all faults, until all watchers have received everything
 MAX_PROBLEMS: Final = 10
 HEAD_END: Final = b"\r\n\r\n"
 LAST_CHUNK: Final = b"0\r\n"
 ACCEPTED: Final = b"HTTP/1.1 200"
-REFUSED: Final = b"HTTP/1.1 4"  # the request is wrong, or the history lacks what it asks for
+REFUSED: Final = b"HTTP/1.1 4"  # a bad request, or its index has been cleared
 MAX_STEPS: Final = 4096  # remembered: after a change, nearly all watchers take the same one
 EVENT: Final = b"{"  # begins its line; those between them are the lengths of chunks
 
@@ -46,27 +46,27 @@ class Directory(NamedTuple):
 
 class HolderSettings(NamedTuple):
     addresses: list[tuple[str, int]]
-    """The servers that watchers may ask."""
+    """The servers that watchers may connect to."""
     directories: list[Directory]
     begin: int
-    """All changes after this index are to be told."""
+    """All changes after this index must be delivered."""
     seed: str
 
 
 class PoolStatus(NamedTuple):
     open: int
-    """Watchers that are being answered."""
+    """Watchers with an open stream."""
     events: int
     breaks: int
     problems: list[str]
     behind: int = 0
-    """Watchers that were not told the last change."""
+    """Watchers that have not received the last change."""
     changes: dict[str, list[int]] | None = None
-    """In the findings: directory -> the indexes of its changes, as its watchers were told them."""
+    """In the findings: directory -> the indexes that its watchers received."""
 
 
 class DirectoryWatcher(asyncio.Protocol):
-    """Follows a directory, over one connection after the other."""
+    """The cheap watch client: follows a directory over successive connections."""
 
     __slots__ = (
         "_streaming",
@@ -86,7 +86,7 @@ class DirectoryWatcher(asyncio.Protocol):
 
     def __init__(self, pool: WatcherPool, path: str, sequence: ChangeSequence, begin: int) -> None:
         self.position = begin
-        self.begun = asyncio.Event()  # it is being answered, or is closed
+        self.begun = asyncio.Event()  # its stream is open, or it is closed
         self.closed = asyncio.Event()
         self._pool = pool
         self._path = path
@@ -96,10 +96,10 @@ class DirectoryWatcher(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._loop = asyncio.get_running_loop()
         self._received_at_s = self._lost_at_s = self._loop.time()
-        self._server = ""  # that has answered last
+        self._server = ""  # that responded last
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Ask for all changes since the last one."""
+        """Request all changes since the last one."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass of it
         enable_keepalive(transport.get_extra_info("socket"))
         self._rest, self._streaming = b"", False
@@ -129,7 +129,7 @@ class DirectoryWatcher(asyncio.Protocol):
         if events:
             self._received_at_s = self._loop.time()
         if data.startswith(LAST_CHUNK) or b"\n" + LAST_CHUNK in data:
-            self._transport.abort()  # it was too slow: the rest has to be asked for
+            self._transport.abort()  # ended for slowness: the rest must be requested again
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._streaming:
@@ -143,7 +143,7 @@ class DirectoryWatcher(asyncio.Protocol):
         self._transport.abort()
 
     def _read_head(self, data: bytes) -> bool:
-        """Read the head of the response; whether events follow."""
+        """Read the response's headers; return True if events follow."""
         if HEAD_END not in data:
             self._rest = data
             return False
@@ -170,8 +170,8 @@ class WatcherPool:
         self.events = 0
         self.breaks = 0
         self._now_s = asyncio.get_running_loop().time
-        # No watcher asks a server that has just failed one: thousands who try on their own would
-        # leave no time for anything else.
+        # A server that has just failed one watcher is avoided by all: thousands of separate
+        # attempts would leave no time for anything else.
         self._avoid_until_s = dict.fromkeys(settings.addresses, 0.0)
         self._rng = random.Random(settings.seed)
         self._problems: list[str] = []
@@ -213,7 +213,7 @@ class WatcherPool:
             await asyncio.sleep(self._rng.uniform(*RETRY_S))
 
     async def _connect(self, watcher: DirectoryWatcher, address: tuple[str, int]) -> None:
-        """One connection. Raises OSError or TimeoutError if no server answers."""
+        """Watch over one connection. Raises OSError or TimeoutError if the server is down."""
         loop = asyncio.get_running_loop()
         async with self._opening, asyncio.timeout(CONNECT_S):
             await loop.create_connection(lambda: watcher, *address)
@@ -249,7 +249,7 @@ async def hold(settings: HolderSettings) -> None:
 
 
 def report(status: PoolStatus) -> None:
-    """Print a line for the process that has started this one."""
+    """Print a status line for the parent process."""
     print(json.dumps(status), flush=True)
 
 
@@ -270,26 +270,26 @@ class Progress(NamedTuple):
 
 
 class ChangeSequence:
-    """The changes of one directory: all its watchers are told the same, in one order, each once.
+    """The changes of one directory, which all its watchers must receive once and in one order.
 
-    The order is not known beforehand. What the first watcher is told after a change is remembered,
-    and all others have to be told the same after it.
+    The order is not known in advance. The first watcher to receive a change's successor fixes it,
+    and all others must receive the same.
 
-    After a change, nearly all watchers get the same bytes. So these are parsed once, and looked up
-    for all others: judging an event costs no more than counting it.
+    After a change, nearly all watchers get the same bytes. These are parsed once and looked up for
+    all others, so checking an event costs no more than counting it.
     """
 
     def __init__(self, begin: int) -> None:
-        """All changes after the index `begin` are told."""
+        """The sequence starts after the index `begin`."""
         self._begin = begin
         self._next: dict[int, int] = {}
         self._events: dict[int, bytes] = {}
         self._steps: dict[tuple[int, bytes], Progress] = {}
 
     def advance(self, position: int, lines: bytes) -> Progress:
-        """A watcher that knows all changes up to `position` is told more, in whole lines.
+        """Advance a watcher from `position` by these whole lines.
 
-        Raises Violation if that is not what others were told.
+        Raises Violation if they differ from what other watchers received.
         """
         known = self._steps.get((position, lines))
         if known is None:
@@ -299,7 +299,7 @@ class ChangeSequence:
         return known
 
     def indexes(self) -> list[int]:
-        """Of the changes told so far, in their order."""
+        """The indexes of the changes so far, in order."""
         found = []
         index = self._begin
         while (following := self._next.get(index)) is not None:

@@ -1,9 +1,8 @@
-"""The load of a trial with very many watchers: a few changes a second, and who is told them.
+"""The fanout workload: a few changes a second, delivered to very many watchers.
 
-Used by `command.py`, in place of the workloads of a campaign. The directories are nested. Few
-watchers follow the outermost, which shows them all changes, and most the innermost. So a change
-reaches some hundreds of watchers or all of them, depending on where it is made; the more it
-reaches, the rarer it is.
+Used by `campaign/fanout.py`. The directories are nested. Few watchers follow the outermost, which
+sees all changes, and most the innermost. So a change reaches some hundreds of watchers or all of
+them, depending on its depth; the more it reaches, the rarer it is.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ def spread(watchers: int) -> list[Directory]:
 
 
 class Holder:
-    """A process that holds watchers, see `pool.holder`."""
+    """A process that holds watchers; see `holder.py`."""
 
     def __init__(self) -> None:
         self.status = PoolStatus(0, 0, 0, [])
@@ -73,7 +72,7 @@ class Holder:
             self.reports += 1
 
     def send_last_index(self, index: int) -> None:
-        """Ask for the findings, once all watchers know the change at `index`."""
+        """Request the findings, due once all watchers have received the change at `index`."""
         assert self._process.stdin is not None
         self._process.stdin.write(b"%d\n" % index)
 
@@ -84,7 +83,7 @@ class Holder:
 
 
 class FanoutWorkload:
-    """See the module's description, and `campaign.run_id.Work`."""
+    """Starts the holders, writes to the directories, and checks what the watchers received."""
 
     def __init__(self, context: Context, watchers: int) -> None:
         self.watchers = watchers
@@ -127,7 +126,7 @@ class FanoutWorkload:
             await holder.close()
 
     def check(self) -> CheckResult:
-        """Compare what the watchers were told with what the trial's own have seen."""
+        """Compare what the watchers received with the sessions of the recording watchers."""
         sessions = self._context.recorder.sessions
         seen = merge(sessions).events
         expected = {
@@ -153,7 +152,7 @@ class FanoutWorkload:
 
     @property
     def open(self) -> int:
-        """How many watchers are being answered."""
+        """The number of watchers with an open stream."""
         return sum(holder.status.open for holder in self.holders)
 
     @property
@@ -186,7 +185,7 @@ class FanoutWorkload:
     # --- steps ----------------------------------------------------------------------------
 
     async def _open(self) -> None:
-        """Start the processes, and wait until each watcher is being answered."""
+        """Start the processes, and wait until every watcher has an open stream."""
         addresses = [self._cluster.address(number) for number in self._cluster.observers]
         count = -(-self.watchers // EACH_HOLDS)
         for number in range(count):

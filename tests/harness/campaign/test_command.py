@@ -163,8 +163,8 @@ def test_what_goes_wrong_on_the_way_is_no_broken_promise(
         raise error
 
     monkeypatch.setattr(program, "main", fail)
-    monkeypatch.setattr(program, "_write_nothing_more", lambda: None)
-    assert program.guarded() == status
+    monkeypatch.setattr(program, "_discard_stdout", lambda: None)
+    assert program.run_main() == status
     assert says in capsys.readouterr().err
 
 
@@ -193,7 +193,7 @@ import sys
 from jepsen_like import __main__ as program
 from jepsen_like.sim import command
 command.Total.show_progress = lambda *_: print("a seed is done", flush=True)
-sys.exit(program.guarded())
+sys.exit(program.run_main())
 """
 
 

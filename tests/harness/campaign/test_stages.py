@@ -102,7 +102,7 @@ def test_every_fault_of_the_matrix(fault: Fault, tmp_path: Path, seed: int) -> N
 @pytest.mark.realetcd
 @pytest.mark.timeout(240)
 def test_all_workloads_on_a_real_etcd(tmp_path: Path, seed: int) -> None:
-    stage = run_stage(Job(FakeFault(), 3, seed, LOAD_S, kind=ETCD), tmp_path / "stage")
+    stage = run_stage(Job(FakeFault(), 3, seed, LOAD_S, server=ETCD), tmp_path / "stage")
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
 
 

@@ -176,7 +176,7 @@ async def test_whoever_gets_no_answer_waits_longer_for_the_next(
 
     async def unanswered(_connection: object, *request: Any) -> None:
         waits_s.append(request[-1])
-        raise clients.BrokenError("no answer")
+        raise clients.ConnectionLostError("no answer")
 
     monkeypatch.setattr(clients.Connection, "request", unanswered)
     async with server(lambda _: None) as member:
