@@ -1,8 +1,9 @@
-"""Does the harness notice planted bugs? `python -m jepsen_like mutants`, or `make mutants`.
+"""Mutation tests of the harness: `python -m jepsen_like mutants`, or `make mutants`.
 
-A mutant replaces a part of the production code, while its runs last, by a version with one
-well-known mistake. Each names the runs that catch it: seeds of a simulated shape, a written
-scenario, an enumeration of power cuts, a regression test, or a campaign on real processes. It is
-caught when the run passes without the mistake, and fails with it for the reason that the mutant
-states. Nothing in the production code knows of this; a mutant whose target is gone fails loudly.
+A mutant temporarily replaces part of the production code by a version with one well-known bug, and
+names the runs that catch it: simulator seeds, a Raft scenario, an enumeration of power cuts, a
+regression test, or a campaign on real processes. It is caught if the run passes without the bug and
+fails with it for the stated reason. A mutant whose target is gone fails loudly.
+
+Start with `mutant` (the definitions) and `runner`; the other modules list mutants by subject.
 """

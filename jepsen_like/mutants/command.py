@@ -1,4 +1,4 @@
-"""`python -m jepsen_like mutants`: plant each known mistake, see that its runs catch it."""
+"""`python -m jepsen_like mutants`: inject each mutant, and check that its runs catch it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 
-from jepsen_like.mutants import runner as runner
+from jepsen_like.mutants import runner
 from jepsen_like.mutants.mutant import Mutant, ProcessRun
 from jepsen_like.mutants.registry import MUTANTS, by_name
 from jepsen_like.options import USAGE_ERROR, init_worker, natural, set_help
@@ -119,6 +119,6 @@ def _print_results(mutant: Mutant, results: list[runner.MutantVerdict]) -> None:
 
 
 def _progress(text: str) -> None:
-    """One line on a terminal that the next one takes the place of."""
+    """Show a status line on a terminal; the next one overwrites it."""
     if sys.stderr.isatty():
         print(f"\r{text:<20}" + ("" if text else "\r"), end="", file=sys.stderr, flush=True)

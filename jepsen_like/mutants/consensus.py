@@ -1,4 +1,4 @@
-"""Mistakes in counting, voting and answering within the consensus core."""
+"""Mutants of the Raft core: commits, votes, reads, and elections that never finish."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from typing import Any, Final
 
 from jepsen_like.mutants.mutant import (
     REGRESSIONS,
-    Mutant,
+    Function,
     OneTest,
     Patch,
     ProcessRun,
     SimRuns,
+    define,
+    replaces,
     scenario,
+    wraps,
 )
 from jepsen_like.mutants.situations import CUTS, ROUGH
 from kvraft.core.raft import core, election, replication
@@ -33,7 +36,7 @@ def _commit_before_sync(core: RaftCore) -> None:
         core.send_pending = bool(core.progress)
 
 
-def _answer_before_sync() -> list[Patch]:
+def _respond_before_sync() -> list[Patch]:
     original = RaftCore.ready
 
     def ready(core: RaftCore) -> Any:
@@ -60,15 +63,13 @@ def _own_log_counted_early() -> list[Patch]:
     return [(replication, "advance_commit", _commit_before_sync), (RaftCore, "propose", propose)]
 
 
-def _skip_own_term_rule() -> list[Patch]:
-    def advance_commit(core: RaftCore) -> None:
-        matches = [progress.match for progress in core.voter_peers] + [core.log.durable]
-        index = reached_by_majority(matches)
-        if index > core.commit:
-            core.commit = index
-            core.send_pending = bool(core.progress)
-
-    return [(replication, "advance_commit", advance_commit)]
+@replaces(replication, "advance_commit")
+def _skip_own_term_rule(core: RaftCore) -> None:
+    matches = [progress.match for progress in core.voter_peers] + [core.log.durable]
+    index = reached_by_majority(matches)
+    if index > core.commit:
+        core.commit = index
+        core.send_pending = bool(core.progress)
 
 
 def _vote_twice() -> list[Patch]:
@@ -79,24 +80,21 @@ def _vote_for_shorter_log() -> list[Patch]:
     return [(RaftLog, "is_up_to_date", lambda log, last_index, last_term: True)]
 
 
-def _promise_before_sync() -> list[Patch]:
+def _send_before_sync() -> list[Patch]:
     return [(RaftCore, "send_after_persist", lambda core, message: core.messages.append(message))]
 
 
-def _known_term_vote_before_sync() -> list[Patch]:
-
-    def send_after_persist(core: RaftCore, message: Any) -> None:
-        log = core.log
-        durable = (
-            log.durable == log.last
-            and core._durable_term == core.term
-            and core._outstanding is None
-            and not core.messages_after_persist
-            and not core.install_pending
-        )
-        (core.messages if durable else core.messages_after_persist).append(message)
-
-    return [(RaftCore, "send_after_persist", send_after_persist)]
+@replaces(RaftCore, "send_after_persist")
+def _known_term_vote_before_sync(core: RaftCore, message: Any) -> None:
+    log = core.log
+    durable = (
+        log.durable == log.last
+        and core._durable_term == core.term
+        and core._outstanding is None
+        and not core.messages_after_persist
+        and not core.install_pending
+    )
+    (core.messages if durable else core.messages_after_persist).append(message)
 
 
 def _snapshot_accepted_early() -> list[Patch]:
@@ -111,28 +109,24 @@ def _snapshot_accepted_early() -> list[Patch]:
     return _handling(InstallSnapshot, handle_install_snapshot)
 
 
-def _vote_not_persisted() -> list[Patch]:
-    original = Storage.save
-
-    def save(storage: Storage, hard_state: Any, entries: Any, sync: bool) -> None:
-        kept = hard_state._replace(vote=0) if hard_state is not None else None
-        original(storage, kept, entries, sync)
-
-    return [(Storage, "save", save)]
+@wraps(Storage, "save")
+def _vote_not_persisted(
+    original: Function, storage: Storage, hard_state: Any, entries: Any, sync: bool
+) -> None:
+    kept = hard_state._replace(vote=0) if hard_state is not None else None
+    original(storage, kept, entries, sync)
 
 
-def _heartbeat_beyond_match() -> list[Patch]:
-    def send_heartbeats(core: RaftCore) -> None:
-        reads = core.leader_reads
-        assert reads is not None
-        core.heartbeat_elapsed = 0
-        context = core.context
-        for member in core.progress:
-            core.messages.append(
-                Heartbeat(member, core.member_id, core.term, core.commit, reads.number, context)
-            )
-
-    return [(replication, "send_heartbeats", send_heartbeats)]
+@replaces(replication, "send_heartbeats")
+def _heartbeat_beyond_match(core: RaftCore) -> None:
+    reads = core.leader_reads
+    assert reads is not None
+    core.heartbeat_elapsed = 0
+    context = core.context
+    for member in core.progress:
+        core.messages.append(
+            Heartbeat(member, core.member_id, core.term, core.commit, reads.number, context)
+        )
 
 
 def _commit_clipped() -> list[Patch]:
@@ -149,155 +143,131 @@ def _handling(kind: type, handler: Callable[..., None]) -> list[Patch]:
     return [(core, "_HANDLERS", {**core._HANDLERS, kind: handler})]
 
 
-def _read_without_round() -> list[Patch]:
-    def read_index(core: RaftCore, ctx: int) -> None:
-        if core.leader_reads is not None:
-            core.reads.append(ReadState(ctx, core.commit))
-        elif core.leader:
-            core.forwarded.waiting.append(ctx)
-        else:
-            core.reads_failed.append(ctx)
-
-    return [(RaftCore, "read_index", read_index)]
+@replaces(RaftCore, "read_index")
+def _read_without_round(core: RaftCore, ctx: int) -> None:
+    if core.leader_reads is not None:
+        core.reads.append(ReadState(ctx, core.commit))
+    elif core.leader:
+        core.forwarded.waiting.append(ctx)
+    else:
+        core.reads_failed.append(ctx)
 
 
-def _second_snapshot_forgotten() -> list[Patch]:
-    original = RaftCore.snapshot_restored
-
-    def snapshot_restored(core: RaftCore, meta: Any) -> None:
-        original(core, meta)
-        core.installing = None
-
-    return [(RaftCore, "snapshot_restored", snapshot_restored)]
+@wraps(RaftCore, "snapshot_restored")
+def _second_snapshot_forgotten(original: Function, core: RaftCore, meta: Any) -> None:
+    original(core, meta)
+    core.installing = None
 
 
 MUTANTS: Final = (
-    Mutant(
+    define(
         "answer before sync", "A single member answers before its own log is on disk.",
-        "", _answer_before_sync,
-        (
-            SimRuns(
-                ROUGH._replace(
-                    members=1, faults=("power",), fault_every_ms=1000, think_ms=5, clients=8
-                ),
-                "Violation: (member 1 (applies|recovered less)|answered, yet in no log)",
+        _respond_before_sync,
+        SimRuns(
+            ROUGH._replace(
+                members=1, faults=("power",), fault_every_ms=1000, think_ms=5, clients=8
             ),
-            ProcessRun("power cut of one", 1, "the model says|no order|acknowledged|began after"),
+            "Violation: (member 1 (applies|recovered less)|answered, yet in no log)",
         ),
+        ProcessRun("power cut of one", 1, "the model says|no order|acknowledged|began after"),
     ),
-    Mutant(
+    define(
         "own log counted early", "The leader's vote for its own entries counts before its sync.",
-        "single-member early ack", _own_log_counted_early,
-        (
-            OneTest(f"{REGRESSIONS}::test_single_member_early_acknowledgement", r"commit == 2"),
-        ),
+        _own_log_counted_early,
+        OneTest(f"{REGRESSIONS}::test_single_member_early_acknowledgement", r"commit == 2"),
+        origin="single-member early ack",
     ),
-    Mutant(
+    define(
         "skip the own-term commit rule", "Entries of earlier terms are committed by counting.",
-        "counting old-term entries as committed", _skip_own_term_rule,
-        (
-            SimRuns(
-                ROUGH._replace(
-                    members=5, faults=(*CUTS, "kill leader", "isolate leader"),
-                    fault_every_ms=250, max_append_bytes=300, max_inflight_appends=2, tick_ms=29,
-                    election_ticks=9,
-                ),
-                "by counting",
+        _skip_own_term_rule,
+        SimRuns(
+            ROUGH._replace(
+                members=5, faults=(*CUTS, "kill leader", "isolate leader"),
+                fault_every_ms=250, max_append_bytes=300, max_inflight_appends=2, tick_ms=29,
+                election_ticks=9,
             ),
-            OneTest(f"{REGRESSIONS}::test_old_term_entries_counted_as_committed", "commit == 1"),
+            "by counting",
         ),
+        OneTest(f"{REGRESSIONS}::test_old_term_entries_counted_as_committed", "commit == 1"),
+        origin="counting old-term entries as committed",
     ),
-    Mutant(
-        "two votes", "A member votes twice in one term.", "", _vote_twice,
-        (
-            SimRuns(
-                ROUGH._replace(
-                    members=5, pre_vote=False, tick_ms=29, election_ticks=2, fault_every_ms=120,
-                    faults=("kill leader", "isolate leader"),
-                ),
-                "both lead term|two leaders in one term",
+    define(
+        "two votes", "A member votes twice in one term.",
+        _vote_twice,
+        SimRuns(
+            ROUGH._replace(
+                members=5, pre_vote=False, tick_ms=29, election_ticks=2, fault_every_ms=120,
+                faults=("kill leader", "isolate leader"),
             ),
+            "both lead term|two leaders in one term",
         ),
     ),
-    Mutant(
-        "vote for a shorter log", "Votes do not compare logs.", "", _vote_for_shorter_log,
-        (
-            SimRuns(ROUGH, "applies Entry|committed entry|data were lost|differs from what is"),
-            scenario("election_needs_the_better_log", "entries up to 4 differ"),
-        ),
+    define(
+        "vote for a shorter log", "Votes do not compare logs.",
+        _vote_for_shorter_log,
+        SimRuns(ROUGH, "applies Entry|committed entry|data were lost|differs from what is"),
+        scenario("election_needs_the_better_log", "entries up to 4 differ"),
     ),
-    Mutant(
-        "promise before sync", "Votes and acceptances leave before they are durable.", "",
-        _promise_before_sync,
-        (
-            SimRuns(ROUGH, "promises what it has not saved|data were lost|applies Entry"),
-        ),
+    define(
+        "promise before sync", "Votes and acceptances leave before they are durable.",
+        _send_before_sync,
+        SimRuns(ROUGH, "promises what it has not saved|data were lost|applies Entry"),
     ),
-    Mutant(
+    define(
         "vote in a known term before sync",
-        "A vote leaves before it is on the disk if its term is there already.", "",
+        "A vote leaves before it is on the disk if its term is there already.",
         _known_term_vote_before_sync,
-        (
-            SimRuns(
-                ROUGH._replace(
-                    members=5, pre_vote=False, tick_ms=29, election_ticks=4, fault_every_ms=150,
-                    faults=("kill leader", "isolate leader"),
-                ),
-                "promises what it has not saved: VoteReply",
+        SimRuns(
+            ROUGH._replace(
+                members=5, pre_vote=False, tick_ms=29, election_ticks=4, fault_every_ms=150,
+                faults=("kill leader", "isolate leader"),
             ),
+            "promises what it has not saved: VoteReply",
         ),
     ),
-    Mutant(
-        "snapshot accepted early", "A received snapshot is acknowledged before it is adopted.", "",
+    define(
+        "snapshot accepted early", "A received snapshot is acknowledged before it is adopted.",
         _snapshot_accepted_early,
-        (
-            SimRuns(
-                ROUGH._replace(snapshot_keep_entries=1, think_ms=10, faults=("long absence",)),
-                "promises what it has not saved: AppendReply",
-            ),
+        SimRuns(
+            ROUGH._replace(snapshot_keep_entries=1, think_ms=10, faults=("long absence",)),
+            "promises what it has not saved: AppendReply",
         ),
     ),
-    Mutant(
-        "vote not persisted", "A vote is forgotten in a restart.", "", _vote_not_persisted,
-        (
-            SimRuns(ROUGH, "recovered less than its storage had confirmed"),
-        ),
+    define(
+        "vote not persisted", "A vote is forgotten in a restart.",
+        _vote_not_persisted,
+        SimRuns(ROUGH, "recovered less than its storage had confirmed"),
     ),
-    Mutant(
-        "heartbeat beyond match", "The commit index is told beyond what the follower has.", "",
+    define(
+        "heartbeat beyond match", "The commit index is told beyond what the follower has.",
         _heartbeat_beyond_match,
-        (
-            SimRuns(ROUGH, "data were lost"),
-        ),
+        SimRuns(ROUGH, "data were lost"),
     ),
-    Mutant(
+    define(
         "commit clipped", "A member that has lost acknowledged entries goes on without them.",
-        "commit beyond the log after data loss", _commit_clipped,
-        (
-            OneTest(f"{REGRESSIONS}::test_commit_beyond_the_log_after_data_loss", "DID NOT RAISE"),
-        ),
+        _commit_clipped,
+        OneTest(f"{REGRESSIONS}::test_commit_beyond_the_log_after_data_loss", "DID NOT RAISE"),
+        origin="commit beyond the log after data loss",
     ),
-    Mutant(
+    define(
         "read without a round", "The leader answers reads without asking a majority.",
-        "stale leader read", _read_without_round,
-        (
-            # With check-quorum a leader that is cut off steps down almost before it is overtaken.
-            SimRuns(
-                ROUGH._replace(
-                    check_quorum=False, faults=("one way", "isolate leader", "partition"),
-                    fault_every_ms=800, think_ms=10, clients=8,
-                ),
-                "comes before it",
+        _read_without_round,
+        # With check-quorum a leader that is cut off steps down almost before it is overtaken.
+        SimRuns(
+            ROUGH._replace(
+                check_quorum=False, faults=("one way", "isolate leader", "partition"),
+                fault_every_ms=800, think_ms=10, clients=8,
             ),
-            OneTest(f"{REGRESSIONS}::test_stale_leader_read", "not in cluster.hosts"),
+            "comes before it",
         ),
+        OneTest(f"{REGRESSIONS}::test_stale_leader_read", "not in cluster.hosts"),
+        origin="stale leader read",
     ),
-    Mutant(
+    define(
         "second snapshot forgotten",
         "A snapshot that comes while another is being installed counts as installed.",
-        "two quick snapshots", _second_snapshot_forgotten,
-        (
-            OneTest(f"{REGRESSIONS}::test_two_quick_snapshots", "compacted what is not applied"),
-        ),
+        _second_snapshot_forgotten,
+        OneTest(f"{REGRESSIONS}::test_two_quick_snapshots", "compacted what is not applied"),
+        origin="two quick snapshots",
     ),
 )  # fmt: skip

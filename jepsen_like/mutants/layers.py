@@ -1,11 +1,11 @@
-"""Mistakes in the layers: fleets, networks for containers, locks, files that follow keys."""
+"""Mutants of fleet, flannel, confd and the client's locks."""
 
 from __future__ import annotations
 
 import math
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import LayerRuns, Mutant, Patch
+from jepsen_like.mutants.mutant import Function, LayerRuns, Patch, define, replaces, wraps
 from kvraft.client.lock_queue import QueueEntry
 from kvraft.client.refresher import Refresher
 from kvraft.layers.confd import watcher
@@ -16,119 +16,97 @@ from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
 
 
-def _never_given_up() -> list[Patch]:
-    original = LostMachines.update
-
-    def update(lost: LostMachines, *seen: Any) -> frozenset[str]:
-        lost._wait_s = math.inf
-        return original(lost, *seen)
-
-    return [(LostMachines, "update", update)]
+@wraps(LostMachines, "update")
+def _never_given_up(original: Function, lost: LostMachines, *seen: Any) -> Any:
+    lost._wait_s = math.inf
+    return original(lost, *seen)
 
 
 def _started_too_early() -> list[Patch]:
     return [(agent, "start_blocker", lambda *_: "")]
 
 
-def _outage_counts_as_silence() -> list[Patch]:
-    original = LostMachines.update
-
-    def update(
-        lost: LostMachines, fleet: Any, departed: Any, now_s: float, _: float
-    ) -> frozenset[str]:
-        return original(lost, fleet, departed, now_s)
-
-    return [(LostMachines, "update", update)]
+@wraps(LostMachines, "update")
+def _outage_counts_as_silence(
+    original: Function, lost: LostMachines, fleet: Any, departed: Any, now_s: float, _: float
+) -> Any:
+    return original(lost, fleet, departed, now_s)
 
 
-def _newer_order_overwritten() -> list[Patch]:
-    async def write(registry: Registry, name: str, part: str, value: str, _: Any) -> int:
-        done = await registry._store.set(registry._keys.job(name, part), value)
-        return done.node.modified_index
-
-    return [(Registry, "_write", write)]
+@replaces(Registry, "_write")
+async def _newer_order_overwritten(
+    registry: Registry, name: str, part: str, value: str, _: Any
+) -> int:
+    done = await registry._store.set(registry._keys.job(name, part), value)
+    return done.node.modified_index
 
 
 def _lost_leases_forgotten() -> list[Patch]:
     return [(LostLeases, "counted", lambda _, leases, now_s: list(leases))]
 
 
-def _second_in_line_counts() -> list[Patch]:
-    original = QueueEntry._ahead
-
-    async def ahead(place: QueueEntry) -> Any:
-        found, index = await original(place)
-        return found[1:], index
-
-    return [(QueueEntry, "_ahead", ahead)]
+@wraps(QueueEntry, "_ahead")
+async def _second_in_line_counts(original: Function, place: QueueEntry) -> Any:
+    found, index = await original(place)
+    return found[1:], index
 
 
-def _lock_believed_for_ever() -> list[Patch]:
-    async def run(refresher: Refresher) -> None:
-        refresher.deadline_s = math.inf
-
-    return [(Refresher, "_run", run)]
+@replaces(Refresher, "_run")
+async def _lock_never_expires(refresher: Refresher) -> None:
+    refresher.deadline_s = math.inf
 
 
 def _failed_run_forgotten() -> list[Patch]:
     return [(watcher, "after_run", lambda p, index, _, now_s: after_run(p, index, None, now_s))]
 
 
-MUTANTS: Final[tuple[Mutant, ...]] = (
-    Mutant(
+MUTANTS: Final = (
+    define(
         "a silent machine keeps its units",
         "The units of a machine that has died are never started elsewhere.",
-        "",
         _never_given_up,
-        (LayerRuns("fleet", "after one fault .* runs nowhere"),),
+        LayerRuns("fleet", "after one fault .* runs nowhere"),
     ),
-    Mutant(
+    define(
         "a unit begins before it has ended",
         "A machine starts a unit at once, though it still ends on another one.",
-        "",
         _started_too_early,
-        (LayerRuns("fleet", r"began on m\d at [\d.]+ and lived on m\d", seeds=80),),
+        LayerRuns("fleet", r"began on m\d at [\d.]+ and lived on m\d", seeds=80),
     ),
-    Mutant(
+    define(
         "an outage counts as silence",
         "After the store was away, machines that are not back yet are taken for lost.",
-        "a slow store moves healthy units",
         _outage_counts_as_silence,
-        (LayerRuns("fleet", "only the store was away, and .*unload", seeds=80),),
+        LayerRuns("fleet", "only the store was away, and .*unload", seeds=80),
+        origin="a slow store moves healthy units",
     ),
-    Mutant(
-        "a late order wins",
-        "A request that comes late overwrites what was ordered after it.",
-        "",
+    define(
+        "a late order wins", "A request that comes late overwrites what was ordered after it.",
         _newer_order_overwritten,
-        (LayerRuns("fleet", "the registry has .* and was told"),),
+        LayerRuns("fleet", "the registry has .* and was told"),
     ),
-    Mutant(
+    define(
         "a lost lease ends the way",
         "A host removes the ways to all whose leases end, though they are just taking them back.",
-        "",
         _lost_leases_forgotten,
-        (LayerRuns("flannel", "removed 10.5"),),
+        LayerRuns("flannel", "removed 10.5"),
     ),
-    Mutant(
+    define(
         "the second in line has the lock",
         "Of those who wait for a lock, the second one does not see the first.",
-        "",
         _second_in_line_counts,
-        (LayerRuns("locks", "got what .* still hold"),),
+        LayerRuns("locks", "got what .* still hold"),
     ),
-    Mutant(
+    define(
         "a lock is believed in for ever",
         "A holder that cannot refresh its key goes on after its time.",
-        "",
-        _lock_believed_for_ever,
-        (LayerRuns("locks", "got what .* still hold"),),
+        _lock_never_expires,
+        LayerRuns("locks", "got what .* still hold"),
     ),
-    Mutant(
+    define(
         "a failed run is forgotten",
         "A file that could not be made is made again only when a key changes.",
-        "",
         _failed_run_forgotten,
-        (LayerRuns("confd", "the file says|last reloaded with"),),
+        LayerRuns("confd", "the file says|last reloaded with"),
     ),
-)
+)  # fmt: skip

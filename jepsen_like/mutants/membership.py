@@ -1,11 +1,18 @@
-"""Mistakes in which members count for majorities, and when."""
+"""Mutants of membership changes: which members count for a majority, and when."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
 from jepsen_like.mutants import situations
-from jepsen_like.mutants.mutant import Mutant, Patch, SimRuns, scenario
+from jepsen_like.mutants.mutant import (
+    Function,
+    Patch,
+    SimRuns,
+    define,
+    scenario,
+    wraps,
+)
 from jepsen_like.mutants.situations import CALM, CHANGING, CUTS
 from kvraft.core.raft import confchange, replication
 from kvraft.core.raft.core import RaftCore, Role
@@ -56,14 +63,10 @@ def _change_before_own_commit() -> list[Patch]:
     ]
 
 
-def _change_repeated() -> list[Patch]:
-    original = LeaderChanges.take
-
-    def take(queue: LeaderChanges, frame: Any, now_ns: int) -> None:
-        queue._handled.pop(frame.sender, None)
-        original(queue, frame, now_ns)
-
-    return [(LeaderChanges, "take", take)]
+@wraps(LeaderChanges, "take")
+def _change_repeated(original: Function, queue: LeaderChanges, frame: Any, now_ns: int) -> None:
+    queue._handled.pop(frame.sender, None)
+    original(queue, frame, now_ns)
 
 
 def _leaves_at_once() -> list[Patch]:
@@ -116,68 +119,53 @@ FORKED: Final = "applies Entry|data were lost|differs from what is committed"
 LOST_ENTRY: Final = "a committed entry differs|lacks a committed entry"
 
 MUTANTS: Final = (
-    Mutant(
-        "learner counts",
-        "Commits count what learners have.",
-        "",
+    define(
+        "learner counts", "Commits count what learners have.",
         _learner_counts,
-        (
-            SimRuns(CALM, FORKED, script=situations.CUT_OFF_WITH_A_LEARNER),
-            scenario("membership_learner_counts_for_nothing", "expect 1 commit"),
-        ),
+        SimRuns(CALM, FORKED, script=situations.CUT_OFF_WITH_A_LEARNER),
+        scenario("membership_learner_counts_for_nothing", "expect 1 commit"),
     ),
-    Mutant(
-        "count a removed member",
-        "Commits count what removed members have acknowledged.",
-        "",
+    define(
+        "count a removed member", "Commits count what removed members have acknowledged.",
         _removed_member_counts,
-        (
-            SimRuns(
-                CALM._replace(members=4), FORKED, script=situations.CUT_OFF_WITH_A_REMOVED_MEMBER
-            ),
-            scenario("membership_removed_member_does_not_count", "expect 1 commit", blind=True),
+        SimRuns(
+            CALM._replace(members=4), FORKED, script=situations.CUT_OFF_WITH_A_REMOVED_MEMBER
         ),
+        scenario("membership_removed_member_does_not_count", "expect 1 commit", blind=True),
     ),
-    Mutant(
+    define(
         "membership change before own-term commit",
         "A fresh leader changes the membership, though an older change may still be undone.",
-        "membership change by a fresh leader", _change_before_own_commit,
-        (
-            SimRuns(
-                CHANGING._replace(
-                    change_every_ms=60, faults=(*CUTS, "kill leader"), strict_reconfig=False,
-                    max_append_bytes=300,
-                ),
-                f"{FORKED}|did not agree|both lead|no 20 writes",
+        _change_before_own_commit,
+        SimRuns(
+            CHANGING._replace(
+                change_every_ms=60, faults=(*CUTS, "kill leader"), strict_reconfig=False,
+                max_append_bytes=300,
             ),
-            scenario("membership_fresh_leader_adds_two", LOST_ENTRY, blind=True),
-            scenario("membership_fresh_leader_adds_and_removes", LOST_ENTRY, blind=True),
-            scenario("membership_fresh_leader_removes_two", LOST_ENTRY, blind=True),
+            f"{FORKED}|did not agree|both lead|no 20 writes",
         ),
+        scenario("membership_fresh_leader_adds_two", LOST_ENTRY, blind=True),
+        scenario("membership_fresh_leader_adds_and_removes", LOST_ENTRY, blind=True),
+        scenario("membership_fresh_leader_removes_two", LOST_ENTRY, blind=True),
+        origin="membership change by a fresh leader",
     ),
-    Mutant(
-        "change repeated", "A repeated membership change is taken for a new one.", "",
+    define(
+        "change repeated", "A repeated membership change is taken for a new one.",
         _change_repeated,
-        (
-            SimRuns(
-                CHANGING._replace(
-                    faults=("loss", "duplicate", "clog", "reorder"), fault_every_ms=150
-                ),
-                "was answered with|entries made|made .* times",
+        SimRuns(
+            CHANGING._replace(
+                faults=("loss", "duplicate", "clog", "reorder"), fault_every_ms=150
             ),
+            "was answered with|entries made|made .* times",
         ),
     ),
-    Mutant(
-        "removed member leaves at once",
-        "Nobody else may know for good that it is removed.",
-        "",
+    define(
+        "removed member leaves at once", "Nobody else may know for good that it is removed.",
         _leaves_at_once,
-        (
-            SimRuns(
-                CALM._replace(members=2, clients=2, think_ms=400),
-                "no 20 writes|did not agree",
-                script=situations.REMOVED_BEFORE_A_POWER_CUT,
-            ),
+        SimRuns(
+            CALM._replace(members=2, clients=2, think_ms=400),
+            "no 20 writes|did not agree",
+            script=situations.REMOVED_BEFORE_A_POWER_CUT,
         ),
     ),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Planted bugs, and how they get into the code and out again."""
+"""The definition of a mutant and of its runs, and how its patches are applied and undone."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ ROOT: Final = Path(__file__).parents[2]
 REGRESSIONS: Final = "tests/core/raft/test_regressions.py"
 
 Patch = tuple[Any, str, Any]
-"""Owner (module or class), name of the attribute, and what takes its place."""
+"""Owner (module or class), name of the attribute, and its replacement."""
+Function = Callable[..., Any]
 
 
 class SimRuns(NamedTuple):
-    """Runs of the simulator; one of the seeds has to end as expected."""
+    """Runs of the simulator; one of the seeds must fail as expected."""
 
     config: SimConfig
     expects: str
@@ -30,7 +31,7 @@ class SimRuns(NamedTuple):
 
 
 class LayerRuns(NamedTuple):
-    """Runs of one layer by `fates`; one of the seeds has to end as expected."""
+    """Simulated runs of one layer; one of the seeds must fail as expected."""
 
     layer: str
     expects: str
@@ -48,7 +49,7 @@ class OneTest(NamedTuple):
     """A pattern that the message, or the failed line with its place, must contain."""
     arguments: tuple[Any, ...] = ()
     blind: bool = False
-    """Whether the core's own invariants are off: only what the mistake leads to catches it."""
+    """Disable the core's invariant checks, so that only the bug's effects can catch it."""
 
 
 class ProcessRun(NamedTuple):
@@ -66,7 +67,7 @@ NamedRun = SimRuns | LayerRuns | OneTest | ProcessRun
 
 
 class Mutant(NamedTuple):
-    """One planted bug."""
+    """One injected bug."""
 
     name: str
     mistake: str
@@ -78,8 +79,29 @@ class Mutant(NamedTuple):
     """Each of them catches it by itself."""
 
 
+def define(
+    name: str, mistake: str, patches: Callable[[], list[Patch]], *runs: NamedRun, origin: str = ""
+) -> Mutant:
+    return Mutant(name, mistake, origin, patches, runs)
+
+
+def replaces(owner: Any, name: str) -> Callable[[Function], Callable[[], list[Patch]]]:
+    """Decorator: make a function the patch that replaces `owner.name`."""
+    return lambda function: lambda: [(owner, name, function)]
+
+
+def wraps(owner: Any, name: str) -> Callable[[Function], Callable[[], list[Patch]]]:
+    """Like `replaces`, but the function gets the original as its first argument."""
+
+    def patches(function: Function) -> list[Patch]:
+        original = getattr(owner, name)
+        return [(owner, name, lambda *args, **kwargs: function(original, *args, **kwargs))]
+
+    return lambda function: lambda: patches(function)
+
+
 def apply_patches(patches: Callable[[], list[Patch]]) -> list[Patch]:
-    """Change the production code for good; returns the patches that would undo it."""
+    """Patch the production code; returns the patches that undo it."""
     made = patches()
     kept = [(owner, name, owner.__dict__[name]) for owner, name, _ in made]
     for owner, name, value in made:

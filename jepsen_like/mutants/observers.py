@@ -1,11 +1,19 @@
-"""Bugs planted in observers and in the members that feed them, each with the run that finds it."""
+"""Mutants of observers, and of the members that feed them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, SimRuns
+from jepsen_like.mutants.mutant import (
+    Function,
+    OneTest,
+    Patch,
+    SimRuns,
+    define,
+    replaces,
+    wraps,
+)
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.config import OBSERVER_FAULTS
 from kvraft.core.raft.message import Heartbeat
@@ -42,72 +50,50 @@ class _Ahead:
         return self._replica.core.log.last
 
 
-def _sends_what_is_not_applied() -> list[Patch]:
-    original = Feeds.advance
+@wraps(Feeds, "advance")
+def _sends_what_is_not_applied(original: Function, feeds: Feeds) -> None:
+    replica = feeds._replica
+    feeds._replica = _Ahead(replica)  # type: ignore[assignment]
+    try:
+        original(feeds)
+    finally:
+        feeds._replica = replica
 
-    def advance(feeds: Feeds) -> None:
+
+@wraps(Feeds, "_verify")
+def _resumes_too_late(original: Function, feeds: Feeds, feed: Feed) -> None:
+    original(feeds, feed)
+    log, (index, term) = feeds._replica.core.log, feed.position
+    if index < feeds._replica.applied_index and log.term_at(index + 1) == term:
+        feed.position = Position(index + 1, term)
+
+
+@replaces(ObserverState, "once_applied")
+def _responds_too_early(state: ObserverState, index: int, call: Callable[[], None]) -> None:
+    call()
+
+
+@wraps(ObserverState, "receive")
+def _circles(original: Function, state: ObserverState, frame: Any) -> None:
+    if type(frame) is Heartbeat:
+        frame = frame._replace(read_round=min(frame.read_round, MAX_DISTANCE - 1))
+    original(state, frame)
+
+
+@wraps(Feeds, "_send_piece")
+def _forgets_changes_during_a_snapshot(original: Function, feeds: Feeds, feed: Any) -> None:
+    original(feeds, feed)
+    if feed.snapshot is not None:
         replica = feeds._replica
-        feeds._replica = _Ahead(replica)  # type: ignore[assignment]
-        try:
-            original(feeds)
-        finally:
-            feeds._replica = replica
-
-    return [(Feeds, "advance", advance)]
+        feed.position = Position(replica.applied_index, replica.applied_term)
 
 
-def _goes_on_too_late() -> list[Patch]:
-    original = Feeds._verify
-
-    def verify(feeds: Feeds, feed: Feed) -> None:
-        original(feeds, feed)
-        log, (index, term) = feeds._replica.core.log, feed.position
-        if index < feeds._replica.applied_index and log.term_at(index + 1) == term:
-            feed.position = Position(index + 1, term)
-
-    return [(Feeds, "_verify", verify)]
-
-
-def _answers_too_early() -> list[Patch]:
-    def once_applied(state: ObserverState, index: int, call: Callable[[], None]) -> None:
-        call()
-
-    return [(ObserverState, "once_applied", once_applied)]
-
-
-def _circles() -> list[Patch]:
-    original = ObserverState.receive
-
-    def receive(state: ObserverState, frame: Any) -> None:
-        if type(frame) is Heartbeat:
-            frame = frame._replace(read_round=min(frame.read_round, MAX_DISTANCE - 1))
-        original(state, frame)
-
-    return [(ObserverState, "receive", receive)]
-
-
-def _forgets_changes_during_a_snapshot() -> list[Patch]:
-    original = Feeds._send_piece
-
-    def send_piece(feeds: Feeds, feed: Any) -> None:
-        original(feeds, feed)
-        if feed.snapshot is not None:
-            replica = feeds._replica
-            feed.position = Position(replica.applied_index, replica.applied_term)
-
-    return [(Feeds, "_send_piece", send_piece)]
-
-
-def _expires_by_itself() -> list[Patch]:
-    original = ObserverState.receive
-
-    def receive(state: ObserverState, frame: Any) -> None:
-        original(state, frame)
-        if type(frame) is Heartbeat:
-            now_ns = state.replica.log_time.now_ns()
-            state.replica.store.apply(Request.sync(now_ns))
-
-    return [(ObserverState, "receive", receive)]
+@wraps(ObserverState, "receive")
+def _expires_by_itself(original: Function, state: ObserverState, frame: Any) -> None:
+    original(state, frame)
+    if type(frame) is Heartbeat:
+        now_ns = state.replica.log_time.now_ns()
+        state.replica.store.apply(Request.sync(now_ns))
 
 
 def _sends_the_term_of_a_candidate() -> list[Patch]:
@@ -118,67 +104,68 @@ def _trusts_index_and_term() -> list[Patch]:
     return [(module, "log_checksum", lambda replica, index: 1) for module in (feeding, observing)]
 
 
-def _trusts_heartbeats() -> list[Patch]:
-    def poll(feeds: Feeds) -> None:
-        if feeds._replica.core.leader:
-            feeds._polled(feeds._now_ns(), None)
-
-    return [(Feeds, "poll", poll)]
+@replaces(Feeds, "poll")
+def _trusts_heartbeats(feeds: Feeds) -> None:
+    if feeds._replica.core.leader:
+        feeds._polled(feeds._now_ns(), None)
 
 
 MUTANTS: Final = (
-    Mutant(
-        "feed what is not applied", "A source sends entries that may still be taken back.", "",
-        _sends_what_is_not_applied, (SimRuns(OBSERVED, "but no member has applied more"),),
+    define(
+        "feed what is not applied", "A source sends entries that may still be taken back.",
+        _sends_what_is_not_applied,
+        SimRuns(OBSERVED, "but no member has applied more"),
     ),
-    Mutant(
-        "go on one entry late", "An observer that comes back is sent all but the next entry.", "",
-        _goes_on_too_late, (SimRuns(OBSERVED, "is fed wrongly"),),
+    define(
+        "go on one entry late", "An observer that comes back is sent all but the next entry.",
+        _resumes_too_late,
+        SimRuns(OBSERVED, "is fed wrongly"),
     ),
-    Mutant(
+    define(
         "changes lost during a snapshot",
-        "What is applied while an observer gets a snapshot is never sent to it.", "",
-        _forgets_changes_during_a_snapshot, (SimRuns(OBSERVED, "is fed wrongly"),),
+        "What is applied while an observer gets a snapshot is never sent to it.",
+        _forgets_changes_during_a_snapshot,
+        SimRuns(OBSERVED, "is fed wrongly"),
     ),
-    Mutant(
+    define(
         "answer before it shows",
-        "A write through an observer is answered before the observer shows it.", "",
-        _answers_too_early, (SimRuns(OBSERVED, "yet comes before it"),),
+        "A write through an observer is answered before the observer shows it.",
+        _responds_too_early,
+        SimRuns(OBSERVED, "yet comes before it"),
     ),
-    Mutant(
-        "observers in a circle", "Observers that follow each other take that for a source.", "",
+    define(
+        "observers in a circle", "Observers that follow each other take that for a source.",
         _circles,
-        (
-            OneTest(
-                "tests/server/observer/test_feeds.py::test_observers_that_follow_each_other_notice",
-                "DID NOT RAISE",
-            ),
+        OneTest(
+            "tests/server/observer/test_feeds.py::test_observers_that_follow_each_other_notice",
+            "DID NOT RAISE",
         ),
     ),
-    Mutant(
+    define(
         "term without a leader",
-        "A source sends its own term, even if no leader was elected in it.", "",
+        "A source sends its own term, even if no leader was elected in it.",
         _sends_the_term_of_a_candidate,
-        (
-            OneTest(
-                "tests/server/observer/test_feeds.py"
-                "::test_a_candidate_does_not_keep_observers_from_other_members",
-                "core.term < leader",
-            ),
+        OneTest(
+            "tests/server/observer/test_feeds.py"
+            "::test_a_candidate_does_not_keep_observers_from_other_members",
+            "core.term < leader",
         ),
     ),
-    Mutant(
+    define(
         "history by index and term",
-        "A source takes an observer with a matching index and term for one of its own history.", "",
-        _trusts_index_and_term, (SimRuns(REPLACED, "is no prefix of the cluster's"),),
+        "A source takes an observer with a matching index and term for one of its own history.",
+        _trusts_index_and_term,
+        SimRuns(REPLACED, "is no prefix of the cluster's"),
     ),
-    Mutant(
+    define(
         "current by heartbeat",
-        "A member that knows a leader tells its observers that they are current.", "",
-        _trusts_heartbeats, (SimRuns(STALE_SOURCES, "was committed before"),),
+        "A member that knows a leader tells its observers that they are current.",
+        _trusts_heartbeats,
+        SimRuns(STALE_SOURCES, "was committed before"),
     ),
-    Mutant(
-        "observer expires keys", "An observer lets keys expire by a clock of its own.", "",
-        _expires_by_itself, (SimRuns(OBSERVED, "differ"),),
+    define(
+        "observer expires keys", "An observer lets keys expire by a clock of its own.",
+        _expires_by_itself,
+        SimRuns(OBSERVED, "differ"),
     ),
 )  # fmt: skip

@@ -1,11 +1,11 @@
-"""Mistakes in the order of a member's work: persist, send, apply, answer."""
+"""Mutants of the Ready loop's order: send, persist, apply, respond."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, Patch, SimRuns
+from jepsen_like.mutants.mutant import Function, Patch, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.storage import Storage
@@ -18,40 +18,31 @@ _LOST: Final = "refuses its undamaged disk|recovered less|promises what it has n
 _STILL: Final = "no 20 writes succeeded"
 
 
-def _saved_by_submitting() -> list[Patch]:
+@replaces(ReadyLoop, "_save")
+def _saved_by_submitting(loop: ReadyLoop, persist: Persist) -> None:
+    job = partial(loop._storage.save, persist.hard_state, persist.entries, True)
+    loop._runtime.write_log(job, lambda _, error: None)
+    loop._persisted(persist)
 
-    def save(loop: ReadyLoop, persist: Persist) -> None:
-        job = partial(loop._storage.save, persist.hard_state, persist.entries, True)
-        loop._runtime.write_log(job, lambda _, error: None)
+
+@replaces(ReadyLoop, "_save")
+def _written_without_sync(loop: ReadyLoop, persist: Persist) -> None:
+    def job() -> float:
+        if persist.snapshot is not None:
+            loop._storage.adopt_received(persist.snapshot)
+        loop._storage.save(persist.hard_state, persist.entries, False)
+        return 0.0
+
+    loop._runtime.write_log(job, partial(loop._saved, persist))
+
+
+@wraps(ReadyLoop, "_persist")
+def _votes_without_sync(original: Function, loop: ReadyLoop, persist: Persist) -> None:
+    if persist.entries or persist.snapshot is not None:
+        original(loop, persist)
+    else:
+        loop._unsaved = persist.hard_state
         loop._persisted(persist)
-
-    return [(ReadyLoop, "_save", save)]
-
-
-def _written_without_sync() -> list[Patch]:
-    def save(loop: ReadyLoop, persist: Persist) -> None:
-        def job() -> float:
-            if persist.snapshot is not None:
-                loop._storage.adopt_received(persist.snapshot)
-            loop._storage.save(persist.hard_state, persist.entries, False)
-            return 0.0
-
-        loop._runtime.write_log(job, partial(loop._saved, persist))
-
-    return [(ReadyLoop, "_save", save)]
-
-
-def _votes_without_sync() -> list[Patch]:
-    original = ReadyLoop._persist
-
-    def persist_some(loop: ReadyLoop, persist: Persist) -> None:
-        if persist.entries or persist.snapshot is not None:
-            original(loop, persist)
-        else:
-            loop._unsaved = persist.hard_state
-            loop._persisted(persist)
-
-    return [(ReadyLoop, "_persist", persist_some)]
 
 
 def _believed(kind: type[BaseException]) -> list[Patch]:
@@ -73,64 +64,64 @@ def _broken_disk_believed() -> list[Patch]:
     return _believed(BaseException)
 
 
-def _given_up_on_a_full_disk() -> list[Patch]:
-    original = ReadyLoop._saved
-
-    def saved(loop: ReadyLoop, persist: Persist, took: Any, error: BaseException | None) -> None:
-        if not isinstance(error, DiskFull):
-            original(loop, persist, took, error)
-
-    return [(ReadyLoop, "_saved", saved)]
+@wraps(ReadyLoop, "_saved")
+def _given_up_on_a_full_disk(
+    original: Function, loop: ReadyLoop, persist: Persist, took: Any, error: BaseException | None
+) -> None:
+    if not isinstance(error, DiskFull):
+        original(loop, persist, took, error)
 
 
 def _received_snapshot_not_adopted() -> list[Patch]:
     return [(Storage, "adopt_received", lambda storage, meta: None)]
 
 
-def _promises_kept_back() -> list[Patch]:
-
-    def persisted(loop: ReadyLoop, persist: Persist) -> None:
-        loop._replica.persisted(persist)
-
-    return [(ReadyLoop, "_persisted", persisted)]
+@replaces(ReadyLoop, "_persisted")
+def _promises_kept_back(loop: ReadyLoop, persist: Persist) -> None:
+    loop._replica.persisted(persist)
 
 
 _FULL: Final = ROUGH._replace(faults=("full disk", "power", "power everywhere"), fault_every_ms=200)
 
 MUTANTS: Final = (
-    Mutant(
-        "saved by submitting", "What was given to the disk counts as durable.", "",
-        _saved_by_submitting, (SimRuns(ROUGH, _LOST),),
+    define(
+        "saved by submitting", "What was given to the disk counts as durable.",
+        _saved_by_submitting,
+        SimRuns(ROUGH, _LOST),
     ),
-    Mutant(
-        "written without sync", "Batches are written, but not synced.", "",
-        _written_without_sync, (SimRuns(ROUGH, _LOST),),
+    define(
+        "written without sync", "Batches are written, but not synced.",
+        _written_without_sync,
+        SimRuns(ROUGH, _LOST),
     ),
-    Mutant(
-        "votes without sync", "A batch without entries is not synced, though it holds a vote.", "",
-        _votes_without_sync, (SimRuns(ROUGH, _LOST + "|by a vote not saved"),),
+    define(
+        "votes without sync", "A batch without entries is not synced, though it holds a vote.",
+        _votes_without_sync,
+        SimRuns(ROUGH, _LOST + "|by a vote not saved"),
     ),
-    Mutant(
-        "full disk believed", "What found no space counts as durable.", "",
-        _full_disk_believed, (SimRuns(_FULL, _LOST + "|do not follow log end"),),
+    define(
+        "full disk believed", "What found no space counts as durable.",
+        _full_disk_believed,
+        SimRuns(_FULL, _LOST + "|do not follow log end"),
     ),
-    Mutant(
-        "broken disk believed", "A batch whose sync has failed counts as durable.", "",
+    define(
+        "broken disk believed", "A batch whose sync has failed counts as durable.",
         _broken_disk_believed,
-        (SimRuns(_FULL._replace(faults=("failed sync", "power", "power everywhere")), _LOST),),
+        SimRuns(_FULL._replace(faults=("failed sync", "power", "power everywhere")), _LOST),
     ),
-    Mutant(
-        "given up on a full disk", "A write that found no space is not tried again.", "",
+    define(
+        "given up on a full disk", "A write that found no space is not tried again.",
         _given_up_on_a_full_disk,
-        (SimRuns(_FULL._replace(faults=("full disk",)), _STILL),),
+        SimRuns(_FULL._replace(faults=("full disk",)), _STILL),
     ),
-    Mutant(
-        "received snapshot not adopted", "The log goes on as if no snapshot had come.", "",
+    define(
+        "received snapshot not adopted", "The log goes on as if no snapshot had come.",
         _received_snapshot_not_adopted,
-        (SimRuns(ROUGH._replace(snapshot_count=20), _LOST + "|do not follow log end"),),
+        SimRuns(ROUGH._replace(snapshot_count=20), _LOST + "|do not follow log end"),
     ),
-    Mutant(
-        "promises kept back", "Frames that waited for the disk never leave.", "",
-        _promises_kept_back, (SimRuns(ROUGH, _STILL),),
+    define(
+        "promises kept back", "Frames that waited for the disk never leave.",
+        _promises_kept_back,
+        SimRuns(ROUGH, _STILL),
     ),
 )  # fmt: skip

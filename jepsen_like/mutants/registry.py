@@ -10,11 +10,11 @@ from jepsen_like.mutants import (
     layers,
     membership,
     observers,
+    ready_loop,
     replica,
     storage,
     store,
 )
-from jepsen_like.mutants import ready_loop as rounds
 from jepsen_like.mutants.mutant import Mutant
 
 MUTANTS: Final[tuple[Mutant, ...]] = (
@@ -22,7 +22,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *elections.MUTANTS,
     *membership.MUTANTS,
     *replica.MUTANTS,
-    *rounds.MUTANTS,
+    *ready_loop.MUTANTS,
     *store.MUTANTS,
     *storage.MUTANTS,
     *observers.MUTANTS,

@@ -1,7 +1,7 @@
-"""One mutant on trial: each of its named runs, without the mistake and with it.
+"""Executes the named runs of one mutant, without its bug and with it.
 
-A verdict counts if it is a broken promise, a broken assertion or a refusal to go on, and says what
-the mutant expects. Anything else, an error in the harness above all, does not.
+A failure counts if it is a violated guarantee, a failed assertion or a member that stops itself,
+and matches what the mutant expects. Anything else, above all an error in the harness, does not.
 """
 
 from __future__ import annotations
@@ -171,7 +171,7 @@ def find(test: str) -> Callable[..., Any]:
 
 
 def _failure(function: Callable[..., Any], arguments: tuple[Any, ...]) -> str:
-    """How a test ends: empty if it passes, else the error and the line of the test that failed."""
+    """Run a test; return "" if it passes, else the error and the failing line."""
     try:
         _run(function, arguments)
     except RunTimeout:

@@ -1,9 +1,8 @@
-"""Simulated clusters in which mistakes show soon, and scripts that lead to certain situations.
+"""Simulator configurations that expose bugs quickly, and scripts for specific situations.
 
-The core's own invariants are switched off in them: what catches a mutant is what clients and disks
-could see.
-
-Who leads is up to the seed, and a script fits some leaders only; hence the number of seeds.
+The core's invariant checks are disabled in them: a mutant must be caught by what clients and disks
+can observe. The seed decides which member leads, and a script fits only some leaders; hence the
+number of seeds.
 """
 
 from __future__ import annotations
@@ -37,12 +36,12 @@ def cut(time_ms: int, side: list[int], others: list[int]) -> Action:
 
 
 def add(time_ms: int, url: str) -> Action:
-    """Member 1 is asked to add one."""
+    """Request an addition at member 1."""
     return at(time_ms, NAMES[ChangeKind.ADD], ask=1, urls=[url])
 
 
 def remove(time_ms: int, member: int) -> Action:
-    """Member 1 is asked to remove one."""
+    """Request a removal at member 1."""
     return at(time_ms, NAMES[ChangeKind.REMOVE], ask=1, member=member)
 
 
@@ -60,7 +59,7 @@ CUT_OFF_WITH_A_LEARNER: Final = (
     cut(2_000, [1, NEWCOMER], [2, 3]),
     at(2_100, "start member", member=NEWCOMER),
 )
-"""Member 1, if it leads, has only a new member that is no voter yet."""
+"""Member 1, if it leads, can reach only a learner."""
 
 CUT_OFF_WITH_A_REMOVED_MEMBER: Final = (
     remove(1_500, 4),

@@ -1,4 +1,4 @@
-"""Mistakes between the log and the disk."""
+"""Mutants of the write-ahead log, snapshots and recovery."""
 
 from __future__ import annotations
 
@@ -6,7 +6,17 @@ import errno
 from collections.abc import Sequence
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, ProcessRun, SimRuns, power_cuts
+from jepsen_like.mutants.mutant import (
+    Function,
+    OneTest,
+    Patch,
+    ProcessRun,
+    SimRuns,
+    define,
+    power_cuts,
+    replaces,
+    wraps,
+)
 from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.lossy_files import LossyFiles
@@ -32,84 +42,65 @@ def _no_directory_sync() -> list[Patch]:
     return [(DiskFiles, "sync_dir", lambda files, path: files._disk.call())]
 
 
-def _failed_sync_repeated() -> list[Patch]:
-    original = DiskFiles.sync
-
-    def sync(files: DiskFiles, handle: int) -> None:
-        try:
-            original(files, handle)
-        except OSError:
-            original(files, handle)  # "try again": succeeds without the data
-
-    return [(DiskFiles, "sync", sync)]
+@wraps(DiskFiles, "sync")
+def _failed_sync_repeated(original: Function, files: DiskFiles, handle: int) -> None:
+    try:
+        original(files, handle)
+    except OSError:
+        original(files, handle)  # "try again": succeeds without the data
 
 
-def _sync_without_space_believed() -> list[Patch]:
-    original = DiskFiles.sync
-
-    def sync(files: DiskFiles, handle: int) -> None:
-        try:
-            original(files, handle)
-        except OSError as error:
-            if error.errno != errno.ENOSPC:
-                raise
-
-    return [(DiskFiles, "sync", sync)]
+@wraps(DiskFiles, "sync")
+def _sync_without_space_believed(original: Function, files: DiskFiles, handle: int) -> None:
+    try:
+        original(files, handle)
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
 
 
-def _goes_on_without_its_files() -> list[Patch]:
+def _continues_without_its_files() -> list[Patch]:
     return [(datadir.Storage, "_missing_path", lambda storage: "")]
 
 
-def _state_before_snapshot() -> list[Patch]:
-    original = wal.Wal.record_snapshot
-
-    def record_snapshot(log: wal.Wal, meta: Any, adopted: bool) -> None:
-        if adopted:
-            state = log.state._replace(commit=meta.index)
-            log._append(wal.RecordKind.STATE, log.last_index + 1, log._pack(tuple(state)))
-        original(log, meta, adopted)
-
-    return [(wal.Wal, "record_snapshot", record_snapshot)]
+@wraps(wal.Wal, "record_snapshot")
+def _state_before_snapshot(original: Function, log: wal.Wal, meta: Any, adopted: bool) -> None:
+    if adopted:
+        state = log.state._replace(commit=meta.index)
+        log._append(wal.RecordKind.STATE, log.last_index + 1, log._pack(tuple(state)))
+    original(log, meta, adopted)
 
 
-def _record_without_file() -> list[Patch]:
-
-    def finish(file: snapshots.SnapshotFile) -> None:
-        file._put(snapshots.SnapshotFrameKind.TRAILER, (file._chunks, file._total_bytes))
-        handle, file._handle = file._handle, -1
-        file._files.rename(file._temporary, file.path)
-        file._files.close(handle)
-
-    return [(snapshots.SnapshotFile, "finish", finish)]
+@replaces(snapshots.SnapshotFile, "finish")
+def _record_without_file(file: snapshots.SnapshotFile) -> None:
+    file._put(snapshots.SnapshotFrameKind.TRAILER, (file._chunks, file._total_bytes))
+    handle, file._handle = file._handle, -1
+    file._files.rename(file._temporary, file.path)
+    file._files.close(handle)
 
 
-def _chain_from_the_first_segment() -> list[Patch]:
-    original = recover._replay
-
-    def replay(files: Any, wal_dir: str, names: list[wal.SegmentName], *rest: Any) -> Any:
-        first = recover.read_segment(files, wal_dir, names[0])
-        if first.head.prior_chain:
-            raise Corrupt(first.path, 0, "the chain does not begin with this segment", DAMAGED)
-        return original(files, wal_dir, names, *rest)
-
-    return [(recover, "_replay", replay)]
+@wraps(recover, "_replay")
+def _chain_from_the_first_segment(
+    original: Function, files: Any, wal_dir: str, names: list[wal.SegmentName], *rest: Any
+) -> Any:
+    first = recover.read_segment(files, wal_dir, names[0])
+    if first.head.prior_chain:
+        raise Corrupt(first.path, 0, "the chain does not begin with this segment", DAMAGED)
+    return original(files, wal_dir, names, *rest)
 
 
-def _many_writes_in_one_sync() -> list[Patch]:
-    original = wal.Wal.save
-
-    def save(log: wal.Wal, state: HardState | None, entries: Sequence[Entry], sync: bool) -> None:
-        files = log._files
-        for entry in entries[:-1]:
-            log._files = _Unsynced(files)
-            try:
-                original(log, None, [entry], sync)
-            finally:
-                log._files = files
-        original(log, state, entries[-1:], sync)
-
-    return [(wal.Wal, "save", save)]
+@wraps(wal.Wal, "save")
+def _many_writes_in_one_sync(
+    original: Function, log: wal.Wal, state: HardState | None, entries: Sequence[Entry], sync: bool
+) -> None:
+    files = log._files
+    for entry in entries[:-1]:
+        log._files = _Unsynced(files)
+        try:
+            original(log, None, [entry], sync)
+        finally:
+            log._files = files
+    original(log, state, entries[-1:], sync)
 
 
 class _Unsynced:
@@ -125,48 +116,36 @@ class _Unsynced:
         return getattr(self._files, name)
 
 
-def _one_temporary_file() -> list[Patch]:
-    original: Any = snapshots.SnapshotFile.__init__
-
-    def init(file: snapshots.SnapshotFile, *arguments: Any) -> None:
-        *others, _ = arguments
-        original(file, *others, 0)
-
-    return [(snapshots.SnapshotFile, "__init__", init)]
+@wraps(snapshots.SnapshotFile, "__init__")
+def _one_temporary_file(original: Function, file: snapshots.SnapshotFile, *arguments: Any) -> None:
+    *others, _ = arguments
+    original(file, *others, 0)
 
 
-def _chain_of_a_refused_write() -> list[Patch]:
-    original = wal.Wal._undo_write
-
-    def undo_write(log: wal.Wal, offset: int, error: OSError) -> None:
-        log._framer.chain ^= 1
-        original(log, offset, error)
-
-    return [(wal.Wal, "_undo_write", undo_write)]
+@wraps(wal.Wal, "_undo_write")
+def _chain_of_a_refused_write(
+    original: Function, log: wal.Wal, offset: int, error: OSError
+) -> None:
+    log._framer.chain ^= 1
+    original(log, offset, error)
 
 
-def _purged_up_to_the_newest_snapshot() -> list[Patch]:
-    original = datadir.Storage._purge_segments
-
-    def purge(storage: datadir.Storage, keep: int) -> list[str]:
-        log, recorded = storage._wal, storage._wal.snapshots
-        log.snapshots = recorded and [recorded[-1]] * len(recorded)
-        try:
-            return original(storage, keep)
-        finally:
-            log.snapshots = recorded
-
-    return [(datadir.Storage, "_purge_segments", purge)]
+@wraps(datadir.Storage, "_purge_segments")
+def _purged_up_to_the_newest_snapshot(
+    original: Function, storage: datadir.Storage, keep: int
+) -> Any:
+    log, recorded = storage._wal, storage._wal.snapshots
+    log.snapshots = recorded and [recorded[-1]] * len(recorded)
+    try:
+        return original(storage, keep)
+    finally:
+        log.snapshots = recorded
 
 
-def _directories_of_a_killed_start() -> list[Patch]:
-    original = files.make_dirs
-
-    def make_dirs(disk: files.Files, path: str) -> None:
-        if not disk.exists(path):
-            original(disk, path)
-
-    return [(datadir, "make_dirs", make_dirs)]
+@wraps(datadir, "make_dirs")
+def _directories_of_a_killed_start(original: Function, disk: files.Files, path: str) -> None:
+    if not disk.exists(path):
+        original(disk, path)
 
 
 BUGS_OF_OTHERS: Final = "tests/system/regressions/test_bugs_of_others.py"
@@ -174,103 +153,98 @@ DATADIR: Final = "tests/core/storage/test_datadir.py"
 FUZZ: Final = "tests/core/storage/test_fuzz.py"
 
 MUTANTS: Final = (
-    Mutant(
-        "cut at first bad crc", "Damage in the middle is taken for a torn end.", "",
+    define(
+        "cut at first bad crc", "Damage in the middle is taken for a torn end.",
         _cut_at_first_bad_crc,
-        (SimRuns(ROUGH._replace(faults=("bit flip", "kill")), "recovered less"),),
+        SimRuns(ROUGH._replace(faults=("bit flip", "kill")), "recovered less"),
     ),
-    Mutant(
-        "no sync", "Files are never synced.", "", _no_sync,
-        (
-            SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),
-            ProcessRun("power cut of everybody", 3, "nothing was changed|^(order|replay|reads): "),
-        ),
+    define(
+        "no sync", "Files are never synced.",
+        _no_sync,
+        SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),
+        ProcessRun("power cut of everybody", 3, "nothing was changed|^(order|replay|reads): "),
     ),
-    Mutant(
-        "no directory sync", "New names are never synced.", "", _no_directory_sync,
-        (SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),),
+    define(
+        "no directory sync", "New names are never synced.",
+        _no_directory_sync,
+        SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),
     ),
-    Mutant(
-        "failed sync repeated", "A failed sync is tried again and believed.", "",
+    define(
+        "failed sync repeated", "A failed sync is tried again and believed.",
         _failed_sync_repeated,
-        (
-            SimRuns(
-                ROUGH._replace(
-                    faults=("failed sync", "power", "power everywhere"), fault_every_ms=200
-                ),
-                "refuses its undamaged disk|recovered less",
+        SimRuns(
+            ROUGH._replace(
+                faults=("failed sync", "power", "power everywhere"), fault_every_ms=200
             ),
+            "refuses its undamaged disk|recovered less",
         ),
     ),
-    Mutant(
-        "sync without space believed", "What a full disk refused to sync counts as durable.", "",
+    define(
+        "sync without space believed", "What a full disk refused to sync counts as durable.",
         _sync_without_space_believed,
-        (
-            SimRuns(
-                ROUGH._replace(
-                    faults=("full disk", "power", "power everywhere"), fault_every_ms=200
-                ),
-                "refuses its undamaged disk|recovered less",
+        SimRuns(
+            ROUGH._replace(
+                faults=("full disk", "power", "power everywhere"), fault_every_ms=200
             ),
+            "refuses its undamaged disk|recovered less",
         ),
     ),
-    Mutant(
-        "goes on without its files", "A member writes into a log that was taken away from it.", "",
-        _goes_on_without_its_files,
-        (OneTest("tests/core/storage/test_missing_files.py::test_a_log_without_a_name_is_noticed",
-                 "DID NOT"),),
+    define(
+        "goes on without its files", "A member writes into a log that was taken away from it.",
+        _continues_without_its_files,
+        OneTest("tests/core/storage/test_missing_files.py::test_a_log_without_a_name_is_noticed",
+                "DID NOT"),
     ),
-    Mutant(
+    define(
         "state before snapshot", "A received snapshot's commit index is durable before it.",
-        "hard state saved, snapshot not", _state_before_snapshot,
-        (power_cuts("received ahead of the log", "entries up to .* were committed"),),
+        _state_before_snapshot,
+        power_cuts("received ahead of the log", "entries up to .* were committed"),
+        origin="hard state saved, snapshot not",
     ),
-    Mutant(
+    define(
         "record without file", "A snapshot is recorded while its file may still be lost.",
-        "WAL snapshot record without file", _record_without_file,
-        (power_cuts("received ahead of the log", "the log begins at|snapshot"),),
+        _record_without_file,
+        power_cuts("received ahead of the log", "the log begins at|snapshot"),
+        origin="WAL snapshot record without file",
     ),
-    Mutant(
+    define(
         "one temporary file", "Two receptions of one snapshot write to the same file.",
-        "two quick snapshots", _one_temporary_file,
-        (OneTest(f"{DATADIR}::test_two_writers_of_one_snapshot_do_not_share_a_file", ""),),
+        _one_temporary_file,
+        OneTest(f"{DATADIR}::test_two_writers_of_one_snapshot_do_not_share_a_file", ""),
+        origin="two quick snapshots",
     ),
-    Mutant(
-        "chain from the first segment", "Checksums are proved from the beginning of the log on, "
-        "which a purge has removed.",
-        "checksum across purged segments", _chain_from_the_first_segment,
-        (power_cuts("purge", "the chain does not begin"),),
+    define(
+        "chain from the first segment",
+        "Checksums are proved from the beginning of the log on, which a purge has removed.",
+        _chain_from_the_first_segment,
+        power_cuts("purge", "the chain does not begin"),
+        origin="checksum across purged segments",
     ),
-    Mutant(
+    define(
         "many writes in one sync", "A batch is many writes that one sync follows.",
-        "torn multi-write append", _many_writes_in_one_sync,
-        (
-            OneTest(f"{BUGS_OF_OTHERS}::test_torn_multi_write_append", "yet a whole one follows"),
-        ),
+        _many_writes_in_one_sync,
+        OneTest(f"{BUGS_OF_OTHERS}::test_torn_multi_write_append", "yet a whole one follows"),
+        origin="torn multi-write append",
     ),
-    Mutant(
+    define(
         "chain of a refused write", "What a full disk refused leaves its trace in the checksums.",
-        "", _chain_of_a_refused_write,
-        (OneTest(f"{FUZZ}::test_a_power_cut_soon_after_a_full_disk_takes_nothing", "refused"),),
+        _chain_of_a_refused_write,
+        OneTest(f"{FUZZ}::test_a_power_cut_soon_after_a_full_disk_takes_nothing", "refused"),
     ),
-    Mutant(
-        "purged up to the newest snapshot", "The log that an older snapshot needs is removed.", "",
+    define(
+        "purged up to the newest snapshot", "The log that an older snapshot needs is removed.",
         _purged_up_to_the_newest_snapshot,
-        (
-            OneTest(
-                f"{FUZZ}::test_a_damaged_snapshot_is_done_without_where_there_is_another",
-                "the log begins at entry",
-            ),
+        OneTest(
+            f"{FUZZ}::test_a_damaged_snapshot_is_done_without_where_there_is_another",
+            "the log begins at entry",
         ),
     ),
-    Mutant(
-        "directories of a killed start", "Names that a killed start has made are never synced.", "",
+    define(
+        "directories of a killed start", "Names that a killed start has made are never synced.",
         _directories_of_a_killed_start,
-        (
-            OneTest(
-                f"{DATADIR}::test_directories_that_a_killed_start_has_made_outlast_a_power_cut",
-                "killed at call",
-            ),
+        OneTest(
+            f"{DATADIR}::test_directories_that_a_killed_start_has_made_outlast_a_power_cut",
+            "killed at call",
         ),
     ),
 )  # fmt: skip

@@ -1,10 +1,19 @@
-"""Mistakes in the key space and in what watchers get."""
+"""Mutants of the key space and of watches."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Mutant, OneTest, Patch, ProcessRun, SimRuns
+from jepsen_like.mutants.mutant import (
+    Function,
+    OneTest,
+    Patch,
+    ProcessRun,
+    SimRuns,
+    define,
+    replaces,
+    wraps,
+)
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.store import watch
 from kvraft.core.store.codec import Restorer
@@ -14,138 +23,115 @@ from kvraft.core.store.store import Store
 from kvraft.core.store.watch import WatcherHub
 
 
-def _drop_on_overflow() -> list[Patch]:
-    def deliver(hub: WatcherHub, watcher: Any, event: Any) -> None:
-        if event.index < watcher.since_index:
-            return
-        if len(watcher.events) < WATCH_QUEUE:
-            watcher.events.append(event)
-            if not watcher.stream:
-                hub.remove(watcher)
-        hub.wake(watcher)
-
-    return [(WatcherHub, "_deliver", deliver)]
-
-
-def _future_index_ignored() -> list[Patch]:
-    original = WatcherHub._deliver
-
-    def deliver(hub: WatcherHub, watcher: Any, event: Any) -> None:
-        watcher.since_index = 0
-        original(hub, watcher, event)
-
-    return [(WatcherHub, "_deliver", deliver)]
-
-
-def _quiet_watch_cleared() -> list[Patch]:
-    original = WatcherHub._deliver
-
-    def deliver(hub: WatcherHub, watcher: Any, event: Any) -> None:
-        if event.index - watcher.start_index > HISTORY_EVENTS:
-            watcher.overflowed = True
+@replaces(WatcherHub, "_deliver")
+def _drop_on_overflow(hub: WatcherHub, watcher: Any, event: Any) -> None:
+    if event.index < watcher.since_index:
+        return
+    if len(watcher.events) < WATCH_QUEUE:
+        watcher.events.append(event)
+        if not watcher.stream:
             hub.remove(watcher)
-            hub.wake(watcher)
-        else:
-            original(hub, watcher, event)
+    hub.wake(watcher)
 
-    return [(WatcherHub, "_deliver", deliver)]
+
+@wraps(WatcherHub, "_deliver")
+def _future_index_ignored(original: Function, hub: WatcherHub, watcher: Any, event: Any) -> None:
+    watcher.since_index = 0
+    original(hub, watcher, event)
+
+
+@wraps(WatcherHub, "_deliver")
+def _quiet_watch_cleared(original: Function, hub: WatcherHub, watcher: Any, event: Any) -> None:
+    if event.index - watcher.start_index > HISTORY_EVENTS:
+        watcher.overflowed = True
+        hub.remove(watcher)
+        hub.wake(watcher)
+    else:
+        original(hub, watcher, event)
 
 
 def _compare_ignored() -> list[Patch]:
     return [(Store, "_compare", lambda store, node, request: None)]
 
 
-def _snapshot_without_history() -> list[Patch]:
-    original = Restorer.finish
-
-    def finish(restorer: Restorer) -> Any:
-        state = original(restorer)
-        state.history.slots.clear()
-        return state
-
-    return [(Restorer, "finish", finish)]
+@wraps(Restorer, "finish")
+def _snapshot_without_history(original: Function, restorer: Restorer) -> Any:
+    state = original(restorer)
+    state.history.slots.clear()
+    return state
 
 
-def _expired_directory_unnoticed() -> list[Patch]:
-    original = Store._commit_event
-
-    def commit_event(store: Store, event: Event, removed: Any) -> Event:
-        return original(store, event, None if event.action is EXPIRE else removed)
-
-    return [(Store, "_commit_event", commit_event)]
+@wraps(Store, "_commit_event")
+def _expired_directory_unnoticed(
+    original: Function, store: Store, event: Event, removed: Any
+) -> Any:
+    return original(store, event, None if event.action is EXPIRE else removed)
 
 
-def _created_again_at_its_end() -> list[Patch]:
-
-    def node_json(event: Event, key: bytes) -> bytes:
-        if event.node is None and event.prev is not None:
-            created = b'"createdIndex":%d}' % event.prev.created
-            modified = b'"createdIndex":%d}' % event.prev.modified
-            return original(event, key).replace(created, modified)
-        return original(event, key)
-
-    original = Event._node_json
-    return [(Event, "_node_json", node_json)]
+@wraps(Event, "_node_json")
+def _created_again_at_its_end(original: Function, event: Event, key: bytes) -> Any:
+    if event.node is None and event.prev is not None:
+        created = b'"createdIndex":%d}' % event.prev.created
+        modified = b'"createdIndex":%d}' % event.prev.modified
+        return original(event, key).replace(created, modified)
+    return original(event, key)
 
 
 MUTANTS: Final = (
-    Mutant(
-        "drop an event on overflow", "A full watch queue loses events in silence.", "",
+    define(
+        "drop an event on overflow", "A full watch queue loses events in silence.",
         _drop_on_overflow,
-        (
-            SimRuns(
-                ROUGH._replace(
-                    faults=(), slow_watch_share=0.5, watch_share=0.2, think_ms=10, clients=5,
-                    safety_ms=3_000,
-                ),
-                "delivered index .* owed is|was never delivered",
+        SimRuns(
+            ROUGH._replace(
+                faults=(), slow_watch_share=0.5, watch_share=0.2, think_ms=10, clients=5,
+                safety_ms=3_000,
             ),
-            ProcessRun("pause one", 3, "left out|was never delivered|owed is"),
+            "delivered index .* owed is|was never delivered",
         ),
+        ProcessRun("pause one", 3, "left out|was never delivered|owed is"),
     ),
-    Mutant(
+    define(
         "future index ignored", "A watch on an index to come gets the next event there is.",
-        "watch on a future index", _future_index_ignored,
-        (OneTest("tests/core/store/test_watch.py::test_an_index_to_come", "assert"),),
+        _future_index_ignored,
+        OneTest("tests/core/store/test_watch.py::test_an_index_to_come", "assert"),
+        origin="watch on a future index",
     ),
-    Mutant(
+    define(
         "quiet watch cleared", "A watch ends when the history no longer reaches its beginning.",
-        "quiet key watched past 1000 foreign events", _quiet_watch_cleared,
-        (
-            OneTest(
-                "tests/system/regressions/test_bugs_of_others.py::"
-                "test_quiet_key_watched_past_1000_foreign_events",
-                "_indices",
-            ),
+        _quiet_watch_cleared,
+        OneTest(
+            "tests/system/regressions/test_bugs_of_others.py::"
+            "test_quiet_key_watched_past_1000_foreign_events",
+            "_indices",
         ),
+        origin="quiet key watched past 1000 foreign events",
     ),
-    Mutant(
-        "compare ignored", "A compare-and-swap always swaps.", "", _compare_ignored,
-        (SimRuns(ROUGH, "store index|the model says"),),
+    define(
+        "compare ignored", "A compare-and-swap always swaps.",
+        _compare_ignored,
+        SimRuns(ROUGH, "store index|the model says"),
     ),
-    Mutant(
-        "snapshot without history", "Watchers miss events after a restore.", "",
+    define(
+        "snapshot without history", "Watchers miss events after a restore.",
         _snapshot_without_history,
-        (
-            SimRuns(
-                ROUGH._replace(digest_every=1 << 30),
-                "stores of members|history refused|never delivered|owed is",
-            ),
+        SimRuns(
+            ROUGH._replace(digest_every=1 << 30),
+            "stores of members|history refused|never delivered|owed is",
         ),
     ),
-    Mutant(
+    define(
         "expired directory unnoticed", "Who watches a key is not told when its directory expires.",
-        "", _expired_directory_unnoticed,
-        (SimRuns(ROUGH._replace(watch_share=0.2), "never delivered|owed is"),),
+        _expired_directory_unnoticed,
+        SimRuns(ROUGH._replace(watch_share=0.2), "never delivered|owed is"),
     ),
-    Mutant(
+    define(
         "told of what never was", "Watchers of absent keys are told of the end of a directory.",
-        "", lambda: [(watch, "_exists", lambda node, names: True)],
-        (SimRuns(ROUGH._replace(watch_share=0.2), "owed is"),),
+        lambda: [(watch, "_exists", lambda node, names: True)],
+        SimRuns(ROUGH._replace(watch_share=0.2), "owed is"),
     ),
-    Mutant(
-        "created again at its end", "A removal shows the last change as the creation.", "",
+    define(
+        "created again at its end", "A removal shows the last change as the creation.",
         _created_again_at_its_end,
-        (SimRuns(ROUGH, "store index .* shows"),),
+        SimRuns(ROUGH, "store index .* shows"),
     ),
 )  # fmt: skip

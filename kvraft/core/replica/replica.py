@@ -1,15 +1,15 @@
-"""One member without I/O: consensus core, store, and the clients' requests between them.
+"""One member without I/O: Raft core, store, and the client requests between them.
 
-Inputs are method calls (a tick, a frame from a peer, a client's request). `rounds` takes the output
-with `take_work` and handles it in this order, which makes an acknowledgement mean something:
+Inputs are method calls (a tick, a peer's frame, a client's request). `ready_loop.py` takes the
+output with `take_work` and handles it in this order, on which acknowledgements depend:
 
-1. `send` leaves at once;
-2. `persist` is made durable, then reported with `persisted`, whose frames leave after that;
-3. `committed` is passed to `apply`, which changes the store and answers the clients.
+1. `send` is sent at once;
+2. `persist` is made durable, then reported with `persisted`, whose frames are sent after that;
+3. `committed` is passed to `apply`, which changes the store and completes the requests.
 
-Invariants: a write is answered when its entry is applied here, and the core hands out only
-entries that are durable here and committed. A write is proposed a second time only if no entry of
-the first time can exist (see `forwarder.py`). Time is read from the injected clock alone.
+Invariants: a write completes when its entry is applied here, and the core delivers only entries
+that are committed and durable here. A write is proposed again only if no entry from the first
+attempt can exist (see `forwarder.py`). Time comes from the injected clock alone.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class SnapshotJob(NamedTuple):
 
 
 class Replica:
-    """See the module's description."""
+    """Connects a `RaftCore` with a `Store`, and tracks this member's pending requests."""
 
     def __init__(
         self,
@@ -241,7 +241,7 @@ class Replica:
         self.core.step(frame)
 
     def _receive_replica_frame(self, frame: _ReplicaFrame) -> None:
-        """A frame that the core knows nothing of."""
+        """Handle a frame that is not a Raft message."""
         if isinstance(frame, Forward):
             self._send.append(self._take_forwarded(frame))
         elif isinstance(frame, ForwardReply):
@@ -260,7 +260,7 @@ class Replica:
             self.checks.received(frame)
 
     def _share_log_time(self) -> None:
-        """Have heartbeats, and the answers to them, carry log time."""
+        """Make heartbeats and their replies carry log time."""
         core, log_time = self.core, self.log_time
         leads = core.role is Role.LEADER
         core.context = log_time.lead(core.term) if leads else log_time.known_ns()
@@ -268,10 +268,10 @@ class Replica:
     def _receive_log_time(
         self, frame: Heartbeat | HeartbeatReply | PreVoteReply | VoteReply
     ) -> None:
-        """Follow the log time of the leader; a candidate, that of those who vote.
+        """Follow the leader's log time, or as a candidate that of the voters.
 
-        It is but a message old; 0 if the sender knows none, or none as new as the candidate's log:
-        what was acknowledged since then had its TTLs counted by the time of a later leader.
+        The value is one message old. It is 0 if the sender has none as recent as the candidate's
+        log: writes acknowledged since then had their TTLs counted in a later leader's time.
         """
         core, log_time = self.core, self.log_time
         if not frame.context or frame.term < core.term:
@@ -292,7 +292,7 @@ class Replica:
         self._propose(request, done, authorizer)
 
     def submit(self, command: bytes, done: CommandDone) -> None:
-        """Have the machines of all members carry out a command; `done` is called exactly once."""
+        """Propose a command for the members' state machines; `done` is called exactly once."""
         self._propose(Request.command(command), done)
 
     def _propose(
@@ -311,7 +311,7 @@ class Replica:
         self._enqueue(request_id, pending)
 
     def _enqueue(self, request_id: int, pending: PendingWrite) -> None:
-        """Let a write wait for its leader, or refuse it."""
+        """Queue a write for the leader, or reject it."""
         if self.disk_full or self._retired:
             cause = STOPPED if self._retired else DISK_FULL
         elif self.proposals.is_full():
@@ -353,7 +353,7 @@ class Replica:
         self._reads.add(self.clock.monotonic_ns(), done)
 
     def is_fresh(self) -> bool:
-        """Whether the store shows all that is committed, as no other member could commit more."""
+        """True if the store shows all commits, because no other member can commit more."""
         core = self.core
         return (
             not self._retired
@@ -394,7 +394,7 @@ class Replica:
         return self._append([self._stamp(self.clock.monotonic_ns())], timed=False)
 
     def transfer_leadership(self) -> None:
-        """As a leader, let another member lead, if there is one that can."""
+        """As the leader, transfer leadership if another voter can take it."""
         if self.core.role is Role.LEADER:
             with suppress(ProposalRefused):
                 self.core.transfer_leadership(0)
@@ -404,7 +404,7 @@ class Replica:
         self._send.append(frame)
 
     def stop(self) -> None:
-        """Answer all waiting requests. What judges allow afterwards is refused."""
+        """Fail all pending requests. Writes resubmitted by authorizers later are rejected."""
         self._retired = True
         outcome = Unavailable(STOPPED, definite=False)
         self.proposals.fail_all(outcome)
@@ -414,18 +414,18 @@ class Replica:
     # --- outputs ------------------------------------------------------------------------
 
     def begin_iteration(self) -> None:
-        """Another turn of the loop has come."""
+        """Another event loop iteration has begun."""
         self.proposals.batching.begin_iteration()
         self._reads.batching.begin_iteration()
 
     def is_delaying_batch(self) -> bool:
-        """Whether something waits for another turn."""
+        """True if a batch waits for another iteration."""
         return self.proposals.batching.holding or self._reads.batching.holding
 
     def take_work(self) -> Work | None:
         """Everything to be done now; None if there is nothing."""
-        # Requests that are refused here and judged anew come back into these queues. So the caller
-        # has to look again after each step, even if that has put nothing into the core.
+        # Requests that are rejected here and reauthorized return to these queues. So the caller
+        # must call again after each step, even if the step put nothing into the core.
         moved = False
         proposals = self.proposals
         queue = proposals.queue
@@ -461,7 +461,7 @@ class Replica:
         return persist.after
 
     def apply(self, committed: list[Entry]) -> None:
-        """Apply entries to the store, answer their writers, wake the watchers."""
+        """Apply entries to the store, complete their requests, and wake the watchers."""
         store_apply = self.store.apply
         complete = self.proposals.complete
         self.proposals.begin_completing(self.clock.monotonic_ns())
@@ -547,21 +547,12 @@ class Replica:
 
     # --- removal ---------------------------------------------------------------------------
 
-    def accepting(self) -> bool:
-        return self.readiness.accepting()
-
-    def auth_is_current(self) -> bool:
-        return self.readiness.auth_is_current()
-
-    def learn(self) -> None:
-        self.readiness.catch_up()
-
     def is_removed(self, member_id: int) -> bool:
-        """Whether this member was removed from the cluster for good."""
+        """True if that member has been removed from the cluster permanently."""
         return self.store.get_record(membership.removal_record(member_id)) is not None
 
     def may_report_removal(self, member_id: int) -> bool:
-        """Whether this member was removed, and this one will know it after any crash."""
+        """True if that member was removed, and this one will know it after any crash."""
         return (
             member_id not in self.members
             and self.is_removed(member_id)
@@ -569,12 +560,12 @@ class Replica:
         )
 
     def removal_reported(self, by: int) -> None:
-        """Another member says that this one has been removed."""
+        """Another member reports that this one has been removed."""
         self.removals.reported_by(by, self.clock.monotonic_ns())
         self._retire()
 
     def may_leave(self) -> bool:
-        """Whether this member has been removed, and the others do without it."""
+        """True if this member has been removed and the others no longer need it."""
         own_id = self.core.member_id
         others = [voter for voter in self.core.membership.voters if voter != own_id]
         return self.removals.may_leave(others, self.clock.monotonic_ns())
@@ -620,7 +611,7 @@ class Replica:
         if (
             core.role is Role.LEADER
             and core.term == frame.term
-            and self._inbox.expects(frame)  # first: it can refuse only seen batches for sure
+            and self._inbox.expects(frame)  # first: only a seen batch is rejected definitely
             and not self.disk_full
         ):
             changed_at = self.auth_changes.since(
@@ -704,7 +695,7 @@ class Replica:
             self.wake()
 
     def _tick_changes(self, limit_ns: int) -> None:
-        self._own_changes.give_up(limit_ns, self._timed_out)
+        self._own_changes.expire(limit_ns, self._timed_out)
         for frame in self._own_changes.tick(self.core.leader, self.core.term):
             self._send_change(frame)
         self._leader_changes.tick(limit_ns)
@@ -737,11 +728,11 @@ class Replica:
         self.proposals.complete(request_id, outcome, entry)
 
     def _apply_conf_change(self, entry: Entry) -> None:
-        """Make a committed change, unless it makes no sense when its turn comes."""
+        """Apply a committed membership change, unless it is invalid by now."""
         change = decode_conf_change(entry.data)
         if change.kind == ConfChangeKind.PROMOTE:
             self.core.apply_conf_change(change)
-            self.members = dict(self.members)  # another one, so that it is noticed
+            self.members = dict(self.members)  # a new object, so that drivers notice
             return
         context = membership.decode_context(change.context)
         if context is None:
@@ -760,14 +751,14 @@ class Replica:
             self._retire()
 
     def _retire(self) -> None:
-        """This member has been removed: its clients had better ask another one at once."""
+        """This member has been removed: fail its requests, so that clients switch at once."""
         if not self._retired:
             self._retired = True
-            self.proposals.give_up(STOPPED)
+            self.proposals.abort_all(STOPPED)
             self._reads.fail_all(Unavailable(STOPPED, definite=True))
 
     def _undo_removal(self) -> None:
-        """The own removal is further back in the log of a cluster that was forced since."""
+        """Undo this member's removal, because a new cluster was forced later in the log."""
         self.removals.undo_own_removal()
         self._retired = False
 
@@ -792,7 +783,7 @@ class Replica:
     def _install(self, meta: SnapshotMeta) -> None:
         old, self.store = self.store, self._incoming.pop(meta)
         self.store.attach(self._machine)
-        # Must come before any answer: clients may still refer to `old`.
+        # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)
         self.applied_index, self.applied_term = meta.index, meta.term
         self.snapshot_index = meta.index
@@ -828,7 +819,7 @@ class Replica:
             self.propose(membership.version_record(self.settings.cluster_version), _ignore)
 
     def _publish(self) -> None:
-        """Make the own name and client URLs known; tried at each tick until it has worked."""
+        """Publish this member's name and client URLs; retried on each tick until it succeeds."""
         self._published = True
         if not self.settings.name:
             return  # an observer, which only reads the log
@@ -849,11 +840,10 @@ class Replica:
 
 
 def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
-    """By how much log time was behind the wall clock.
+    """Return how far log time was behind the wall clock.
 
-    That is unknown once the log before a snapshot, and the last stamp with it, has been dropped. If
-    TTLs could end early, log time then goes on from that stamp, unless so much time has passed that
-    it cannot all be lag.
+    That is unknown once compaction has dropped the last stamp. If keys could expire early, log time
+    then continues from that stamp, unless more time has passed than can be lag.
     """
     for entry in reversed(core.log.entries):
         if entry.kind == EntryKind.NORMAL and entry.data and op_of(entry.data) == Op.SYNC:
@@ -862,4 +852,4 @@ def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:
 
 
 def _ignore(*_: object) -> None:
-    """In place of a callback."""
+    """A callback that does nothing."""

@@ -1,4 +1,4 @@
-"""Fixtures. Tests that catch planted bugs do without them, as they also run without pytest."""
+"""Fixtures. Tests that a mutant names cannot use them, because they also run outside pytest."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No write is made that was allowed by users and roles as they were before."""
+"""No write is appended under an authorization that an auth change has outdated."""
 
 from __future__ import annotations
 

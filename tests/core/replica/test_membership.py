@@ -1,4 +1,4 @@
-"""Members as records beside the keys."""
+"""Member records, the validation of changes, and when a removed member may stop."""
 
 from __future__ import annotations
 

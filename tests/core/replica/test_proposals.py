@@ -1,4 +1,4 @@
-"""Writes that wait for their answer: once each, and proposed again only when that is safe."""
+"""Pending writes: completed once, proposed again only when safe, and batched briefly."""
 
 from __future__ import annotations
 

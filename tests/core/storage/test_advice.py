@@ -1,4 +1,4 @@
-"""Each refusal as an operator reads it: which file, what is wrong, and what to type next."""
+"""Storage errors as an operator reads them: which file, what is wrong, and what to do next."""
 
 from __future__ import annotations
 

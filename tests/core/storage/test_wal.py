@@ -1,5 +1,8 @@
-"""A disk that says "full" at any call, also at those where few expect it: nothing acknowledged is
-lost, nothing refused comes back, and the same call succeeds once there is room."""
+"""The write-ahead log on a disk that is full at any call, its preallocation, and its buffers.
+
+After DiskFull nothing acknowledged is lost, nothing rejected reappears, and the same call succeeds
+once there is space.
+"""
 
 from __future__ import annotations
 

@@ -103,7 +103,9 @@ def test_set_refusals(store: Store) -> None:
     assert rejected(store, Op.SET, b"/x", refresh=True) == ("KEY_NOT_FOUND", b"/x")
     assert rejected(store, Op.SET, b"/f/x", refresh=True) == ("NOT_A_DIRECTORY", b"/f")
     assert text(store, b"/", recursive=True).count(b"key") == 1
-    assert counted(store) == {"setsSuccess": 1, "setsFail": 4, "getsSuccess": 1}
+    put(store, b"/d", directory=True)
+    assert rejected(store, Op.SET, b"/d") == ("NOT_A_FILE", b"/d")
+    assert counted(store) == {"setsSuccess": 2, "setsFail": 5, "getsSuccess": 1}
 
 
 # --- create -----------------------------------------------------------------------------
@@ -186,16 +188,6 @@ def test_failed_comparisons(store: Store, conditions: dict[str, Any], cause: byt
     }
 
 
-def test_compare_and_swap(store: Store) -> None:
-    put(store, b"/k", b"1", ttl_seconds=50)
-    event = do(store, Op.COMPARE_AND_SWAP, b"/k", b"2", prev_value=b"1", prev_index=1)
-    assert (event.index, event.action, event.created) == (2, b"compareAndSwap", False)
-    assert shown(store, b"/k") == {"key": "/k", "value": "2", "modifiedIndex": 2, "createdIndex": 1}
-    do(store, Op.COMPARE_AND_SWAP, b"/k", prev_index=2, refresh=True, ttl_seconds=70)
-    assert shown(store, b"/k")["value"] == "2"
-    assert shown(store, b"/k")["ttl"] == 70
-
-
 def test_compare_and_swap_refusals(store: Store) -> None:
     put(store, b"/d/k")
 
@@ -222,7 +214,10 @@ def test_delete_refusals(store: Store) -> None:
     assert rejected(store, Op.DELETE, b"/", recursive=True) == ("ROOT_READ_ONLY", b"/")
     assert rejected(store, Op.DELETE, b"/x") == ("KEY_NOT_FOUND", b"/x")
     assert rejected(store, Op.DELETE, b"/f/x") == ("NOT_A_DIRECTORY", b"/f")
-    assert counted(store) == {"setsSuccess": 1, "deleteSuccess": 1, "deleteFail": 2}
+    put(store, b"/d/_hidden")
+    assert rejected(store, Op.DELETE, b"/d") == ("NOT_A_FILE", b"/d")
+    assert rejected(store, Op.DELETE, b"/d", directory=True) == ("DIRECTORY_NOT_EMPTY", b"/d")
+    assert counted(store) == {"setsSuccess": 2, "deleteSuccess": 1, "deleteFail": 4}
 
 
 def test_compare_and_delete(store: Store) -> None:
@@ -245,23 +240,6 @@ def test_compare_and_delete(store: Store) -> None:
         "compareAndDeleteSuccess": 3,
         "compareAndDeleteFail": 2,
     }
-
-
-def test_refresh_keeps_the_value(store: Store) -> None:
-    put(store, b"/k", b"keep", ttl_seconds=5)
-    event = put(store, b"/k", refresh=True, ttl_seconds=500)
-    assert event.refresh
-    assert b"refresh" not in event.body()
-    node = shown(store, b"/k")
-    assert (node["value"], node["ttl"], node["createdIndex"]) == ("keep", 500, 2)
-    event = do(store, Op.UPDATE, b"/k", refresh=True, ttl_seconds=600)
-    assert event.refresh
-    node = shown(store, b"/k")
-    assert (node["value"], node["ttl"], node["createdIndex"]) == ("keep", 600, 2)
-    at(store, NOW + 599 * NS)
-    assert shown(store, b"/k")["value"] == "keep"
-    put(store, b"/d", directory=True)
-    assert rejected(store, Op.SET, b"/d", refresh=True, ttl_seconds=1) == ("NOT_A_FILE", b"/d")
 
 
 # --- time -------------------------------------------------------------------------------

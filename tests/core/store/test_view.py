@@ -1,4 +1,4 @@
-"""Frozen pictures: what they show does not change, however slowly they are read."""
+"""Frozen views, name listings, and the reclaiming of removed directories."""
 
 from __future__ import annotations
 

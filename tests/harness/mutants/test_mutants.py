@@ -1,4 +1,4 @@
-"""A quick part of the planted bugs; `make mutants` runs all."""
+"""A quick subset of the mutants, and the runner's rules; `make mutants` runs all."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from jepsen_like.__main__ import main
-from jepsen_like.mutants import command
-from jepsen_like.mutants import runner as runner
+from jepsen_like.mutants import command, runner
 from jepsen_like.mutants.mutant import Mutant, OneTest, SimRuns, patched
 from jepsen_like.mutants.registry import MUTANTS, by_name
 from jepsen_like.sim.config import SimConfig

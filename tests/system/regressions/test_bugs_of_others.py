@@ -1,8 +1,7 @@
 """Bugs that other projects had in consensus, storage, the v2 store and fleet.
 
-Each bug names the tests on the production code that would
-fail if we had it too, and the mutants that put it, or where our design rules it out the mistake
-nearest to it, into the code and are caught.
+Each bug names the tests that would fail if we had it too, and the mutants that inject it (or the
+nearest bug that our design allows) and are caught.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from jepsen_like.mutants import runner as runner
+from jepsen_like.mutants import runner
 from jepsen_like.mutants.mutant import ROOT
 from jepsen_like.mutants.registry import MUTANTS
 from jepsen_like.sim.disk import DiskFiles
@@ -26,6 +25,11 @@ from kvraft.core.store.watch import Watcher
 
 HERE: Final = "tests/system/regressions/test_bugs_of_others.py"
 RAFT: Final = "tests/core/raft/test_regressions.py"
+PAPER: Final = "tests/core/raft/test_paper.py"
+REPLICA: Final = "tests/core/replica/test_replica.py"
+LOG_TIME: Final = "tests/core/replica/test_log_time.py"
+FAULTS: Final = "tests/harness/sim/test_faults.py"
+FLEET: Final = "tests/layers/fleet/test_lost_machines.py"
 SCENARIO: Final = "tests/scenarios"
 CRASH: Final = "tests/core/storage/test_crash.py"
 RECOVER: Final = "tests/core/storage/test_recover.py"
@@ -40,7 +44,7 @@ class Bug(NamedTuple):
     """path::function on our code, or the file of a scenario."""
     mutants: tuple[str, ...]
     here: str = ""
-    """What stands against it in our design."""
+    """What prevents it in our design."""
 
 
 BUGS: Final = (
@@ -64,7 +68,7 @@ BUGS: Final = (
         "counting old-term entries as committed",
         (
             f"{RAFT}::test_old_term_entries_counted_as_committed",
-            "tests/core/raft/test_paper.py::test_entries_of_older_terms_are_not_committed_by_counting",
+            f"{PAPER}::test_entries_of_older_terms_are_not_committed_by_counting",
         ),
         ("skip the own-term commit rule",),
     ),
@@ -72,8 +76,8 @@ BUGS: Final = (
         "stale leader read",
         (
             f"{RAFT}::test_stale_leader_read",
-            "tests/core/replica/test_replica.py::test_an_isolated_leader_confirms_no_read",
-            "tests/harness/sim/test_faults.py::test_a_leader_paused_for_long_comes_back_as_a_follower",
+            f"{REPLICA}::test_an_isolated_leader_confirms_no_read",
+            f"{FAULTS}::test_a_leader_paused_for_long_comes_back_as_a_follower",
         ),
         ("read without a round", "local read as quorum read"),
     ),
@@ -81,7 +85,7 @@ BUGS: Final = (
         "single-member early ack",
         (
             f"{RAFT}::test_single_member_early_acknowledgement",
-            "tests/core/replica/test_replica.py::test_alone_a_write_is_answered_only_when_it_is_on_disk",
+            f"{REPLICA}::test_alone_a_write_is_answered_only_when_it_is_on_disk",
         ),
         ("own log counted early", "answer before sync"),
     ),
@@ -182,24 +186,24 @@ BUGS: Final = (
         "state served while replaying",
         (
             f"{RAFT}::test_state_served_while_replaying",
-            "tests/core/replica/test_replica.py::test_a_member_is_ready_when_what_it_knew_is_applied",
+            f"{REPLICA}::test_a_member_is_ready_when_what_it_knew_is_applied",
         ),
         ("serve while replaying",),
     ),
     Bug(
         "expiry by a fast clock",
         (
-            "tests/core/replica/test_log_time.py::test_wall_clock_jumps_have_no_effect_while_running",
-            "tests/core/replica/test_replica.py::test_wall_clock_jumps_expire_nothing_early_or_late",
-            "tests/core/replica/test_replica.py::test_a_jump_before_an_election_expires_nothing_early",
-            "tests/harness/sim/test_faults.py::test_clocks_drift_and_jump_differently",
+            f"{LOG_TIME}::test_wall_clock_jumps_have_no_effect_while_running",
+            f"{REPLICA}::test_wall_clock_jumps_expire_nothing_early_or_late",
+            f"{REPLICA}::test_a_jump_before_an_election_expires_nothing_early",
+            f"{FAULTS}::test_clocks_drift_and_jump_differently",
         ),
         ("expire by local clock",),
         "keys expire by the time of the log",
     ),
     Bug(
         "a slow store moves healthy units",  # fleet 1289, 1690
-        ("tests/layers/fleet/test_lost_machines.py::test_machines_that_could_not_be_heard_are_not_silent",),
+        (f"{FLEET}::test_machines_that_could_not_be_heard_are_not_silent",),
         ("an outage counts as silence",),
         "an engine that could not renew its own key knows that nobody was heard",
     ),
