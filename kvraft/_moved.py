@@ -61,6 +61,7 @@ MOVED = {
     "jepsen_like.member.filepoints": "jepsen_like.member.file_failpoints",
     "jepsen_like.member.lossy": "jepsen_like.sim.lossy_files",
     "jepsen_like.member.wrappedcalls": "jepsen_like.member.wrapped_calls",
+    "jepsen_like.mutants.elections": "jepsen_like.mutants.consensus",
     "jepsen_like.mutants.processes": "jepsen_like.campaign.mutants",
     "jepsen_like.mutants.rounds": "jepsen_like.mutants.ready_loop",
     "jepsen_like.mutants.trial": "jepsen_like.mutants.runner",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from jepsen_like.mutants import situations
 from jepsen_like.mutants.mutant import (
     REGRESSIONS,
     Function,
@@ -17,11 +18,11 @@ from jepsen_like.mutants.mutant import (
     scenario,
     wraps,
 )
-from jepsen_like.mutants.situations import CUTS, ROUGH
+from jepsen_like.mutants.situations import CALM, CUTS, ROUGH
 from kvraft.core.raft import core, election, replication
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.log import RaftLog
-from kvraft.core.raft.message import Heartbeat, InstallSnapshot
+from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, PreVote, PreVoteReply
 from kvraft.core.raft.quorum import reached_by_majority
 from kvraft.core.raft.ready import ReadState
 from kvraft.core.storage.datadir import Storage
@@ -159,6 +160,32 @@ def _second_snapshot_forgotten(original: Function, core: RaftCore, meta: Any) ->
     core.installing = None
 
 
+@wraps(election, "reply_to_older_term")
+def _lower_term_pre_vote_ignored(original: Function, core: RaftCore, message: Any) -> None:
+    if not isinstance(message, PreVote):
+        original(core, message)
+
+
+@wraps(election, "reply_to_older_term")
+def _lower_term_append_ignored(original: Function, core: RaftCore, message: Any) -> None:
+    if not isinstance(message, Append | Heartbeat | InstallSnapshot):
+        original(core, message)
+
+
+@wraps(election, "accept_newer_term")
+def _rejection_shows_no_term(original: Function, core: RaftCore, message: Any) -> Any:
+    """A candidate does not adopt the higher term of a denied pre-vote."""
+    if isinstance(message, PreVoteReply) and not message.granted:
+        return False
+    return original(core, message)
+
+
+def _rejection_carries_no_commit() -> list[Patch]:
+    return [(election, "_learn_commit", lambda core, message: None)]
+
+
+DEADLOCK: Final = f"{REGRESSIONS}::test_long_log_of_a_low_term_against_short_log_of_a_high_term"
+
 MUTANTS: Final = (
     define(
         "answer before sync", "A single member answers before its own log is on disk.",
@@ -269,5 +296,42 @@ MUTANTS: Final = (
         _second_snapshot_forgotten,
         OneTest(f"{REGRESSIONS}::test_two_quick_snapshots", "compacted what is not applied"),
         origin="two quick snapshots",
+    ),
+    define(
+        "lower-term pre-vote ignored", "A pre-vote of a lower term gets no answer.",
+        _lower_term_pre_vote_ignored,
+        OneTest(DEADLOCK, "nobody leads", (True, True)),
+        OneTest(f"{REGRESSIONS}::test_pre_vote_from_a_lower_term_ignored", "sent"),
+        origin="pre-vote from a lower term ignored",
+    ),
+    define(
+        "lower-term append ignored",
+        "An append of a lower term gets no answer, so that whoever has run ahead is never taken "
+        "back.",
+        _lower_term_append_ignored,
+        SimRuns(
+            CALM._replace(pre_vote=False),
+            "did not agree|no 20 writes",
+            script=situations.FOLLOWER_RUNS_AHEAD,
+        ),
+        origin="lower-term append ignored under CheckQuorum",
+    ),
+    define(
+        "refusal shows no term", "A candidate learns no term from a refused pre-vote.",
+        _rejection_shows_no_term,
+        OneTest(DEADLOCK, "nobody leads", (True, True)),
+        scenario("prevote_from_a_lower_term", "expect 1 term 3"),
+        origin="long-log/low-term against short-log/high-term deadlock",
+    ),
+    define(
+        "refusal tells no commit",
+        "A removed member with the longer log refuses its vote, and does not tell that the "
+        "removal is committed.",
+        _rejection_carries_no_commit,
+        OneTest(
+            f"{REGRESSIONS}::test_removed_member_with_the_longer_log_blocks_the_last_voter",
+            "role is Role.LEADER",
+        ),
+        origin="long-log/low-term against short-log/high-term deadlock",
     ),
 )  # fmt: skip
