@@ -6,7 +6,6 @@ from typing import Final
 
 from jepsen_like.mutants import (
     consensus,
-    elections,
     layers,
     membership,
     observers,
@@ -19,7 +18,6 @@ from jepsen_like.mutants.mutant import Mutant
 
 MUTANTS: Final[tuple[Mutant, ...]] = (
     *consensus.MUTANTS,
-    *elections.MUTANTS,
     *membership.MUTANTS,
     *replica.MUTANTS,
     *ready_loop.MUTANTS,
