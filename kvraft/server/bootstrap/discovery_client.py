@@ -249,7 +249,7 @@ class DiscoveryClient:
 
         def receive(data: bytes) -> None:
             pieces.extend(data)
-            if len(pieces) > limits.DISCOVERY_MAX_ANSWER_BYTES:
+            if len(pieces) > limits.DISCOVERY_MAX_RESPONSE_BYTES:
                 raise RequestFailed(BAD_ENDPOINT)
 
         try:
@@ -318,7 +318,7 @@ def _unpacked(response: Response) -> bytes:
         return response.body
     try:
         unpacking = zlib.decompressobj(zlib.MAX_WBITS | 16)
-        return unpacking.decompress(response.body, limits.DISCOVERY_MAX_ANSWER_BYTES)
+        return unpacking.decompress(response.body, limits.DISCOVERY_MAX_RESPONSE_BYTES)
     except zlib.error:
         raise RequestFailed(BAD_ENDPOINT) from None
 

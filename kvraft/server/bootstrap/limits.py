@@ -7,7 +7,7 @@ from typing import Final
 # --- discovery, a member's side ----------------------------------------------------------
 DISCOVERY_REQUEST_S: Final = 5  # for any request but a watch; as in etcd 2.3
 DISCOVERY_WAIT_S: Final = 600  # then the watch is reissued: routers drop idle connections
-DISCOVERY_MAX_ANSWER_BYTES: Final = 8 << 20  # a listing of all registrations, 200 bytes each
+DISCOVERY_MAX_RESPONSE_BYTES: Final = 8 << 20  # a listing of all registrations, 200 bytes each
 DISCOVERY_MAX_REDIRECTS: Final = 10  # what Go's client follows
 DISCOVERY_MAX_REGISTRATIONS: Final = 20_000  # under one token; clusters have less than ten members
 MAX_INDEX_DIGITS: Final = 20  # of a store's index in a header: it has 64 bits

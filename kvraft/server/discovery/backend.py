@@ -56,7 +56,7 @@ class BackendResponse(NamedTuple):
         parts = bytearray()
         async for chunk in self.chunks:
             parts += chunk
-            if len(parts) > start_limits.DISCOVERY_MAX_ANSWER_BYTES:
+            if len(parts) > start_limits.DISCOVERY_MAX_RESPONSE_BYTES:
                 raise BackendDown("the answer is too long")
         return bytes(parts)
 

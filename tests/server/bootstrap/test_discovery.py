@@ -387,7 +387,7 @@ async def test_answers_of_no_use(body):
 
 async def test_an_answer_without_end():
     async with Scripted(
-        sends(http_answer(200, b"x" * (start_limits.DISCOVERY_MAX_ANSWER_BYTES + 1)))
+        sends(http_answer(200, b"x" * (start_limits.DISCOVERY_MAX_RESPONSE_BYTES + 1)))
     ) as server:
         url = server.url
         error = await error_of(join(url, 0))
