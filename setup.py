@@ -34,7 +34,7 @@ CORE: Final = """
 """
 COMPILED: Final = f"""
     {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/permission
-    kvraft/core/auth/limits kvraft/core/auth/permission kvraft/lib/http/guards
+    kvraft/core/auth/permission kvraft/lib/http/guards
     kvraft/lib/http/slots
     kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames
     kvraft/server/member kvraft/server/metrics kvraft/server/peer_stats

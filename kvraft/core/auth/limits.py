@@ -8,5 +8,3 @@ PASSWORD_THREADS: Final = 2  # at 50 ms a check: 40 first logins a second, and c
 MAX_PASSWORD_JOBS: Final = 96  # checks that wait or run: 2.4 s for the last one to be served
 MAX_PASSWORD_JOBS_PER_OWNER: Final = 32  # of one user name or address: leaves room for others
 MAX_REMEMBERED_PASSWORDS: Final = 4096  # results of checks, right and wrong each: under 1 MB
-MAX_AUTH_RECORDS: Final = 10_000  # users and roles: they all stand in one chunk of a snapshot
-MAX_RECORD_ATTEMPTS: Final = 200  # of one change that others keep overtaking; one of them succeeds

@@ -17,7 +17,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from kvraft.core.auth import model
-from kvraft.core.auth.limits import MAX_AUTH_RECORDS, MAX_RECORD_ATTEMPTS
 from kvraft.core.auth.model import AuthError, Role, User
 from kvraft.core.auth.permission import Rules, compile_role
 from kvraft.core.store.errors import StoreError
@@ -29,6 +28,8 @@ if TYPE_CHECKING:
     from kvraft.server.api.password import Passwords
 
 _log: Final = logging.getLogger("kvraft.auth")
+MAX_AUTH_RECORDS: Final = 10_000  # users and roles: they all go into one chunk of a snapshot
+MAX_RECORD_ATTEMPTS: Final = 200  # of one change that others keep overtaking; one of them succeeds
 _NOTICE: Final = 25  # as the server's log has it, between information and warning
 _ON: Final = b"true"
 _OFF: Final = b"false"
