@@ -121,6 +121,7 @@ MOVED = {
     "kvraft.cloudinit": "kvraft.layers.cloudinit",
     "kvraft.confd": "kvraft.layers.confd",
     "kvraft.core.auth.authversion": "kvraft.core.auth.permission",
+    "kvraft.core.auth.limits": "kvraft.server.api.password",
     "kvraft.core.auth.password": "kvraft.server.api.password",
     "kvraft.core.auth.store": "kvraft.server.api.auth_store",
     "kvraft.core.raft.readindex": "kvraft.core.raft.read_index",

@@ -23,12 +23,11 @@ from functools import partial
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from kvraft.core.auth.limits import (
-    MAX_PASSWORD_JOBS,
-    MAX_PASSWORD_JOBS_PER_OWNER,
-    MAX_REMEMBERED_PASSWORDS,
-    PASSWORD_THREADS,
-)
+PASSWORD_THREADS: Final = 2  # at 50 ms a check: 40 first logins a second, and cores left over
+MAX_PASSWORD_JOBS: Final = 96  # checks that wait or run: 2.4 s for the last one to be served
+MAX_PASSWORD_JOBS_PER_OWNER: Final = 32  # of one user name or address: leaves room for others
+MAX_REMEMBERED_PASSWORDS: Final = 4096  # results of checks, right and wrong each: under 1 MB
+
 
 COST: Final = 10  # that of etcd, whose hashes are interchangeable with ours
 MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest; it is cut off, as in Go

@@ -9,7 +9,6 @@ import logging
 import bcrypt
 import pytest
 
-from kvraft.core.auth.limits import MAX_PASSWORD_JOBS_PER_OWNER
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.node import File
 from kvraft.core.store.request import Op, Request
@@ -17,6 +16,7 @@ from kvraft.core.store.store import Store
 from kvraft.server.api import password as passwords_module
 from kvraft.server.api.access import Credentials, parse_basic
 from kvraft.server.api.keys import START_WAIT_S
+from kvraft.server.api.password import MAX_PASSWORD_JOBS_PER_OWNER
 from kvraft.server.api.request_metrics import SHOWN_TEXT_BYTES
 from tests.server.api.fakes import FakeService
 from tests.server.api.protected import (

@@ -11,9 +11,13 @@ import bcrypt
 import pytest
 import pytest_asyncio
 
-from kvraft.core.auth.limits import MAX_PASSWORD_JOBS, MAX_PASSWORD_JOBS_PER_OWNER, PASSWORD_THREADS
 from kvraft.server.api import password as module
-from kvraft.server.api.password import Passwords
+from kvraft.server.api.password import (
+    MAX_PASSWORD_JOBS,
+    MAX_PASSWORD_JOBS_PER_OWNER,
+    PASSWORD_THREADS,
+    Passwords,
+)
 from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
