@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvraft.core.raft.entry import Entry, EntryKind, HardState, SnapshotMeta
-from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage
-from kvraft.core.storage import wal as storage_limits
+from kvraft.core.storage import Identity, PosixFiles, Recovered, Storage, wal
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
@@ -49,7 +48,7 @@ def make(
     keys: int = 20,
     commit: int | None = None,
     snapshots_at: Sequence[int] = (),
-    segment_bytes: int = storage_limits.WAL_SEGMENT_BYTES,
+    segment_bytes: int = wal.WAL_SEGMENT_BYTES,
 ) -> Recovered:
     """Write such a directory; snapshots cover the log up to the given indices."""
     files = PosixFiles()
