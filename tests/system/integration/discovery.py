@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
-import urllib.request
 from collections.abc import Sequence
-from http import HTTPStatus
 from pathlib import Path
 from typing import Final, Self
 
-from jepsen_like.cluster.members import KVRAFT, Member, call, free_ports, wait_until
-from tests.system.integration.support import put, value_of
+from jepsen_like.cluster.members import KVRAFT, Member, free_ports
+from tests.system.integration.support import put, start, value_of
 
 SERVICE: Final = (sys.executable, "-m", "kvraft.server.discovery")
 REFERENCE_SERVICE: Final = ("discovery.etcd.io",)
@@ -31,55 +28,28 @@ class DiscoveredMember(Member):
         return [*words, *self.source]
 
 
-class Service:
+class Service(Member):
     """A discovery service as a process."""
 
-    def __init__(self, command: Sequence[str], log_file: Path, port: int | None = None) -> None:
-        self.url = f"http://127.0.0.1:{port or free_ports(1)[0]}"
-        self._command = [*command, "-a", self.url.removeprefix("http://"), "-h", self.url]
-        self._log_file = log_file
-        self.process: subprocess.Popen[bytes] | None = None
+    def __init__(self, command: Sequence[str], name: str, directory: Path, port: int = 0) -> None:
+        port = port or free_ports(1)[0]
+        super().__init__(command, name, directory, (port, port))
+        self.url = self.client_url
+        unset = [f"--unset={key}" for key in os.environ if key.startswith("DISC_")]
+        self.prefix = ("env", *unset) if unset else ()
 
-    def start(self) -> Self:
-        self._launch()
-        wait_until("the discovery service serves", self.healthy)
-        return self
+    def arguments(self) -> list[str]:
+        return [*self.prefix, *self.command, "-a", self.url.removeprefix("http://"), "-h", self.url]
 
-    def run(self) -> int | None:
-        """For a service that is to end by itself: its status."""
-        process, self.process = self._launch(), None
-        return process.wait(15)
-
-    def _launch(self) -> subprocess.Popen[bytes]:
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("DISC_")}
-        with self._log_file.open("ab") as log:
-            self.process = subprocess.Popen(
-                self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment
-            )
-        return self.process
-
-    def healthy(self) -> bool:
-        if self.process is not None and self.process.poll() is not None:
-            raise AssertionError(f"the service ended by itself:\n{self.log_text()}")
-        return call(self.url, "GET", "/health", timeout_s=2).status == HTTPStatus.OK
+    def ready(self) -> bool:
+        assert self.running, f"the service ended by itself:\n{self.log_tail()}"
+        return self.call("GET", "/health", timeout_s=2).status == 200
 
     def new(self, size: int) -> str:
         """A new token's URL."""
-        with urllib.request.urlopen(f"{self.url}/new?size={size}", timeout=10) as response:
-            url: str = response.read().decode()
+        url: str = self.call("GET", f"/new?size={size}").body.decode()
         assert url.startswith(self.url)
         return url
-
-    def stop(self, *, kill: bool = False) -> int | None:
-        """The process's status; None if it was not running."""
-        process, self.process = self.process, None
-        if process is None:
-            return None
-        (process.kill if kill else process.terminate)()
-        return process.wait(15)
-
-    def log_text(self) -> str:
-        return self._log_file.read_text(errors="replace") if self._log_file.exists() else ""
 
 
 class Lab:
@@ -87,31 +57,25 @@ class Lab:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.members: list[DiscoveredMember] = []
-        self.services: list[Service] = []
+        self.processes: list[Member] = []
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, _kind: object, error: object, _trace: object) -> None:
-        for member in self.members:
-            if member.running:
-                member.kill()
-        for service in self.services:
-            service.stop(kill=True)
-        if error is not None:
-            for member in self.members:
-                print(member.log_tail())
-            for service in self.services:
-                print(service.log_text()[-3000:])
+    def __exit__(self, *_: object) -> None:
+        for process in self.processes:
+            print(process.log_tail())
+            if process.running:
+                process.kill()
 
     def service(self, *words: str, command: Sequence[str] = SERVICE) -> Service:
         """A running service; with its own member, unless the words name a store."""
-        number = len(self.services)
-        options = list(words) or ["--embedded", str(self.directory / f"service{number}.data")]
-        made = Service([*command, *options], self.directory / f"service{number}.log")
-        self.services.append(made)
-        return made.start()
+        name = f"service{len(self.processes)}"
+        options = list(words) or ["--embedded", str(self.directory / f"{name}.data")]
+        made = Service([*command, *options], name, self.directory)
+        self.processes.append(made)
+        start(made)
+        return made
 
     def member(
         self, url: str, *flags: str, name: str = "", command: Sequence[str] = KVRAFT
@@ -119,10 +83,10 @@ class Lab:
         """A member that has been started, and may not serve yet; no URL: flags say it all."""
         ports = free_ports(2)
         made = DiscoveredMember(
-            command, name or f"m{len(self.members)}", self.directory, (ports[0], ports[1])
+            command, name or f"m{len(self.processes)}", self.directory, (ports[0], ports[1])
         )
         made.source = ("--discovery", url, *flags) if url else flags
-        self.members.append(made)
+        self.processes.append(made)
         made.start()
         return made
 

@@ -14,6 +14,7 @@ from tests.system.integration.conftest import StartCluster
 from tests.system.integration.discovery import SERVICE, Lab, Service, same_cluster
 from tests.system.integration.support import (
     log_of,
+    run_member,
     start,
     wait_exit,
     wait_for_log,
@@ -96,8 +97,7 @@ def test_a_taken_address_is_noticed_before_anything_is_registered(
     lab: Lab, service: Service
 ) -> None:
     url = service.new(2)
-    port = int(service.url.rpartition(":")[2])
-    member = lab.member(url, "--listen-client-urls", f"http://127.0.0.1:{port}")
+    member = lab.member(url, "--listen-client-urls", service.url)
     assert wait_exit(member) == 1
     listing = call(service.url, "GET", url.removeprefix(service.url)).body["node"]
     assert "nodes" not in listing
@@ -126,18 +126,17 @@ def test_the_tokens_survive_and_can_be_read_as_keys(lab: Lab) -> None:
     made = lab.service("--embedded", data, "--client-url", client_url)
     url = made.new(5)
     path = f"{url.removeprefix(made.url)}/_config/size"
-    assert made.stop() == -signal.SIGTERM
-    made.start()
+    assert made.terminate() == -signal.SIGTERM
+    start(made)
     assert call(made.url, "GET", path).body["node"]["value"] == "5"
     key = call(client_url, "GET", f"/v2/keys/_etcd/registry{path}").body["node"]["key"]
     assert key == f"/_etcd/registry{path}"
-    assert f"curl -w '\\n' '{made.url}/new?size=3'" in made.log_text()
+    assert f"curl -w '\\n' '{made.url}/new?size=3'" in log_of(made)
 
 
-def test_a_service_that_cannot_listen(lab: Lab, service: Service, tmp_path: Path) -> None:
-    port = int(service.url.rpartition(":")[2])
-    made = Service([*SERVICE, "--embedded", str(tmp_path / "d")], tmp_path / "log", port)
-    lab.services.append(made)
-    assert made.run() == 1
-    assert "C | discovery: " in made.log_text()
-    assert "address already in use" in made.log_text()
+def test_a_service_that_cannot_listen(service: Service, tmp_path: Path) -> None:
+    command = [*SERVICE, "--embedded", str(tmp_path / "d")]
+    done = run_member(Service(command, "second", tmp_path, service.ports[0]))
+    assert done.returncode == 1
+    assert "C | discovery: " in done.stderr
+    assert "address already in use" in done.stderr
