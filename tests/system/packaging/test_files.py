@@ -264,7 +264,7 @@ def test_health_check_trusts_what_other_clients_trust(
 
 
 @pytest.mark.parametrize(
-    ("said", "status"),
+    ("response_bytes", "status"),
     [
         (answer(200, '{"health": "true"}'), 0),
         (answer(503, '{"health": "false"}\n'), 1),
