@@ -1,1 +1,8 @@
-"""The tools of operators for data directories and backups."""
+"""Subcommands of `kvraft` for operators and for experiments. They may import every other package.
+
+* `admin`: inspects and repairs data directories and backups
+* `dev`: a local cluster with an interactive prompt
+* `lab`: the hosts of a CoreOS guide, simulated on one machine
+
+`kvraft/main.py` selects the subcommand.
+"""

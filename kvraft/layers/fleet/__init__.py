@@ -1,1 +1,11 @@
-"""A scheduler of systemd units over many machines, whose only database is the store."""
+"""CoreOS's fleet: schedules systemd units across machines, with the store as its only database.
+
+Start with `daemon`, which assembles one machine; `main` is `kvraft-fleetd`, `ctl` is fleetctl.
+
+* `model`, `unit_file`, `names`, `requirements`: the values that all parts share
+* `records`, `registry`, `registry_view`, `live_fleet`: the keys in the store, written and watched
+* `engine` assigns units to machines, as the pure `scheduler` and `constraints` decide
+* `agent` runs the assigned units, as the pure `reconciler` decides; `state_reporter` publishes them
+* `backend` is the interface for running units, `systemd` and `process` implement it
+* `api`: the HTTP API
+"""

@@ -1,15 +1,14 @@
-"""Brings the units of one machine to what the registry wants of it, one pass after the other.
+"""Reconciles the units of one machine with the registry, in repeated passes.
 
-A pass compares and carries out the next steps (see `reconciler`), many units at once; a unit that
-fails or takes long holds up no other one. While the machine is missing from the picture the agent
-does nothing, and its units run on: the registry is away, or does not yet know that this machine is
-back.
+Each pass executes the next steps (see `reconciler`) for many units concurrently; a slow or failing
+unit blocks no other. While the machine is missing from the fleet view, the agent does nothing and
+its units keep running: the registry is unreachable, or has not seen the machine return yet.
 
-Invariant: a unit has ended on its old machine before it begins on the next one. As long as a
-machine has a unit, until its last process has ended, `states/<unit>/<machine>` says so. An agent
-starts a unit only after the picture has shown that key for its own machine, and for no other one.
+Invariant: a unit has stopped on its old machine before it starts on the next one. Until the last
+process of a unit has exited, `states/<unit>/<machine>` exists. An agent starts a unit only after
+the view has shown that key for its own machine and for no other.
 
-Must not know how units are run, nor how the picture is kept.
+Must not know how units are run, or how the view is maintained.
 """
 
 from __future__ import annotations
@@ -34,11 +33,34 @@ from kvraft.lib.program.logs import logger
 
 REGISTRY_ID_FILE = ".registry"
 
+RECONCILE_INTERVAL_S: Final = 5.0  # before a failed task is retried, as in fleet
+LOAD_BATCH_S: Final = 1.0  # for all loaded units to appear in the registry before one starts
+TASK_WAIT_S: Final = 2.0  # how long one slow unit may delay the others of a pass
+MAX_CONCURRENT_TASKS: Final = 16  # more would only wait for the disk
+STOP_NOTICE_S: Final = 5.0  # for a stop to take effect; normally milliseconds
+END_INTERVAL_S: Final = 1.0  # between polls of a unit that stops slowly
+LEAVE_TIMEOUT_S: Final = 80.0  # for units to stop at shutdown; systemd waits 90 s in total
+
+_ON_FILES: Final = frozenset((Action.UNLOAD, Action.LOAD))
+_ENDING: Final = frozenset((Action.UNLOAD, Action.STOP))
+_DONE: Final = {
+    Action.UNLOAD: "unloading",
+    Action.LOAD: "loaded",
+    Action.STOP: "stopping",
+    Action.START: "started",
+}
+
 _log = logger("fleet")
 
 
 class TrustedRegistry:
-    """The registry that this machine trusts; without a path, only as long as the process lives."""
+    """Keeps an agent from stopping its units because the registry is empty or was replaced.
+
+    The leading engine gives each registry an id. After data loss, deletion or rollback, and in
+    another cluster, the id is missing or different. Units that such a registry does not know keep
+    running until an operator resubmits them or declares that it replaces the old one. The id is
+    saved at `path` for the next daemon; without a path it is kept in memory only.
+    """
 
     def __init__(self, path: str = "", replaces_key: str = "") -> None:
         self._path = path
@@ -47,7 +69,7 @@ class TrustedRegistry:
         self._logged: frozenset[str] = frozenset()
 
     def orphans(self, fleet: Fleet, loaded: Collection[str]) -> frozenset[str]:
-        """Units that stay here although the registry does not know them, or where they are."""
+        """Return the units that keep running although the registry has no placement for them."""
         if fleet.registry == self._trusted:
             return frozenset()
         unknown = frozenset(name for name in loaded if not _is_placed(fleet.units.get(name)))
@@ -59,7 +81,7 @@ class TrustedRegistry:
         return frozenset()
 
     def forget(self) -> None:
-        """Trust the next registry, whichever it is: there are no units here any more."""
+        """Trust whichever registry comes next, since this machine has no units left."""
         self._trusted = ""
         with suppress(OSError):
             os.unlink(self._path)
@@ -91,7 +113,7 @@ class TrustedRegistry:
 
 
 def _is_placed(unit: Unit | None) -> bool:
-    """Whether a unit has been given to a machine; one that is being submitted has not."""
+    """True if the unit is assigned to a machine; one still being submitted is not."""
     return unit is not None and bool(unit.target or unit.needs.is_global)
 
 
@@ -103,30 +125,8 @@ def _read_id(path: str) -> str:
         return ""  # a new machine
 
 
-RECONCILE_INTERVAL_S: Final = 5.0  # until a task that failed is tried again, as in fleet
-LOAD_BATCH_S: Final = 1.0  # for the registry to show all units that were loaded, before one starts
-TASK_WAIT_S: Final = 2.0  # how long one slow unit may keep the others of a pass waiting
-MAX_CONCURRENT_TASKS: Final = (
-    16  # units that are loaded or stopped together: more wait for the disk
-)
-STOP_NOTICE_S: Final = 5.0  # until a unit that was told to stop begins with it: milliseconds
-END_INTERVAL_S: Final = 1.0  # between looks whether a slow unit has ended
-LEAVE_TIMEOUT_S: Final = (
-    80.0  # for units to end when the daemon does; systemd waits 90 s for all of it
-)
-
-_ON_FILES: Final = frozenset((Action.UNLOAD, Action.LOAD))
-_ENDING: Final = frozenset((Action.UNLOAD, Action.STOP))
-_DONE: Final = {
-    Action.UNLOAD: "unloading",
-    Action.LOAD: "loaded",
-    Action.STOP: "stopping",
-    Action.START: "started",
-}
-
-
 class _Failure(NamedTuple):
-    """A task that did not work, and when it is tried again."""
+    """A failed task, and the time of its retry."""
 
     task: Task
     text: str
@@ -134,7 +134,7 @@ class _Failure(NamedTuple):
 
 
 class Agent:
-    """The units of one machine."""
+    """Loads, starts, stops and unloads the units of one machine."""
 
     def __init__(
         self,
@@ -146,22 +146,22 @@ class Agent:
         clock: Clock = boot_time,
     ) -> None:
         self.loaded: dict[str, str] = {}
-        """What the machine has: names with the hashes of their content."""
+        """The content hash of each unit that is loaded on this machine."""
         self.launched = set(launched)
-        """Those of them that were started, whatever became of them."""
+        """The loaded units that were started, whatever their state is now."""
         self.assigned: dict[str, Unit] = {}
-        """The units that belong here, as the registry last had them."""
+        """The units that the registry last assigned to this machine."""
         self.gone: set[str] = set()
-        """Units that have ended and are no longer here; the reporter clears it."""
+        """Units that have stopped and were unloaded; the reporter clears the set."""
         self.blocked_units: dict[str, str] = {}
-        """Units that cannot start yet, with what they wait for."""
+        """Units that cannot start yet, with the reason."""
         self.has_scanned = False
-        """Whether `loaded` tells what the machine has."""
+        """True once `loaded` reflects the backend."""
         self.acted = asyncio.Event()
         """Set after each step; the reporter clears it."""
         self._machine = machine
         self._trusted_registry = trusted_registry or TrustedRegistry()
-        self._orphans: Set[str] = frozenset()  # units that stay though the registry has lost them
+        self._orphans: Set[str] = frozenset()  # kept although the registry has lost them
         self._clock = clock
         self._backend = backend
         self._scan_due_s = 0.0
@@ -177,7 +177,7 @@ class Agent:
         return {name: failure.text for name, failure in self._failures.items()}
 
     async def run(self, live: LiveFleet) -> None:
-        """Keep the units as the registry wants them, for ever."""
+        """Reconcile in a loop until cancelled."""
         await live.wait_for_index(0)
         while True:
             seen = live.changes
@@ -194,7 +194,7 @@ class Agent:
             await asyncio.sleep(SETTLE_S)
 
     async def reconcile(self, fleet: Fleet) -> None:
-        """Do all that can be done now to have the machine's units as the registry wants them."""
+        """Execute every step that is possible now."""
         if self._machine not in fleet.machines:
             return
         try:
@@ -207,13 +207,13 @@ class Agent:
             _log.error("units cannot be looked after (trying again): %s", error)
 
     async def observe(self, states: Mapping[str, RunState], queried_s: float) -> None:
-        """Learn the states of the units; `queried_s` is the time before they were asked for."""
+        """Record the units' states; `queried_s` is the time just before they were queried."""
         started = self.launched - self._busy.keys()
         units = [self.assigned[name] for name in sorted(started & self.assigned.keys())]
         await self._bound.observe(states, units, queried_s, self.assigned)
 
     async def leave(self) -> bool:
-        """Stop and remove all units; whether all have ended within a bounded time."""
+        """Stop and unload all units; return whether all have stopped within the timeout."""
         await self.close()
         try:
             self.loaded |= await self._backend.units()
@@ -232,7 +232,7 @@ class Agent:
         return not self.loaded
 
     async def close(self) -> None:
-        """Finish the tasks that have begun, and start no others; units keep running."""
+        """Finish the running tasks and start no others; units keep running."""
         if self._busy:
             await asyncio.wait(self._busy.values(), timeout=TASK_WAIT_S)
         if running := list(self._busy.values()):
@@ -242,11 +242,11 @@ class Agent:
             self._busy.clear()
 
     async def _scan(self, fleet: Fleet) -> None:
-        """Learn what is loaded; when the agent begins, also what an earlier one had started."""
+        """Refresh `loaded`; the first call also adopts the units of a previous agent."""
         now_s = asyncio.get_running_loop().time()
         if now_s < self._scan_due_s:
             return
-        busy = frozenset(self._busy)  # of these more is known here
+        busy = frozenset(self._busy)  # the agent knows their state better than the backend
         found = dict(await self._backend.units())
         if not self.has_scanned:
             found |= await self._adopt_units(fleet, found)
@@ -257,7 +257,7 @@ class Agent:
         self._scan_due_s = now_s + RECONCILE_INTERVAL_S
 
     async def _adopt_units(self, fleet: Fleet, found: Mapping[str, str]) -> dict[str, str]:
-        """Find what an earlier agent had started; returns the units that it was just ending."""
+        """Adopt the units that a previous agent started; return those that it was stopping."""
         reported = {unit for unit, machine in fleet.states if machine == self._machine}
         states = await self._backend.states(found.keys() | reported)
         if found:
@@ -273,16 +273,13 @@ class Agent:
         return {name: "" for name in reported - found.keys() if not states[name].at_rest}
 
     async def _has_run(self, name: str) -> bool:
-        """Whether a unit has run since the machine booted.
-
-        What the registry says of other units is from before that.
-        """
+        """True if the unit has run since boot; otherwise the registry's record of it is stale."""
         return await self._backend.unchanged_for_s(name) < self._clock()
 
     # --- tasks ----------------------------------------------------------------------------------
 
     def _due(self, fleet: Fleet) -> list[Task]:
-        """The next steps that can be made now: not those that have just failed."""
+        """Return the steps that can run now, except those that have just failed."""
         tasks = reconciler.steps(self.assigned.values(), self.loaded, self.launched)
         tasks += self._restarts({task.name for task in tasks})
         now_s = asyncio.get_running_loop().time()
@@ -297,7 +294,7 @@ class Agent:
         return [task for task in tasks if task.name not in held]
 
     def _restarts(self, changing: Set[str]) -> list[Task]:
-        """Starts of units that have ended with another one, which runs again."""
+        """Return starts for units that stopped with another unit, which now runs again."""
         steady = (self.launched & self.assigned.keys()) - self._busy.keys() - changing
         return [
             Task(Action.START, name, f"it ended with {min(others)}, which runs again")
@@ -330,11 +327,11 @@ class Agent:
         return () if unit is None else unit.starts()
 
     def _loading(self) -> bool:
-        """Whether units have just been loaded: they are started together, in their own order."""
+        """True if units were just loaded; they are then started together, in dependency order."""
         return asyncio.get_running_loop().time() < self._loaded_s + LOAD_BATCH_S
 
     async def _execute(self, tasks: list[Task]) -> None:
-        """Files first: units that need each other must all be loaded when one starts."""
+        """Load and unload first: interdependent units must all be loaded before one starts."""
         on_files = [task for task in tasks if task.action in _ON_FILES]
         if on_files:
             await self._do_all(on_files)
@@ -349,7 +346,7 @@ class Agent:
             await asyncio.wait(running, timeout=TASK_WAIT_S)
 
     async def _do(self, task: Task) -> None:
-        """One step. A unit that was stopped stays busy until it has ended; others do not wait."""
+        """Run one step. A stopped unit stays busy until it has exited; other units do not wait."""
         if await self._attempt(self._act, task) and task.action in _ENDING:
             self._busy[task.name] = asyncio.create_task(self._finish(task), name="fleet ending")
         else:
@@ -364,7 +361,7 @@ class Agent:
             await step(task)
         except BackendError as error:
             self._fail(task, str(error))
-        except Exception as error:  # the other units go on
+        except Exception as error:  # must not affect the other units
             self._fail(task, repr(error), error)
         else:
             self.acted.set()
@@ -375,7 +372,7 @@ class Agent:
         name = task.name
         if task.action in _ENDING:
             await self._bound.before_stop(name, self.assigned, self.launched)
-        elif name in self.launched:  # it has ended with another one, or is about to
+        elif name in self.launched:  # it has stopped with another unit, or is about to
             await self._await_end(task)
         async with self._semaphore:
             if task.action is Action.START:
@@ -394,7 +391,7 @@ class Agent:
         _log.info("%s %s: %s", _DONE[task.action], name, task.reason)
 
     async def _await_end(self, task: Task) -> None:
-        """Wait until a unit that was stopped has ended. Until then the machine has it."""
+        """Wait until a stopped unit has exited. Until then it counts as loaded here."""
         name = task.name
         clock = asyncio.get_running_loop().time
         began_s = clock()
@@ -411,7 +408,7 @@ class Agent:
             self.launched.discard(name)
 
     def _fail(self, task: Task, text: str, error: Exception | None = None) -> None:
-        """Remember what went wrong; a repeated failure is logged once."""
+        """Record a failure; a repeated failure is logged once."""
         before = self._failures.get(task.name)
         if before is None or before.text != text:
             _log.error("could not %s %s: %s", task.action, task.name, text, exc_info=error)

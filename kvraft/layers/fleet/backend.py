@@ -1,7 +1,4 @@
-"""What runs the units of a machine: systemd, or a process for each unit.
-
-A backend is loaded only when it is chosen, as each needs other modules.
-"""
+"""The interface for running the units of a machine; `systemd` and `process` implement it."""
 
 from __future__ import annotations
 
@@ -13,16 +10,16 @@ from kvraft.errors import KvraftError
 if TYPE_CHECKING:  # runners load this module, and parse no unit files
     from kvraft.layers.fleet.unit_file import UnitFile
 
-SAMPLE_INTERVAL_S: Final = 1.0  # how old the published state of a unit may be, as in fleet
+SAMPLE_INTERVAL_S: Final = 1.0  # maximum age of a unit's published state, as in fleet
 _AT_REST: Final = frozenset(("inactive", "failed"))
 
 
 class BackendError(KvraftError):
-    """A unit could not be loaded, started or stopped; says why. Other units are not affected."""
+    """A unit could not be loaded, started or stopped. Other units are not affected."""
 
 
 class RunState(NamedTuple):
-    """The state of a unit on this machine, in systemd's words: `loaded`, `active`, `running`."""
+    """The local state of a unit, in systemd's terms: `loaded`, `active`, `running`."""
 
     load: str
     active: str
@@ -35,38 +32,38 @@ class RunState(NamedTuple):
 
 NOT_FOUND = RunState("not-found", "inactive", "dead")
 BAD = RunState("bad-setting", "inactive", "dead")
-"""A unit that is loaded, and can never run as it is."""
+"""The state of a loaded unit whose settings prevent it from ever running."""
 
 
 class UnitBackend(Protocol):
-    """Runs units. They keep running when the agent's process ends or crashes."""
+    """Runs units. They keep running when the agent's process exits or crashes."""
 
     async def units(self) -> Mapping[str, str]:
-        """The loaded units, also of an earlier daemon: names with the hashes of their content."""
+        """Return the content hash of each loaded unit, including those of a previous daemon."""
 
     async def load(self, name: str, file: UnitFile) -> None:
-        """Make a unit known, without starting it. Raises BackendError; then it is not known."""
+        """Load a unit without starting it. Raises BackendError, leaving it unloaded."""
 
     async def unload(self, name: str) -> None:
-        """Begin to stop a unit, and forget it; nothing to do for one that is not loaded.
+        """Begin to stop a unit, and unload it; a no-op if it is not loaded.
 
-        `states` tells when it has ended.
+        `states` shows when it has stopped.
         """
 
     async def reload(self) -> None:
-        """Called once after some were loaded or unloaded."""
+        """Called once after a batch of loads and unloads."""
 
     async def start(self, name: str) -> None:
-        """Begin to start a unit, without waiting for it; one that runs keeps running.
+        """Start a unit without waiting for it; a running unit keeps running.
 
-        Raises BackendError for one that is BAD, too: says why.
+        Raises BackendError with the reason, also for a unit that is BAD.
         """
 
     async def stop(self, name: str) -> None:
-        """Begin to stop a unit, without waiting for it."""
+        """Stop a unit without waiting for it."""
 
     async def states(self, names: Iterable[str]) -> Mapping[str, RunState]:
-        """The states of these units; NOT_FOUND for one that is not loaded, and has ended."""
+        """Return the states of these units; NOT_FOUND once a unit is unloaded and stopped."""
 
     async def unchanged_for_s(self, name: str) -> float:
         """The time since the state of a unit last changed."""
@@ -80,4 +77,4 @@ class UnitBackend(Protocol):
     def journal(
         self, name: str, lines: int, *, follow: bool = False, output: str = "short"
     ) -> AsyncIterator[str]:
-        """The last lines that a unit has put out, as `journalctl` prints them; then new ones."""
+        """Yield a unit's last log lines as `journalctl` prints them; with `follow`, new ones."""

@@ -1,10 +1,10 @@
-"""Finds units that ended only because another one did; the agent starts them again.
+"""Finds units that stopped only because another unit did, so that the agent can restart them.
 
-systemd ends a unit together with the one that it is bound to, but does not start it again when the
-other one runs again a moment later. The other one may be a service of the machine, such as docker,
-which no fleet controls.
+systemd stops a unit together with the unit it is bound to, but does not restart it when that unit
+runs again a moment later. That unit may be a service of the machine, such as docker, which fleet
+does not control.
 
-Must not start anything itself. Invariant: a unit that has ended by itself stays as it is.
+Must not start anything itself. Invariant: a unit that exited by itself stays stopped.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
 
 LATEST_RESTART_S: Final = 60.0  # a later restart has another cause: longer than RestartSec=
-CLOCK_ERROR_S: Final = 0.001  # by which two clocks may differ about one moment
+CLOCK_ERROR_S: Final = 0.001  # tolerated difference between two clocks
 
 _ACTIVE = "active"
 
 
 class BoundUnits:
-    """Learns of each stop, and once a second the states of all units."""
+    """Is informed of each stop, and of the states of all units once a second."""
 
     def __init__(self, backend: UnitBackend) -> None:
         self._backend = backend
-        self._ended: dict[str, set[str]] = {}  # units, with those whose end has ended them
+        self._ended: dict[str, set[str]] = {}  # unit -> the units whose stop stopped it
         self._active_s: dict[str, float] = {}  # when a bound unit was last seen to be active
         self._states: Mapping[str, RunState] = {}
-        self._ended_before: set[str] | None = None  # at rest at the first look
+        self._ended_before: set[str] | None = None  # already stopped at the first sample
 
     def due(self) -> dict[str, set[str]]:
-        """Those that can start again, with the units that they ended with."""
+        """Return the units that can restart, each with the units that it stopped with."""
         return {
             name: others
             for name, others in self._ended.items()
@@ -49,9 +49,9 @@ class BoundUnits:
     async def before_stop(
         self, name: str, units: Mapping[str, Unit], launched: Collection[str]
     ) -> None:
-        """Remember which units end with one that is to be stopped.
+        """Record which units will stop together with `name`.
 
-        If that one had ended by itself, they had ended with it, except for oneshot units.
+        If `name` has already exited, so have they, except for oneshot units.
         """
         self.forget(name)
 
@@ -79,11 +79,11 @@ class BoundUnits:
         queried_s: float,
         expected: Collection[str] = (),
     ) -> None:
-        """Find the units that ended with another one which the agent has not stopped.
+        """Find the units that stopped with another unit that the agent did not stop.
 
-        `expected` are the units that belong on this machine. `queried_s` is the time before the
-        states were asked for: they do not show what ended later. If a unit had ended before the
-        first look, the other one must have started again soon after that end.
+        `expected` are the units assigned to this machine. `queried_s` is the time just before the
+        states were queried; they do not show later exits. If a unit had stopped before the first
+        sample, the other unit must have restarted soon after that.
         """
         bound = [
             (unit, others) for unit in units if unit.name in states and (others := unit.bound_to())
@@ -96,7 +96,7 @@ class BoundUnits:
             self._ended_before = {unit.name for unit, _ in bound if states[unit.name].at_rest}
         found = self._ended_before
         for unit, others in bound:
-            # Take unknown units for parts of the machine, unless they belong to the fleet here.
+            # Ignore unknown units as part of the machine, unless the fleet assigns them here.
             others = frozenset(
                 name for name in others if states[name] != NOT_FOUND or name in expected
             )

@@ -1,11 +1,10 @@
-"""The rules for placing units on machines, for engine, agents and `fleetctl why`.
+"""The rules for placing units on machines, shared by the engine, agents and `fleetctl why`.
 
-A `Placement` maps units to machines, and explains why a unit cannot run on a machine.
- Units that were given to a machine come first there, global ones after them. Of units that
-conflict the board has the first by name.
+A `Placement` maps units to machines, and explains why a unit cannot run on a machine. Assigned
+units take precedence over global ones. Of conflicting units, the first by name is placed.
 
-Pure. Invariants: a board depends on the units and machines alone, not on the order in which it gets
-them; at first no two units on a machine conflict.
+Pure. Invariants: a placement depends only on the units and machines, not on their order; initially
+no two units on a machine conflict.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit
 from kvraft.layers.fleet.requirements import Glob, Requirements
 from kvraft.lib.go.globs import literal_start
 
-DRAIN: Final = "drain"  # metadata, with any value: the machine is being emptied
+DRAIN: Final = "drain"  # metadata key, with any value: the machine is being drained
 WEIGHT: Final = "weight"  # metadata: a machine with weight=2 takes twice the units
 
 
 def rejection_reasons(fleet: Fleet, unit: Unit) -> dict[str, str]:
-    """The first reason against a unit, for each machine that cannot take it."""
+    """Return, for each machine that cannot run the unit, the first reason."""
     placement = Placement({**fleet.units, unit.name: unit}.values(), fleet.machines)
     found = (
         (machine, placement.rejection_reason(unit, machine)) for machine in sorted(fleet.machines)
@@ -34,10 +33,10 @@ def rejection_reasons(fleet: Fleet, unit: Unit) -> dict[str, str]:
 
 
 def local_units(fleet: Fleet, machine_id: str) -> list[Unit]:
-    """The units that a machine has to run, by name.
+    """Return the units that a machine has to run, sorted by name.
 
-    While the fleet does not have the machine, its metadata are unknown, and so are the global units
-    that suit it.
+    While the machine is missing from the fleet, its metadata is unknown, and so are the global
+    units that match it.
     """
     machine = fleet.machines.get(machine_id, Machine(machine_id))
     own = [
@@ -50,7 +49,7 @@ def local_units(fleet: Fleet, machine_id: str) -> list[Unit]:
 
 
 class Placement:
-    """Units on machines, without inactive ones."""
+    """The assignment of all units, except inactive ones, to machines."""
 
     def __init__(
         self, units: Iterable[Unit], machines: Mapping[str, Machine], *, weighted: bool = False
@@ -63,7 +62,7 @@ class Placement:
         self.units_on: dict[str, set[str]] = defaultdict(set)
         """The units on each machine."""
         self.machine_of: dict[str, str] = {}
-        """The machine of each unit but the global ones."""
+        """The machine of each non-global unit."""
         self._machines = machines
         self._followers: dict[str, list[str]] = defaultdict(list)
         self._weights = {
@@ -85,7 +84,7 @@ class Placement:
         self.place_global_units()
 
     def place_global_units(self) -> None:
-        """Place global units on all machines that can have them by now."""
+        """Place global units on every machine that can run them now."""
         for unit in self.units.values():
             if unit.needs.is_global:
                 for name, machine in self._machines.items():
@@ -104,9 +103,9 @@ class Placement:
             self.units_on[place].remove(unit)
 
     def rejection_reason(self, unit: Unit, machine: str, companions: Set[str] = frozenset()) -> str:
-        """The first reason against a unit on a machine, "" for none.
+        """Return the first reason why a unit cannot run on a machine; "" if it can.
 
-        `companions` are units that are to come there with it.
+        `companions` are units that would move there with it.
         """
         there = self.units_on[machine]
         if reason := _unmet_requirement(unit, self._machines[machine]):
@@ -127,14 +126,14 @@ class Placement:
         return ""
 
     def load(self, machine: str, more: int = 0) -> float:
-        """The number of its units, plus some more, divided by its weight."""
+        """Return the machine's number of units, plus `more`, divided by its weight."""
         return (len(self.units_on[machine]) + more) / self._weights[machine]
 
     def best_machine(self, unit: Unit) -> str:
-        """The best machine for a unit that has none; "" if no machine can take it.
+        """Return the best machine for an unplaced unit; "" if none can run it.
 
-        It leaves out the fewest units that have to be with this one, then has the fewest units to
-        avoid, then the lowest load.
+        The criteria, in order: the fewest of its followers excluded, the fewest units to avoid, the
+        lowest load.
         """
         followers = reachable(unit.name, self.followers_of)
         companions = followers | {unit.name}
@@ -154,17 +153,17 @@ class Placement:
         return min(suited, key=cost, default="")
 
     def followers_of(self, unit: str) -> Sequence[str]:
-        """The units that have to be on the same machine."""
+        """Return the units that have to be on the same machine as this one (MachineOf=)."""
         return self._followers.get(unit, ())
 
     def _conflicting_unit(self, unit: Unit, machine: str) -> str:
         return min(self._conflicts.either_way(unit.name, self.units_on[machine]), default="")
 
     def _replacing_unit(self, unit: Unit, machine: str) -> str:
-        """The unit that replaces this one there, "" for none.
+        """Return the unit that replaces this one on the machine; "" if there is none.
 
-        Units that replace each other, or a unit that they have to be with, would chase each other
-        for ever, so they do not count.
+        Units that replace each other, or a unit that they follow, would chase each other
+        indefinitely, so they are ignored.
         """
         found = self._replaces.matching(unit.name, self.units_on[machine])
         if found:
@@ -174,7 +173,7 @@ class Placement:
 
 
 def reachable(start: str, steps: Callable[[str], Iterable[str]]) -> set[str]:
-    """All names that one or more steps lead to."""
+    """Return all names that are reachable in one or more steps."""
     found: set[str] = set()
     pending = [start]
     while pending:
@@ -194,7 +193,7 @@ class _Relation:
         for unit in units:
             for glob in globs(unit.needs):
                 by_glob[glob].add(unit.name)
-        # Units with the same pattern share one set: a thousand that conflict need no million pairs.
+        # Units with the same pattern share one set: 1,000 conflicting units need no million pairs.
         self._matched: dict[str, list[set[str]]] = defaultdict(list)
         self._matching: dict[str, list[set[str]]] = defaultdict(list)
         names = [unit.name for unit in units]
@@ -214,22 +213,22 @@ class _Relation:
         return set().union(*self._matched.get(name, ()))
 
     def matching(self, name: str, there: Set[str]) -> Set[str]:
-        """Those of some units that have a pattern for this one."""
+        """Return the units among `there` that have a pattern matching this one."""
         return _others(name, self._matching.get(name), there)
 
     def either_way(self, name: str, there: Set[str]) -> Set[str]:
-        """The same, and those that match a pattern of this one."""
+        """Like `matching`, plus the units that match a pattern of this one."""
         return _others(name, self._either.get(name), there)
 
 
 def _others(name: str, groups: Sequence[Set[str]] | None, there: Set[str]) -> Set[str]:
-    if not groups:  # as for most units, on each machine
+    if not groups:  # the common case, for every unit and machine
         return frozenset()
     return {each for group in groups for each in group & there if each != name}
 
 
 def _matching_names(glob: Glob, names: Sequence[str]) -> set[str]:
-    """Those of the sorted names that a pattern fits."""
+    """Return the names that match a pattern; `names` must be sorted."""
     start = literal_start(glob.pattern)
     near = islice(names, bisect_left(names, start), None)
     return {
@@ -238,7 +237,7 @@ def _matching_names(glob: Glob, names: Sequence[str]) -> set[str]:
 
 
 def _unmet_requirement(unit: Unit, machine: Machine) -> str:
-    """The requirement that a machine does not meet, whatever runs there; "" for none."""
+    """Return the requirement that the machine fails regardless of its units; "" for none."""
     needs = unit.needs
     if needs.machine_id and not machine.has_id(needs.machine_id):
         return f"needs the machine {needs.machine_id}"

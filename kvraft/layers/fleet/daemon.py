@@ -1,8 +1,8 @@
 """One machine of a fleet: its registration, agent, reporter, engine and API.
 
-All parts share one picture of the registry and one backend. There are two ways to end: `leave`
-takes the machine out of the fleet, with its units; `close` only ends the daemon, and the next one
-finds units and heartbeats as they are.
+All parts share one view of the registry and one backend. `leave` removes the machine and its units
+from the fleet; `close` only stops the daemon, and the next one finds units and heartbeats
+unchanged.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from kvraft.layers.fleet.state_reporter import StateReporter
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 
-HEARTBEAT_TTLS: Final = 12  # unit keys may last longer: the machine's key shows when it is gone
+HEARTBEAT_TTLS: Final = 12  # unit keys may live long: the machine's key shows when it is gone
 
 _log = logger("fleet")
 
 
 class Daemon:
-    """A machine of the fleet, as long as `run` runs."""
+    """Takes part in the fleet while `run` is running."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class Daemon:
 
     @property
     def ready(self) -> bool:
-        """The fleet has this machine, and this machine has seen the fleet."""
+        """True once the machine is registered and has a view of the fleet."""
         return self._registration.registered and self._live.connected
 
     @property
@@ -104,7 +104,7 @@ class Daemon:
         )
 
     async def run(self) -> None:
-        """Take part, for ever. Raises unexpected errors."""
+        """Run all parts until cancelled. Raises unexpected errors."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._live.run())
             group.create_task(self._registration.run())
@@ -114,10 +114,10 @@ class Daemon:
                 group.create_task(self._engine.run())
 
     async def leave(self) -> None:
-        """Stop and remove all units, then be no machine of the fleet; within a bounded time.
+        """Stop and unload all units, then deregister, within a timeout.
 
-        Until a unit has ended the fleet knows that it is here, and does not start it elsewhere. If
-        one takes too long, that is left to the TTL of the machine's key.
+        Until a unit has stopped, the fleet sees it here and does not start it elsewhere. If one
+        takes too long, the machine's key is left to expire.
         """
         self._leaving = True
         reporting = asyncio.create_task(self._reporter.run())
@@ -134,7 +134,7 @@ class Daemon:
             self._registration.close()
 
     async def close(self) -> None:
-        """Do nothing more, and leave everything as it is."""
+        """Stop working, and leave units and keys as they are."""
         await self._agent.close()
         self._registration.close()
 
@@ -158,7 +158,7 @@ class Daemon:
         )
 
     def state(self) -> dict[str, object]:
-        """The inner state, for people who look for a fault."""
+        """Return the internal state, for debugging."""
         agent = self._agent
         return {
             "machine": self._machine,

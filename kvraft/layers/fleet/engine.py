@@ -1,12 +1,12 @@
-"""Gives the units of a fleet to its machines, as long as it is the engine that leads.
+"""The engine: assigns units to machines while it is the leader.
 
-Every machine has an engine, and one of them holds the lease. Whenever the fleet has changed, and
-every few seconds, that one plans and carries the plan out. Engines of other makes take part: they
-know each other by the lease and by `engine/version`, and one of a lower version yields.
+Every machine has an engine, and one of them holds the lease. On every change of the fleet, and
+every few seconds, the leader makes a plan and applies it. Engines of other implementations take
+part: they share the lease and `engine/version`, and a lower version yields.
 
-Invariant: a change is sent only while the lease is certainly held, and after the picture has shown
-that it was taken. What is sent too late all the same does no harm: each change is made only if the
-unit's target is still what the plan has assumed.
+Invariant: a change is sent only while the lease is certainly held, and after the view has shown its
+acquisition. A change that still arrives late is harmless: it applies only if the unit's target is
+still what the plan assumed.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
@@ -41,23 +42,21 @@ from kvraft.layers.fleet.scheduler import (
 from kvraft.lib.program.logs import logger
 
 START_GRACE_S: Final = 90.0  # before the next unit leaves a drained machine; systemd's own limit
-CONTENT_GRACE_S: Final = 5.0  # for who has written a unit's content to write the unit, too
+CONTENT_GRACE_S: Final = 5.0  # for a client that wrote a unit's content to write the unit, too
 LEASE_INTERVALS: Final = 4  # passes that may fail before another engine leads: 8 s by default
-MAX_UNITS_PLANNED_INLINE: Final = (
-    100  # units whose plan takes a few ms: everything else waits for it
-)
+MAX_UNITS_PLANNED_INLINE: Final = 100  # planning these blocks the loop for a few ms
 
 _log = logger("fleet")
 
 
 @dataclass(slots=True)
 class EngineMetrics:
-    """Numbers since the process began, for `/metrics`."""
+    """Counters since the process started, for `/metrics`."""
 
     leader_since_s: float = 0.0
-    """When it began to lead, in seconds since 1970; 0 while another one does."""
+    """When this engine became leader, in Unix time; 0 while another one leads."""
     passes: int = 0
-    done: Counter[str] = field(default_factory=Counter)  # tasks that were carried out, by kind
+    done: Counter[str] = field(default_factory=Counter)  # executed tasks, by kind
     failed: Counter[str] = field(default_factory=Counter)
 
 
@@ -99,8 +98,7 @@ class Engine:
             clock=clock,
         )
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
-        self._running: asyncio.Task[object] | None = None
-        self._homes: Mapping[str, str] = {}  # where units run that the registry did not know
+        self._homes: Mapping[str, str] = {}  # where units run that the registry had lost
         self._logged: Set[str] = frozenset()  # absent machines that were logged
         self._logged_errors: dict[str, type[ClientError]] = {}
 
@@ -109,20 +107,13 @@ class Engine:
         return self._lease.held
 
     async def run(self) -> None:
-        """Lead whenever no other engine does, for ever."""
-        self._running = asyncio.current_task()
+        """Campaign and lead until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_machines())
             group.create_task(self._lead_when_possible())
 
-    async def stop(self) -> None:
-        """Lead no more, and let another engine do so at once."""
-        if self._running is not None:
-            self._running.cancel()
-            await asyncio.wait((self._running,))
-
     async def _watch_machines(self) -> None:
-        """Keep track of silent machines, also before leading."""
+        """Track unresponsive machines, also as a follower."""
         await self._live.wait_for_index(0)
         while True:
             self._silent_machines()
@@ -152,7 +143,7 @@ class Engine:
             await asyncio.sleep(self._interval_s)
 
     async def _is_current(self) -> bool:
-        """Whether no engine of the fleet is newer. Announces this one if all are older."""
+        """True if no engine in the fleet is newer. Publishes this version if all are older."""
         newest = 0
 
         def raised(version: str | None) -> str | None:
@@ -164,8 +155,8 @@ class Engine:
         return newest <= records.ENGINE_VERSION
 
     async def _lead(self) -> None:
-        """Keep all units where they can run; ends by being interrupted."""
-        # The last leader may have worked until the lease was ours.
+        """Keep every unit on a machine that can run it, until interrupted."""
+        # The previous leader may have written until we acquired the lease.
         await self._live.wait_for_index(self._lease.fencing_index)
         while True:
             await self._assign_registry_id()
@@ -178,11 +169,11 @@ class Engine:
             # Wait until our own writes are visible, or the next plan repeats them.
             await _within(self._interval_s * LEASE_INTERVALS, self._live.wait_for_index(index))
             await _within(self._interval_s, self._live.wait_for_change(seen))
-            # With thousands of units a plan takes a while: it must not be all that is done.
+            # Planning thousands of units is slow: leave time for other work.
             await asyncio.sleep(SETTLE_S + 4 * planned_s)
 
     async def _assign_registry_id(self) -> None:
-        """Give the registry an id if it has none, see `origin`."""
+        """Give the registry an id if it has none; see `agent.TrustedRegistry`."""
         if self._live.fleet().registry:
             return
         try:
@@ -210,11 +201,11 @@ class Engine:
         self._homes = orphans(fleet)
         if len(fleet.units) <= MAX_UNITS_PLANNED_INLINE:
             return planning()
-        # Here, it would keep the loop from refreshing the lease.
+        # Inline, it would keep the loop from refreshing the lease.
         return await asyncio.to_thread(planning)
 
     async def _remove_unused(self) -> None:
-        """Remove the contents of units that are gone: there may be passwords in them."""
+        """Remove the contents of destroyed units, which may contain passwords."""
         found = self._unused.exceeded(self._live.view.unused(), self._clock())
         await asyncio.gather(*(self._remove_content(*each) for each in sorted(found)))
 
@@ -229,12 +220,12 @@ class Engine:
     # --- tasks ----------------------------------------------------------------------------------
 
     async def _execute(self, tasks: Sequence[Schedule | Unschedule]) -> int:
-        """Do what can be done, each unit on its own; the index of the last change."""
+        """Execute the tasks, each unit independently; return the index of the last change."""
         units = [list(group) for _, group in groupby(tasks, key=lambda task: task.unit)]
         return max(await asyncio.gather(*(self._move(unit) for unit in units)), default=0)
 
     async def _move(self, tasks: Sequence[Schedule | Unschedule]) -> int:
-        """Take one unit from its machine, or give it to another, or both."""
+        """Unschedule one unit, schedule it, or both."""
         index = 0
         async with self._semaphore:
             for task in tasks:
@@ -256,15 +247,13 @@ class Engine:
         return index
 
     def _warn(self, what: str, error: ClientError) -> None:
-        """Log what does not work; once, as long as it fails in the same way."""
+        """Log an error once, for as long as the operation fails in the same way."""
         if self._logged_errors.get(what) is not type(error):
             self._logged_errors[what] = type(error)
             _log.warning("%s: %s", what, error)
 
 
 async def _within(limit_s: float, event: Awaitable[None]) -> None:
-    try:
+    with suppress(TimeoutError):
         async with asyncio.timeout(limit_s):
             await event
-    except TimeoutError:
-        pass

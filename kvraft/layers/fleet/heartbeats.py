@@ -1,11 +1,11 @@
-"""The keys by which a machine tells the registry of its units. Used by `statereporter`.
+"""The TTL keys through which a machine reports its units. Used by `state_reporter`.
 
-Each heartbeat is a key with a TTL. `keep` gets all heartbeats that should be there now, and writes
-the difference: new and changed ones at once, the others when they are due, as refreshes that wake
-no watcher. A write that failed is due again with the next call.
+`keep` receives all heartbeats that should exist now, and writes the difference: new and changed
+ones immediately, the others when due, as refreshes that wake no watcher. A failed write is retried
+on the next call.
 
-Invariant: a key that others may write, too, is deleted only while it has the value that was written
-here: another writer keeps what it has taken over. Must not know what the values mean.
+Invariant: a shared key is deleted only while it has the value written here, so another writer keeps
+a key that it has taken over. Must not know what the values mean.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Heartbeat(NamedTuple):
 
 class _Written(NamedTuple):
     value: str | None  # None: the key is ours, whatever its value is
-    version: int  # its index; 0 if it is not known which one is ours
+    version: int  # its modified index; 0 if unknown
     due_s: float
 
 
@@ -59,7 +59,7 @@ class Heartbeats:
         self._rejections = DedupLogger(_log, logging.ERROR)
 
     async def keep(self, desired: Mapping[str, Heartbeat]) -> None:
-        """Have exactly these in the registry, as far as it can be reached."""
+        """Make the registry contain exactly these heartbeats, as far as it is reachable."""
         now_s = self._clock()
         self._unreachable = False
         works = [
@@ -82,7 +82,7 @@ class Heartbeats:
             self._written.setdefault(key, _Written(value, 0, 0.0))
 
     def mark_missing(self, keys: Iterable[str], index: int) -> None:
-        """Write these keys again with the next call: the store lacked them at this index."""
+        """Rewrite these keys on the next call: the store lacked them at this index."""
         for key in keys:
             if (written := self._written.get(key)) and written.version <= index:
                 self._written[key] = written._replace(version=0)
@@ -94,13 +94,13 @@ class Heartbeats:
             try:
                 await work()
             except (DidNotHappen, OutcomeUnknown):
-                self._unreachable = True  # the others would only wait for the same
+                self._unreachable = True  # the other writes would only time out as well
             except ClientError as error:
                 self._rejections.update(f"the registry refuses what this machine reports: {error}")
 
     async def _set(self, key: str, heartbeat: Heartbeat) -> None:
         sent_s = self._clock()
-        # Until there is an answer it is unknown which version stands there.
+        # The stored version is unknown until the response arrives.
         self._written[key] = _Written(heartbeat.value, 0, sent_s)
         result = await self._store.set(key, heartbeat.value, ttl=self._ttl)
         self._remember(key, heartbeat, result.node.modified_index, sent_s)
@@ -117,7 +117,7 @@ class Heartbeats:
             self._remember(key, heartbeat, result.node.modified_index, sent_s)
 
     async def _settle_conflict(self, key: str, heartbeat: Heartbeat, written: _Written) -> None:
-        """Another version is there: perhaps by a refresh of ours whose answer was lost."""
+        """Handle an unexpected version, perhaps from a refresh of ours whose response was lost."""
         sent_s = self._clock()
         try:
             result = await self._store.compare_and_swap(

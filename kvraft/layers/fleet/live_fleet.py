@@ -1,13 +1,13 @@
-"""The fleet as the store has it. One watch keeps it current for a whole process.
+"""A live view of the fleet, kept current by one watch per process.
 
-    await live.wait_for_index(0)                   # until there is a picture at all
+    await live.wait_for_index(0)            # until the first view exists
     while True:
         seen = live.changes
         act(live.fleet())
-        await live.wait_for_change(seen)            # at once if something came meanwhile
+        await live.wait_for_change(seen)    # returns at once if it changed meanwhile
 
-While the store is away the picture stays as it was, and tells its age. A silent store is asked
-every few seconds whether it is there: an idle fleet is silent, and so is a broken connection.
+While the store is unreachable, the view stays as it was and reports its age. An idle watch looks
+like a broken connection, so the store is probed every few seconds.
 """
 
 from __future__ import annotations
@@ -24,32 +24,32 @@ from kvraft.layers.fleet.model import Fleet
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.lib.program.logs import DedupLogger, logger
 
-IDLE_PROBE_S: Final = 10.0  # of the store, before it is asked whether it is there; by each machine
-RETRY_S: Final = 1.0  # while the store is away
-SETTLE_S: Final = 0.05  # after a change: when a hundred units come, few passes do for all
+IDLE_PROBE_S: Final = 10.0  # without events, before each machine probes the store
+RETRY_S: Final = 1.0  # while the store is unreachable
+SETTLE_S: Final = 0.05  # after a change: a hundred new units then need only a few passes
 
 _log = logger("fleet")
 
 
 class LiveFleet:
-    """A picture of the fleet, kept current by `run`."""
+    """A view of the fleet that `run` keeps current."""
 
     def __init__(self, store: KeyOperations, keys: records.Keys) -> None:
         self.changes = 0
-        """How often the picture has changed; 0 as long as there is none."""
+        """The number of times the view has changed; 0 until the first view exists."""
         self.view = RegistryView(keys)
-        """The registry, for what is not in `fleet()`."""
+        """The underlying view, for data that `fleet()` lacks."""
         self._store = store
         self._keys = keys
         self._fleet: Fleet | None = None  # made on demand
         self._last_contact_s = -math.inf
         self._reachable: bool | None = None  # None: not known yet
-        self._since_s = 0.0  # when that began
+        self._since_s = 0.0  # when `_reachable` last changed
         self._skipped_keys = DedupLogger(_log)
         self._updated = asyncio.Event()
 
     def fleet(self) -> Fleet:
-        """The fleet as it was last seen; what is returned never changes."""
+        """Return the latest state of the fleet, as an immutable snapshot."""
         assert self.changes, "an unknown fleet is no empty one: await reached(0) first"
         if self._fleet is None:
             self._fleet = self.view.fleet()
@@ -57,36 +57,36 @@ class LiveFleet:
 
     @property
     def connected(self) -> bool:
-        """There is a picture, and the store has answered the last question."""
+        """True if a view exists and the store responded to the last request."""
         return self.changes > 0 and self._reachable is True
 
     @property
     def index(self) -> int:
-        """The store's index up to which the picture is complete."""
+        """The store's index up to which the view is complete."""
         return self.view.index
 
     def age_s(self) -> float:
-        """Seconds since the store was last heard: later changes may be missing here."""
+        """Seconds since the last contact with the store; later changes may be missing."""
         return asyncio.get_running_loop().time() - self._last_contact_s
 
     def uptime_s(self) -> float:
-        """Seconds for which the store has answered all questions."""
+        """Seconds for which the store has been reachable without interruption."""
         return asyncio.get_running_loop().time() - self._since_s if self._reachable else 0.0
 
     async def wait_for_index(self, index: int) -> None:
-        """Wait until the picture shows the change with this index; with 0, until there is one."""
+        """Wait until the view includes this index; with 0, until a view exists."""
         while not self.changes or self.index < index:
             await self._updated.wait()
 
     async def wait_for_change(self, seen: int | None = None) -> None:
-        """Wait until the picture is newer than when `changes` was `seen`; by default than now."""
+        """Wait until `changes` exceeds `seen`, by default its current value."""
         if seen is None:
             seen = self.changes
         while self.changes <= seen:
             await self._updated.wait()
 
     async def run(self) -> None:
-        """Keep the picture current, for ever."""
+        """Keep the view current until cancelled."""
         while True:
             try:
                 async with self._store.watch(
@@ -108,8 +108,8 @@ class LiveFleet:
                 before = self._reachable
                 await self._probe()
                 if self._reachable is not before:
-                    # A quiet watch notices an outage late, and tries again ever more seldom. A new
-                    # one asks at once, and the client says in the log how it stands.
+                    # An idle watch notices an outage late, and backs off ever longer. A new watch
+                    # connects at once, and the client logs the outcome.
                     return
             except StopAsyncIteration:
                 return
@@ -117,11 +117,11 @@ class LiveFleet:
                 self._apply(change)
 
     async def _probe(self) -> None:
-        """Ask whether the store is there."""
+        """Check whether the store is reachable."""
         try:
             await self._store.get(self._keys.engine_version, quorum=True)
         except EtcdError:
-            self._mark_reachable()  # a refusal is an answer, too
+            self._mark_reachable()  # an error response proves that, too
         except ClientError:
             self._mark_unreachable()
         else:

@@ -1,8 +1,8 @@
-"""The id and address of this machine, and its key in the registry.
+"""This machine's id and address, and its key in the registry.
 
-The key has a TTL: when it expires, the units of the machine are started elsewhere. So the daemon
-writes it as soon as it begins, whatever an earlier one has left there, refreshes it three times
-within the TTL, and writes it again after it was lost.
+The key has a TTL: when it expires, the machine's units are started elsewhere. So the daemon writes
+it at startup, overwriting what a previous daemon left, refreshes it three times per TTL, and
+rewrites it if it is lost.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 
 ADDRESS_INTERVAL_S: Final = 60.0  # how often the machine's address is looked up, as in fleet
-CHECKS_PER_TTL: Final = 12  # whether the own key is refreshed: no overdue refresh is overlooked
+CHECKS_PER_TTL: Final = 12  # often enough to notice every overdue refresh
 ID_FILE: Final = "/etc/machine-id"
 _ID: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
 _ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
@@ -43,7 +43,7 @@ _log = logger("fleet")
 
 
 class NoMachineId(KvraftError):
-    """Nothing says which machine this is."""
+    """The id of this machine cannot be determined."""
 
 
 def local_id(given: str = "") -> str:
@@ -88,7 +88,7 @@ def local_address() -> str:
 
 
 class Registration:
-    """The key of this machine. `describe` gives its value, and is called again now and then."""
+    """Maintains this machine's key. `describe` returns its value, and is called periodically."""
 
     def __init__(
         self,
@@ -109,27 +109,27 @@ class Registration:
 
     @property
     def registered(self) -> bool:
-        """The fleet has this machine, as far as is known."""
+        """True if the key exists, as far as is known."""
         return self._key in self._lease.keys
 
     def uptime_s(self) -> float:
-        """Seconds for which the store took each refresh of the key in time, up to the last one.
+        """Seconds for which every refresh of the key succeeded in time, up to the last one.
 
-        If this machine could not be heard, others could not, either, however short that was. The
-        time since the last refresh does not count: the store may be away since.
+        If this machine could not reach the store, however briefly, other machines may not have
+        either. The time since the last refresh does not count: the store may be down now.
         """
         refreshed_s = self._clock() + self._lease.remaining_s(self._key) - self._lease.ttl
         return refreshed_s - self._overdue_s
 
     async def run(self) -> None:
-        """Keep the key for ever."""
+        """Maintain the key until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_refreshes())
             group.create_task(self._keep())
 
     async def _watch_refreshes(self) -> None:
         while True:
-            # It is refreshed every third of the TTL; an outage in which one ends takes two of them.
+            # A refresh is due every third of the TTL; an outage that expires a key spans two.
             if self._lease.remaining_s(self._key) < self._lease.ttl / 2:
                 self._overdue_s = self._clock()
             await asyncio.sleep(self._lease.ttl / CHECKS_PER_TTL)
@@ -146,7 +146,7 @@ class Registration:
                     await self._lease.lost.wait()
 
     async def _warn_of_duplicate_id(self) -> None:
-        """Copies of a disk have the same id, and would take the key from each other for ever."""
+        """Cloned disks share an id, and would overwrite each other's key indefinitely."""
         with suppress(ClientError):
             there = (await self._store.get(self._key, quorum=True)).value
             if there != self._written:
@@ -169,7 +169,7 @@ class Registration:
                 return
 
     async def renew(self) -> bool:
-        """Write the key at once; False if it may expire, as the store did not take it."""
+        """Write the key now; return False if the write failed, so that the key may expire."""
         try:
             await self._lease.set(self._key, write_machine(self._describe()))
         except ClientError:

@@ -1,8 +1,8 @@
-"""`kvraft-fleetd`: the process, from its settings to its end.
+"""`kvraft-fleetd`: reads the settings, chooses the backend, and runs the daemon.
 
-SIGTERM and SIGINT take the machine out of the fleet. If the process crashes, its units run on, and
-the next process finds them. SIGHUP reads the settings again and makes a new `Daemon`; the units
-notice nothing. SIGUSR1 prints the inner state.
+SIGTERM and SIGINT remove the machine from the fleet. If the process crashes, its units keep running
+and the next process adopts them. SIGHUP rereads the settings and creates a new `Daemon`, without
+affecting units. SIGUSR1 prints the internal state.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ from kvraft.lib.program.flags import Exit
 from kvraft.lib.program.optional_deps import missing
 from kvraft.lib.program.process import refused
 
-BOOTED: Final = "/run/systemd/system"  # there if systemd runs the machine, as sd_booted(3) says
+BOOTED: Final = "/run/systemd/system"  # exists if systemd is the init system, see sd_booted(3)
 _ADVICE: Final = "-unit-backend=process does without"
-MAX_CONFIG_BYTES: Final = 1 << 20  # a file of settings has some hundred
+MAX_CONFIG_BYTES: Final = 1 << 20  # a config file has a few hundred bytes
 
 _log = logs.logger("fleet")
 
 
 def main(argv: list[str] | None = None) -> None:
-    """Entry point of the command; ends the process."""
+    """Entry point of the command; exits the process."""
     args = sys.argv[1:] if argv is None else argv
     config = settings.parse(args, os.environ, _load)
     if isinstance(config, Exit):
@@ -54,7 +54,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 class NoBackend(CallerError):
-    """The chosen backend cannot work on this machine; says what would."""
+    """The chosen backend cannot work on this machine; the message names an alternative."""
 
 
 def open_backend(
@@ -66,10 +66,10 @@ def open_backend(
     present: Iterable[str] = (),
     booted: str = BOOTED,
 ) -> UnitBackend:
-    """The backend that keeps its units in `directory`. Raises NoBackend.
+    """Create the backend that keeps its units in `directory`. Raises NoBackend.
 
-    `user` means the systemd of this user, not the machine's. Without systemd, units may depend on
-    those that are `present` as well as on each other.
+    `user` selects the user's systemd instead of the system's. Without systemd, units may depend on
+    each other and on the `present` ones. Only the chosen backend is imported.
     """
     has_systemd = os.path.isdir(booted)
     if kind == BackendKind.SYSTEMD and not has_systemd:
@@ -88,7 +88,7 @@ def open_backend(
 
 
 class Components(NamedTuple):
-    """All that a daemon needs, opened as the settings say."""
+    """Everything that a daemon needs, created from the settings."""
 
     config: FleetSettings
     machine: str
@@ -97,7 +97,7 @@ class Components(NamedTuple):
 
 
 def prepare(config: FleetSettings) -> Components:
-    """Open what the settings name, without connecting to anything. Raises KvraftError."""
+    """Create the components, without connecting to anything. Raises KvraftError."""
     machine = local_id(config.machine_id)
     backend = open_backend(
         config.unit_backend,
@@ -110,7 +110,7 @@ def prepare(config: FleetSettings) -> Components:
 
 
 class FleetServer(Server):
-    """Runs one daemon after the other: each change of the settings makes a new one."""
+    """Runs one daemon at a time, and replaces it whenever the settings are reloaded."""
 
     def __init__(self, args: Sequence[str], components: Components, shutdown: Shutdown) -> None:
         self._words = args
@@ -135,7 +135,7 @@ class FleetServer(Server):
             shutdown.fatal(error)
 
     async def _run_daemon(self, components: Components) -> bool:
-        """Run one daemon to its end; whether another one follows, with other settings."""
+        """Run one daemon; return whether another one follows, with new settings."""
         api = await serve(self._daemon.application(), components.config.api_listen, os.environ)
         work = asyncio.create_task(self._daemon.run())
         stopped = asyncio.create_task(self._stop_daemon.wait())
@@ -162,7 +162,7 @@ class FleetServer(Server):
         return f"part of the fleet, {units} units" if self.ready() else "joining the fleet"
 
     def reload(self) -> None:
-        """Apply the settings as they are now; keep the old ones if these are invalid."""
+        """Reload the settings; keep the old ones if the new ones are invalid."""
         config = settings.parse(self._words, os.environ, _load)
         try:
             if isinstance(config, Exit):
@@ -189,7 +189,7 @@ class FleetServer(Server):
 
 
 async def start(args: Sequence[str], config: FleetSettings, shutdown: Shutdown) -> FleetServer:
-    """Start to take part in the fleet. Raises StartRefused."""
+    """Join the fleet. Raises an error that `daemon.run` reports if that is impossible."""
     try:
         return FleetServer(args, prepare(config), shutdown)
     except KvraftError as error:

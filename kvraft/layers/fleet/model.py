@@ -10,20 +10,20 @@ from typing import Final, NamedTuple
 from kvraft.layers.fleet.requirements import Requirements, expand
 from kvraft.layers.fleet.unit_file import UnitFile
 
-SHORT_ID: Final = 8  # characters of a machine's id that people see, and may give
+SHORT_ID: Final = 8  # length of the abbreviated machine ids that users see and type
 WEIGHTED: Final = "WEIGHTED"
-"""A capability that only kvraft-fleetd names: whether its engine heeds weights."""
+"""A capability that only kvraft-fleetd reports: whether its engine honors weights."""
 LEAVING: Final = "LEAVING"
-"""The capability of a machine that ends its units in order to leave the fleet."""
+"""The capability of a machine that is stopping its units to leave the fleet."""
 
 LAB_MARK: Final = "/kvraft-lab"
-"""Stands in the URL of each fleetd of a `kvraft lab`."""
+"""Appears in the URL of every fleetd of a `kvraft lab`."""
 LAB_VARIABLE: Final = "KVRAFT_LAB_ROOT"
-"""Set for all programs on the hosts of a lab, perhaps to nothing."""
+"""Set, possibly to "", for all processes on the hosts of a lab."""
 
 
 class DesiredState(StrEnum):
-    """The states that people can ask for."""
+    """The states that a user can request for a unit."""
 
     INACTIVE = "inactive"  # known, on no machine
     LOADED = "loaded"  # on a machine, not running
@@ -35,42 +35,42 @@ DESIRED_STATES: Final = {str(desired): desired for desired in DesiredState}
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """A machine that takes part; `metadata` has all later changes."""
+    """A machine of the fleet; `metadata` includes changes made at run time."""
 
     id: str
     public_ip: str = ""
     metadata: Mapping[str, str] = field(default_factory=dict)
     capabilities: Mapping[str, bool] = field(default_factory=dict)
     version: str = ""
-    api_url: str = ""  # where its fleetd answers, if it says so
+    api_url: str = ""  # the URL of its fleetd, if advertised
 
     @property
     def is_kvraft(self) -> bool:
-        """It runs kvraft-fleetd, which can do more than the original."""
+        """True if it runs kvraft-fleetd, which has more features than the original."""
         return WEIGHTED in self.capabilities
 
     @property
     def is_in_lab(self) -> bool:
-        """Only the other hosts of a `kvraft lab` reach it."""
+        """True if only the other hosts of a `kvraft lab` can reach it."""
         return LAB_MARK in self.api_url
 
     @property
     def is_leaving(self) -> bool:
-        """It ends its units, and takes no others."""
+        """True if it is stopping its units and accepts no new ones."""
         return self.capabilities.get(LEAVING, False)
 
     def has_id(self, word: str) -> bool:
-        """Whether the word is its id, whole or short."""
+        """True if `word` is its full or abbreviated id."""
         return word in (self.id, self.id[:SHORT_ID])
 
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """A unit that was submitted.
+    """A submitted unit.
 
-    `desired` is None if the registry has an unknown word there: such a unit is left alone. `target`
-    is the machine it was given to, `started_by` the one that says it has started it; both "" for
-    none. A global unit has no target.
+    `desired` is None if the registry holds an unknown value; such a unit is left alone. `target` is
+    the machine it is assigned to, `started_by` the machine that reports having started it; both are
+    "" for none. A global unit has no target.
     """
 
     name: str
@@ -94,7 +94,7 @@ class Unit:
 
 
 class UnitState(NamedTuple):
-    """The state of a unit on a machine, in systemd's words; `hash` is that of its content."""
+    """The state of a unit on a machine, in systemd's terms; `hash` is its content hash."""
 
     unit: str
     machine: str
@@ -111,13 +111,13 @@ class Fleet:
     units: Mapping[str, Unit] = field(default_factory=dict)
     machines: Mapping[str, Machine] = field(default_factory=dict)
     states: Mapping[tuple[str, str], UnitState] = field(default_factory=dict)  # (unit, machine)
-    leader: str = ""  # the machine whose engine gives units out
+    leader: str = ""  # the machine whose engine leads
     registry: str = ""  # the id of the registry; "" until the engine has given it one
-    replaces: str = ""  # the id of the registry that people say it replaces
-    unreadable: Set[str] = frozenset()  # units that are known, and cannot be read
+    replaces: str = ""  # the id of the registry that an operator declared it to replace
+    unreadable: Set[str] = frozenset()  # units whose records are corrupt
 
     def current_state(self, unit: Unit) -> DesiredState | None:
-        """The state that a unit has reached; None for a global one, which has no single answer."""
+        """Return the state that a unit has reached; None for a global unit, which has several."""
         if unit.needs.is_global:
             return None
         if not unit.target or (unit.name, unit.target) not in self.states:

@@ -1,4 +1,4 @@
-"""Names of units: which are valid, and their parts, such as the template of an instance. Pure."""
+"""Unit names: validation, and their parts, such as the template of an instance. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _STRANGE: Final = re.compile(r"[^0-9a-zA-Z:_.\\@-]")
 
 
 class UnitNameError(CallerError):
-    """No unit can have this name; says why in the words of fleet."""
+    """A unit name is invalid; the message is fleet's."""
 
 
 class UnitName(NamedTuple):
@@ -38,12 +38,12 @@ class UnitName(NamedTuple):
 
     @property
     def is_template(self) -> bool:
-        """Only instances of it can run."""
+        """True for a template, of which only instances can run."""
         return self.instance == ""
 
 
 def split(name: str) -> UnitName:
-    """Take a name apart, valid or not."""
+    """Split a name into its parts, without validating it."""
     stem, _, suffix = name.rpartition(".")
     stem = stem or name
     prefix, at, instance = stem.partition("@")
@@ -74,6 +74,6 @@ def check(name: str) -> None:
 
 
 def complete(word: str) -> str:
-    """The unit that a word on the command line means: a path or a name, with or without type."""
+    """Return the unit that an argument means: a path or a name, with or without its type."""
     name = word.rpartition("/")[2]
     return name if name.rpartition(".")[2] in SUFFIXES and "." in name else f"{name}.service"

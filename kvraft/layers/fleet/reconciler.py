@@ -1,11 +1,11 @@
-"""The next steps of an agent, given what its machine has and what the registry wants of it.
+"""Computes an agent's next steps from the machine's units and their desired states. Pure.
 
-A table has the step for each state and each wish. After the steps the agent asks again, until there
-are none. So it does not matter where the agent was when it ended, or whether a step failed.
+A table gives the step for each pair of local and desired state. The agent repeats this until no
+steps remain, so it does not matter where a previous agent stopped or whether a step failed.
 
-A unit that was started counts as launched from then on, whatever became of it: systemd, not the
-agent, starts a unit again that has ended or failed. A start may have to wait until a unit has ended
-elsewhere, see `start_blocker`. Pure.
+A started unit counts as launched from then on, whatever its state: systemd, not the agent, restarts
+a unit that exited or failed. A start may have to wait until the unit has stopped elsewhere; see
+`start_blocker`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Action(StrEnum):
 
 
 class Task(NamedTuple):
-    """One step with one unit; `file` is there for what is to be loaded."""
+    """One step for one unit; `file` is set for a load."""
 
     action: Action
     name: str
@@ -47,7 +47,7 @@ class Task(NamedTuple):
 
 
 UNSEEN: Final = "the registry does not show yet that it is here"
-"""Each unit waits for this, for some milliseconds."""
+"""Blocks every start for a few milliseconds."""
 
 _NEXT: Final[Mapping[LocalState, Mapping[DesiredState, Action | None]]] = {
     LocalState.MISSING: {
@@ -79,11 +79,10 @@ _STARTED: Final = frozenset(("active", "activating", "reloading", "failed"))
 def steps(
     units: Iterable[Unit], loaded: Mapping[str, str], launched: Collection[str]
 ) -> list[Task]:
-    """The next step for each unit that is not yet as it should be, in the order to take them.
+    """Return the next step for each unit that is not in its desired state, in execution order.
 
-    `units` are those that belong on this machine, `loaded` names what is there with the hash of its
-    content, `launched` which of these have been started. A unit whose `desired` is None stays as it
-    is.
+    `units` are assigned to this machine, `loaded` has the content hash of each loaded unit, and
+    `launched` names the started ones. A unit whose `desired` is None is left alone.
     """
     desired = {unit.name: unit for unit in units}
     tasks = [
@@ -111,11 +110,11 @@ def _local_state(unit: Unit, file_hash: str | None, launched: bool) -> LocalStat
 
 
 def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]) -> str:
-    """The reason why a loaded unit cannot start on a machine yet; "" if it can.
+    """Return why a loaded unit cannot start on a machine yet; "" if it can.
 
-    `leaving` are units that are still on the machine, and do not belong there any more. A machine
-    tells the registry of a unit before it starts it, and until it has ended. So of two machines
-    that get a unit one after the other, the second one sees the first.
+    `leaving` are units that are still on the machine but no longer assigned to it. A machine
+    reports a unit from before its start until it has stopped. So when a unit moves, the second
+    machine sees it on the first.
     """
     for other in leaving:
         if _are_in_conflict(fleet, unit, other):
@@ -132,7 +131,7 @@ def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]
 
 
 def _are_in_conflict(fleet: Fleet, unit: Unit, name: str) -> bool:
-    """Whether a unit conflicts with another one, or takes its place."""
+    """True if a unit conflicts with another one, or replaces it."""
     other = fleet.units.get(name)
     theirs = other.needs.conflicts if other is not None else ()
     return any(glob.matches(name) for glob in (*unit.needs.conflicts, *unit.needs.replaces)) or any(
@@ -143,9 +142,9 @@ def _are_in_conflict(fleet: Fleet, unit: Unit, name: str) -> bool:
 def previously_started(
     machine: str, units: Mapping[str, Unit], states: Mapping[str, RunState]
 ) -> frozenset[str]:
-    """The units that an earlier agent has started.
+    """Return the units that a previous agent started.
 
-    They run, have failed, or have ended and the registry says that this machine started them.
+    They run, have failed, or have exited while the registry names this machine as their starter.
     """
     return frozenset(
         name

@@ -1,15 +1,15 @@
-"""The registry's keys and values, as every fleet writes them. Pure.
+"""The registry's keys and values, in the format of every fleet implementation. Pure.
 
     machines/<id>/object, machines/<id>/metadata/<key>    a machine; the first has a TTL
     unit/<hash>                                           the content of a unit
     job/<name>/object, target-state, target, job-state    a unit; the last has a TTL
     state/<name>, states/<name>/<machine id>              its state; both have a TTL
-    lease/engine-leader, engine/version                   who plans
-    tail/<name>                                           ours: the last lines of a failed unit
-    registry/id, registry/replaces                        ours: see `origin`
+    lease/engine-leader, engine/version                   the leading engine
+    tail/<name>                                           kvraft: last log lines of a failed unit
+    registry/id, registry/replaces                        kvraft: see `agent.TrustedRegistry`
 
-Readers take fields in any order and ignore those they do not know. Other values raise
-BadRecord, and no program may fail over it.
+Readers accept fields in any order and ignore unknown ones. A malformed value raises InvalidRecord,
+which must not crash any caller.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from kvraft.layers.fleet.unit_file import UnitFile, parse
 PREFIX: Final = "/_coreos.com/fleet"
 ENGINE_VERSION: Final = 1
 _HASH_BYTES: Final = 20
-# Go writes these so that no browser takes JSON for a page; its readers take both.
+# Go escapes these so that no browser takes JSON for HTML; its decoder accepts both forms.
 _ESCAPED: Final = str.maketrans(
     {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
 )
 
 
 class InvalidRecord(CallerError):
-    """A value of the registry that is not what its key says."""
+    """A value in the registry is malformed."""
 
 
 class Keys:
@@ -49,7 +49,7 @@ class Keys:
         return f"{self.root}/machines/{machine}/object"
 
     def metadata(self, machine: str, name: str) -> str:
-        """One piece of metadata that was set while the machine ran."""
+        """The key of one metadata entry that was set at run time."""
         return f"{self.root}/machines/{machine}/metadata/{name}"
 
     def content(self, file_hash: str) -> str:
@@ -63,22 +63,22 @@ class Keys:
         return f"{self.root}/states/{unit}/{machine}"
 
     def last_state(self, unit: str) -> str:
-        """The same for old readers, which know one machine for each unit."""
+        """The state key for old readers, which assume one machine per unit."""
         return f"{self.root}/state/{unit}"
 
     def tail(self, unit: str) -> str:
-        """The last lines that a unit had put out when it failed."""
+        """The key with the last log lines of a failed unit."""
         return f"{self.root}/tail/{unit}"
 
 
 def write_json(value: Mapping[str, object]) -> str:
-    """An object as Go writes it: without blanks, the fields in their order."""
+    """Encode an object as Go does: without spaces, with the fields in order."""
     text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
     return text.translate(_ESCAPED)
 
 
 def write_machine(machine: Machine) -> str:
-    """The value of a machine's key; `API` is ours, and not there if there is none."""
+    """Encode a machine; `API` is a kvraft extension, omitted if empty."""
     api = {"API": machine.api_url} if machine.api_url else {}
     return write_json(
         {
@@ -93,7 +93,7 @@ def write_machine(machine: Machine) -> str:
 
 
 def read_machine(text: str) -> Machine:
-    """A machine without what was changed about its metadata later."""
+    """Decode a machine, without the metadata changes made at run time."""
     fields = _object(text)
     return Machine(
         _text(fields, "ID"),
@@ -149,7 +149,7 @@ def write_state(state: UnitState) -> str:
 
 
 def read_state(unit: str, text: str) -> UnitState:
-    """Raises BadRecord for a state that names no machine."""
+    """Raises InvalidRecord for a state that names no machine."""
     fields = _object(text)
     machine = fields.get("machineState")
     machine_id = _text(machine, "ID") if isinstance(machine, dict) else ""

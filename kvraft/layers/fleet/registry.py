@@ -1,17 +1,16 @@
-"""All changes to units and to the metadata of machines, as the registry's other writers make them.
+"""All writes of units and machine metadata, compatible with the registry's other writers.
 
-A unit has three keys, written in an order in which no reader sees half of it: its content, which
-never changes; the object, which names the content; the wanted state. There are no transactions, so
-the last two are written only if they have not changed since they were read. If two clients submit
-one name at once, one comes after the other, and all of the later unit stays.
+A unit has three keys, written in an order that never exposes half a unit: its immutable content,
+the object that refers to the content, and the desired state. There are no transactions, so the last
+two are written with compare-and-swap. Concurrent submissions of one name are serialized, and the
+later one wins entirely.
 
-A delete, too, names the version that was read: a late request does nothing to what was written
-since. A content is written anew for each unit that is to have it, so that no engine removes it as
-unused in between.
+Deletes also compare the version that was read, so a late request cannot affect newer writes. The
+content is rewritten for each unit that uses it, so that no engine removes it as unused in between.
 
-Every change returns the store's index of its last write, or of the write that it found done: a
-caller that waits for it (`LiveFleet.wait_for_index`) sees its own change. A call that raised
-OutcomeUnknown may be repeated.
+Every change returns the store's index of its last write, or of the write that it found already
+done: a caller that waits for it (`LiveFleet.wait_for_index`) reads its own write. A call that
+raised OutcomeUnknown may be retried.
 """
 
 from __future__ import annotations
@@ -36,10 +35,8 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.unit_file import UnitFile
 
-WRITE_TRIES: Final = 20  # of a unit that others change, too; each lost one means that another won
-MAX_CONCURRENT_WRITES: Final = (
-    16  # heartbeats that one machine writes together: a small part of a store
-)
+WRITE_TRIES: Final = 20  # per unit under contention; each lost attempt means that another won
+MAX_CONCURRENT_WRITES: Final = 16  # per machine: a small part of a store's capacity
 
 
 class UnknownUnit(CallerError):
@@ -47,7 +44,7 @@ class UnknownUnit(CallerError):
 
 
 class WriteConflict(KvraftError):
-    """Others have changed the unit each time; perhaps it has the new content already."""
+    """Concurrent writers kept changing the unit; it may have the new content already."""
 
 
 class _Job(NamedTuple):
@@ -63,27 +60,27 @@ class _Job(NamedTuple):
 
 
 class Registry:
-    """Writes below one prefix of the store; raises ClientError if the store does."""
+    """Writes under one key prefix; propagates the store's ClientError."""
 
     def __init__(self, store: KeyOperations, keys: records.Keys) -> None:
         self._store = store
         self._keys = keys
 
     async def submit(self, name: str, file: UnitFile, desired: DesiredState) -> int:
-        """Make a unit known, or give one that is known another content. Raises Overtaken.
+        """Create a unit, or replace its content. Raises WriteConflict.
 
-        Whether the name and the content are fit for a unit has been checked before.
+        The caller has validated the name and the content.
         """
         return await self._write_unit(name, desired, file)
 
     async def set_desired_state(self, name: str, desired: DesiredState) -> int:
-        """Change the wanted state of a unit. Raises UnknownUnit, Overtaken."""
+        """Change the desired state of a unit. Raises UnknownUnit, WriteConflict."""
         return await self._write_unit(name, desired, None)
 
     async def destroy(self, name: str) -> int:
-        """Forget a unit as it is now. Raises UnknownUnit, Overtaken.
+        """Remove the current version of a unit. Raises UnknownUnit, WriteConflict.
 
-        Its content stays for a while, as others may have it, too.
+        Its content stays for a while, since other units may share it.
         """
         job = await self._read(name)
         if job.object is None:
@@ -94,7 +91,7 @@ class Registry:
             raise UnknownUnit(f"there is no unit {name}") from None
         except CompareFailed:
             raise WriteConflict(f"somebody else has just changed {name}; try again") from None
-        with suppress(ClientError):  # what is left is no unit, see `_remove_leftovers`
+        with suppress(ClientError):  # the rest is not a unit, see `_remove_leftovers`
             index = max(index, await self._remove_leftovers(job))
             await self._store.delete_dir(self._keys.job(name))
         return index
@@ -105,17 +102,17 @@ class Registry:
             await self._store.compare_and_delete(self._keys.content(file_hash), prev_index=version)
 
     async def assign_id(self) -> int:
-        """Give the registry an id, by which machines know it again."""
+        """Give the registry an id, by which machines recognize it."""
         done = await self._store.set(self._keys.registry, secrets.token_hex(_ID_BYTES))
         return done.node.modified_index
 
     async def schedule(self, name: str, machine: str) -> int:
-        """Give a unit to a machine. Raises KeyExists if it has one."""
+        """Assign a unit to a machine. Raises KeyExists if it has one."""
         made = await self._store.create(self._keys.job(name, "target"), machine)
         return made.node.modified_index
 
     async def unschedule(self, name: str, machine: str) -> int:
-        """Take a unit from a machine; 0 if it has none. Raises CompareFailed if it has another."""
+        """Unassign a unit; return 0 if it had no machine. Raises CompareFailed for another."""
         try:
             gone = await self._store.compare_and_delete(
                 self._keys.job(name, "target"), prev_value=machine
@@ -125,15 +122,15 @@ class Registry:
         return gone.node.modified_index
 
     async def set_metadata(self, machine: str, name: str, value: str | None) -> int:
-        """Change a machine's metadata while it runs; None for what it is no longer to have.
+        """Change a machine's metadata at run time; None removes the key.
 
-        That overrides the machine's own configuration, also while the machine is away.
+        This overrides the machine's own configuration, also while the machine is offline.
         """
         done = await self._store.set(self._keys.metadata(machine, name), value or "")
         return done.node.modified_index
 
     async def tail(self, name: str) -> str | None:
-        """The last lines that a unit had put out when it failed; None if none are kept."""
+        """Return the last log lines of a failed unit; None if none are stored."""
         try:
             return (await self._store.get(self._keys.tail(name))).node.value
         except KeyNotFound:
@@ -142,7 +139,7 @@ class Registry:
     # --- one unit -------------------------------------------------------------------------------
 
     async def _write_unit(self, name: str, desired: DesiredState, file: UnitFile | None) -> int:
-        """Write content and object if a file is given, then the wanted state."""
+        """Write the content and the object if a file is given, then the desired state."""
         content = None if file is None else records.write_job(name, file.hash)
         begun = False
         for _ in range(WRITE_TRIES):
@@ -150,7 +147,7 @@ class Registry:
                 job = await self._read(name)
                 there = job.object is not None and content in (None, job.object.value)
                 if there and file is not None:
-                    with suppress(KeyExists):  # somebody may have removed it by hand
+                    with suppress(KeyExists):  # it may have been deleted by hand
                         await self._store.create(*self._content(file))
                 if there and job.desired is not None and job.desired.value == desired:
                     return job.last_index
@@ -165,7 +162,7 @@ class Registry:
                     begun = True
                 return await self._write(name, "target-state", desired, job.desired)
             except (CompareFailed, KeyExists, KeyNotFound):
-                continue  # somebody else has written: both have to be done again
+                continue  # another client has written: redo both writes
             except (DidNotHappen, ReadFailed) as error:
                 if begun:
                     raise OutcomeUnknown(f"{name} is written only in part: {error}") from error

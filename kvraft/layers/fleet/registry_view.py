@@ -1,4 +1,4 @@
-"""The registry as a live picture: changes of its keys in, the fleet out.
+"""Builds the `Fleet` incrementally from the watch events of the registry.
 
     view = RegistryView(keys)
     async with store.watch(keys.root, recursive=True, initial=True) as changes:
@@ -6,8 +6,8 @@
             view.apply(change)
             plan(view.fleet())
 
-Pure. Work is done for what has changed only. What is no record is skipped, with the reason in
-`skipped`. Invariant: `fleet()` depends on the keys as they are now, not on how they came to be.
+Pure. Only changed keys are parsed. Malformed records are skipped, with the reason in `skipped`.
+Invariant: `fleet()` depends on the current keys, not on their history.
 """
 
 from __future__ import annotations
@@ -38,23 +38,23 @@ class RegistryView:
         self._files: dict[str, UnitFile] = {}  # hash -> content
         self._users: dict[str, set[str]] = defaultdict(set)  # hash -> units with this content
         self._hashes: dict[str, str] = {}  # unit -> hash
-        self._unreadable_units: set[str] = set()  # units that are there, and cannot be read
+        self._unreadable_units: set[str] = set()  # units whose records are corrupt
         self._metadata: dict[str, dict[str, str]] = defaultdict(dict)  # set later, by machine
         self.departed: set[str] = set()
-        """Machines that have deleted their own key, rather than fallen silent."""
-        self._reset_index = 0  # the registry was emptied or set back then: its id counts no more
+        """Machines that deleted their own key, as opposed to letting it expire."""
+        self._reset_index = 0  # when the registry was emptied or rolled back, voiding its id
         self.skipped: dict[str, str] = {}
-        """Keys that hold no record, with the reason."""
+        """Keys with malformed records, with the reason."""
 
     @property
     def index(self) -> int:
-        """The store's index up to which changes have been taken."""
+        """The store's index up to which changes have been applied."""
         return self._tree.index
 
     def fleet(self) -> Fleet:
-        """The fleet as it is now; later changes do not reach what was returned.
+        """Return an immutable snapshot of the fleet.
 
-        The states that a machine has reported count only while it is there: its own key expires
+        The states that a machine reported count only while it is registered: its own key expires
         soon after it is gone, but those keys live much longer.
         """
         lease = self._value(self._keys.lease)
@@ -72,7 +72,7 @@ class RegistryView:
         )
 
     def unused(self) -> frozenset[tuple[str, int]]:
-        """Contents that no unit has, each with its version."""
+        """Return the contents that no unit uses, each with its version."""
         keys = {file_hash: self._keys.content(file_hash) for file_hash in self._files}
         return frozenset(
             (file_hash, self._tree.files[key].modified_index)
@@ -81,9 +81,9 @@ class RegistryView:
         )
 
     def apply(self, change: WatchEvent | Resync) -> set[str]:
-        """Take a change; returns the top directories in which something is different now.
+        """Apply a change; return the top-level directories that differ as a result.
 
-        Most changes only refresh a value, which makes no difference.
+        Most changes only refresh a TTL, which makes no difference.
         """
         if self._is_reset(change):
             self._reset_index = change.index
@@ -121,7 +121,7 @@ class RegistryView:
         return touched
 
     def _is_reset(self, change: WatchEvent | Resync) -> bool:
-        """Whether the registry was emptied or set back, rather than units destroyed one by one."""
+        """True if the registry was emptied or rolled back, not its units destroyed one by one."""
         if isinstance(change, Resync):
             return change.index < self._tree.index
         return change.action in REMOVING and is_within(f"{self._keys.root}/job", change.key)
@@ -157,7 +157,7 @@ class RegistryView:
 
     def _add_machine(self, key: str, name: str) -> None:
         if (text := self._value(key)) is None:
-            return  # its TTL has ended; what was set later stays for when it is back
+            return  # expired; its run-time metadata is kept for its return
         found = records.read_machine(text)
         metadata = {**found.metadata, **self._metadata.get(name, {})}
         self._machines[name] = Machine(

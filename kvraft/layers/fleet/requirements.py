@@ -1,7 +1,7 @@
-"""What a unit asks of the machine that runs it: the section `[X-Fleet]`.
+"""A unit's placement requirements: the section `[X-Fleet]`. Pure.
 
-Pure. Old spellings of an option count like the new one. `%n`, `%N`, `%p` and `%i` in a value stand
-for the unit's own name; all that stands outside this section is left to systemd.
+Old spellings of an option are accepted. `%n`, `%N`, `%p` and `%i` in a value expand to parts of the
+unit's name; everything outside this section is left to systemd.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ _WORD: Final = re.compile(r'(?:[^" ]|"[^"]*(?:"|$))+')
 
 
 class RequirementsError(CallerError):
-    """No machine could ever satisfy these; says why in the words of fleet."""
+    """No machine could ever satisfy the requirements; the message is fleet's."""
 
 
 @dataclass(frozen=True)
 class Glob:
-    """A pattern of unit names; an incomplete one fits nothing."""
+    """A pattern of unit names; a malformed one matches nothing."""
 
     pattern: str
 
@@ -63,9 +63,9 @@ class Requirements:
     peers: tuple[str, ...] = ()  # units that have to be on the same machine
     metadata: Mapping[str, frozenset[str]] = field(default_factory=dict)  # key -> one of these
     conflicts: tuple[Glob, ...] = ()
-    avoids: tuple[Glob, ...] = ()  # conflicts that yield where there is no other machine; ours
+    avoids: tuple[Glob, ...] = ()  # soft conflicts; a kvraft extension
     replaces: tuple[Glob, ...] = ()
-    is_global: bool = False  # `Global`: a copy on each machine that suits
+    is_global: bool = False  # `Global`: one copy on every matching machine
 
 
 def read(file: UnitFile, name: str = "") -> Requirements:
@@ -92,7 +92,7 @@ def read(file: UnitFile, name: str = "") -> Requirements:
 
 
 def check(file: UnitFile) -> None:
-    """Raises RequirementsError for what contradicts itself."""
+    """Raise RequirementsError if the requirements contradict each other."""
     needs = read(file)
     for peer in needs.peers:
         for what, globs in (("conflict", needs.conflicts), ("replace", needs.replaces)):

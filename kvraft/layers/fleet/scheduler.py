@@ -1,16 +1,15 @@
-"""Plans what an engine has to change, so that every unit runs where it can.
+"""Plans the engine's changes, so that every unit runs on a machine that can run it.
 
     for task in plan(fleet):
         ...  # Unschedule("web.service", "a1b2", "needs role=web"), Schedule("web.service", ...)
 
-A unit keeps its machine as long as it can run there. Otherwise it goes to the machine with the
-fewest units that can take it, and those that have to be with it follow in the same plan. If no
-machine can take it, it waits. A unit whose machine is gone keeps that machine as long as no other
-one can take it: if the machine comes back, the unit has never stopped.
+A unit keeps its machine as long as it can run there. Otherwise it moves to the eligible machine
+with the fewest units, and its followers (MachineOf=) move in the same plan. If no machine is
+eligible, it waits. A unit whose machine is gone stays assigned to it until another is eligible: if
+the machine returns, the unit has never stopped.
 
-Pure. Invariants: the same fleet gives the same plan; after a plan was carried out there is nothing
-left to plan, but for the next unit of a machine that is being emptied; no unit moves without a
-reason.
+Pure. Invariants: the same fleet gives the same plan; after a plan is applied nothing is left to
+plan, except the next unit of a draining machine; no unit moves without a reason.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ H = TypeVar("H", bound=Hashable)
 
 
 class Schedule(NamedTuple):
-    """Give a unit, which has no machine, to one."""
+    """Assign an unassigned unit to a machine."""
 
     unit: str
     machine: str
@@ -38,7 +37,7 @@ class Schedule(NamedTuple):
 
 
 class Unschedule(NamedTuple):
-    """Take a unit from its machine."""
+    """Unassign a unit from its machine."""
 
     unit: str
     machine: str
@@ -46,7 +45,7 @@ class Unschedule(NamedTuple):
 
 
 class Move(NamedTuple):
-    """A unit that is to change its machine. Those that have to be with it will follow."""
+    """A move of a unit to another machine; its followers move with it."""
 
     unit: str
     source: str
@@ -61,11 +60,11 @@ def plan(
     homes: Mapping[str, str] = MappingProxyType({}),
     weighted: bool = False,
 ) -> list[Schedule | Unschedule]:
-    """The tasks, by unit.
+    """Return the tasks, sorted by unit.
 
-    Units on machines that are `absent` stay there for now. A machine that is being emptied waits
-    for units that are `starting` elsewhere, but for those that are `timed_out`. Units that run
-    already, see `orphans`, best go to their `homes`.
+    Units on `absent` machines stay there for now. Draining waits for units that are `starting`
+    elsewhere, unless they have `timed_out`. Units that already run (see `orphans`) prefer their
+    `homes`.
     """
     planner = _Planner(fleet, absent, weighted, homes)
     planner.settle()
@@ -75,9 +74,9 @@ def plan(
 
 
 def orphans(fleet: Fleet) -> dict[str, str]:
-    """Units that run on a machine though the registry has lost them.
+    """Return the units that run on a machine although the registry has lost them.
 
-    When people submit them again, they need not be moved.
+    When they are resubmitted, they need not move.
     """
     return {
         unit: machine
@@ -87,22 +86,22 @@ def orphans(fleet: Fleet) -> dict[str, str]:
 
 
 def starting(fleet: Fleet) -> set[str]:
-    """Units that their machine has not yet brought to the wanted state.
+    """Return the units that have not reached their desired state on their machine.
 
-    Some never get there, as no machine can run what they say.
+    Some never do, because no machine can run them.
     """
     return {unit.name for unit in fleet.units.values() if _is_starting(fleet, unit)}
 
 
 class GracePeriod:
-    """Finds what has lasted for a given time, such as the start of a unit."""
+    """Detects conditions that persist for a given time, such as a unit that is starting."""
 
     def __init__(self, limit_s: float) -> None:
         self._limit_s = limit_s
         self._since: dict[Hashable, float] = {}
 
     def exceeded(self, names: Collection[H], now_s: float) -> Set[H]:
-        """The names that every call has been given for that long."""
+        """Return the names that were passed to every call for at least that long."""
         self._since = {name: self._since.get(name, now_s) for name in names}
         return frozenset(name for name in names if now_s - self._since[name] >= self._limit_s)
 
@@ -120,12 +119,12 @@ def _is_starting(fleet: Fleet, unit: Unit) -> bool:
 
 
 def rebalance(fleet: Fleet, max_moves: int, *, weighted: bool = False) -> list[Move]:
-    """Moves that even out the loads of machines, in order."""
+    """Return the moves that balance the load of the machines, in order."""
     return _Planner(fleet, frozenset(), weighted).balance(max_moves)
 
 
 class _Planner:
-    """Moves units on a board until all are where they can be."""
+    """Changes a `Placement` until every unit is on a machine that can run it."""
 
     def __init__(
         self,
@@ -149,20 +148,20 @@ class _Planner:
             if unit.desired in (DesiredState.LOADED, DesiredState.LAUNCHED)
             and not unit.needs.is_global
         }
-        self._waiting: dict[str, Unit] = {}  # those that have no place on the board
+        self._waiting: dict[str, Unit] = {}  # units without a machine
         self._reasons: dict[str, str] = {}
 
     def settle(self) -> None:
-        """Find a machine for all units that have none, or cannot stay.
+        """Find a machine for every unit that has none or cannot stay.
 
-        A unit comes beside the one that it replaces; only then the other one cannot stay.
+        A unit is first placed beside the one that it replaces; only then must that one leave.
         """
         while self._evict():
             self._placement.place_global_units()
             self._place(self._waiting)
 
     def tasks(self) -> list[Schedule | Unschedule]:
-        """The difference between the board and the fleet."""
+        """Return the difference between the placement and the fleet."""
         found: list[Schedule | Unschedule] = [
             Unschedule(name, unit.target, "is to be inactive")
             for name, unit in self._fleet.units.items()
@@ -179,10 +178,9 @@ class _Planner:
         return sorted(found, key=lambda task: task.unit)
 
     def _evict(self) -> bool:
-        """Take units that cannot stay from the board, with those that have to be with them.
+        """Remove the units that cannot stay, with their followers; return whether there were any.
 
-        Returns whether there were any. A unit that had no place because of a rival comes back if
-        the rival has left.
+        A unit that was left out because of a conflict returns if the conflicting unit has left.
         """
         before = len(self._waiting)
         pending = [*reversed(self._units)]
@@ -212,14 +210,14 @@ class _Planner:
         return self._placement.rejection_reason(unit, place)
 
     def _is_ending(self, unit: Unit, place: str) -> bool:
-        """Whether a unit has not ended yet on a machine that leaves the fleet."""
+        """True if a unit has not stopped yet on a machine that is leaving the fleet."""
         machine = self._fleet.machines.get(place)
         return (
             machine is not None and machine.is_leaving and (unit.name, place) in self._fleet.states
         )
 
     def _place(self, waiting: dict[str, Unit]) -> None:
-        """Give machines to units, as far as there are any; followers come after their leader."""
+        """Assign machines to units where possible; followers come after their leader."""
         pending = sorted(waiting, reverse=True)
         while pending:
             name = pending.pop()
@@ -235,9 +233,9 @@ class _Planner:
         return self._placement.best_machine(unit)
 
     def drain_machines(self) -> None:
-        """Let one unit leave a machine that is being emptied, with those that have to be with it.
+        """Move one unit, with its followers, off a draining machine.
 
-        The next follows when this one runs elsewhere.
+        The next one moves once this one runs elsewhere.
         """
         for name in self._units:
             place = self._placement.machine_of.get(name, "")
@@ -288,13 +286,13 @@ class _Planner:
         return [name, *sorted(reachable(name, neighbours) - {name})]
 
     def _move(self, group: Sequence[str], below: float = float("inf")) -> bool:
-        """Move units together to another machine with less than this load; whether there is one."""
+        """Move units together to another machine whose load stays `below`; True on success."""
         start = self._placement.machine_of[group[0]]
         if not self._units.keys() >= set(group):
             return False  # one of them is to be left alone
         for name in group:
             self._placement.remove(name)
-        # Without a target they are new everywhere: no machine takes them that is being emptied.
+        # Without a target they count as new, so that no draining machine accepts them.
         waiting = {name: replace(self._units[name], target="") for name in group}
         self._place(waiting)
         place = self._placement.machine_of.get(group[0], start)
@@ -307,7 +305,20 @@ class _Planner:
 
 
 class LostMachines:
-    """Silent machines. `ttl_s` is how long a machine has been silent when its key expires."""
+    """Decides how long the units of an unresponsive machine stay there, in case it returns.
+
+    A machine whose key has expired, after `ttl_s` of silence, may be dead, or partitioned with all
+    its units running. `--move-after` sets how long its units wait before they start elsewhere. With
+    `--max-lost` they stay if too many machines vanish together: then the network or the store has
+    failed. A machine that left gracefully does not count.
+
+    While the store is down, no machine can refresh its key. Afterwards machines get half a TTL to
+    report, whatever the settings. A short outage looks like an idle store, but the engine's own
+    machine notices every outage in which a key can expire.
+
+    Every engine keeps this current, so that a new leader knows how long a machine has been silent.
+    Silence that began before an engine started counts from its first update.
+    """
 
     def __init__(
         self, ttl_s: float = 30.0, move_after_s: float = 0.0, max_lost_percent: int = 100
@@ -316,19 +327,19 @@ class LostMachines:
         self._max_lost_percent = max_lost_percent
         self._wait_s = max(0.0, move_after_s - ttl_s)
         if max_lost_percent < 100:
-            # Keys of machines that are cut off together expire within half a TTL of each other.
+            # Keys of machines that are partitioned together expire within half a TTL of each other.
             self._wait_s = max(self._wait_s, ttl_s / 2)
         self._present: Set[str] = frozenset()
-        self._silent: dict[str, float] = {}  # machine -> when its key was gone
+        self._silent: dict[str, float] = {}  # machine -> when its key expired
         self._earliest_s = 0.0  # until then all machines are waited for
         self._timed_out: set[str] = set()
 
     def update(
         self, fleet: Fleet, departed: Set[str], now_s: float, uptime_s: float = math.inf
     ) -> frozenset[str]:
-        """The machines that are away, and keep their units for now.
+        """Return the unresponsive machines that keep their units for now.
 
-        `uptime_s` tells for how long all machines could be heard.
+        `uptime_s` is how long the store has been reachable for all machines.
         """
         self._earliest_s = now_s + self._ttl_s / 2 - uptime_s
         with_units = {unit.target for unit in fleet.units.values() if unit.target}

@@ -1,8 +1,8 @@
 """The settings of `kvraft-fleetd`: fleet.conf, `FLEET_*` variables, and flags of the same names.
 
-A flag counts before its variable, that before the file, the file before the default. Pure: words,
-variables and the file's text in, settings or an exit out. What the original ignores in a file is
-ignored here as well, but said: unknown options, invalid numbers, and all that is in a section.
+Precedence: flag, variable, file, default. Pure: arguments, variables and the file's text in,
+settings or an exit out. What the original ignores in a file is ignored here too, but logged:
+unknown options, invalid numbers, and everything inside a section.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from kvraft.lib.quoting import quote
 
 MIN_AGENT_TTL_S: Final = 2  # a heartbeat has to fit in twice
 MAX_AGENT_TTL_S: Final = 86_400  # a machine that is gone for a day is gone
-MAX_INTERVAL_S: Final = 3600  # looking less often means not looking after a fleet
-MAX_TAIL_LINES: Final = 1000  # a store is no archive of logs
+MAX_INTERVAL_S: Final = 3600  # reconciling less often would leave the fleet unmanaged
+MAX_TAIL_LINES: Final = 1000  # the store is not a log archive
 PREFIX: Final = "FLEET"
 DEFAULT_FILE: Final = "/etc/fleet/fleet.conf"
 
@@ -73,16 +73,16 @@ Not in fleet:
 """
 
 _OBSOLETE: Final = ("disable-watches", "enable-grpc", "verify-units", "authorized-keys-file")
-"""Settings of the original that mean nothing here."""
+"""Settings of the original that have no effect here."""
 _ALL_PERCENT: Final = 100
-# A file with a bad number in one of these has always worked.
+# The original accepts a file with an invalid number in these.
 _LENIENT: Final = frozenset(
     ("verbosity", "token-limit", "etcd-request-timeout", "engine-reconcile-interval")
 )
 
 
 class BackendKind(StrEnum):
-    """What `-unit-backend` may say."""
+    """The values of `-unit-backend`."""
 
     AUTO = "auto"  # systemd where it runs, else processes
     SYSTEMD = "systemd"
@@ -90,10 +90,10 @@ class BackendKind(StrEnum):
 
 
 class FleetSettings(NamedTuple):
-    """The flags, by their names; `machine_id` and `public_ip` are empty if it is to find out."""
+    """One field per flag; an empty `machine_id` or `public_ip` is detected automatically."""
 
     lines: tuple[LogLine, ...]
-    """What the log should say about the settings."""
+    """Log lines about the settings."""
     config: str = ""
     version: bool = False
     etcd_servers: tuple[str, ...] = ("http://127.0.0.1:2379", "http://127.0.0.1:4001")
@@ -223,7 +223,7 @@ def _set(flags: FlagSet, flag: str, value: str, place: str) -> None:
 
 
 def _decoded(data: bytes) -> str:
-    """A file as editors save it. Raises ValueError."""
+    """Decode a file, with or without a byte order mark. Raises ValueError."""
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -276,7 +276,7 @@ def _read_seconds(text: str) -> float:
 
 
 def _read_ttl(text: str) -> str:
-    """The text itself, for the error that has the bounds."""
+    """Validate the duration, and keep its text for the range error."""
     _read_duration(text, read_duration)  # fleet rejects a number without a unit
     return text
 
@@ -288,13 +288,13 @@ def _read_words(text: str) -> tuple[str, ...]:
 
 
 def _read_metadata(text: str) -> dict[str, str]:
-    """`role=web, disk=ssd`; pieces without `=` do not count, the last of a name does."""
+    """Parse `role=web, disk=ssd`; pieces without `=` are ignored, and the last value wins."""
     pairs = (piece.partition("=") for piece in text.split(","))
     return {name.strip(): value.strip() for name, equals, value in pairs if equals and name.strip()}
 
 
 def _checked(given: FleetSettings) -> FleetSettings:
-    """The settings within their bounds. Raises FlagValueError."""
+    """Validate the settings, and clamp them to their limits. Raises FlagValueError."""
     if not MIN_AGENT_TTL_S <= given.ttl <= MAX_AGENT_TTL_S:
         span = f"{MIN_AGENT_TTL_S}s to {MAX_AGENT_TTL_S}s"
         raise FlagValueError(f"agent_ttl is {given.agent_ttl}; it may be {span}")

@@ -1,9 +1,9 @@
 """Reports the states of one machine's units to the registry.
 
-Once a second, and after each step of the agent, the reporter asks the backend for all states at
-once, and `Heartbeats` writes them. Other machines rely on that: they do not start a unit that is
-still here. The last lines of a failed unit are kept for a while, so that people can read them when
-the machine is gone.
+Once a second, and after each step of the agent, the reporter queries the backend for all states,
+and `Heartbeats` writes them. Other machines rely on this: they do not start a unit that is still
+here. The last log lines of a failed unit are stored for a while, so that they can be read after the
+machine is gone.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from kvraft.layers.fleet.model import DesiredState, UnitState
 from kvraft.layers.fleet.records import Keys
 from kvraft.lib.program.logs import DedupLogger, logger
 
-MAX_TAIL_CHARS: Final = 64 << 10  # the same for long lines; the newest are kept
-TAIL_TTL_S: Final = 3600  # how long the last lines of a failed unit are kept: while people look
+MAX_TAIL_CHARS: Final = 64 << 10  # the store is not a log archive; the newest lines are kept
+TAIL_TTL_S: Final = 3600  # for the last lines of a failed unit: long enough to investigate
 
 _log = logger("fleet")
 _FAILED: Final = "failed"
@@ -36,10 +36,10 @@ _FAILED: Final = "failed"
 def build_heartbeats(
     keys: Keys, machine: str, agent: Agent, states: Mapping[str, RunState]
 ) -> dict[str, Heartbeat]:
-    """The keys about the units of a machine.
+    """Return the keys that report the units of a machine.
 
-    `job-state` says that a unit was started; a global one has no such key. A unit that can never
-    run counts as started, so that no client waits for it.
+    `job-state` marks a unit as started; a global unit has no such key. A unit that can never run
+    counts as started, so that no client waits for it.
     """
     heartbeats = {}
     for name in sorted(states.keys() & agent.loaded.keys()):
@@ -56,7 +56,7 @@ def build_heartbeats(
 
 
 class StateReporter:
-    """Reports for one machine; with `tail_lines` it keeps so many lines of a unit that fails."""
+    """Reports for one machine; stores the last `tail_lines` log lines of a unit that fails."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class StateReporter:
         tail_lines: int = 0,
     ) -> None:
         self.states: Mapping[str, RunState] = {}
-        """The states of the units when they were last asked for."""
+        """The states of the units at the last query."""
         self._machine = machine
         self._keys = keys
         self._store = store
@@ -78,7 +78,7 @@ class StateReporter:
         self._agent = agent
         self._backend = backend
         self._live = live
-        self._compared_changes = 0  # the last change of the picture that was looked at
+        self._compared_changes = 0  # the last change of the view that was compared
         self._tail_lines = tail_lines
 
     async def run(self) -> None:
@@ -90,14 +90,12 @@ class StateReporter:
                 failures.update(f"states of units are not known (trying again): {error}")
             else:
                 failures.update()
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(SAMPLE_INTERVAL_S):
                     await self._agent.acted.wait()
-            except TimeoutError:
-                pass
 
     async def report(self) -> None:
-        """Ask for all states, and report what is new."""
+        """Query all states, and report the changes."""
         self._agent.acted.clear()
         if not self._agent.has_scanned:
             return  # what an earlier daemon has reported still holds
@@ -107,7 +105,7 @@ class StateReporter:
             self.states = await self._backend.states(tuple(self._agent.loaded))
             await self._agent.observe(self.states, queried_s)
         except (BackendError, OSError):
-            await self._write_heartbeats()  # what cannot be looked at is still here
+            await self._write_heartbeats()  # units whose state is unknown are still here
             raise
         await self._write_heartbeats()
         await self._remove_directories(sorted(before.keys() - self.states.keys()))
@@ -124,7 +122,7 @@ class StateReporter:
             return
         fleet = live.fleet()
         if self._machine not in fleet.machines:
-            return  # of its units nothing is shown
+            return  # the view hides the units of an unregistered machine
         self._compared_changes = live.changes
         there = {unit for unit, machine in fleet.states if machine == self._machine}
         started = [unit.name for unit in fleet.units.values() if unit.started_by == self._machine]
@@ -140,19 +138,19 @@ class StateReporter:
         )
 
     def _note_gone(self) -> None:
-        """Also take back what an earlier daemon has reported of units that are gone."""
+        """Also withdraw what a previous daemon reported about units that are gone."""
         gone, self._agent.gone = self._agent.gone, set()
         self._heartbeats.adopt({self._keys.state(name, self._machine): None for name in gone})
 
     async def leave(self) -> None:
-        """Take back all that was reported."""
+        """Withdraw all reports."""
         self._note_gone()
         await self._heartbeats.keep({})
         await self._remove_directories(self.states)
 
     async def _remove_directories(self, names: Iterable[str]) -> None:
         """Remove the directories of units that are gone; the store keeps those with content."""
-        with suppress(ClientError):  # if the store is away, the rest would only wait for it, too
+        with suppress(ClientError):  # if the store is unreachable, the rest would only time out
             for name in names:
                 states = parent_of(self._keys.state(name, self._machine))
                 for directory in (states, self._keys.job(name)):

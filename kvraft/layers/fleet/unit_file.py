@@ -1,9 +1,8 @@
-"""Unit files: read, written and hashed so that every fleet agrees on which unit a text is.
+"""Parses, writes and hashes unit files, so that all fleet implementations agree on the hash.
 
-Comments and blank lines do not count, and the options of a section that appears twice are put
-together; what is left is written in one way, and its SHA-1 names the unit. Pure; must not know what
-any option means. Invariant: reading what `text` returns gives an equal `UnitFile`, for all that
-`check` lets pass.
+Comments and blank lines are dropped, and repeated sections merged; the SHA-1 of the canonical text
+identifies the unit. Pure; must not know what any option means. Invariant: for every file that
+passes `check`, parsing its `text` gives an equal `UnitFile`.
 """
 
 from __future__ import annotations
@@ -18,17 +17,17 @@ from typing import Final, NamedTuple
 from kvraft.errors import CallerError
 from kvraft.lib.quoting import quote
 
-MAX_LINE_BYTES: Final = 2048  # systemd's own limit, which other fleets refuse by
+MAX_LINE_BYTES: Final = 2048  # systemd's limit, which other fleet implementations enforce
 SPACE: Final = (
     "\t\n\v\f\r \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
     "\u2028\u2029\u202f\u205f\u3000"
 )
-"""What Go counts as blank; Python has four more, which would change a hash."""
+"""Go's whitespace; Python has four more characters, which would change a hash."""
 _SECTION_OR_COMMENT: Final = re.compile(r"[\[#;]")
 
 
 class UnitFileError(CallerError):
-    """The text is no unit file; says why in the words of fleetctl."""
+    """A unit file is malformed; the message is fleetctl's."""
 
     def __init__(self, reason: str, line: int) -> None:
         super().__init__(reason)
@@ -86,7 +85,7 @@ def parse(text: str) -> UnitFile:
 
 
 def check(file: UnitFile) -> None:
-    """Raises UnitFileError for options that would not be read again as they are written."""
+    """Raise UnitFileError for options that would not survive writing and parsing."""
     for number, option in enumerate(file.options, 1):
         if parse(UnitFile((option,)).text).options != (option,):
             what = f"{option.name}={option.value}"
@@ -94,7 +93,7 @@ def check(file: UnitFile) -> None:
 
 
 class _Reader:
-    """Walks through the text once."""
+    """A single-pass parser."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -116,7 +115,7 @@ class _Reader:
         return UnitFileError(reason, self._text.count("\n", 0, self._at) + 1)
 
     def _skip_blanks(self, section: str | None) -> int:
-        """Where the next thing begins; what stands before the first section is no part of it."""
+        """Advance to the next token; text before the first section is ignored."""
         if section is None:
             found = _SECTION_OR_COMMENT.search(self._text, self._at)
             self._at = found.start() if found else len(self._text)
@@ -178,7 +177,7 @@ class _Reader:
         return value.strip(SPACE) + ("\n" if value.endswith("\n") else "")
 
     def _check_length(self) -> None:
-        """Where a name or a value begins, the end of the line has to be near."""
+        """Reject a line that is too long from the start of its name or value."""
         end = self._text.find("\n", self._at, self._at + MAX_LINE_BYTES)
         if end < 0:
             end = self._at + MAX_LINE_BYTES

@@ -1,11 +1,11 @@
-"""Boots a host of a lab: disk, programs, cloud-config, units.
+"""Boots a host of a lab: disk, commands, cloud-config, units.
 
     python -m kvraft.tools.lab.boot < host.json
 
-`supervisor.py` starts it, usually as the first process in new namespaces. It sees the disk of the
-real machine, but writes to its own layer above it. Without namespaces all files of the host lie
-below `programs.ROOT`. Once all units answer, or one does not, the process prints a line of JSON.
-Then it only collects orphans.
+`supervisor` starts it, usually as the init process of new namespaces. It sees the real machine's
+disk, but writes to its own overlay. Without namespaces, all files of the host are under
+`programs.ROOT`. Once all units are ready, or one is not, it prints a line of JSON. After that it
+only reaps orphans.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from kvraft.tools.lab import disk, docker, programs, systemctl
 from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORT, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
 
-SETTLE_S: Final = 20.0  # for units of the user, once those of CoreOS answer
+SETTLE_S: Final = 20.0  # for the user's units, once those of CoreOS are ready
 LOG_LINES: Final = 10  # of a failed unit: they usually have the reason
 _DOCUMENT: Final = "/usr/share/oem/cloud-config.yml"
-# Commands that succeed once the service of a unit answers; other units only have to run.
+# Commands that succeed once a unit's service is ready; other units only have to run.
 _READINESS_CHECKS: Final = {
     **dict.fromkeys(("etcd.service", "etcd2.service"), "etcdctl ls /"),
     "fleet.service": "fleetctl list-machines --full --no-legend"
@@ -79,7 +79,7 @@ def environment_of(host: Host) -> dict[str, str]:
 
 
 def start_units() -> None:
-    """Carry out the document, and start enabled units. Raises ProgramFailed."""
+    """Apply the cloud-config, and start enabled units. Raises ProgramFailed."""
     read = ("coreos-cloudinit", "--from-file", ROOT + _DOCUMENT)
     programs.run("systemctl", "daemon-reload")
     if ROOT:  # with --root no commands are run, since they are meant for the real machine
@@ -95,9 +95,9 @@ def start_units() -> None:
 
 
 def wait_for_units() -> list[str]:
-    """Wait until all started units answer; returns those of the user that do not run.
+    """Wait until all started units are ready; return the user's units that do not run.
 
-    Raises ProgramFailed if it is one of CoreOS's own.
+    Raises ProgramFailed if one of CoreOS's own is not ready.
     """
     states = asyncio.run(_states())
     started = sorted(name for name, state in states.items() if state.active != "inactive")

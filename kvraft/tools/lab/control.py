@@ -1,6 +1,6 @@
-"""Sends commands to the supervisor of a lab, through an abstract socket, which ends with the lab.
+"""Sends commands to a lab's supervisor, over an abstract socket that disappears with the lab.
 
-A command and its answer are one line of JSON each. The lab obeys only the user who has started it.
+A request and its response are one line of JSON each. The lab accepts only the user who started it.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ def listener(name: str) -> socket.socket:
 
 
 def request(name: str, command: str, host: str = "") -> dict[str, Any]:
-    """Send a command; returns the answer. Raises NoLab or CallerError.
+    """Send a command, and return the response. Raises NoLab or CallerError.
 
-    Any user may take the name, but another user's answer is not read: with `enter` we would run
-    that user's programs.
+    Any user may take the name, but another user's response is not read: with `enter` we would run
+    that user's commands.
     """
     with socket.socket(socket.AF_UNIX) as connection:
         try:
@@ -60,7 +60,7 @@ def request(name: str, command: str, host: str = "") -> dict[str, Any]:
 
 
 def end(name: str) -> None:
-    """End a lab; returns when all its processes have ended. Raises NoLab."""
+    """Stop a lab, and wait until all its processes have exited. Raises NoLab."""
     supervisor = request(name, "status")["supervisor"]
     with open(f"/proc/{supervisor}/stat", encoding="utf-8") as file:
         parent = file.read().rpartition(")")[2].split()[1]  # which ends last

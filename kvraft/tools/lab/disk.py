@@ -1,8 +1,8 @@
-"""Makes the disk of a lab's host: the real machine's files, below layers with the host's own.
+"""Builds the disk of a lab's host: the real machine's files under overlays with the host's own.
 
-If root has started the lab, one layer covers everything. For ordinary users the kernel allows none
-above a directory with other mounts in it, so the directories below get one each. An ordinary user
-may also not write to directories of other users, so the layers begin with directories of their own.
+If root started the lab, one overlay covers everything. For other users the kernel allows none on a
+directory that contains mounts, so its subdirectories get one each. Such a user also cannot write to
+other users' directories, so the overlays start with directories of their own.
 """
 
 from __future__ import annotations

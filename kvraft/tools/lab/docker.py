@@ -1,7 +1,8 @@
 """`docker` on a lab's host: a stand-in without images, sufficient for the unit files of guides.
 
-A container runs its command if the real machine has the program. Otherwise `image.py` answers over
-HTTP at the container's ports, with the name of the image.
+A container is a plain process with its own network on the host's bridge, and a file in `STATE_DIR`.
+It runs its command if the real machine has it. Otherwise `image` serves the image's name over HTTP
+on the container's ports.
 """
 
 from __future__ import annotations
@@ -38,6 +39,22 @@ _DEFAULT_ADDRESS: Final = IPv4Interface("172.17.0.1/16")  # without flannel
 _OLD_ADDRESS: Final = "172.17.42.1"  # in older guides
 _DEFAULT_MTU: Final = 1500
 _NAME: Final = "docker0"
+
+_TAG: Final = "latest"
+_WEB_PORT: Final = 80
+_STOP_S: Final = 10
+_COLUMNS: Final = ("CONTAINER ID", "IMAGE", "COMMAND", "STATUS", "PORTS", "NAMES")
+_FIELD: Final = re.compile(r"{{\s*\.?([\w.]+)\s*}}")
+# Further flags of `docker run` in guides: with a value, and without.
+_IGNORED: Final = """
+    -a --attach --add-host --cap-add --cap-drop --cgroup-parent --cidfile -c --cpu-shares
+    --cpuset-cpus --device --dns --dns-search --entrypoint --env-file --expose --group-add
+    -h --hostname --ipc -l --label --link --log-driver --log-opt --mac-address -m --memory
+    --memory-swap --net --network --pid --restart --security-opt --shm-size --stop-signal --ulimit
+    -u --user --uts -v --volume --volume-driver --volumes-from -w --workdir""".split()
+_IGNORED_SWITCHES: Final = """
+    --init -i --interactive --oom-kill-disable --privileged -P --publish-all --read-only
+    -t --tty""".split()
 
 
 class Container(NamedTuple):
@@ -116,7 +133,7 @@ def _locked() -> Iterator[None]:
 
 
 def make_bridge() -> None:
-    """Make the host's bridge, with the address that guides use for the host. Raises CableError."""
+    """Create the host's bridge, with the address that guides use. Raises IpCommandError."""
     Bridge(_NAME, str(_DEFAULT_ADDRESS.ip), _DEFAULT_ADDRESS.network.prefixlen, _DEFAULT_MTU).make()
     ip(f"addr add {_OLD_ADDRESS}/32 dev {_NAME}")
 
@@ -129,23 +146,6 @@ def _bridge() -> tuple[Bridge, IPv4Network]:
         mtu = found.mtu
         ip(f"addr replace {own} dev {_NAME}")
     return Bridge(_NAME, str(own.ip), own.network.prefixlen, mtu), own.network
-
-
-_TAG: Final = "latest"
-_WEB_PORT: Final = 80
-_STOP_S: Final = 10
-_COLUMNS: Final = ("CONTAINER ID", "IMAGE", "COMMAND", "STATUS", "PORTS", "NAMES")
-_FIELD: Final = re.compile(r"{{\s*\.?([\w.]+)\s*}}")
-# Further flags of `docker run` in guides: with a value, and without.
-_IGNORED: Final = """
-    -a --attach --add-host --cap-add --cap-drop --cgroup-parent --cidfile -c --cpu-shares
-    --cpuset-cpus --device --dns --dns-search --entrypoint --env-file --expose --group-add
-    -h --hostname --ipc -l --label --link --log-driver --log-opt --mac-address -m --memory
-    --memory-swap --net --network --pid --restart --security-opt --shm-size --stop-signal --ulimit
-    -u --user --uts -v --volume --volume-driver --volumes-from -w --workdir""".split()
-_IGNORED_SWITCHES: Final = """
-    --init -i --interactive --oom-kill-disable --privileged -P --publish-all --read-only
-    -t --tty""".split()
 
 
 def run(words: Sequence[str]) -> int:

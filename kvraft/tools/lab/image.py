@@ -1,4 +1,4 @@
-"""Stands in for the program of an image: answers over HTTP with the image's name.
+"""Stands in for the process of an image: serves the image's name over HTTP.
 
 python -m kvraft.tools.lab.image IMAGE CONTAINER PORT...
 """

@@ -1,8 +1,8 @@
-"""How hosts of a lab are isolated: by namespaces, or where those are not allowed, not at all.
+"""Isolates the hosts of a lab by namespaces or, where those are not allowed, not at all.
 
-With namespaces a host has a network, a disk and processes of its own, and the kernel ends them.
-Without, it has an address, a folder and a search path. Its processes are found by the folder, which
-stands in their environment. Such hosts have no network between containers, and no cable to pull.
+With namespaces a host has its own network, disk and processes, and the kernel cleans them up.
+Without, it has an address, a directory and a search path; its processes are found by the directory
+in their environment. Such hosts have no container network, and cannot be partitioned.
 """
 
 from __future__ import annotations
@@ -19,9 +19,14 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet.process.processes import kill_by_environment
 from kvraft.tools.lab.plan import DISCOVERY_PORT, Host
 
+MAX_SHARED_LABS: Final = 100  # without namespaces, where each needs addresses of its own
+_OWN_NAMESPACES: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
+_AS_ROOT: Final = "--user --map-root-user".split()
+_SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
+
 
 class IpCommandError(CallerError):
-    """`ip` has failed; the text is its own."""
+    """`ip` has failed; the message is its output."""
 
 
 class Bridge(NamedTuple):
@@ -33,7 +38,7 @@ class Bridge(NamedTuple):
     mtu: int = 1500
 
     def make(self) -> None:
-        """Raises CableError."""
+        """Raises IpCommandError."""
         ip(
             f"link add {self.name} type bridge",
             f"addr add {self.address}/{self.prefix_bits} dev {self.name}",
@@ -41,7 +46,7 @@ class Bridge(NamedTuple):
         )
 
     def connect(self, namespace: str, cable: str, address: str) -> None:
-        """Make a namespace of this name, with a cable to the bridge as its default route."""
+        """Create a network namespace, with a veth pair to the bridge as its default route."""
         mtu = f"mtu {self.mtu}"
         ip(
             f"netns add {namespace}",
@@ -63,7 +68,7 @@ def inside(namespace: str) -> list[str]:
 
 
 def ip(*lines: str, namespace: str = "") -> None:
-    """Run commands of `ip`. Raises CableError."""
+    """Run commands of `ip`. Raises IpCommandError."""
     # not `ip -n`: it mounts a /sys of its own, for which hosts of ordinary users lack the right
     words = [*(inside(namespace) if namespace else ()), "ip", "-batch", "-"]
     text = "".join(f"{line}\n" for line in lines)
@@ -72,16 +77,10 @@ def ip(*lines: str, namespace: str = "") -> None:
         raise IpCommandError(f"ip: {done.stderr.strip()}")
 
 
-MAX_SHARED_LABS: Final = 100  # without namespaces, where each needs addresses of its own
-_OWN_NAMESPACES: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
-_AS_ROOT: Final = "--user --map-root-user".split()
-_SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
-
-
 class Isolation(ABC):
     """One kind of isolation."""
 
-    network: str  # the beginning of all addresses
+    network: str  # the prefix of all addresses
     directory: str  # for everything that the lab writes
     is_shared: bool  # whether hosts see each other's files and processes
 
@@ -99,7 +98,7 @@ class Isolation(ABC):
 
     @abstractmethod
     def set_link(self, host: Host, *, connected: bool) -> None:
-        """Pull the cable, or put it back. Raises CallerError."""
+        """Take the host's network link down or up. Raises CallerError."""
 
 
 class Namespaces(Isolation):
@@ -138,7 +137,7 @@ class Loopback(Isolation):
         self.network = network
 
     def prepare(self) -> None:
-        """The folder exists already."""
+        """The directory exists already."""
 
     def connect(self, host: Host) -> list[str]:
         return []

@@ -41,9 +41,12 @@ examples:
 In place of the URL https://discovery.etcd.io/<token> a host gets that of the lab's own service.
 """
 
+_INHERITED: Final = ("PATH", "HOME", "LANG", "TMPDIR")  # not the settings of servers
+_INTERRUPTED: Final = 128 + signal.SIGINT
+
 
 def parse(words: Sequence[str]) -> argparse.Namespace:
-    """Read the words; ends the process as argparse does: 0 after help, 2 for what is wrong."""
+    """Parse the arguments; exits as argparse does: 0 after help, 2 for bad usage."""
     parser = argparse.ArgumentParser(
         prog="kvraft lab",
         description=_DESCRIPTION,
@@ -81,10 +84,6 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         if given.central < 1 or given.workers < 0 or given.central + given.workers > MAX_HOSTS:
             parser.error(f"--central is 1 at least, and there are {MAX_HOSTS} hosts at most")
     return given
-
-
-_INHERITED: Final = ("PATH", "HOME", "LANG", "TMPDIR")  # not the settings of servers
-_INTERRUPTED: Final = 128 + signal.SIGINT
 
 
 def main(words: Sequence[str]) -> NoReturn:
@@ -176,7 +175,7 @@ def _print_warnings(lines: Iterable[str]) -> None:
 
 
 def _new_directory(name: str) -> str:
-    """Make an empty folder, and remove the rest of a killed lab. Raises CallerError."""
+    """Create an empty directory, removing the remains of a killed lab. Raises CallerError."""
     directory = f"{tempfile.gettempdir()}/kvraft-lab-{os.getuid()}-{name}"
     if os.path.isdir(directory) and os.lstat(directory).st_uid == os.getuid():
         isolation.remove(directory)

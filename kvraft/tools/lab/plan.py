@@ -1,12 +1,12 @@
-"""The hosts of a lab and their documents. Pure."""
+"""The hosts of a lab and their cloud-configs. Pure."""
 
 from __future__ import annotations
 
 import re
 from typing import Final, NamedTuple
 
-BOOT_S: Final = 180.0  # until all services of a host answer: seconds, on a busy machine minutes
-POLL_S: Final = 0.2  # how late a change is noticed that is not announced
+BOOT_S: Final = 180.0  # until a host's services are ready: seconds, or minutes under load
+POLL_S: Final = 0.2  # between checks for changes that are not signaled
 DISCOVERY_PORT: Final = 8087
 CLIENT_PORT: Final = 2379
 CLIENT_PORTS: Final = (CLIENT_PORT, 4001)  # the first guides use the second one
@@ -49,7 +49,7 @@ coreos:
 
 
 class Host(NamedTuple):
-    """One host with its document."""
+    """One host with its cloud-config."""
 
     name: str
     address: str

@@ -1,8 +1,9 @@
 """Forwards ports of the real machine to those of a host.
 
-`main.py` opens the port outside of the lab, and a socket stays in the network where it was opened;
-the supervisor connects to the host from the lab's network. Clients connect to the addresses that
-members report; outside, these may belong to other machines, so forwarded ports replace them.
+`main` opens the port outside the lab, and a socket stays in the network where it was opened; the
+supervisor connects to the host from the lab's network. Clients connect to the addresses that
+members advertise; outside, those may belong to other machines, so they are replaced by the
+forwarded ports.
 """
 
 from __future__ import annotations
@@ -75,36 +76,36 @@ async def _connect(
 
 
 class _Requests:
-    """Finds requests for addresses in a connection, and changes their answers."""
+    """Detects requests for member URLs on a connection, and rewrites their responses."""
 
     def __init__(self, urls: Mapping[bytes, bytes]) -> None:
         self._urls = urls
         self._parser = httptools.HttpRequestParser(self) if urls else None
         self._url = b""
-        self._response: bytes | None = None  # the received part of an answer that has to be changed
+        self._response: bytes | None = None  # the part received so far of a response to rewrite
 
     def on_url(self, url: bytes) -> None:
         """Called by the parser."""
         self._url += url
 
     def on_message_complete(self) -> None:
-        """Called by the parser. A client waits for the answer before it sends more."""
+        """Called by the parser. A client waits for the response before it sends more."""
         assert self._parser is not None
         if self._url.partition(b"?")[0] in _ADDRESSES and self._parser.get_method() == b"GET":
             self._response = b""
         self._url = b""
 
     def observe_request(self, data: bytes) -> bytes:
-        """Parse a part of a request, and pass it on unchanged."""
+        """Parse a part of a request, and return it unchanged."""
         if self._parser is not None:
             try:
                 self._parser.feed_data(data)
             except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-                self._parser = None  # the member will refuse the request
+                self._parser = None  # the member will reject the request
         return data
 
     def response(self, data: bytes) -> bytes:
-        """The part of the answers that can be passed on now."""
+        """Return the part of the responses that can be forwarded now."""
         if self._response is None:
             return data
         self._response += data

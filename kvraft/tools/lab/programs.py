@@ -1,6 +1,6 @@
-"""The programs that guides expect on a host, and how they are run.
+"""The commands that guides expect on a host, and helpers that run them.
 
-All files of a host without a disk of its own lie below `ROOT`, which a variable tells to programs.
+All files of a host without its own disk are under `ROOT`, which commands read from a variable.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import kvraft
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import model
 
-SSH_S: Final = 10.0  # for a connection, and for its request: each takes no time between neighbours
+SSH_S: Final = 10.0  # for a connection, and for its request: both are instant in a lab
 ROOT_VARIABLE: Final = model.LAB_VARIABLE
 ROOT: Final = os.environ.get(ROOT_VARIABLE, "")
 BIN_DIR: Final = "/usr/bin"

@@ -16,7 +16,7 @@ from typing import Final
 
 from kvraft.tools.lab.programs import LAB, ROOT, SSH_S
 
-# The socket of the supervisor. Folders of hosts without a disk of their own lie beside it.
+# The supervisor's socket. The directories of hosts without their own disk are beside it.
 SOCKET: Final = f"{ROOT}/../../ssh" if ROOT else f"{LAB}/ssh"
 _PORT: Final = 22
 _OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:p:Q:R:S:W:w:"

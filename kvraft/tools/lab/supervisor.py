@@ -1,11 +1,11 @@
-"""The supervisor of a lab: a process that runs its network, its discovery service and its hosts.
+"""The supervisor of a lab: a process that runs its network, discovery service and hosts.
 
     python -m kvraft.tools.lab.supervisor <plan.json
 
-When it ends for any reason, the rest of the lab ends, too. In namespaces the kernel does that.
-Without them there are two processes, and each removes the lab when the other one ends. Until the
-lab is ready, the supervisor prints empty objects of JSON, and ends when their reader has gone. Then
-it takes the commands of `kvraft lab`.
+When it exits for any reason, so does the rest of the lab. In namespaces the kernel ensures that.
+Without them there are two processes, and each removes the lab when the other exits. Until the lab
+is ready, the supervisor prints empty JSON objects, and exits if their reader has gone. Then it
+serves the commands of `kvraft lab`.
 """
 
 from __future__ import annotations
@@ -41,6 +41,8 @@ _TERMINAL: Final = (
     f"import os, pty, sys;sys.exit(os.waitstatus_to_exitcode(pty.spawn({programs.SHELL!r})))"
 )
 
+_HOSTS_DIR: Final = "hosts"  # in the lab's directory, with their disks
+
 
 class RunningHost(NamedTuple):
     """A host that is on: its name, its first process, and its root as in `nsenter_command`."""
@@ -51,7 +53,7 @@ class RunningHost(NamedTuple):
 
 
 class SshServer:
-    """Listens at a socket in the file system, which only the hosts see."""
+    """Runs the commands of `ssh` on hosts; listens on a unix socket that only the hosts see."""
 
     def __init__(self, path: str, find: Callable[[str], RunningHost | None]) -> None:
         """`find` gives the host with an address or a name, if it is on."""
@@ -116,11 +118,8 @@ class SshServer:
         )
 
 
-_HOSTS_DIR: Final = "hosts"  # in the lab's folder, with their disks
-
-
 class HostProcess:
-    """One host, as the supervisor controls it."""
+    """The init process of one host, as the supervisor controls it."""
 
     def __init__(self, host: Host, url: str, isolation: Isolation) -> None:
         self.host = host
@@ -146,7 +145,7 @@ class HostProcess:
         return next(iter(descendants(process.pid)), process.pid)
 
     async def power_on(self) -> str:
-        """Boot the host; returns "" once all units answer, or the problem."""
+        """Boot the host; return "" once all units are ready, or the error."""
         if self._boot != "off":
             return f"{self.host.name} is on"
         self._boot = "starting"
@@ -185,7 +184,7 @@ class HostProcess:
         self._process, self._boot, self._is_cut = None, "off", False
 
     def set_link(self, *, connected: bool) -> None:
-        """Pull the network cable, or put it back. Raises CallerError."""
+        """Take the network link down or up. Raises CallerError."""
         self._isolation.set_link(self.host, connected=connected)
         self._is_cut = not connected
 
@@ -201,7 +200,7 @@ class Supervisor:
         self.ended = asyncio.Event()
 
     async def boot(self) -> str:
-        """Switch on all hosts, those with the store first; returns "" or a problem."""
+        """Power on all hosts, the store's members first; return "" or an error."""
         central = [each for each in self._machines.values() if each.host.is_central]
         workers = [each for each in self._machines.values() if not each.host.is_central]
         starting = [asyncio.create_task(each.power_on()) for each in central]
@@ -216,7 +215,7 @@ class Supervisor:
         return ""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Carry out one command, if it comes from the lab's user."""
+        """Execute one command, if it comes from the lab's user."""
         command = ""
         if control.peer(writer.get_extra_info("socket"))[1] == os.getuid():
             command, name = json.loads(await reader.readline())
@@ -344,7 +343,7 @@ def _log_to(path: str) -> None:
 
 
 def _get(url: str) -> str:
-    """Read a URL of a service that may still be starting. Raises Unreachable or Broken."""
+    """Read a URL of a service that may still be starting; retries until BOOT_S has passed."""
     deadline_s = time.monotonic() + BOOT_S
     while True:
         try:

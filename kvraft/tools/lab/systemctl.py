@@ -1,6 +1,7 @@
-"""`systemctl` on a lab's host, with the commands of guides and cloud-configs.
+"""`systemctl` on a lab's host, with the commands that guides and cloud-configs use.
 
-Units run like those of a fleet without systemd. Their files have the same paths as with systemd.
+Units run on fleet's process backend. Their files have the same paths as with systemd; the units of
+CoreOS are built in.
 """
 
 from __future__ import annotations
@@ -36,9 +37,36 @@ _FAILED: Final = 1
 _INACTIVE: Final = 3
 _UNKNOWN: Final = 5
 
+UNIT_DIRS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in ("etc", "run"))
+"""Of two files with one name the first counts."""
+WANTED: Final = f"{UNIT_DIRS[0]}/multi-user.target.wants"
+_MASKED: Final = "/dev/null"
+_RESTART: Final = "Restart=always\nRestartSec=3\n"
+_ETCD: Final = (
+    f"[Service]\nEnvironment=ETCD_DATA_DIR={ROOT}/var/lib/etcd2 ETCD_NAME=%m\n"
+    f"ExecStart=/usr/bin/etcd2\n{_RESTART}"
+)
+# Documents set up and restart these units, but in a lab they have nothing to do.
+_IDLE: Final = """
+    docker.service early-docker.service locksmithd.service sshd.service systemd-networkd.service
+    systemd-timesyncd.service update-engine.service""".split()
+# The units of CoreOS; a cloud-config adds settings and starts them.
+BUILT_IN: Final = {
+    **dict.fromkeys(("etcd.service", "etcd2.service"), _ETCD),  # the first guides use etcd.service
+    **dict.fromkeys(_IDLE, "[Service]\nExecStart=/bin/sleep infinity\n"),
+    "fleet.service": f"[Service]\nExecStart=/usr/bin/fleetd -unit-backend=process "
+    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB}/fleet.sock\n{_RESTART}",
+    "flanneld.service": "[Service]\nEnvironmentFile=-/run/flannel/options.env\n"
+    f"ExecStart=/usr/bin/flanneld\n{_RESTART}",
+    "confd.service": "[Service]\n"
+    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n{_RESTART}",
+}
+if ROOT:  # flanneld must not change the network of the real machine
+    BUILT_IN["flanneld.service"] = f"[Service]\nExecStart=/bin/sleep infinity\n{_RESTART}"
+
 
 class SystemctlError(CallerError):
-    """A command cannot be carried out; `code` is the exit status."""
+    """A command has failed; `code` is the exit status."""
 
     def __init__(self, text: str, code: int = _FAILED) -> None:
         super().__init__(text)
@@ -78,7 +106,7 @@ class Manager:
         }
 
     async def reload(self) -> None:
-        """Read all unit files again; running units go on unchanged."""
+        """Reread all unit files; running units are not affected."""
         for name in sorted(known_units()):
             with suppress(KvraftError):  # starting the unit reports the error
                 await self._load(name)
@@ -195,7 +223,7 @@ async def list_units() -> None:
 
 
 async def run(words: list[str]) -> int:
-    """Carry out a command line without its options; returns the exit status."""
+    """Execute a command line without its options; return the exit status."""
     manager = Manager(open_backend(), UNITS)
     if words == ["daemon-reload"]:
         await manager.reload()
@@ -232,34 +260,6 @@ def main() -> None:
 
 if __name__ == "__main__":
     main()
-
-
-UNIT_DIRS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in ("etc", "run"))
-"""Of two files with one name the first counts."""
-WANTED: Final = f"{UNIT_DIRS[0]}/multi-user.target.wants"
-_MASKED: Final = "/dev/null"
-_RESTART: Final = "Restart=always\nRestartSec=3\n"
-_ETCD: Final = (
-    f"[Service]\nEnvironment=ETCD_DATA_DIR={ROOT}/var/lib/etcd2 ETCD_NAME=%m\n"
-    f"ExecStart=/usr/bin/etcd2\n{_RESTART}"
-)
-# Documents set up and restart these units, but in a lab they have nothing to do.
-_IDLE: Final = """
-    docker.service early-docker.service locksmithd.service sshd.service systemd-networkd.service
-    systemd-timesyncd.service update-engine.service""".split()
-# The units of CoreOS; a cloud-config adds settings and starts them.
-BUILT_IN: Final = {
-    **dict.fromkeys(("etcd.service", "etcd2.service"), _ETCD),  # the first guides use etcd.service
-    **dict.fromkeys(_IDLE, "[Service]\nExecStart=/bin/sleep infinity\n"),
-    "fleet.service": f"[Service]\nExecStart=/usr/bin/fleetd -unit-backend=process "
-    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB}/fleet.sock\n{_RESTART}",
-    "flanneld.service": "[Service]\nEnvironmentFile=-/run/flannel/options.env\n"
-    f"ExecStart=/usr/bin/flanneld\n{_RESTART}",
-    "confd.service": "[Service]\n"
-    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n{_RESTART}",
-}
-if ROOT:  # flanneld must not change the network of the real machine
-    BUILT_IN["flanneld.service"] = f"[Service]\nExecStart=/bin/sleep infinity\n{_RESTART}"
 
 
 def known_units() -> set[str]:

@@ -11,9 +11,11 @@ from dataclasses import replace
 
 from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit, UnitState
+from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.scheduler import Schedule
 from kvraft.layers.fleet.unit_file import parse
 
+KEYS = Keys()
 NOTHING = parse("[Service]\nExecStart=/bin/true\n")
 WANTED = {"inactive": DesiredState.INACTIVE, "loaded": DesiredState.LOADED, "unknown": None}
 
@@ -82,3 +84,9 @@ def apply_plan(fleet, tasks):
         target = task.machine if isinstance(task, Schedule) else ""
         units[task.unit] = replace(unit, target=target)
     return replace(fleet, units=units)
+
+
+def write_script(path, text):
+    """Write an executable stand-in for a command."""
+    path.write_text(text)
+    path.chmod(0o755)

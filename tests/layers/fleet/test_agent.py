@@ -7,15 +7,13 @@ import pytest_asyncio
 
 from jepsen_like.sim.layers.fakes import Host, unit, until
 from kvraft.client.model import KeyNode, Resync, WatchEvent
-from kvraft.layers.fleet import records
 from kvraft.layers.fleet.agent import TrustedRegistry
 from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
-from tests.layers.fleet.fleets import read_fleet
+from tests.layers.fleet.fleets import KEYS, read_fleet
 
-VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
-KEYS = records.Keys()
+pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 A = "a.service on m1"
 
 
@@ -23,7 +21,7 @@ def fleet(registry, *units, replaces=""):
     return Fleet(read_fleet("\n".join(units)).units, registry=registry, replaces=replaces)
 
 
-def test_only_the_registry_that_gave_the_units_takes_them_away(tmp_path):
+async def test_only_the_registry_that_gave_the_units_takes_them_away(tmp_path):
     path = f"{tmp_path}/units/.registry"
     there = ("a.service", "b.service")
     assert not TrustedRegistry(path).orphans(fleet(""), there), "no registry has an id yet"
@@ -43,7 +41,7 @@ def test_only_the_registry_that_gave_the_units_takes_them_away(tmp_path):
     )
 
 
-def test_an_id_counts_until_the_registry_is_emptied_or_set_back():
+async def test_an_id_counts_until_the_registry_is_emptied_or_set_back():
     def node(key, value, index):
         return KeyNode(key, value, value is None, index, index)
 
@@ -72,7 +70,6 @@ async def hosts(store):
         await host.kill()
 
 
-@VIRTUAL
 async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwise(
     store, hosts, caplog
 ):
@@ -102,7 +99,6 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
     await until(lambda: sorted(sum((host.backend.running for host in hosts), [])) == names[:2])
 
 
-@VIRTUAL
 async def test_a_unit_whose_content_is_lost_runs_on(store, hosts):
     registry = Registry(store, KEYS)
     await registry.submit("a.service", unit(), DesiredState.LAUNCHED)

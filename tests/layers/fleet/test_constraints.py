@@ -3,6 +3,9 @@
 import pytest
 
 from kvraft.layers.fleet.constraints import local_units, rejection_reasons
+from kvraft.layers.fleet.requirements import Glob, Requirements, check, read
+from kvraft.layers.fleet.requirements import unknown_options as unknown
+from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.fleets import read_fleet
 
 
@@ -125,3 +128,58 @@ def test_what_a_machine_has_to_run(units, local):
     fleet = read_fleet(f"machine m1 r=a drain=yes \n machine m2 \n {units}")
     found = [unit.name.removesuffix(".service") for unit in local_units(fleet, "m1")]
     assert found == local.split()
+
+
+# --- The section [X-Fleet]: what is read, and what contradicts itself -----------------------------
+
+
+def unit(*lines):
+    return parse("[X-Fleet]\n" + "\n".join(lines))
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ([], Requirements()),
+        (["MachineID=a", "MachineID=b"], Requirements(machine_id="a")),
+        (["X-ConditionMachineBootID=b", "MachineID=a"], Requirements(machine_id="a")),
+        (
+            ["MachineOf=%p.socket", "MachineOf=b.service"],
+            Requirements(peers=("a.socket", "b.service")),
+        ),
+        (["X-ConditionMachineOf=%n"], Requirements(peers=("a@1.service",))),
+        (
+            ["Conflicts=a@*.service b*", "X-Conflicts=%N"],
+            Requirements(conflicts=(Glob("a@*.service"), Glob("b*"), Glob("a@1"))),
+        ),
+        (["Avoid=%p@*"], Requirements(avoids=(Glob("a@*"),))),
+        (["Replaces=a@%i*"], Requirements(replaces=(Glob("a@1*"),))),
+        (["Global=yes"], Requirements(is_global=True)),
+        (["Global=true", "Global=no"], Requirements()),
+        (["MachineMetadata=disk=ssd"], Requirements(metadata={"disk": frozenset({"ssd"})})),
+        (
+            ['MachineMetadata="region=us" "region=eu" "disk=ssd"'],
+            Requirements(metadata={"region": frozenset({"us", "eu"}), "disk": frozenset({"ssd"})}),
+        ),
+        (["MachineMetadata=a=b=c", "MachineMetadata==b", "MachineMetadata=a="], Requirements()),
+    ],
+)
+def test_requirements(lines, expected):
+    assert read(unit(*lines), "a@1.service") == expected
+
+
+def test_requirements_that_go_together():
+    check(unit("Global=true", "Conflicts=a*", "MachineMetadata=a=b"))
+    check(unit("MachineOf=b.service", "Conflicts=a*"))
+
+
+def test_unknown_options():
+    assert unknown(unit("Foo=1", "MachineOf=a", "X-Conflicts=b", "Foo=2", "global=true")) == [
+        "Foo",
+        "global",
+    ]
+
+
+def test_a_pattern_without_an_end_fits_nothing():
+    assert not Glob("[a").matches("[a")
+    assert Glob("a?[^b]").matches("abc")

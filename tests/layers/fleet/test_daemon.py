@@ -18,10 +18,10 @@ from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import Fault
 from kvraft.testing.virtual import now
+from tests.layers.fleet.fleets import KEYS
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
-KEYS = records.Keys()
 TTL = 30
 BOUND = parse("[Unit]\nBindsTo=web.service\n[Service]\nExecStart=/bin/true\n")
 
@@ -39,6 +39,10 @@ class World:
         await self.registry.submit(name, file or unit(), desired)
         if host is not None:
             await self.registry.schedule(name, host.name)
+
+    async def run(self, host, name):
+        await self.give(host, name)
+        await until(lambda: name in host.backend.running)
 
     async def move(self, name, source, target):
         await self.registry.unschedule(name, source.name)
@@ -114,8 +118,7 @@ async def test_units_that_need_each_other_are_all_loaded_before_one_is_started(w
 
 
 async def test_new_content_replaces_the_old(world, one):
-    await world.give(one, "a.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "a.service")
     file = unit("Conflicts=b*")
     await world.registry.submit("a.service", file, DesiredState.LAUNCHED)
     await until(lambda: one.backend.files.get("a.service") == file and one.backend.running)
@@ -139,8 +142,7 @@ async def test_a_bad_unit_does_not_affect_others(world, one, caplog):
 
 
 async def test_other_units_do_not_wait_for_one_that_ends_slowly(world, one):
-    await world.give(one, "slow.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "slow.service")
     one.backend.slow_s["slow.service"] = 15
     await world.registry.destroy("slow.service")
     await asyncio.sleep(1)
@@ -284,8 +286,7 @@ async def test_a_machine_that_leaves_has_its_units_until_they_have_ended(world, 
 
 async def test_a_machine_that_leaves_is_heard_until_its_units_have_ended(world, one):
     """Even if the store does not answer at first: else they would be started elsewhere."""
-    await world.give(one, "slow.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "slow.service")
     one.backend.slow_s["slow.service"] = 2 * TTL
     calls = len(world.store.calls)
     world.store.faults = dict.fromkeys(range(calls, calls + 4), Fault.LOST)
@@ -300,8 +301,7 @@ async def test_a_machine_that_leaves_is_heard_until_its_units_have_ended(world, 
 
 
 async def test_a_unit_begins_only_when_it_has_ended_elsewhere(world, one, two):
-    await world.give(one, "a.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "a.service")
     one.backend.slow_s["a.service"] = 20
     await world.move("a.service", one, two)
     await until(lambda: "load a.service" in two.backend.calls)
@@ -319,16 +319,14 @@ async def test_a_unit_begins_only_when_it_has_ended_elsewhere(world, one, two):
 
 
 async def test_a_unit_whose_machine_is_lost_waits_no_longer_than_its_key_lives(world, one, two):
-    await world.give(one, "a.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "a.service")
     await one.kill()
     await world.move("a.service", one, two)
     await until(lambda: two.backend.running == ["a.service"], within_s=TTL + 3)
 
 
 async def test_a_unit_begins_only_when_its_rival_has_ended_here(world, one):
-    await world.give(one, "old.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "old.service")
     one.backend.slow_s["old.service"] = 10
     await world.registry.unschedule("old.service", "m1")
     await world.give(one, "new.service", unit("Conflicts=old*"))
@@ -338,8 +336,7 @@ async def test_a_unit_begins_only_when_its_rival_has_ended_here(world, one):
 
 
 async def test_a_machine_still_has_a_unit_that_was_ending_when_fleetd_was_killed(world, one, two):
-    await world.give(one, "a.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "a.service")
     one.backend.slow_s["a.service"] = 20
     await world.move("a.service", one, two)
     await until(lambda: not one.backend.running)
@@ -352,8 +349,7 @@ async def test_a_machine_still_has_a_unit_that_was_ending_when_fleetd_was_killed
 
 
 async def test_a_machine_that_leaves_does_not_wait_for_a_store_that_is_away(world, one):
-    await world.give(one, "a.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "a.service")
     one.link.cut = True
     began_s = now()
     await one.stop()
@@ -371,8 +367,7 @@ async def test_after_a_reboot_all_is_started_again(world, one):
 
 
 async def test_a_unit_that_was_ending_before_a_reboot_does_not_end_after_it(world, one):
-    await world.give(one, "a.service")
-    await until(lambda: one.backend.running)
+    await world.run(one, "a.service")
     one.backend.slow_s["a.service"] = 10
     await one.backend.stop("a.service")
     await one.kill()

@@ -6,21 +6,21 @@ import math
 import pytest
 import pytest_asyncio
 
-from jepsen_like.sim.layers.fakes import Link
+from jepsen_like.sim.layers.fakes import Host, Link, unit
 from kvraft.client.errors import Unauthorized
-from kvraft.layers.fleet import records
+from kvraft.layers.fleet import engine, records
 from kvraft.layers.fleet.engine import Engine
 from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import DesiredState, Machine
+from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.virtual import now
+from tests.layers.fleet.fleets import KEYS, NOTHING
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
-KEYS = records.Keys()
-FILE = parse("[Service]\nExecStart=/bin/true\n")
 LEASE_S = 10
 
 
@@ -40,7 +40,7 @@ class Site:
 
     async def submit(self, *names):
         for name in names:
-            await self.registry.submit(name, FILE, DesiredState.LAUNCHED)
+            await self.registry.submit(name, NOTHING, DesiredState.LAUNCHED)
 
     def start(self, name, lost=None, uptime_s=lambda: math.inf):
         link = self.links[name] = Link(self.store)
@@ -62,6 +62,10 @@ class Site:
         self.links[name].cut = True
         self.tasks[name].cancel()
         await asyncio.wait((self.tasks.pop(name),))
+
+    async def place_two_units(self, machines):
+        await self.submit("1.service", "2.service")
+        await self.placed(("1.service", "2.service"), machines)
 
     def leaders(self):
         return [name for name, engine in self.engines.items() if engine.leads]
@@ -126,7 +130,8 @@ async def test_another_engine_takes_over(site):
         (leader,) = site.leaders()
         began_s = now()
         if end == "stop":
-            await site.engines[leader].stop()
+            site.tasks[leader].cancel()
+            await asyncio.wait((site.tasks.pop(leader),))
         elif end == "kill":
             await site.kill(leader)
         else:
@@ -166,8 +171,7 @@ async def test_in_a_fleet_of_newer_engines_this_one_is_idle(site):
 async def test_a_store_that_is_away_changes_nothing(site):
     site.add_machines("a", "b", ttl=30)
     engines = [site.start("a"), site.start("b")]
-    await site.submit("1.service", "2.service")
-    await site.placed(("1.service", "2.service"), "ab")
+    await site.place_two_units("ab")
     before = site.targets()
     site.store.down = True
     await asyncio.sleep(120)
@@ -190,8 +194,7 @@ async def test_an_engine_that_was_not_heard_itself_waits_for_the_others(site):
     site.add_machines("b", ttl=30)
     heard_since_s = now()
     site.start("x", LostMachines(ttl_s=30), lambda: now() - heard_since_s)
-    await site.submit("1.service", "2.service")
-    await site.placed(("1.service", "2.service"), "ab")
+    await site.place_two_units("ab")
     heard_since_s = now() + 28
     await asyncio.sleep(42)
     assert set(site.targets().values()) == {"a", "b"}
@@ -209,7 +212,7 @@ async def test_contents_go_when_no_unit_has_them_any_more(site):
     await site.registry.destroy("1.service")
     await site.registry.destroy("3.service")
     await asyncio.sleep(20)
-    assert site.store.keys(f"{KEYS.root}/unit") == [KEYS.content(FILE.hash)]
+    assert site.store.keys(f"{KEYS.root}/unit") == [KEYS.content(NOTHING.hash)]
 
 
 async def test_one_refused_task_does_not_stop_the_others(site, caplog):
@@ -236,8 +239,7 @@ async def test_units_of_a_silent_machine_wait_also_for_a_new_leader(site, caplog
     site.add_machines("b", ttl=30)
     for name in "xy":
         site.start(name, LostMachines(ttl_s=30, move_after_s=120))
-    await site.submit("1.service", "2.service")
-    await site.placed(("1.service", "2.service"), "ab")
+    await site.place_two_units("ab")
     began_s = now()
     await asyncio.sleep(70)
     (leader,) = site.leaders()
@@ -252,8 +254,7 @@ async def test_units_of_a_silent_machine_wait_also_for_a_new_leader(site, caplog
 async def test_units_of_a_machine_that_has_left_move_at_once(site):
     site.add_machines("a", "b")
     site.start("x", LostMachines(move_after_s=120))
-    await site.submit("1.service", "2.service")
-    await site.placed(("1.service", "2.service"), "ab")
+    await site.place_two_units("ab")
     began_s = now()
     await site.store.delete(KEYS.machine("b"))
     assert await site.placed(("1.service", "2.service"), "a") - began_s < 1
@@ -262,11 +263,37 @@ async def test_units_of_a_machine_that_has_left_move_at_once(site):
 async def test_a_unit_that_never_starts_holds_up_a_drained_machine_for_a_while_only(site):
     site.add_machines("a")
     site.start("a")
-    await site.submit("1.service", "2.service")
-    await site.placed(["1.service", "2.service"], "a")
+    await site.place_two_units("a")
     began_s = now()
     site.add_machines("b")
     await site.registry.set_metadata("a", "drain", "yes")
     await asyncio.sleep(60)
     assert site.targets() == {"1.service": "b", "2.service": "a"}
     assert 90 <= await site.placed(["1.service", "2.service"], "b") - began_s < 100
+
+
+# --- A fleet at rest leaves the store alone -------------------------------------------------------
+
+
+MACHINES = 12
+UNITS = 170
+REQUESTS_PER_S = 5
+LOOK_S = 300  # longer than any entry goes without a refresh
+
+
+async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatch):
+    monkeypatch.setattr(engine, "MAX_UNITS_PLANNED_INLINE", UNITS)  # threads know no virtual time
+    hosts = [Host(store, f"m{number}") for number in range(MACHINES)]
+    for host in hosts:
+        host.start()
+    registry = Registry(store, Keys())
+    for number in range(UNITS):
+        await registry.submit(f"u{number}.service", unit(), DesiredState.LAUNCHED)
+    await asyncio.sleep(20)
+    assert sum(len(host.backend.running) for host in hosts) == UNITS
+    before, events = len(store.calls), len(store.events)
+    await asyncio.sleep(LOOK_S)
+    assert len(store.calls) - before <= REQUESTS_PER_S * LOOK_S
+    assert len(store.events) == events, "refreshes wake no watcher"
+    for host in hosts:
+        await host.kill()

@@ -8,7 +8,7 @@ from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats, heartbeat_inte
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from kvraft.testing.virtual import now
 
-VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
+pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 TTL = 30
 
 
@@ -23,7 +23,6 @@ async def keep_for(heartbeats, desired, seconds):
         await asyncio.sleep(1)
 
 
-@VIRTUAL
 async def test_an_entry_that_stays_the_same_is_refreshed_when_it_is_due(store, heartbeats):
     await keep_for(heartbeats, {"/a": Heartbeat("1")}, 100)
     assert store.calls == ["set /a", *["refresh /a"] * 4]
@@ -36,7 +35,6 @@ async def test_an_entry_that_stays_the_same_is_refreshed_when_it_is_due(store, h
     assert len(store.calls) == 7
 
 
-@VIRTUAL
 async def test_an_entry_that_was_lost_is_put_again(store, heartbeats):
     await heartbeats.keep({"/a": Heartbeat("1")})
     store.down = True
@@ -47,7 +45,6 @@ async def test_an_entry_that_was_lost_is_put_again(store, heartbeats):
     assert store.keys() == ["/a"]
 
 
-@VIRTUAL
 async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
     desired = {"/own": Heartbeat("1"), "/shared": Heartbeat("1", shared=True)}
     await heartbeats.keep(desired)
@@ -60,14 +57,12 @@ async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
     assert store.keys() == ["/shared"]
 
 
-@VIRTUAL
 async def test_a_refresh_whose_answer_was_lost_is_known_again(store, heartbeats):
     store.faults = {1: Fault.UNANSWERED}
     await keep_for(heartbeats, {"/a": Heartbeat("1", shared=True)}, 60)
     assert store.calls == ["set /a", "refresh /a", "refresh /a", "swap /a", "refresh /a"]
 
 
-@VIRTUAL
 async def test_a_store_that_is_away_is_asked_once_a_round(store, heartbeats):
     store.down = True
     desired = {f"/{number}": Heartbeat("1") for number in range(100)}
@@ -80,7 +75,6 @@ async def test_a_store_that_is_away_is_asked_once_a_round(store, heartbeats):
     assert len(store.keys()) == 100
 
 
-@VIRTUAL
 async def test_a_key_that_was_found_is_removed_unless_it_is_wanted(store, heartbeats):
     for key in ("/ours", "/wanted", "/as-told", "/theirs"):
         store.put("set", key, "1", None)
@@ -89,7 +83,6 @@ async def test_a_key_that_was_found_is_removed_unless_it_is_wanted(store, heartb
     assert store.keys() == ["/theirs", "/wanted"]
 
 
-@VIRTUAL
 async def test_an_unanswered_write_is_made_again():
     for fault in Fault:
         store = FakeKeys({0: fault})
@@ -99,5 +92,5 @@ async def test_an_unanswered_write_is_made_again():
         assert store.nodes["/a"].value == "1", fault
 
 
-def test_intervals_leave_time_for_a_second_try():
+async def test_intervals_leave_time_for_a_second_try():
     assert [heartbeat_interval_s(ttl) for ttl in (2, 10, 30)] == [1, 5, 24]

@@ -9,13 +9,10 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.live_fleet import IDLE_PROBE_S, LiveFleet
 from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S
+from tests.layers.fleet.fleets import KEYS, NOTHING
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
-
-KEYS = records.Keys()
-FILE = parse("[Service]\nExecStart=/bin/true\n")
 
 
 @pytest_asyncio.fixture
@@ -32,7 +29,7 @@ async def test_a_waiter_sees_the_change(store, live):
     await live.wait_for_index(0)
     assert live.connected
     assert not live.fleet().units
-    index = await Registry(store, KEYS).submit("a.service", FILE, DesiredState.LOADED)
+    index = await Registry(store, KEYS).submit("a.service", NOTHING, DesiredState.LOADED)
     await live.wait_for_index(index)
     assert live.fleet().units["a.service"].desired == DesiredState.LOADED
 

@@ -18,7 +18,7 @@ from kvraft.layers.fleet.machine import (
 from kvraft.layers.fleet.model import Machine
 from kvraft.testing.virtual import now
 
-VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
+pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 KEY = "/machines/m1/object"
 ROUTES = """\
 Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT
@@ -28,7 +28,7 @@ eth0 00000000 0100A8C0 0003 0 0 100 00000000 0 0 0
 """
 
 
-def test_the_id_is_that_of_the_machine_or_given(tmp_path, monkeypatch):
+async def test_the_id_is_that_of_the_machine_or_given(tmp_path, monkeypatch):
     file = tmp_path / "machine-id"
     monkeypatch.setattr(machine, "ID_FILE", str(file))
     assert local_id("m1") == "m1"
@@ -43,7 +43,7 @@ def test_the_id_is_that_of_the_machine_or_given(tmp_path, monkeypatch):
         local_id("a/b")
 
 
-def test_the_address_is_that_of_the_best_default_route():
+async def test_the_address_is_that_of_the_best_default_route():
     assert default_device(ROUTES) == "eth0"
     assert default_device(ROUTES.splitlines()[0]) == ""
 
@@ -59,7 +59,6 @@ async def registered(store, describe=lambda: Machine("m1")):
     await registration.leave()
 
 
-@VIRTUAL
 async def test_a_key_of_an_earlier_daemon_is_taken_over_at_once(store):
     store.put("set", KEY, "old", 30)
     registration = Registration(store, KEY, 30, lambda: Machine("m1"), clock=now)
@@ -78,7 +77,6 @@ async def test_a_key_of_an_earlier_daemon_is_taken_over_at_once(store):
     assert store.keys() == []
 
 
-@VIRTUAL
 async def test_a_lost_key_is_put_again_when_the_store_is_back(store):
     async with registered(store) as registration:
         store.down = True
@@ -92,7 +90,6 @@ async def test_a_lost_key_is_put_again_when_the_store_is_back(store):
     assert store.keys() == []
 
 
-@VIRTUAL
 async def test_an_outage_in_which_a_key_can_end_is_noticed(store):
     """Another machine may have refreshed its key a third of the TTL before."""
     async with registered(store) as registration:
@@ -108,7 +105,6 @@ async def test_an_outage_in_which_a_key_can_end_is_noticed(store):
             assert registration.uptime_s() > 45, phase_s
 
 
-@VIRTUAL
 async def test_the_time_since_the_last_refresh_does_not_count(store):
     """The store may have gone right after it, and with it the news that others are there."""
     async with registered(store) as registration:
@@ -117,7 +113,6 @@ async def test_the_time_since_the_last_refresh_does_not_count(store):
         assert registration.uptime_s() < 1
 
 
-@VIRTUAL
 async def test_a_new_address_is_told(store):
     addresses = ["10.0.0.1"]
     async with registered(store, lambda: Machine("m1", addresses[-1])):
@@ -125,7 +120,6 @@ async def test_a_new_address_is_told(store):
         await until(lambda: "10.0.0.2" in store.nodes[KEY].value, within_s=ADDRESS_INTERVAL_S + 1)
 
 
-@VIRTUAL
 async def test_two_machines_with_one_id_are_told_apart(store, caplog):
     async with registered(store):
         store.put("set", KEY, "the other one", 30)

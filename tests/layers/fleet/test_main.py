@@ -3,21 +3,25 @@
 import asyncio
 import json
 import logging
+import sys
 
 import pytest
 
 from jepsen_like.sim.layers.fakes import FakeBackend, Link, unit, until
 from kvraft.layers.fleet import main, records
-from kvraft.layers.fleet.main import Components, NoBackend
+from kvraft.layers.fleet.main import Components, NoBackend, open_backend
 from kvraft.layers.fleet.model import DesiredState
+from kvraft.layers.fleet.process.backend import ProcessBackend
 from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.settings import BackendKind
+from kvraft.layers.fleet.systemd.backend import SystemdBackend
 from kvraft.lib.program.daemon import Shutdown
 from kvraft.lib.program.process import StartRefused
 from kvraft.testing.fakekeys import FakeKeys
+from tests.layers.fleet.fleets import KEYS
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
-KEYS = records.Keys()
 KEY = KEYS.machine("m1")
 
 
@@ -146,3 +150,23 @@ async def test_a_machine_that_cannot_run_units_is_refused(world):
     with pytest.raises(StartRefused) as error:
         await world.start()
     assert [line.text for line in error.value.lines] == ["no systemd"]
+
+
+# --- The choice of a backend, and errors where none can work --------------------------------------
+
+
+async def test_systemd_is_refused_where_it_does_not_run(tmp_path):
+    with pytest.raises(NoBackend, match="systemd does not run this machine: .*=process"):
+        open_backend(BackendKind.SYSTEMD, str(tmp_path), "a1", booted=str(tmp_path / "none"))
+
+
+@pytest.mark.parametrize(("booted", "backend"), [(".", SystemdBackend), ("no", ProcessBackend)])
+async def test_systemd_is_taken_where_it_runs(tmp_path, booted, backend):
+    units, booted = str(tmp_path / "units"), str(tmp_path / booted)
+    assert isinstance(open_backend(BackendKind.AUTO, units, "a1", booted=booted), backend)
+
+
+async def test_a_missing_library_is_named_with_the_way_to_get_it(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "dbus_fast", None)
+    with pytest.raises(NoBackend, match=r"-m pip install dbus-fast"):
+        open_backend(BackendKind.AUTO, str(tmp_path), "a1", booted=str(tmp_path))

@@ -6,16 +6,15 @@ import pytest
 
 from kvraft.client.errors import ClientError, CompareFailed, KeyExists, OutcomeUnknown
 from kvraft.client.model import Resync
-from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
+from tests.layers.fleet.fleets import KEYS
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
-KEYS = records.Keys()
 NAME = "web.service"
 
 

@@ -5,8 +5,8 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState, Machine, UnitState
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.layers.fleet.unit_file import parse
+from tests.layers.fleet.fleets import KEYS
 
-KEYS = records.Keys()
 SLEEP = parse("[Service]\nExecStart=/bin/sleep 9\n[X-Fleet]\nMachineOf=%p@1.service\n")
 STATE = UnitState("a@2.service", "m1", "loaded", "active", "running", SLEEP.hash)
 

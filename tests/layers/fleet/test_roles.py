@@ -7,10 +7,9 @@ from kvraft.embedded.node import Node
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.registry import Registry
-from kvraft.layers.fleet.unit_file import parse
+from tests.layers.fleet.fleets import NOTHING
 
 TREES = {"fleet": "/_coreos.com/fleet", "flannel": "/coreos.com/network", "app": "/app"}
-FILE = parse("[Service]\nExecStart=/bin/true\n")
 
 
 @pytest.mark.asyncio
@@ -36,6 +35,10 @@ async def test_each_layer_has_its_keys_to_itself():
             with pytest.raises(Unauthorized):
                 await guest.set(f"{tree}/key", "value")
         async with node.client(username="fleet", password="secret") as store:
-            await Registry(store, records.Keys()).submit("a.service", FILE, DesiredState.LAUNCHED)
+            await Registry(store, records.Keys()).submit(
+                "a.service", NOTHING, DesiredState.LAUNCHED
+            )
         with pytest.raises(Unauthorized):
-            await Registry(guest, records.Keys()).submit("b.service", FILE, DesiredState.LAUNCHED)
+            await Registry(guest, records.Keys()).submit(
+                "b.service", NOTHING, DesiredState.LAUNCHED
+            )

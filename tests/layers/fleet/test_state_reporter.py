@@ -9,11 +9,8 @@ from kvraft.layers.fleet.backend import BAD
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
 from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import Machine
-from kvraft.layers.fleet.records import Keys
 from kvraft.layers.fleet.state_reporter import StateReporter, build_heartbeats
-from tests.layers.fleet.fleets import a_fleet, a_unit
-
-KEYS = Keys()
+from tests.layers.fleet.fleets import KEYS, a_fleet, a_unit
 
 
 def fleet(*names):

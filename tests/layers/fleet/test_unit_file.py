@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.layers.fleet import names
 from kvraft.layers.fleet.unit_file import (
     MAX_LINE_BYTES,
     Option,
@@ -98,3 +99,61 @@ def test_a_file_that_was_read_can_be_written_and_read_again(text):
 def test_options_that_no_file_can_hold(option):
     with pytest.raises(UnitFileError):
         check(UnitFile((Option("S", "Fine", "yes"), option)))
+
+
+# --- Names of units, and their parts --------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("name", "reason"),
+    [
+        ("", "unit name cannot be empty"),
+        ("a" * 249 + ".service", "unit name exceeds maximum length (256)"),
+        ("web", 'unit name must contain "."'),
+        ("web.", 'unit name cannot end in "."'),
+        ("web.x", 'invalid unit type: "x"'),
+        ("a@1.mount", 'invalid unit type for template: "mount"'),
+        ("a b.service", "invalid character ' ' in unit name"),
+        ("é.service", "invalid character 'é' in unit name"),
+        ("a/b.service", "invalid character '/' in unit name"),
+        ("@1.service", 'unit name cannot start in "@"'),
+    ],
+)
+def test_names_that_no_unit_can_have(name, reason):
+    with pytest.raises(names.UnitNameError) as caught:
+        names.check(name)
+    assert str(caught.value) == reason
+
+
+def test_names_that_a_unit_can_have():
+    for name in ("a.service", "a" * 248 + ".service", "a@.service", "a@b@c.timer", r"a\x2d:_.path"):
+        names.check(name)
+
+
+@pytest.mark.parametrize(
+    ("name", "parts"),
+    [
+        ("a.service", names.UnitName("a.service", "a", "a")),
+        ("a@1.service", names.UnitName("a@1.service", "a@1", "a", "1", "a@.service")),
+        ("a@.service", names.UnitName("a@.service", "a@", "a", "", "a@.service")),
+        ("a@b@c.service", names.UnitName("a@b@c.service", "a@b@c", "a", "b@c", "a@.service")),
+        ("a.b@1.service", names.UnitName("a.b@1.service", "a.b@1", "a.b", "1", "a.b@.service")),
+    ],
+)
+def test_the_parts_of_a_name(name, parts):
+    assert names.split(name) == parts
+    assert parts.is_template == (parts.instance == "")
+
+
+@pytest.mark.parametrize(
+    ("word", "name"),
+    [
+        ("web", "web.service"),
+        ("web.timer", "web.timer"),
+        ("./units/web@1.service", "web@1.service"),
+        ("/etc/systemd/system/foo.target", "foo.target.service"),
+        ("service", "service.service"),
+    ],
+)
+def test_words_that_mean_units(word, name):
+    assert names.complete(word) == name

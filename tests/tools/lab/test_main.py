@@ -1,10 +1,13 @@
-"""The arguments of `kvraft lab`, and its documents."""
+"""The arguments of `kvraft lab`, its cloud-configs, and the commands of its hosts."""
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
-from kvraft.tools.lab import main
+from kvraft.layers.cloudinit.main import validate
+from kvraft.tools.lab import main, plan, programs
 
 
 def test_a_first_word_that_is_no_command(tmp_path, capsys):
@@ -25,3 +28,47 @@ def test_what_is_passed_over_in_a_document_is_said(tmp_path, capsys):
     assert main._read(str(document)).startswith("#cloud-config")
     output = capsys.readouterr().err
     assert output == f'{document}:\nline 4: warning: unrecognized key "nam"\n'
+
+
+# --- The hosts of a lab and their documents -------------------------------------------------------
+
+
+def test_hosts_have_names_addresses_and_documents_without_mistakes():
+    hosts = plan.hosts("10.0.0", 2, 1)
+    assert [host[:2] for host in hosts] == [
+        ("central1", "10.0.0.101"),
+        ("central2", "10.0.0.102"),
+        ("worker1", "10.0.0.103"),
+    ]
+    assert [host.is_central for host in hosts] == [True, True, False]
+    assert "role=central" in hosts[0].document
+    assert "role=worker" in hosts[2].document
+    assert "proxy: observe" in hosts[2].document
+    assert not [found for host in hosts for found in validate(host.document)]
+
+
+def test_documents_of_the_user():
+    both = plan.hosts("10.0.0", 1, 1, "a")
+    assert [host.document for host in both] == ["a", "a"]
+    assert [host.document for host in plan.hosts("10.0.0", 1, 1, "a", "b")] == ["a", "b"]
+
+
+def test_the_public_discovery_is_replaced():
+    text = "discovery: https://discovery.etcd.io/<token>\nother: https://discovery.etcd.iox/a"
+    assert plan.with_token(text, "http://here/1") == (
+        "discovery: http://here/1\nother: https://discovery.etcd.iox/a"
+    )
+
+
+# --- Programs of a lab's hosts that are shell scripts ---------------------------------------------
+
+
+def test_sudo_runs_its_arguments(tmp_path):
+    programs.install(str(tmp_path), {})
+    sudo = f"{tmp_path}{programs.BIN_DIR}/sudo"
+    for words in (
+        ["printf", "%s|", "-u", "a b"],
+        ["-E", "-u", "core", "--", "printf", "%s|", "-u", "a b"],
+        ["-n", "--user", "root", "A=a b", "sh", "-c", 'printf "%s|" -u "$A"'],
+    ):
+        assert subprocess.check_output((sudo, *words), text=True) == "-u|a b|"

@@ -1,1 +1,5 @@
-"""The HTTP API of a fleet: the original's, and below `/kvraft/v1` what only ours can tell."""
+"""fleetd's HTTP API: the original one, plus kvraft's extensions under `/kvraft/v1`.
+
+Start with `resources`, which maps requests to responses without I/O; `documents` and `discovery`
+are its JSON formats. `application` serves it with aiohttp, on the listeners of `sockets`.
+"""

@@ -1,8 +1,8 @@
-"""The API over HTTP: requests go to `resources`, the changes that they ask for to the registry.
+"""The aiohttp application: passes requests to `resources`, and their changes to the registry.
 
-A client that has changed something gets its answer when this machine's picture of the fleet shows
-the change, so that its next request finds it. While the store is away only this machine's own units
-can be asked about. Must not decide what is allowed.
+A write is acknowledged once this machine's view of the fleet shows it, so the client reads its own
+writes. While the store is unreachable, only this machine's own units can be queried. Must not
+decide what is allowed.
 """
 
 from __future__ import annotations
@@ -44,18 +44,31 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 
 MAX_FOLLOWERS: Final = 64  # of journals: each holds a connection and, with systemd, a process
-MAX_JOURNAL_LINES: Final = 10_000  # a megabyte or so; the machine itself has them all
+MAX_JOURNAL_LINES: Final = 10_000  # about a megabyte; the machine itself keeps all lines
 EXIT_STATUS: Final = "X-Exit-Status"
 """The header with the exit status of `systemctl status`: 0 for a unit that is active."""
 
 MACHINE_ID: Final = "X-Machine-Id"
-"""The header with this machine's id, as several machines may have a unit."""
+"""The header with this machine's id, since a unit may be on several machines."""
 
 _NUMBER: Final = re.compile("[0-9]{1,9}")
 
+MAX_BODY_BYTES: Final = 1 << 20  # unit files are a few KB, and the store accepts no more
+SYNC_TIMEOUT_S: Final = 2.0  # for the local view to show a write; fleetctl times out after 3 s
+SERVER: Final = f"fleetd/{FLEET_VERSION}"
+STORE_UNREACHABLE: Final = "fleet server unable to communicate with etcd"
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+METRICS_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+_log = logger("fleet")
+
 
 class OutputHandlers:
-    """The answers about output."""
+    """Serves the status and journal of local units, as `systemctl` and `journalctl` print them.
+
+    For a unit on another machine, clients query that machine's fleetd.
+    """
 
     def __init__(self, machine: str, backend: UnitBackend) -> None:
         self._machine = machine
@@ -92,15 +105,15 @@ class OutputHandlers:
     async def _write_lines(
         self, name: str, count: int, output: str, response: web.StreamResponse
     ) -> None:
-        """Write lines as they come, until the client leaves."""
+        """Stream lines until the client disconnects."""
         try:
             async for line in self._backend.journal(name, count, follow=True, output=output):
                 await response.write(f"{line}\n".encode())
-        except BackendError as error:  # too late for a status
+        except BackendError as error:  # too late for an error status
             await response.write(f"{error}\n".encode())
 
     async def end_followers(self, _application: web.Application) -> None:
-        """End the answers that would never end by themselves."""
+        """Finish the responses that follow a journal, which never end by themselves."""
         for timeout in self._followers:
             timeout.reschedule(asyncio.get_running_loop().time())
 
@@ -109,16 +122,6 @@ def _count(text: str) -> int:
     if not _NUMBER.fullmatch(text) or int(text) > MAX_JOURNAL_LINES:
         raise CallerError(f"lines: a number up to {MAX_JOURNAL_LINES} is needed")
     return int(text)
-
-
-MAX_BODY_BYTES: Final = 1 << 20  # unit files have some kilobytes, and the store takes no more
-SYNC_TIMEOUT_S: Final = (
-    2.0  # for the own picture to show a change; fleetctl waits 3 s for an answer
-)
-SERVER: Final = f"fleetd/{FLEET_VERSION}"
-STORE_UNREACHABLE: Final = "fleet server unable to communicate with etcd"
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-_log = logger("fleet")
 
 
 def application(
@@ -153,7 +156,7 @@ def application(
 
 
 class RegistryHandlers:
-    """The answers from the registry."""
+    """Serves the requests that read or change the registry."""
 
     def __init__(self, live: LiveFleet, registry: Registry, token_limit: int) -> None:
         self._live = live
@@ -162,7 +165,7 @@ class RegistryHandlers:
         self._changing: set[asyncio.Task[int]] = set()
 
     async def fleet_v1(self, request: web.Request) -> web.Response:
-        """The API of the original fleetd."""
+        """Serve the API of the original fleetd."""
         api_request = ApiRequest(
             request.method,
             request.path,
@@ -173,16 +176,16 @@ class RegistryHandlers:
         await self._check_store()
         api_response = resources.handle(self._live.fleet(), api_request, self._token_limit)
         if api_response.changes:
-            if _has_disconnected(request):  # by now others may have done otherwise
+            if _has_disconnected(request):  # other clients may have made newer changes since
                 raise RequestRejected(
                     HTTPStatus.REQUEST_TIMEOUT, "the client has gone: nothing is done"
                 )
-            # To its end, even if the client leaves: nothing must stay half-done.
+            # Complete the changes even if the client disconnects: none may stay half-done.
             change = asyncio.create_task(self._execute(api_response.changes))
             self._changing.add(change)
             change.add_done_callback(self._changing.discard)
             index = await asyncio.shield(change)
-            with contextlib.suppress(TimeoutError):  # it is done, even if it cannot be seen yet
+            with contextlib.suppress(TimeoutError):  # committed, even if not visible yet
                 await self._wait_for_index(index)
         return _response(api_response)
 
@@ -192,14 +195,14 @@ class RegistryHandlers:
         return _response(ApiResponse(HTTPStatus.OK, text))
 
     async def tail(self, request: web.Request) -> web.Response:
-        """The last lines of a unit that failed, on whichever machine."""
+        """Return the last log lines of a unit that failed on any machine."""
         text = await self._registry.tail(request.match_info["name"])
         if text is None:
             raise RequestRejected(HTTPStatus.NOT_FOUND, "no last lines are kept of this unit")
         return web.Response(text=text)
 
     async def _check_store(self) -> None:
-        """Raises RequestRefused while the store is away; at first the picture is waited for."""
+        """Raise RequestRejected if the store is unreachable; wait briefly for the first view."""
         with contextlib.suppress(TimeoutError):
             await self._wait_for_index(0)
             if self._live.connected:
@@ -211,7 +214,7 @@ class RegistryHandlers:
             await self._live.wait_for_index(index)
 
     async def _execute(self, changes: Sequence[Change]) -> int:
-        """Returns the store's index of the last change."""
+        """Apply the changes; return the store's index of the last one."""
         return max([await self._apply(change) for change in changes])
 
     async def _apply(self, change: Change) -> int:
@@ -226,10 +229,10 @@ class RegistryHandlers:
 
 
 def _has_disconnected(request: web.Request) -> bool:
-    """Whether the client has closed its connection.
+    """True if the client has closed its connection.
 
-    The event loop learns of it too late if this process has just stood still: the request and the
-    end of the connection both waited for it then.
+    After this process was paused, the event loop notices the close too late: the request and the
+    close were both queued.
     """
     if request.transport is None:
         return True
@@ -240,10 +243,10 @@ def _has_disconnected(request: web.Request) -> bool:
 
 @web.middleware
 async def _error_middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Answer all errors in one form."""
+    """Send all errors in one format."""
     try:
         if (unit := request.match_info.get("name")) is not None:
-            names.check(unit)  # for every route: it becomes a part of keys and paths
+            names.check(unit)  # on every route: the name becomes part of keys and paths
         return await handler(request)
     except web.HTTPRequestEntityTooLarge:
         message = f"the body has more than {MAX_BODY_BYTES} bytes"
@@ -254,7 +257,7 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
 
 
 def _translate_error(error: KvraftError) -> CallerError:
-    if isinstance(error, UnknownUnit):  # another client was quicker to destroy it
+    if isinstance(error, UnknownUnit):  # another client destroyed it first
         return RequestRejected(HTTPStatus.NOT_FOUND, "unit does not exist")
     if isinstance(error, CallerError):
         return error
@@ -276,17 +279,14 @@ def _response(api_response: ApiResponse) -> web.Response:
 
 
 async def _set_server_header(_request: web.Request, response: web.StreamResponse) -> None:
-    """Name the server, except without a store, as the original does."""
+    """Set the Server header, except while the store is unreachable, as the original does."""
     response.headers[hdrs.SERVER] = SERVER
     if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
         del response.headers[hdrs.SERVER]
 
 
-METRICS_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-
-
 class FleetMetrics(Collector):
-    """Metrics of this machine's engine, and of the fleet as it is now."""
+    """Collects `/metrics`. Names that the original also has keep their meaning."""
 
     def __init__(self, live: LiveFleet, engine: EngineMetrics) -> None:
         self._live = live
@@ -299,7 +299,7 @@ class FleetMetrics(Collector):
         return generate_latest(self._registry)
 
     def collect(self) -> Iterator[Metric]:
-        """Called by the registry."""
+        """Called by the Prometheus registry."""
         engine = self._engine
         yield GaugeMetricFamily(
             "fleet_engine_leader_start_time",

@@ -1,7 +1,4 @@
-"""The discovery document, from which generators of clients learn this API. Pure.
-
-It is that of the original, byte for byte.
-"""
+"""The discovery document that client generators read, byte for byte the original's. Pure."""
 
 from __future__ import annotations
 
@@ -47,7 +44,7 @@ _SCHEMAS: Final[dict[str, dict[str, Any]]] = {
 
 
 class _Method(NamedTuple):
-    """One request; names in braces in a path are parameters, too."""
+    """One API method; names in braces in its path are parameters, too."""
 
     name: str
     request: str

@@ -1,7 +1,7 @@
-"""Units, machines and states as the API writes and reads them. Pure.
+"""The API's JSON documents for units, machines and states, and its page tokens. Pure.
 
-The original leaves out empty fields, and sorts fields by name. It refuses what it cannot read in
-the words of Go's reader, which people search for.
+Like the original, it omits empty fields and sorts fields by name. Invalid documents are rejected
+with the messages of Go's decoder, which users search for.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _ALPHABET: Final = re.compile(r"[\w-]*", re.ASCII)
 
 
 class InvalidDocument(CallerError):
-    """A body that is not what the request needs."""
+    """A request body is malformed."""
 
 
 class UnitBody(NamedTuple):
-    """What a client wants of a unit; "" and () for what it does not say."""
+    """The body of a PUT of a unit; omitted fields are "" or ()."""
 
     name: str
     desired: str
@@ -82,7 +82,7 @@ def _without_empty(fields: Mapping[str, object]) -> Document:
 
 
 def read_unit(body: bytes) -> UnitBody:
-    """Read the body of a PUT. Raises BadDocument."""
+    """Parse the body of a PUT. Raises InvalidDocument."""
     unit = _Fields(_load(body), "Unit")
     options = [_Fields(each, "UnitOption") for each in unit.list("options")]
     return UnitBody(
@@ -93,7 +93,7 @@ def read_unit(body: bytes) -> UnitBody:
 
 
 def read_changes(body: bytes) -> list[MetadataChange]:
-    """Read changes of machines' metadata. Raises BadDocument."""
+    """Parse changes to the metadata of machines. Raises InvalidDocument."""
     operations = _load(body)
     if not isinstance(operations, list):
         raise _wrong_kind(operations, "value of type []machineMetadataOp")
@@ -106,7 +106,7 @@ def read_changes(body: bytes) -> list[MetadataChange]:
 
 
 class _Fields:
-    """The fields of an object, in any case, as Go reads them; `null` is as good as nothing."""
+    """An object's fields as Go reads them: case-insensitive, with `null` meaning absent."""
 
     def __init__(self, value: object, what: str) -> None:
         if not isinstance(value, dict | None):
@@ -147,11 +147,11 @@ def _load(body: bytes) -> object:
 
 
 class PageError(CallerError):
-    """There is no such page; says why in the words of fleetd."""
+    """A page token is invalid; the message is fleetd's."""
 
 
 def read_token(tokens: Sequence[str], limit: int) -> int:
-    """The page that a request asks for. Raises PageError."""
+    """Return the requested page number. Raises PageError."""
     if len(tokens) > 1:
         raise PageError("too many values for page token")
     if not tokens or not tokens[0]:
@@ -175,9 +175,9 @@ def write_token(page: int, limit: int) -> str:
 
 
 def paginate(entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], str]:
-    """One page, and the token of the next; "" after the last.
+    """Return one page and the token of the next, which is "" after the last page.
 
-    As with the original, a list that fills its last page has an empty one after it.
+    As in the original, a full last page is followed by an empty one.
     """
     start, end = (page - 1) * limit, page * limit
     more = start < len(entries) and end <= len(entries) and page < MAX_TOKEN_NUMBER
@@ -185,7 +185,7 @@ def paginate(entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], 
 
 
 def _bad_byte(token: str) -> int:
-    """The place where Go's reader stops: at a bad character, or where the last four begin."""
+    """Return the offset that Go reports: a bad character, or the start of the last group."""
     found = _ALPHABET.match(token)
     assert found is not None
     return found.end() if token[found.end() :].strip("=") else len(token) // 4 * 4

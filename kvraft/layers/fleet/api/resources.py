@@ -1,9 +1,9 @@
-"""The original's API: requests in, answers and changes out. Pure.
+"""The original API as a pure function from a request to a response and registry changes.
 
-    reply = answer(fleet, request, token_limit)
+    response = handle(fleet, request, token_limit)
 
-`application` makes the changes before it sends the reply; if that fails, the client gets another
-one. Invariant: a refused request changes nothing.
+`application` applies the changes before it sends the response; if that fails, it sends an error
+instead. Invariant: a rejected request changes nothing.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ T = TypeVar("T")
 ROOTS: Final = ("/fleet/v1", "/v1-alpha")
 JSON: Final = "application/json"
 _METADATA_PATH: Final = (
-    re.compile(  # machine and name become parts of a key, which . and .. are not
+    re.compile(  # machine and name become key components, so . and .. are invalid
         r"/(?!\.\.?/)([^/]+)/metadata/(?!\.\.?$)([A-Za-z0-9_.-]+)"
     )
 )
 
 
 class ApiRequest(NamedTuple):
-    """A request: its decoded path, and all values of parameters and of headers that count."""
+    """A request: its decoded path, and all values of the relevant parameters and headers."""
 
     method: str
     path: str
@@ -44,7 +44,7 @@ class ApiRequest(NamedTuple):
 
 
 class Submit(NamedTuple):
-    """Create a unit, or give it another content."""
+    """Create a unit, or replace its content."""
 
     name: str
     file: UnitFile
@@ -52,20 +52,20 @@ class Submit(NamedTuple):
 
 
 class SetDesiredState(NamedTuple):
-    """Change the wanted state of a unit."""
+    """Change the desired state of a unit."""
 
     name: str
     desired: DesiredState
 
 
 class Destroy(NamedTuple):
-    """Forget a unit."""
+    """Remove a unit."""
 
     name: str
 
 
 class SetMetadata(NamedTuple):
-    """Set one piece of a machine's metadata; None takes it away."""
+    """Set one metadata key of a machine; None removes it."""
 
     machine: str
     name: str
@@ -76,7 +76,7 @@ Change = Submit | SetDesiredState | Destroy | SetMetadata
 
 
 class ApiResponse(NamedTuple):
-    """The answer that is sent once the changes are made."""
+    """A response, and the changes to apply before it is sent."""
 
     status: int
     body: str = ""
@@ -84,7 +84,7 @@ class ApiResponse(NamedTuple):
 
 
 class RequestRejected(CallerError):
-    """A refused request, with its status; any other CallerError is a 400."""
+    """A rejection with its HTTP status; any other CallerError is a 400."""
 
     def __init__(self, status: int, message: str = "") -> None:
         super().__init__(message)
@@ -104,7 +104,7 @@ def error_response(error: CallerError) -> ApiResponse:
 
 
 def fleet_document(fleet: Fleet) -> str:
-    """The whole fleet at once; the original has only pages, which may not fit together."""
+    """Return the whole fleet consistently; the original's pages may not match each other."""
     found = {
         "leader": fleet.leader,
         "machines": [
@@ -160,7 +160,7 @@ def _route(fleet: Fleet, request: ApiRequest, token_limit: int) -> ApiResponse:
 
 
 def _parts(path: str) -> list[str]:
-    """The parts of a path below its root. Raises RequestRefused for a path without one."""
+    """Split a path below its API root. Raises RequestRejected if it has no root."""
     if path == "/":
         return []
     for root in ROOTS:
@@ -194,7 +194,7 @@ def _sorted(entries: Mapping[str, T]) -> list[T]:
 
 
 def _states(fleet: Fleet, query: Mapping[str, Sequence[str]]) -> list[UnitState]:
-    """The states that a request asks for, by unit and machine."""
+    """Return the states that match the query, sorted by unit and machine."""
     unit, machine = (query.get(name, ("",))[0] for name in ("unitName", "machineID"))
     found = (key for key in fleet.states if unit in ("", key[0]) and machine in ("", key[1]))
     return [fleet.states[key] for key in sorted(found)]
@@ -240,7 +240,7 @@ def _check_content_type(given: Sequence[str]) -> None:
 
 
 def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> ApiResponse:
-    """Create a unit, replace it, or bring it further; checked in the order of the original."""
+    """Create or replace a unit, or set its desired state; validates in the original's order."""
     if body.name not in ("", name):
         raise CallerError(
             f"name in URL {quote(name)} differs from unit name in request body {quote(body.name)}"

@@ -1,4 +1,4 @@
-"""The addresses of the API: its own, and the sockets that systemd passes."""
+"""The API's listeners: the configured address, and sockets inherited from systemd."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net import urls
 from kvraft.lib.program.logs import logger
 
-SHUTDOWN_S: Final = 1.0  # that open requests have when the daemon ends
-MAX_CONNECTIONS: Final = 256  # to the API: the rest of the descriptors is for the machine's units
+SHUTDOWN_S: Final = 1.0  # for open requests to finish at shutdown
+MAX_CONNECTIONS: Final = 256  # the remaining descriptors are for the machine's units
 UNIX: Final = "unix://"
-LISTEN_FDS_START: Final = 3  # the descriptor with which systemd begins, sd_listen_fds(3)
+LISTEN_FDS_START: Final = 3  # the first inherited descriptor, see sd_listen_fds(3)
 REFUSALS: Final = RejectionTexts(
     host=b"The host name %b is not one of this machine's; "
     b"ask fleetd at the machine's IP address, or at its unix socket\n",
@@ -37,13 +37,13 @@ class CannotListen(CallerError):
 async def serve(
     application: web.Application, listen: str, environ: Mapping[str, str]
 ) -> GuardedApplication:
-    """Answer requests until the front is cleaned up. Raises CannotListen.
+    """Serve until the returned object is cleaned up. Raises CannotListen.
 
-    `listen`: `unix:///PATH`, `http://HOST:PORT`, or "" for the sockets of systemd alone.
+    `listen` is `unix:///PATH`, `http://HOST:PORT`, or "" for inherited sockets only.
     """
     runner = web.AppRunner(
         application,
-        handler_cancellation=True,  # ends a journal when its reader leaves
+        handler_cancellation=True,  # stops following a journal when the client disconnects
         shutdown_timeout=SHUTDOWN_S,
     )
     await runner.setup()
@@ -62,7 +62,7 @@ async def serve(
 
 
 def _names(listen: str) -> set[str]:
-    """The names of this machine in URLs, beside its addresses."""
+    """Return the host names under which clients may address this machine."""
     names = {socket.gethostname()}
     with contextlib.suppress(urls.UrlError):
         names.add(urls.address(urls.parse_url(listen)).host)
@@ -70,7 +70,7 @@ def _names(listen: str) -> set[str]:
 
 
 def advertised_url(listen: str, public_ip: str, environ: Mapping[str, str]) -> str:
-    """The URL where other machines find the API; "" if it is not known."""
+    """Return the URL at which other machines reach the API; "" if unknown."""
     if not listen:
         for sock in inherited_sockets(environ):
             with sock:
@@ -86,7 +86,7 @@ def advertised_url(listen: str, public_ip: str, environ: Mapping[str, str]) -> s
 
 
 def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, Any]]:
-    """The sockets and addresses, as arguments of `Front.open`. Raises CannotListen."""
+    """Yield the keyword arguments that open each listener. Raises CannotListen."""
     for sock in inherited_sockets(environ):
         yield {"sock": sock}
     if listen.startswith(UNIX):
@@ -104,29 +104,29 @@ def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, An
 
 
 def inherited_sockets(environ: Mapping[str, str]) -> list[socket.socket]:
-    """The sockets that systemd has opened for this process; a later call finds them again."""
+    """Return duplicates of the sockets that systemd passed, so that a later call works, too."""
     count = environ.get("LISTEN_FDS", "")
     if environ.get("LISTEN_PID") != str(os.getpid()) or not count.isdecimal():
         return []
     found = []
     for number in range(LISTEN_FDS_START, LISTEN_FDS_START + int(count)):
-        os.set_inheritable(number, False)  # a unit must not keep the API's address
+        os.set_inheritable(number, False)  # units must not inherit the API's socket
         found.append(socket.socket(fileno=os.dup(number)))
     return found
 
 
 def _remove_dead_socket(path: str) -> None:
-    """Remove the socket of a daemon that was killed. Raises CannotListen if one is alive there."""
+    """Remove the socket of a killed daemon. Raises CannotListen if a live one listens there."""
     with socket.socket(socket.AF_UNIX) as sock:
         sock.setblocking(False)
         try:
             sock.connect(path)
         except FileNotFoundError:
             return
-        except ConnectionRefusedError:  # also said of a file, which stays and is in the way
+        except ConnectionRefusedError:  # also raised for a regular file, which is left alone
             if stat.S_ISSOCK(os.stat(path).st_mode):
                 os.unlink(path)
             return
         except BlockingIOError:
-            pass  # it has too much to do, so it is alive
+            pass  # its backlog is full, so it is alive
     raise CannotListen(f"{UNIX}{path}: another process serves there already")

@@ -1,6 +1,6 @@
-"""A fleet through the HTTP API of a fleetd: ours, or the original.
+"""The driver for the HTTP API of a fleetd, kvraft's or the original.
 
-Errors have the words of the original fleetctl, which scripts and people know.
+Error messages are those of the original fleetctl, which scripts and users rely on.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ if TYPE_CHECKING:
     from kvraft.lib.http.message import Response
 
 ROOT: Final = "/fleet/v1"
-KVRAFT_ROOT: Final = "/kvraft/v1"  # what the original does not have
+KVRAFT_ROOT: Final = "/kvraft/v1"  # kvraft's extensions
 PARTS: Final = ("units", "machines", "states")
 BAD_REQUEST: Final = 400
 NOT_FOUND: Final = 404
-EXIT_STATUS: Final = "x-exit-status"  # headers of our fleetd
+EXIT_STATUS: Final = "x-exit-status"  # headers of kvraft-fleetd
 MACHINE_ID: Final = "x-machine-id"
 UNKNOWN_UNIT: Final = 4  # the exit code of `systemctl status` for an unknown unit
 PERMISSION_DENIED: Final = os.strerror(errno.EACCES).lower()
 
 
 class ApiError(DriverError):
-    """A fleetd refused; `status` is that of its answer."""
+    """A fleetd rejected a request; `status` is the HTTP status."""
 
     def __init__(self, text: str, status: int) -> None:
         super().__init__(text)
@@ -44,7 +44,7 @@ class ApiError(DriverError):
 
 
 class ApiDriver:
-    """A fleet as one of its fleetd knows it; `endpoint` is what people call that."""
+    """A `Driver` that sends requests to one fleetd; `endpoint` names it in error messages."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class ApiDriver:
         self._request("PATCH", "/machines", body=[change])
 
     def tail(self, name: str) -> str | None:
-        """GET what our fleetd has kept; the original answers as if there were nothing."""
+        """Fetch the stored log lines; the original responds as if there were none."""
         response = self._exchange("GET", f"{KVRAFT_ROOT}{_unit_path(name)}/tail")
         if response.status == NOT_FOUND:
             return None
@@ -99,7 +99,7 @@ class ApiDriver:
         return response.body.decode("utf-8", "replace")
 
     def local_status(self, name: str) -> UnitStatus | None:
-        """GET the status from our fleetd; the original has no such thing."""
+        """Fetch the status from kvraft-fleetd; the original has no such route."""
         response = self._exchange("GET", f"{KVRAFT_ROOT}{_unit_path(name)}/status")
         code = response.headers.get(EXIT_STATUS, "")
         if response.status >= BAD_REQUEST or not code.isdecimal() or int(code) == UNKNOWN_UNIT:
@@ -108,7 +108,7 @@ class ApiDriver:
         return UnitStatus(text, int(code), response.headers.get(MACHINE_ID, ""))
 
     def local_journal(self, name: str, query: Mapping[str, str], write: Write) -> None:
-        """GET the journal, to its end."""
+        """Stream the journal to `write`."""
         path = f"{KVRAFT_ROOT}{_unit_path(name)}/journal"
         _check(self._exchange("GET", path, encode_form(list(query.items())), write=write))
 
@@ -118,9 +118,9 @@ class ApiDriver:
             self._tunnel.close()
 
     def _get_fleet(self) -> dict[str, Any] | None:
-        """All at once and with what is ours, which the original cannot tell."""
+        """Fetch the whole fleet in one request; None from the original, which lacks the route."""
         response = self._exchange("GET", f"{KVRAFT_ROOT}/fleet")
-        # if anything is wrong, the original's requests say what
+        # on any error, the requests of the original API report the cause
         return None if response.status >= BAD_REQUEST else _document(response)
 
     def _list(self, part: str, names: Collection[str] | None) -> Iterator[Mapping[str, Any]]:
@@ -139,7 +139,7 @@ class ApiDriver:
                     raise
 
     def _pages(self, path: str, field: str, *query: tuple[str, str]) -> Iterator[Mapping[str, Any]]:
-        """Everything that a list has, page by page."""
+        """Yield all items of a paginated list."""
         token = ""
         while True:
             pages = [("nextPageToken", token)] if token else []
@@ -189,7 +189,7 @@ def _advice(error: TransportError) -> str:
 
 
 def _document(response: Response) -> dict[str, Any]:
-    """The JSON object of an answer. Raises DriverError."""
+    """Parse the JSON object of a response. Raises DriverError."""
     _check(response)
     if not response.body:
         return {}
@@ -203,7 +203,7 @@ def _document(response: Response) -> dict[str, Any]:
 
 
 def _check(response: Response) -> None:
-    """Raises ApiError for a refusal, as the original tells of it."""
+    """Raise ApiError for an error response, worded as in the original."""
     if response.status < BAD_REQUEST:
         return
     text = response.body.decode("utf-8", "replace")

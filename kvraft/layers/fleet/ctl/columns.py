@@ -1,6 +1,6 @@
-"""The lists of fleetctl: columns set with tabs, and JSON.
+"""The list output of fleetctl: tab-aligned columns, and JSON.
 
-Pure, but for `print_list`. Scripts cut these lines at their tabs, so the number of tabs is part of
+Pure, except for `print_list`. Scripts split these lines at tabs, so the number of tabs is part of
 the interface: a column is one character wider than its longest cell, rounded up to a tab stop.
 """
 
@@ -25,11 +25,11 @@ SHORT_HASH: Final = 7
 
 Row = TypeVar("Row")
 Columns = Mapping[str, Callable[[Row, bool], str]]
-"""How each column shows a row; the second argument says whether it may be long."""
+"""The formatter of each column; its second argument is the value of `--full`."""
 
 
 def tabulated(rows: Sequence[Sequence[str]]) -> str:
-    """Lines of cells, one under the other."""
+    """Align rows of cells with tabs."""
     widths = [(max(map(len, column)) // TAB + 1) * TAB for column in zip(*rows, strict=True)]
     lines = []
     for *cells, last in rows:
@@ -65,9 +65,9 @@ def print_list(
     read: Callable[[], Iterable[Row]],
     described: Callable[[Row], Mapping[str, object]],
 ) -> int:
-    """Print what `read` returns as the flags of a list want it: `described` is for JSON.
+    """Print the rows that `read` returns as the flags request; `described` maps a row to JSON.
 
-    Nothing is read for a list that cannot be printed. Raises Failure.
+    Invalid flags are rejected before anything is read. Raises Failure.
     """
     names = _chosen(flags.text("fields"), columns)
     kind = flags.text("output")

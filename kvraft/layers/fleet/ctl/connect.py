@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 STORE_PORTS: Final = (2379, 4001)  # endpoints with these ports are those of the store
 STORE_ENDPOINT: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
-SOCKET_HOST: Final = "domain-sock"  # what URLs call a socket in the file system
+SOCKET_HOST: Final = "domain-sock"  # the host in URLs of a unix socket
 
 
 def connect(options: Flags, warn: Callable[[str], None]) -> Driver:
-    """The fleet that the options name; nothing is asked of it yet. Raises Failure.
+    """Create the driver that the options select, without sending a request. Raises Failure.
 
-    `warn` prints what people should know about the fleet.
+    `warn` prints warnings about the fleet.
     """
     endpoint = options.text("endpoint")
     try:
@@ -119,7 +119,7 @@ def tls_files(options: Flags) -> TlsFiles:
 
 
 def fleetd_at(options: Flags, url: str) -> Driver | None:
-    """Another fleetd than the one that the options name, None if that is no address."""
+    """Create a driver for another fleetd; None if `url` is invalid."""
     try:
         return _api(options, url)
     except UrlError:

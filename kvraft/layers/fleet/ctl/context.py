@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Driver
 
 Connect = Callable[[Flags, Callable[[str], None]], "Driver"]
-"""Makes the driver that the options name; the function prints warnings."""
+"""Creates the driver that the options select; its second argument prints warnings."""
 
 
 class Clock(NamedTuple):
-    """The time, and a way to let it pass."""
+    """The clock and the sleep function, which tests replace."""
 
     now_s: Callable[[], float]
     sleep: Callable[[float], None]
@@ -26,7 +26,7 @@ REAL_TIME: Final = Clock(time.monotonic, time.sleep)
 
 
 class Context:
-    """One run of the program. The fleet is connected to when it is first asked for something."""
+    """One invocation of fleetctl. The driver is created on first use."""
 
     def __init__(
         self,
@@ -51,12 +51,12 @@ class Context:
         return self._driver
 
     def for_thread(self) -> Context:
-        """A copy with a connection of its own, for another thread; to be closed."""
+        """Return a copy with its own connection, for another thread; the caller closes it."""
         streams = self.stdin, self.stdout, self.stderr
         return Context(self.options, self.environ, streams, self._connect, self._clock)
 
     def echo(self, line: str) -> None:
-        """Print a line, at once: the next one may take long."""
+        """Print a line and flush it, since the next one may take long."""
         self.stdout.write(line + "\n")
         self.stdout.flush()
 

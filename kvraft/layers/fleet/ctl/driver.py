@@ -1,4 +1,4 @@
-"""The ways to reach a fleet: fleetd's API, or the store itself."""
+"""The interface through which commands read and change a fleet; see `connect` for the choice."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ Write = Callable[[bytes], object]
 
 
 class DriverError(KvraftError):
-    """The fleet could not be asked, or refused; the text is what people see."""
+    """The fleet is unreachable or rejected a request; the message is shown to the user."""
 
 
 class NoFleetd(DriverError):
-    """No fleetd answers."""
+    """No connection to a fleetd could be established."""
 
 
 class UnitStatus(NamedTuple):
-    """The text of `systemctl status` for a unit, and its exit status.
+    """The output of `systemctl status` for a unit, and its exit status.
 
-    `machine` is the machine that answered, "" if an older fleetd does not tell.
+    `machine` is the machine that responded; "" if an older fleetd does not report it.
     """
 
     text: str
@@ -36,38 +36,38 @@ class UnitStatus(NamedTuple):
 
 
 class Driver(Protocol):
-    """A fleet. Everything may raise DriverError; after that it is unknown whether it was done."""
+    """Access to a fleet. Any method may raise DriverError; its outcome is then unknown."""
 
     def fleet(self, *parts: str, names: Collection[str] | None = None) -> Fleet:
-        """The fleet as it is now.
+        """Read the current state of the fleet.
 
-        `parts` (`units`, `machines`, `states`) names all that the caller needs, in the order in
-        which to read them; `names` asks for these units only. The rest may be empty. Only a call
-        without either tells who leads, and where machines answer.
+        `parts` (`units`, `machines`, `states`) lists what the caller needs, in reading order;
+        `names` restricts the units. Everything else may be empty. Only a call without either
+        returns the leader and the API URLs of machines.
         """
 
     def create(self, name: str, file: UnitFile, desired: DesiredState) -> None:
-        """Submit a unit, or give one another content."""
+        """Submit a unit, or replace its content."""
 
     def set_desired_state(self, name: str, desired: DesiredState) -> None:
-        """Bring a unit further, or back."""
+        """Change the desired state of a unit."""
 
     def destroy(self, name: str) -> None:
-        """Forget a unit; it is stopped where it runs."""
+        """Remove a unit, which stops it."""
 
     def set_metadata(self, machine: str, name: str, value: str | None) -> None:
-        """Change a machine's metadata while it runs; None takes a change back."""
+        """Change a machine's metadata at run time; None removes the key."""
 
     def tail(self, name: str) -> str | None:
         """The last lines of a unit that has failed; None if none are kept."""
 
     def local_status(self, name: str) -> UnitStatus | None:
-        """The status of a unit; None if the fleetd that is asked does not run it, or cannot say."""
+        """Return a unit's status; None if this fleetd does not run it or cannot report it."""
 
     def local_journal(self, name: str, query: Mapping[str, str], write: Write) -> None:
-        """Pass on the output of a unit that `local_status` has known.
+        """Stream the journal of a unit that `local_status` found.
 
-        `query` has `lines`, `output` as of journalctl, and `follow`.
+        `query` has `lines`, `output` (as for journalctl) and `follow`.
         """
 
     def close(self) -> None:

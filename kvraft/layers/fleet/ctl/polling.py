@@ -1,6 +1,6 @@
-"""Waits for a state of a fleet: reads it again and again until a timeout.
+"""Polls a fleet until it reaches a state, or until a timeout.
 
-Meanwhile it prints which rule keeps a unit from every machine, on a terminal also what units do.
+Meanwhile it prints why a unit cannot be placed, and on a terminal also the progress of units.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from kvraft.lib.quoting import visible
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
-NOT_DONE: Final = 1  # exit code: what was waited for has not happened
+NOT_DONE: Final = 1  # exit status: the awaited state was not reached
 ATTEMPT_S: Final = 2.0  # what --block-attempts counts
-FIRST_PAUSE_S: Final = 0.05  # a fleet that follows its store is that quick
+FIRST_PAUSE_S: Final = 0.05  # a fleet that watches its store is that quick
 PAUSE_S: Final = 0.25  # as the original
-QUIET_S: Final = 1.5  # units that are up by then are no news
-UNREACHABLE_TIMEOUT_S: Final = 10.0  # a fleetd that is started again takes less
+QUIET_S: Final = 1.5  # units that are up by then need no progress report
+UNREACHABLE_TIMEOUT_S: Final = 10.0  # restarting a fleetd takes less
 SHOWN_REASONS: Final = 4
 _CLEAR: Final = "\r\x1b[K"
 
 
-# --- one look ---------------------------------------------------------------------------
+# --- single reads -----------------------------------------------------------------------
 
 
 def read_fleet(context: Context, *parts: str, only: Collection[str] | None = None) -> Fleet:
@@ -50,23 +50,23 @@ def _unreadable(error: DriverError) -> Failure:
 
 
 @contextmanager
-def reporting_change_errors(what: str) -> Iterator[None]:
-    """Around calls that change the fleet: says what could not be changed. Raises Failure."""
+def on_driver_error(prefix: str) -> Iterator[None]:
+    """Turn a DriverError in the block into a Failure whose message starts with `prefix`."""
     try:
         yield
     except DriverError as error:
-        raise Failure(f"Error changing {what}: {error}\n", BAD_ARGUMENTS) from None
+        raise Failure(f"{prefix}: {error}\n", BAD_ARGUMENTS) from None
 
 
 def single_unit(arguments: Sequence[str]) -> str:
-    """The name of the one unit that a command is about. Raises Failure."""
+    """Return the name of a command's only unit argument. Raises Failure."""
     if len(arguments) != 1:
         raise Failure("Give one unit\n", OWN_USAGE)
     return names.complete(arguments[0])
 
 
 def require_unit(fleet: Fleet, name: str) -> Unit:
-    """A unit that has to exist. Raises Failure."""
+    """Return a unit that must exist. Raises Failure."""
     if (unit := fleet.units.get(name)) is None:
         raise Failure(f"Unit {name} does not exist.\n", BAD_ARGUMENTS)
     return unit
@@ -81,14 +81,14 @@ def states_of(fleet: Fleet, unit: Unit) -> list[UnitState]:
 
 
 def placed_copies(fleet: Fleet, unit: Unit) -> list[Unit]:
-    """The unit for each machine that has it, with that as its target; a global one is on many."""
+    """Return a copy of the unit for each machine that has it, with that machine as its target."""
     return [replace(unit, target=state.machine) for state in states_of(fleet, unit)]
 
 
 def is_in_state_everywhere(fleet: Fleet, unit: Unit, word: str) -> bool:
-    """Whether a word of systemd is true of a unit on all its machines.
+    """True if a unit has this active state or sub-state on all its machines.
 
-    A machine that still has other content is about to replace it, whatever its state is.
+    A machine with outdated content does not count, since it is about to replace it.
     """
     words = [
         {state.active, state.sub} if state.hash == unit.file.hash else set()
@@ -97,11 +97,11 @@ def is_in_state_everywhere(fleet: Fleet, unit: Unit, word: str) -> bool:
     return all(word in each for each in words or [{"inactive"}])
 
 
-# --- many looks -------------------------------------------------------------------------
+# --- polling ----------------------------------------------------------------------------
 
 
 class Poller:
-    """Reads a fleet until a time is over."""
+    """Reads a fleet repeatedly until a timeout."""
 
     def __init__(
         self,
@@ -115,13 +115,13 @@ class Poller:
         self.extend()
 
     def extend(self) -> None:
-        """Begin the timeout anew, as something has happened."""
+        """Restart the timeout after progress."""
         self._deadline_s = self._context.now_s() + self._timeout_s
 
     def fleets(self, *parts: str, only: Collection[str] | None = None) -> Iterator[Fleet]:
-        """The fleet, read now and then; the last one when the time is over.
+        """Yield the fleet periodically, for the last time at the timeout.
 
-        A fleetd may be away for a moment: the next picture comes late then.
+        A brief outage of fleetd only delays the next read.
         """
         context = self._context
         responded_s = warned_s = context.now_s()
@@ -198,7 +198,7 @@ def _not_reached(reasons: list[str]) -> Failure:
 
 
 def wait_for_state(context: Context, name: str, word: str, timeout_s: float) -> None:
-    """Wait until a word of systemd is true of a unit on all its machines. Raises Failure."""
+    """Wait until a unit has this state on all its machines. Raises Failure."""
     progress = ProgressLine(context)
     for fleet in Poller(context, timeout_s).fleets("units", "states", only=[name]):
         unit = require_unit(fleet, name)
@@ -212,7 +212,7 @@ def wait_for_state(context: Context, name: str, word: str, timeout_s: float) -> 
 
 
 def wait_failed(context: Context, name: str, what: str) -> Failure:
-    """The failure of a wait: what has not happened, and what the unit does instead."""
+    """Return the failure of a wait: the missed state, and the unit's actual one."""
     fleet = read_fleet(context)
     unit = require_unit(fleet, name)
     everywhere = [f"{state.machine[:SHORT_ID]} {state.active}" for state in states_of(fleet, unit)]
@@ -220,17 +220,17 @@ def wait_failed(context: Context, name: str, what: str) -> Failure:
     return Failure(f"{name} is {what}: {now}\n", NOT_DONE)
 
 
-# --- what people see meanwhile ----------------------------------------------------------
+# --- progress output --------------------------------------------------------------------
 
 
 class ProgressLine:
-    """One line on a terminal that tells what is waited for; nothing in a log."""
+    """A status line on a terminal; prints nothing if stderr is redirected."""
 
     def __init__(self, context: Context) -> None:
         self._terminal = raw_terminal(context.stderr) if context.stderr.isatty() else None
 
     def show(self, text: str) -> None:
-        """Put this in place of what was there; "" for nothing."""
+        """Replace the line; "" clears it."""
         if self._terminal is not None:
             self._terminal.write(_CLEAR + visible(text))
             self._terminal.flush()
@@ -248,9 +248,9 @@ def warn_of_unplaceable(context: Context, units: Collection[str]) -> None:
 
 
 class ProgressReports:
-    """Warns of units that no machine can have; on a terminal also says what the others are doing.
+    """Warns of units that cannot be placed; on a terminal, also reports the others' progress.
 
-    Each is told again when it is something else.
+    A unit is reported again only when its description changes.
     """
 
     def __init__(self, context: Context) -> None:
@@ -269,7 +269,7 @@ class ProgressReports:
             try:
                 fleet = self._context.driver.fleet()  # the reason may be any other unit
             except DriverError:
-                return  # the next look says it if that lasts
+                return  # the next poll reports a lasting error
         for unit in found if self._context.stderr.isatty() else unplaced:
             if self._reported.get(unit.name) != (text := describe(fleet, unit)):
                 self._reported[unit.name] = text

@@ -1,8 +1,8 @@
-"""The command lines of `ssh` for other machines, and the machines that words mean.
+"""Builds `ssh` command lines, and resolves arguments to machines.
 
-Pure: settings and a fleet in, argument vectors out, or the reason why there is none. Keys, agents,
-prompts and `~/.ssh/config` are ssh's own affair. Addresses come from the registry, so they stand
-after `--` and are never read as options.
+Pure: options and a fleet in, argument vectors or errors out. Keys, agents, prompts and
+`~/.ssh/config` are left to ssh. Addresses come from the registry, so they follow `--` and are never
+parsed as options.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ DEFAULT_PORT: Final = 22
 
 
 class SshError(CallerError):
-    """No machine can be reached with what was given; says why in the words of fleetctl."""
+    """The arguments lead to no reachable machine; the message is fleetctl's."""
 
 
 class SshOptions(NamedTuple):
@@ -31,7 +31,7 @@ class SshOptions(NamedTuple):
 
     username: str = "core"
     timeout_s: float = 10.0
-    strict: bool = True  # whether a machine has to show the key that is known of it
+    strict: bool = True  # whether a machine must present its known host key
     known_hosts: str = ""  # a file; "" leaves it to ssh
     tunnel: str = ""  # HOST or HOST:PORT through which everything goes
 
@@ -83,7 +83,8 @@ def _options(ssh_options: SshOptions, port: int) -> list[str]:
         f"ConnectTimeout={max(1, math.ceil(ssh_options.timeout_s))}",
         f"StrictHostKeyChecking={'ask' if ssh_options.strict else 'no'}",
         *([f'UserKnownHostsFile="{known}"'] if known else []),
-        *([] if ssh_options.strict else ["LogLevel=ERROR"]),  # it would warn of each host again
+        # It would warn about each host every time
+        *([] if ssh_options.strict else ["LogLevel=ERROR"]),
     ]
     options = [word for setting in settings for word in ("-o", setting)]
     return ["-l", ssh_options.username, "-p", str(port), *options]

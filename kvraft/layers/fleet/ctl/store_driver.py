@@ -1,7 +1,7 @@
-"""A fleet through its registry in the store: works without any fleetd.
+"""The driver that accesses the registry in the store directly, without a fleetd.
 
-Each call reads all that it needs at once, so that it fits together. A change that a fleetd would
-refuse has to be refused here, too.
+Each call reads everything at once, so the result is consistent. Changes that a fleetd would reject
+must be rejected here, too.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class StoreDriver:
-    """A fleet as the store has it. `warn` prints that machines are newer than this program."""
+    """A `Driver` on the store. `warn` is called if machines run a newer version."""
 
     def __init__(
         self, client: Client, keys: Keys, warn: Callable[[str], None], tunnel: Tunnel | None = None
@@ -49,7 +49,7 @@ class StoreDriver:
         self._warn: Callable[[str], None] | None = warn
 
     def fleet(self, *_parts: str, names: Collection[str] | None = None) -> Fleet:
-        """All of it, whatever is asked for: it is one read."""
+        """Read the whole fleet, whatever is requested: it is a single read."""
         fleet = self._call(self._read)
         if self._warn is not None:
             if newer := newest([machine.version for machine in fleet.machines.values()]):

@@ -1,7 +1,10 @@
-"""Chooses what to submit: which files are meant, and whether the fleet has them already.
+"""Reads the unit files that arguments name, and decides which of them to submit.
 
-The caller creates what `new_files` returns. Invariant: errors are found before anything has been
-created.
+An argument is a path or a name, with or without its type; an instance may come from its template's
+file in the same directory. A byte order mark, Windows line endings and trailing spaces do not
+change a unit.
+
+The caller creates what `new_files` returns. Invariant: errors are found before anything is created.
 """
 
 from __future__ import annotations
@@ -25,9 +28,16 @@ _SHOWN: Final = 80  # characters of a bad line
 
 _LINE_END: Final = re.compile(r"[ \t\r]+$", re.MULTILINE)
 
+# The states in which `--replace` may replace a unit, by the command's desired state.
+_REPLACEABLE: Final = {
+    DesiredState.INACTIVE: (DesiredState.INACTIVE,),
+    DesiredState.LOADED: (DesiredState.INACTIVE, DesiredState.LOADED),
+    DesiredState.LAUNCHED: tuple(DesiredState),
+}
+
 
 class UnitSourceError(CallerError):
-    """A file that is there, but is no unit; `place` says where in it, if that is known."""
+    """A file exists but is not a valid unit; `place` is the position, if known."""
 
     def __init__(self, reason: str, place: str = "") -> None:
         super().__init__(reason)
@@ -47,13 +57,13 @@ def template_path(path: str) -> str:
 
 
 def read_unit_file(path: str) -> UnitFile | None:
-    """The unit in a file, None if there is no file. Raises BadSource."""
+    """The unit in a file, None if there is no file. Raises UnitSourceError."""
     data = read_bytes(path)
     return None if data is None else parse_content(data, path)
 
 
 def read_bytes(path: str) -> bytes | None:
-    """The content of a file, None if there is no file. Raises BadSource."""
+    """The content of a file, None if there is no file. Raises UnitSourceError."""
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_BYTES + 1)
@@ -67,7 +77,7 @@ def read_bytes(path: str) -> bytes | None:
 
 
 def parse_content(data: bytes, path: str) -> UnitFile:
-    """The unit that the content of a file means. Raises BadSource."""
+    """The unit that the content of a file means. Raises UnitSourceError."""
     text = decode(data, path)
     try:
         return parse(text)
@@ -77,7 +87,7 @@ def parse_content(data: bytes, path: str) -> UnitFile:
 
 
 def decode(data: bytes, path: str) -> str:
-    """The content of a file as text, without what editors have added. Raises BadSource."""
+    """The content of a file as text, without what editors have added. Raises UnitSourceError."""
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -90,16 +100,8 @@ def decode(data: bytes, path: str) -> str:
     return _LINE_END.sub("", text)
 
 
-# The states from which `--replace` of a command may take a unit, by the state that it orders.
-_REPLACEABLE: Final = {
-    DesiredState.INACTIVE: (DesiredState.INACTIVE,),
-    DesiredState.LOADED: (DesiredState.INACTIVE, DesiredState.LOADED),
-    DesiredState.LAUNCHED: tuple(DesiredState),
-}
-
-
 class SubmissionRejected(CallerError):
-    """An argument from which no unit comes; the text is what people see."""
+    """An argument yields no valid unit; the message is shown to the user."""
 
 
 def new_files(
@@ -107,7 +109,7 @@ def new_files(
 ) -> dict[str, UnitFile]:
     """The files to create, by name, for units that are to get to this state.
 
-    Prints what is left alone. Raises SubmissionRefused, UnitNameError, or DriverError.
+    Prints what is left alone. Raises SubmissionRejected, UnitNameError, or DriverError.
     """
     given = {names.complete(argument): argument for argument in arguments}
     for name in given:
@@ -128,20 +130,20 @@ def new_files(
 
 
 class Submission:
-    """Decides for one command: where it brings units, and whether it may replace some."""
+    """Decides what one command submits, given its desired state and `--replace`."""
 
     def __init__(self, fleet: Fleet, desired: DesiredState, *, replace: bool) -> None:
         self._fleet = fleet
         self._wanted = desired
         self._replace = replace
         self.notes: list[str] = []
-        """What people may want to know, for stdout."""
+        """Informational lines, for stdout."""
         self.warnings: list[str] = []
 
     def choose(self, argument: str) -> UnitFile | None:
         """What to create for an argument, None if the fleet's unit is to stay.
 
-        Raises SubmissionRefused.
+        Raises SubmissionRejected.
         """
         path = path_of(argument)
         name = names.complete(argument)
@@ -210,7 +212,7 @@ class Submission:
             ) from None
 
     def _check(self, name: str, file: UnitFile) -> None:
-        """Refuse what every fleet would refuse."""
+        """Reject what every fleet would reject."""
         if self._wanted is not DesiredState.INACTIVE and names.split(name).is_template:
             raise SubmissionRejected(f"cannot activate template {quote(name)}")
         try:

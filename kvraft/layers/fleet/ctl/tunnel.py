@@ -1,7 +1,7 @@
-"""Connections through other hosts: `--tunnel`, and `fd-forward` for the tunnels of others.
+"""Connections through other hosts: `--tunnel`, and `fd-forward` for other clients' tunnels.
 
-The original's tunnel runs `fleetctl fd-forward` on the host. This one has ssh itself forward a
-socket, so that the host needs no fleetctl.
+The original's tunnel runs `fleetctl fd-forward` on the host. This one lets ssh forward a socket, so
+the host needs no fleetctl.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 CHUNK_BYTES: Final = 64 << 10
-RESPONSE_TIMEOUT_S: Final = 10.0  # for an answer to begin once the input has ended; fleetd needs 2
+RESPONSE_TIMEOUT_S: Final = 10.0  # for a response to start after EOF on stdin; fleetd needs 2 s
 STDIN: Final = 0
 STDOUT: Final = 1
 
 
 def read_ssh_options(options: Flags) -> ssh.SshOptions:
-    """The global options about ssh; the directory of known hosts is made, as ssh makes none."""
+    """Read the global ssh options; create the known-hosts directory, which ssh does not."""
     strict = options.boolean("strict-host-key-checking")
     known_hosts = os.path.expanduser(options.text("known-hosts-file"))
     if strict and known_hosts:
         try:
             os.makedirs(os.path.dirname(known_hosts) or ".", mode=0o700, exist_ok=True)
         except OSError:
-            pass  # ssh says that it cannot write there, and goes on
+            pass  # ssh warns that it cannot write there, and continues
     return ssh.SshOptions(
         options.text("ssh-username"),
         options.seconds("ssh-timeout"),
@@ -45,11 +45,11 @@ def read_ssh_options(options: Flags) -> ssh.SshOptions:
 
 
 class Tunnel:
-    """A local address that leads to an endpoint, as the host of the tunnel sees that.
+    """A local address that is forwarded to an endpoint, as seen from the tunnel's host.
 
-    It is the path of a socket that only this user can reach, or with `tcp` a `HOST:PORT`. Made when
-    there is a connection to the host, however long people take to answer ssh's questions. Raises
-    Unreachable. It ends with this process, if it is not closed before.
+    It is the path of a socket that only this user can reach, or with `tcp` a `HOST:PORT`. The
+    constructor returns once ssh is connected, however long its prompts take. Raises SshError. The
+    tunnel closes with this process at the latest.
     """
 
     def __init__(self, settings: ssh.SshOptions, endpoint: str, *, tcp: bool = False) -> None:
@@ -66,14 +66,14 @@ class Tunnel:
         connected = b""
         try:
             connected = self._ssh.stdout.readline()
-        finally:  # also after Ctrl-C at a question of ssh
+        finally:  # also after Ctrl-C at a prompt of ssh
             if not connected:
                 self.close()
         if not connected:
             raise ssh.SshError(f"no connection to {settings.tunnel}")
 
     def close(self) -> None:
-        self._ssh.terminate()  # the network may be gone, and nothing is under way any more
+        self._ssh.terminate()  # the network may be gone, and no request is in flight
         self._ssh.communicate()
         shutil.rmtree(self._directory, ignore_errors=True)
 
@@ -84,10 +84,10 @@ def _free_port() -> str:
 
 
 def join(connection: socket.socket) -> None:
-    """Join stdin and stdout with a connection until that ends.
+    """Connect stdin and stdout to a socket until that closes.
 
-    The end of the input is passed on once the answer to it has begun, or does not come: a server
-    may take it for a client that has left.
+    EOF on stdin is forwarded only once the response has started or timed out: a server may mistake
+    a half-close for a disconnect.
     """
     with selectors.PollSelector() as selector:  # stdin may be a file, which epoll does not take
         selector.register(STDIN, selectors.EVENT_READ)
@@ -108,15 +108,15 @@ def join(connection: socket.socket) -> None:
                     ended = True
             if ended and not (awaiting_response and found):
                 ended = False
-                with suppress(OSError):  # the other side has ended, too
+                with suppress(OSError):  # the peer has closed, too
                     connection.shutdown(socket.SHUT_WR)
 
 
 def _forward(data: bytes, connection: socket.socket) -> bool:
-    """Whether there was data, and the other side could take it."""
+    """Send the data; return False at EOF or if the peer has closed."""
     try:
         connection.sendall(data)
-    except OSError:  # the other side has ended, perhaps with an answer that is still to be read
+    except OSError:  # the peer has closed, perhaps leaving a response to read
         return False
     return bool(data)
 
@@ -124,7 +124,7 @@ def _forward(data: bytes, connection: socket.socket) -> bool:
 def _receive(connection: socket.socket) -> bytes:
     try:
         return connection.recv(CHUNK_BYTES)
-    except ConnectionResetError:  # it has ended without reading everything
+    except ConnectionResetError:  # the peer closed without reading everything
         return b""
 
 

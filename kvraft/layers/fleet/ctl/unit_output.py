@@ -1,7 +1,7 @@
-"""Status texts and journals of units, and ssh to their machines.
+"""Fetches the status and journal of units, and runs ssh to their machines.
 
-Our fleetd answers for its own units. Without one, the tools of systemd do: here, or by ssh on the
-machine that has the unit.
+kvraft-fleetd serves these for its own units. Without it, systemd's tools are run, locally or by ssh
+on the unit's machine.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.layers.fleet.ctl import ssh
 from kvraft.layers.fleet.ctl.connect import fleetd_at
 from kvraft.layers.fleet.ctl.driver import DriverError
+from kvraft.layers.fleet.ctl.polling import on_driver_error
 from kvraft.layers.fleet.ctl.tunnel import read_ssh_options
 from kvraft.layers.fleet.model import LAB_VARIABLE, Fleet, Machine, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
@@ -26,21 +27,21 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 MACHINE_ID: Final = "/etc/machine-id"
-COMMAND_NOT_FOUND: Final = 127  # as shells say that there is no such program
-SIGNALLED: Final = 128  # and that a signal has ended one
+COMMAND_NOT_FOUND: Final = 127  # a shell's exit status for a missing command
+SIGNALLED: Final = 128  # plus the signal: a shell's exit status for a killed command
 
 
 class _Found(NamedTuple):
-    """A fleetd that knows a unit, and its answer."""
+    """A fleetd that runs a unit, and the status that it returned."""
 
     driver: Driver
     status: UnitStatus
 
 
 class OutputReader:
-    """Reads the output of units, with the options of one run of the program.
+    """Reads the output of units, with the options of one invocation.
 
-    It asks the machine that is the unit's target; a global one has to be given one for that.
+    It queries the unit's target; a global unit must be given one first.
     """
 
     def __init__(self, context: Context, flags: Flags) -> None:
@@ -56,7 +57,7 @@ class OutputReader:
         return self._run_on_machine(fleet, unit, _status(unit))
 
     def status_text(self, fleet: Fleet, unit: Unit) -> str:
-        """The same as text, "" if no machine can tell."""
+        """Return the status as text; "" if it is unavailable."""
         if text := self.fleetd_status(fleet, unit):
             return text
         command = self._command_on_machine(fleet, unit, _status(unit))
@@ -69,7 +70,7 @@ class OutputReader:
         return ran.stdout.decode("utf-8", "replace")
 
     def fleetd_status(self, fleet: Fleet, unit: Unit) -> str:
-        """The status text of its fleetd, "" if that is none of ours."""
+        """Return the status from the unit's fleetd; "" if that is not kvraft's."""
         with self._fleetd_with(fleet, unit) as found:
             return found.status.text if found else ""
 
@@ -88,11 +89,8 @@ class OutputReader:
         """
         with self._fleetd_with(fleet, unit) as found:
             if found:
-                try:
+                with on_driver_error(f"Error reading the journal of {unit.name}"):
                     found.driver.local_journal(unit.name, query, write or self._writer())
-                except DriverError as error:
-                    text = f"Error reading the journal of {unit.name}: {error}\n"
-                    raise Failure(text, BAD_ARGUMENTS) from None
                 return SUCCESS
         command = ["sudo"] if sudo else []
         command += ["journalctl", "--unit", unit.name, "--no-pager"]
@@ -107,7 +105,7 @@ class OutputReader:
 
     @contextmanager
     def _fleetd_with(self, fleet: Fleet, unit: Unit) -> Iterator[_Found | None]:
-        """The fleetd that runs a unit, if it can be asked."""
+        """Yield the fleetd that runs a unit; None if it cannot be queried."""
         with closing(self._fleetds(fleet.machines.get(unit.target))) as fleetds:
             for driver in fleetds:
                 try:
@@ -205,7 +203,7 @@ def _run_into(command: Sequence[str], write: Write) -> int:
 
 
 def _is_from(status: UnitStatus, unit: Unit) -> bool:
-    """Whether the unit's own machine has answered: others have a global unit, too."""
+    """True if the unit's own machine responded: other machines have a global unit, too."""
     if not status.machine:
         return not unit.needs.is_global
     return status.machine == unit.target
@@ -216,7 +214,7 @@ def _status(unit: Unit) -> list[str]:
 
 
 def _local_ids(environ: Mapping[str, str]) -> list[str]:
-    """The ids of this machine: several if it stands for several, as in a test."""
+    """Return this machine's ids: several if it simulates several machines, as in a test."""
     given = environ.get("FLEET_MACHINE_ID", "")
     if not given.strip():
         try:

@@ -1,13 +1,12 @@
-"""Runs a fleet's units without systemd: each has a small process, its runner.
+"""Runs units without systemd: each has a small supervising process, its runner.
 
-Runners outlive fleetd, and no process supervises them. All that this module knows is in the
-directory of each unit (see `unitdirectory`), so a new fleetd finds everything as it is. After the
-machine has started again all units count as stopped.
+Runners outlive fleetd, and nothing supervises them. All state is in each unit's directory (see
+`unit_directory`), so a new fleetd finds everything unchanged, also the runners of an older release.
+After a reboot all units count as stopped.
 
-A unit may depend on others of the same machine. Any other service that it names, such as
-`docker.service`, has to be there already: `present` lists those that count as there, by default the
-services of CoreOS and all units that are no services. Invariant: a unit never runs twice, whichever
-process was killed before.
+A unit may depend on other units of the same machine. Any other service that it names, such as
+`docker.service`, must exist already: `present` lists those, by default the services of CoreOS and
+all units that are not services. Invariant: a unit never runs twice, whichever process was killed.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ _INHERITED: Final = ("PATH", "LANG", "HOME")  # what programs need, and systemd 
 
 
 class ProcessBackend:
-    """The units of one machine, below a directory. See `backend.UnitBackend`."""
+    """A `UnitBackend` that keeps its units under a directory."""
 
     def __init__(
         self, directory: str, machine_id: str, *, present: Iterable[str] = PRESENT
@@ -74,7 +73,7 @@ class ProcessBackend:
         await _in_thread(self._load, name, file)
 
     async def unload(self, name: str) -> None:
-        """See `UnitBackend.unload`; a runner ends the unit by itself."""
+        """See `UnitBackend.unload`; the runner stops the unit asynchronously."""
         await _in_thread(functools.partial(jobs.stop, self._directory, name, forget=True))
 
     async def reload(self) -> None:
@@ -117,7 +116,7 @@ class ProcessBackend:
         finally:
             reader.close()
 
-    # --- the same, waiting for the disk
+    # --- the blocking implementations
 
     def _unit(self, name: str) -> UnitDirectory:
         return UnitDirectory(self._directory, name)
@@ -142,10 +141,10 @@ class ProcessBackend:
             return []
 
     def _is_intact(self, unit: UnitDirectory) -> bool:
-        """Whether a unit is as it was left; one that has only lost its runner gets another.
+        """True if a unit is as it was left; one that only lost its runner gets a new one.
 
-        After a start of the machine, or if a unit has ended together with fleetd, the unit is no
-        longer loaded. Another machine may have it by now, and the agent knows.
+        After a reboot, or if a unit died together with fleetd, the unit is unloaded. It may run on
+        another machine by now, which only the agent knows.
         """
         if self._ensure_runner(unit):
             return True
@@ -164,7 +163,7 @@ class ProcessBackend:
         return unit.is_of_this_boot() and jobs.new_runner(unit, again=unit.name in self._supervised)
 
     def _load(self, name: str, file: UnitFile) -> None:
-        """Also load what can never run, as systemd does; the unit's journal tells why."""
+        """Load even a unit that can never run, as systemd does; its journal has the reason."""
         unit = self._unit(name)
         lines = list(directives.without_effect(file))
         with unit.locked(create=True):
@@ -174,7 +173,7 @@ class ProcessBackend:
             unit.write(UNIT, file.text)
 
     def _plan(self, unit: UnitDirectory, file: UnitFile) -> str:
-        """Write the plan, or the reason why there can be none, which is returned."""
+        """Write the plan; if the unit is rejected, write and return the reason."""
         try:
             plan = service.translate(unit.name, file, self._host, self._environ, self._is_present)
         except BackendError as error:
@@ -196,7 +195,7 @@ class ProcessBackend:
         self._supervised.add(name)
 
     def _refresh_plans(self) -> None:
-        """Make plans of other releases anew: they may ignore what this one obeys or refuses."""
+        """Rebuild other releases' plans, which may ignore what this one supports or rejects."""
         if self._plans_refreshed:
             return
         for unit in map(self._unit, self._names()):
@@ -239,9 +238,9 @@ class ProcessBackend:
 
 
 async def _in_thread(function: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
-    """Run what waits for the disk in a thread.
+    """Run a blocking function in a thread.
 
-    An error, such as a full disk, concerns one unit only.
+    An error, such as a full disk, affects only one unit.
     """
     try:
         return await asyncio.to_thread(function, *arguments, **named)
@@ -250,7 +249,7 @@ async def _in_thread(function: Callable[P, T], *arguments: P.args, **named: P.kw
 
 
 def _hash(text: str) -> str:
-    """The hash of a unit file; "" for a spoilt one, so that it is loaded again."""
+    """Return the hash of a unit file; "" for a corrupt one, so that it is loaded again."""
     try:
         return unit_file.parse(text).hash
     except unit_file.UnitFileError:
@@ -258,7 +257,7 @@ def _hash(text: str) -> str:
 
 
 def _warn(unit: UnitDirectory, lines: list[str]) -> None:
-    """Say in the journal what will not be obeyed."""
+    """Write warnings about a unit file to the unit's journal."""
     if lines:
         journal = Journal(unit.journal)
         encoded = [line.encode("utf-8", "replace") for line in lines]

@@ -1,7 +1,7 @@
-"""The processes of one unit: started by its plan, and ended by its KillMode.
+"""The processes of one unit: started according to its plan, stopped according to its KillMode.
 
-Those that were started here are known one by one; their own children, and processes that an earlier
-runner has left, count as the rest. Must not know in which order anything happens.
+Processes started here are tracked individually; their descendants, and those that a previous runner
+left, count as the rest. Must not know in which order anything happens.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from kvraft.layers.fleet.process.processes import OrphanedProcesses
 
 
 class Children:
-    """The processes below a runner; `mark` is what a later runner knows them by."""
+    """The processes under a runner; a later runner recognizes them by `mark`."""
 
     def __init__(self, plan: Plan, outputs: OutputPipes, mark: str, poll: select.poll) -> None:
         self._plan = plan
@@ -33,10 +33,10 @@ class Children:
     def start(
         self, directive: str, command: Command, variables: Mapping[str, str], private: str
     ) -> tuple[int, int]:
-        """Start a command, with these variables on top. Raises OSError if a file is missing.
+        """Start a command with these extra variables. Raises OSError if a file is missing.
 
-        `private` is the name of the run's own directories. Returns the process id, and the pipe to
-        read complaints from: see `execution.exec_program`.
+        `private` names the run's private directories. Returns the PID, and the pipe that reports
+        exec errors; see `execution.exec_program`.
         """
         plan = self._plan
         environ = command_line.unset_variables({**self._environ(), **variables}, plan.unset)
@@ -55,7 +55,7 @@ class Children:
         errors, exec_errors_writer = os.pipe()
         try:
             if self._all_end_with_unit():
-                # A process that can also read from the pipe can write while there is no runner.
+                # A process that holds the read end, too, can write while there is no runner.
                 both = os.open(f"/proc/self/fd/{writing}", os.O_RDWR)
                 os.close(writing)
                 writing = both
@@ -75,9 +75,9 @@ class Children:
         return pid, errors
 
     def find(self, main: int, command: Command) -> bool:
-        """Take over what an earlier runner has left, with its output.
+        """Adopt the processes that a previous runner left, with their output.
 
-        Whether the main process is still among them.
+        Returns whether the main process is among them.
         """
         self._orphans.find()
         for pipe, pid in self._orphans.outputs():
@@ -89,15 +89,15 @@ class Children:
         return True
 
     def orphan_ended(self, descriptor: int) -> int | None:
-        """The process of an earlier runner that has ended, if this descriptor tells of one."""
+        """Return the adopted process whose exit this descriptor signals, if any."""
         pid = self._orphans.ended(descriptor)
         if pid is not None:
-            self._orphans.find()  # what it has started has no parent now
+            self._orphans.find()  # its children are orphans now
             self._started.pop(pid, None)
         return pid
 
     def ended(self) -> Iterator[tuple[int, Command, Exit]]:
-        """Those started here that have ended."""
+        """Yield the processes started here that have exited."""
         try:
             for pid, how in processes.ended():
                 if (command := self._started.pop(pid, None)) is not None:
@@ -106,24 +106,24 @@ class Children:
             self._has_any = False
 
     def notifiers(self, main: int) -> Collection[int]:
-        """The processes whose word about the unit counts."""
+        """Return the processes whose notifications are accepted."""
         if self._plan.heard == "all":
             return self._all()
         return self._started if self._plan.heard == "exec" else (main,)
 
     def terminate(self) -> None:
-        """Ask the processes to end that the KillMode names."""
+        """Send the stop signal to the processes that the KillMode names."""
         plan = self._plan
         if plan.kill_mode == "none":
             return
         for pid in self._all() if plan.kill_mode == "control-group" else list(self._started):
             processes.send(pid, plan.kill_signal)
-            processes.send(pid, signal.SIGCONT)  # one that was halted could not obey
+            processes.send(pid, signal.SIGCONT)  # a stopped process could not handle it
             if plan.hangs_up:
                 processes.send(pid, signal.SIGHUP)
 
     def kill(self) -> None:
-        """End them, unless the unit does not want that."""
+        """Send the final signal, unless the unit disables that."""
         plan = self._plan
         if plan.kill_mode == "none" or not plan.final_signal:
             return
@@ -145,7 +145,7 @@ class Children:
         return self._plan.kill_mode == "none" or not (self._has_any or self._orphans)
 
     def skips_grace_period(self) -> bool:
-        """The rest gets no time to end: `mixed` asks only those that were started here."""
+        """True if the rest is killed at once: `mixed` signals only processes started here."""
         return self._plan.kill_mode == "mixed" and not self._started
 
     def _all(self) -> dict[int, None]:

@@ -1,7 +1,7 @@
-"""Command lines as systemd reads them: no shell, but words, quotes, escapes and variables.
+"""Command lines and environment files as systemd reads them: words, quotes, escapes, variables.
 
-`parse` reads a line of a unit file, once; `arguments` turns the result into the words to start a
-program with, at each start, because variables may have changed. Pure.
+No shell is involved. `parse` reads a line of a unit file once; `arguments` builds the argument
+vector at each start, because variables may have changed. Pure.
 """
 
 from __future__ import annotations
@@ -30,13 +30,24 @@ _SPECIFIER: Final = re.compile(r"%(.)", re.DOTALL)
 _VARIABLE: Final = re.compile(r"\$(?:\$|\{([^}:]*)\})")
 _SEPARATOR: Final = ";"
 
+_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_COMMENT: Final = re.compile(r"\s*[#;](?:\\.|[^\\\n])*", re.DOTALL)
+_KEY: Final = re.compile(r"\s*([^=\n]*)(=?)")
+_QUOTED: Final = re.compile(
+    r"""[ \t\r]*(?:'(?P<single>[^']*)'?|"(?P<double>(?:\\.|[^"\\])*)"?)""", re.DOTALL
+)
+# Trailing spaces are dropped, unless a backslash escapes them.
+_PLAIN: Final = re.compile(r"[ \t\r]*((?:[ \t\r]*(?:\\.|[^\\\s]))*)[^\n]*", re.DOTALL)
+_ESCAPED: Final = re.compile(r"\\(?:\n|(.))", re.DOTALL)
+_ESCAPED_IN_QUOTES: Final = re.compile(r"\\(?:\n|([\"\\`$]))")
+
 
 class CommandLineError(CallerError):
-    """systemd would refuse the line, or run something else than was meant."""
+    """systemd would reject the line, or run something other than intended."""
 
 
 def expand(text: str, specifiers: Mapping[str, str]) -> str:
-    """Put in what `%n` and its like stand for; an unknown one stays as it is."""
+    """Expand `%n` and the other specifiers; an unknown one is left unchanged."""
     return _SPECIFIER.sub(lambda found: specifiers.get(found[1], found[0]), text)
 
 
@@ -146,18 +157,6 @@ def _command(words: list[str], specifiers: Mapping[str, str]) -> list[Command]:
     ]
 
 
-_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_COMMENT: Final = re.compile(r"\s*[#;](?:\\.|[^\\\n])*", re.DOTALL)
-_KEY: Final = re.compile(r"\s*([^=\n]*)(=?)")
-_QUOTED: Final = re.compile(
-    r"""[ \t\r]*(?:'(?P<single>[^']*)'?|"(?P<double>(?:\\.|[^"\\])*)"?)""", re.DOTALL
-)
-# Blanks at the end of a line do not count, unless a backslash stands before them.
-_PLAIN: Final = re.compile(r"[ \t\r]*((?:[ \t\r]*(?:\\.|[^\\\s]))*)[^\n]*", re.DOTALL)
-_ESCAPED: Final = re.compile(r"\\(?:\n|(.))", re.DOTALL)
-_ESCAPED_IN_QUOTES: Final = re.compile(r"\\(?:\n|([\"\\`$]))")
-
-
 def assignments(words: Iterable[str]) -> dict[str, str]:
     """The words `NAME=value` that are assignments."""
     pairs = (word.partition("=") for word in words)
@@ -174,7 +173,7 @@ def read_environment_file(text: str) -> dict[str, str]:
 
 
 def unset_variables(environ: Mapping[str, str], unset: Iterable[str]) -> dict[str, str]:
-    """The other variables: `unset` has `NAME`, or `NAME=value` for that value only."""
+    """Return `environ` without the variables in `unset`: `NAME`, or `NAME=value` for one value."""
     gone = frozenset(unset)
     return {
         name: value

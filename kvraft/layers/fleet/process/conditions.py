@@ -1,4 +1,4 @@
-"""The tests of `ConditionX=` and `AssertX=`; `run` does them before each start."""
+"""The checks of `ConditionX=` and `AssertX=`, which `run` evaluates before each start."""
 
 # Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
 # `AS_FILES` in kvraft/_moved.py). Keep `unmet`, and let it use only these attributes of their
@@ -49,7 +49,7 @@ class ConditionTest(NamedTuple):
 
 
 def unmet(conditions: Iterable[Condition]) -> Condition | None:
-    """The first that prevents a start: all have to hold, and one of those that trigger."""
+    """Return the first condition that prevents a start. All must hold, and one triggering one."""
     triggers = [each for each in conditions if each.triggers]
     for condition in conditions:
         if not condition.triggers and not _holds(condition):
@@ -60,7 +60,7 @@ def unmet(conditions: Iterable[Condition]) -> Condition | None:
 def _holds(condition: Condition) -> bool:
     try:
         holds = TESTS[condition.test].holds(condition.value)
-    except OSError:  # it cannot be looked at, so it is not there
+    except OSError:  # an inaccessible path counts as missing
         holds = False
     return holds is not condition.negated
 
@@ -145,7 +145,7 @@ def size(text: str) -> int:
 
 
 def absolute(text: str) -> str:
-    """A path from `/` on. Raises ValueError."""
+    """Validate an absolute path. Raises ValueError."""
     if not text.startswith("/"):
         raise ValueError("no path from / on")
     return text

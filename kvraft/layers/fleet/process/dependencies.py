@@ -1,7 +1,7 @@
-"""The dependencies between the units of one machine, seen from both sides. Pure.
+"""The dependencies between the units of one machine, in both directions. Pure.
 
-`A: Before=B` says the same as `B: After=A`, and `A: PartOf=B` matters when B is stopped. So the
-relations of all units are needed to answer for one.
+`A: Before=B` means the same as `B: After=A`, and `A: PartOf=B` matters when B is stopped. So one
+unit's dependencies follow from the relations of all units.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kvraft.layers.fleet.process.plan import Relations
 
 
 class Dependencies:
-    """The dependencies of all loaded units; each attribute answers for a unit by its name."""
+    """The dependencies of all loaded units; each attribute is keyed by unit name."""
 
     def __init__(self, relations: Mapping[str, Relations]) -> None:
         names: Callable[[], dict[str, None]] = dict

@@ -1,12 +1,12 @@
-"""Every directive of systemd's unit files, and what becomes of it without systemd.
+"""Every directive of systemd's unit files, and how the process backend treats it. Pure.
 
 The names are those of systemd.unit(5), systemd.service(5), systemd.exec(5), systemd.kill(5) and
-systemd.resource-control(5). This table decides: a unit that asks for a refused directive is
-refused, whatever else it says. The manual shows the same table. Pure.
+systemd.resource-control(5). This table is authoritative: a unit that uses a rejected directive is
+rejected. The manual shows the same table.
 
-Three rules tell where a directive belongs. What decides whether, when or with which rights a
-program runs is obeyed or refused. What only tells how quickly, or what is counted, is harmless to
-ignore. A refused directive may say `no`, which is what happens anyway.
+Three rules classify a directive. One that decides whether, when or with which privileges a process
+runs is supported or rejected. One that only affects speed or accounting is harmless to ignore. A
+rejected directive may be set to `no`, which is the behavior anyway.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvraft.layers.fleet.unit_file import Option, UnitFile
 
 
 class Support(StrEnum):
-    """What fleetd does with a directive."""
+    """How the process backend treats a directive."""
 
     SUPPORTED = "obeyed"
     IGNORED = "harmless to ignore"
@@ -32,8 +32,8 @@ class Group(NamedTuple):
     section: str
     topic: str
     support: Support
-    names: str  # `Name=a|b`: these values of a refused directive change nothing, and may stand
-    advice: str = ""  # what to do instead, or what is different; without it nothing is
+    names: str  # `Name=a|b`: these values of a rejected directive are no-ops, and are accepted
+    advice: str = ""  # an alternative, or what differs from systemd; "" if nothing does
 
 
 _SUPPORTED, _IGNORED, _REJECTED = Support
@@ -335,7 +335,7 @@ SECTIONS: Final = tuple(dict.fromkeys(group.section for group in GROUPS))
 
 
 def names(support: Support, section: str) -> set[str]:
-    """The directives of a section that are treated so."""
+    """Return the directives of a section that have this level of support."""
     return {
         name
         for (place, name), known in _KNOWN.items()
@@ -349,7 +349,7 @@ def is_known(option: Option) -> bool:
 
 
 def rejections(file: UnitFile) -> Iterator[str]:
-    """Directives of a unit that are not possible here, each with advice."""
+    """Yield an error with advice for each rejected directive of a unit."""
     for option in _current(file):
         known = _KNOWN.get(option[:2])
         if known is None or known.group.support is not _REJECTED:
@@ -362,7 +362,7 @@ def rejections(file: UnitFile) -> Iterator[str]:
 
 
 def without_effect(file: UnitFile) -> Iterator[str]:
-    """Directives of a unit without effect, if that makes a difference; for its journal."""
+    """Yield journal warnings for the ignored directives that make a difference."""
     for section, name in dict.fromkeys(option[:2] for option in file.options):
         if section.startswith(_FOREIGN) or name.startswith(_FOREIGN):
             continue
@@ -376,5 +376,5 @@ def without_effect(file: UnitFile) -> Iterator[str]:
 
 
 def _current(file: UnitFile) -> Iterator[Option]:
-    """The last value of each directive: an empty one takes back those before it."""
+    """Yield the last value of each directive: an empty one resets those before it."""
     yield from {option[:2]: option for option in file.options}.values()

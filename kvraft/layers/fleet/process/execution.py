@@ -1,7 +1,7 @@
-"""Turns a process into a program of a unit: with its user, its rights, and nothing else.
+"""The execution environment of a unit's commands: user, privileges, streams and directories.
 
-This runs in a child that has just been forked, and does not return. If a step fails, it says which
-one, and ends with the code that systemd has for it. Rights go last, since the steps before need
+`exec_program` runs in a freshly forked child, and does not return. If a step fails, it reports the
+step and exits with systemd's code for it. Privileges are dropped last, since the earlier steps need
 them.
 """
 
@@ -17,6 +17,7 @@ import signal
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, NoReturn
 
+from kvraft.layers.fleet.process import mount_namespace
 from kvraft.layers.fleet.process.exit_status import CODES
 from kvraft.layers.fleet.process.plan import MAIN, PRIVATE_PATHS, Command, MountKind, Plan
 from kvraft.layers.fleet.process.processes import LIBC, kernel_error
@@ -24,9 +25,28 @@ from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 _HOMELESS: Final = ("", "/", "/nonexistent")
 _NO_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false", "/usr/bin/false")
 
+# All signals that can be handled. Ignored signals stay ignored across exec: Python ignores some,
+# and nohup, for example, others.
+_RESTORED: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+_PR_SET_KEEPCAPS: Final = 8
+_PR_CAPBSET_READ: Final = 23
+_PR_CAPBSET_DROP: Final = 24
+_PR_SET_NO_NEW_PRIVS: Final = 38
+_PR_CAP_AMBIENT: Final = 47
+_PR_CAP_AMBIENT_RAISE: Final = 2
+_CAPABILITY_VERSION: Final = 0x20080522
+_SETS: Final = ("effective", "permitted", "inheritable")
+_CAPABILITIES: Final = 64  # as many as there can be
+_MODE: Final = 0o666  # of files for output, less the umask
+_OPEN_OUTPUT: Final = {
+    "file": os.O_WRONLY | os.O_CREAT,
+    "append": os.O_WRONLY | os.O_CREAT | os.O_APPEND,
+    "truncate": os.O_WRONLY | os.O_CREAT | os.O_TRUNC,
+}
+
 
 class Identity(NamedTuple):
-    """A user for the kernel and the environment; `groups` is None to keep those of the runner."""
+    """A user's ids and variables; `groups` is None to keep those of the runner."""
 
     uid: int
     gid: int
@@ -70,28 +90,8 @@ def identity(plan: Plan) -> Identity:
     )
 
 
-# All that a program may change. What is ignored stays so in the program that is started: Python
-# ignores some, and nohup, for one, others.
-_RESTORED: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
-_PR_SET_KEEPCAPS: Final = 8
-_PR_CAPBSET_READ: Final = 23
-_PR_CAPBSET_DROP: Final = 24
-_PR_SET_NO_NEW_PRIVS: Final = 38
-_PR_CAP_AMBIENT: Final = 47
-_PR_CAP_AMBIENT_RAISE: Final = 2
-_CAPABILITY_VERSION: Final = 0x20080522
-_SETS: Final = ("effective", "permitted", "inheritable")
-_CAPABILITIES: Final = 64  # as many as there can be
-_MODE: Final = 0o666  # of files for output, less the umask
-_OPEN_OUTPUT: Final = {
-    "file": os.O_WRONLY | os.O_CREAT,
-    "append": os.O_WRONLY | os.O_CREAT | os.O_APPEND,
-    "truncate": os.O_WRONLY | os.O_CREAT | os.O_TRUNC,
-}
-
-
 class Program(NamedTuple):
-    """A program with its arguments; the first of these is the name that the program is told."""
+    """A program with its arguments, of which the first is argv[0]."""
 
     path: str
     arguments: list[str]
@@ -102,9 +102,9 @@ class Program(NamedTuple):
 
 
 def exec_program(program: Program, plan: Plan, output: int, exec_errors: int) -> NoReturn:
-    """Turn this process into the program, which writes to `output`.
+    """Replace this process by the program, which writes to `output`.
 
-    `exec_errors` is a pipe that closes when the program is loaded, and else says why it is not.
+    `exec_errors` is a pipe that closes on a successful exec, and otherwise receives the error.
     """
     execution = _Execution(program, plan)
     try:
@@ -118,7 +118,7 @@ def exec_program(program: Program, plan: Plan, output: int, exec_errors: int) ->
 
 
 class _Execution:
-    """`step` is the present step, in systemd's words."""
+    """The steps between fork and exec; `step` is systemd's name of the current one."""
 
     def __init__(self, program: Program, plan: Plan) -> None:
         self.step = "SETSID"
@@ -177,14 +177,10 @@ class _Execution:
         plan = self._plan
         brings_kernel = bool(root) and plan.has_kernel_in_root
         if plan.mounts or plan.own_mounts or brings_kernel:
-            from kvraft.layers.fleet.process import (
-                mount_namespace as mountspace,  # few units need it
-            )
-
-            mountspace.unshare_mounts()
-            mountspace.apply(plan.mounts, self._program.private)
+            mount_namespace.unshare_mounts()
+            mount_namespace.apply(plan.mounts, self._program.private)
             if brings_kernel:
-                mountspace.mount_kernel(root)
+                mount_namespace.mount_kernel(root)
 
     def _drop_capabilities(self) -> None:
         self.step = "CAPABILITIES"
@@ -211,7 +207,7 @@ def _lower(one: int, other: int) -> int:
 
 
 def _reset_signals(*, ignores_sigpipe: bool) -> None:
-    """Give the program the signals as the kernel has them."""
+    """Reset all signals to their defaults."""
     for number in _RESTORED:
         signal.signal(number, signal.SIG_DFL)
     if ignores_sigpipe:
@@ -256,13 +252,13 @@ def _prctl(operation: int, value: int, more: int = 0) -> None:
 
 
 def make_directories(plan: Plan) -> None:
-    """Make them for the unit's user. Raises OSError, or KeyError for an unknown user."""
+    """Create RuntimeDirectory= and the like. Raises OSError, or KeyError for an unknown user."""
     if not plan.folders:
         return
     run_as = identity(plan)
     for managed in plan.folders:
         os.makedirs(managed.path, exist_ok=True)
-        # The unit's user may have put a link there, to get the directory of another user.
+        # The unit's user may have put a symlink there, to gain another user's directory.
         descriptor = os.open(managed.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:
             os.fchmod(descriptor, managed.mode)
@@ -273,7 +269,7 @@ def make_directories(plan: Plan) -> None:
 
 
 def make_private_tmp(plan: Plan) -> str:
-    """Make directories that only this run sees as its /tmp; returns their name.
+    """Create the directories that only this run sees as /tmp; return their name.
 
     Raises OSError.
     """
@@ -288,7 +284,7 @@ def make_private_tmp(plan: Plan) -> str:
 
 
 def private_tmp_paths(plan: Plan, name: str) -> dict[str, str]:
-    """Those directories, by the paths where programs see them."""
+    """Return the private directories, by the paths at which the unit sees them."""
     seen = [mount.path for mount in plan.mounts if mount.kind == MountKind.PRIVATE]
     return {path: f"{path}/{name}/tmp" for path in seen}
 
@@ -300,14 +296,14 @@ def remove_private_tmp(name: str) -> None:
 
 
 def remove_directories(plan: Plan, *, restarts: bool) -> None:
-    """Remove those that end with a run; what cannot be removed stays."""
+    """Remove the directories that last for one run, ignoring errors."""
     for managed in plan.folders:
         if managed.removed == "always" or (managed.removed == "stop" and not restarts):
             shutil.rmtree(managed.path, ignore_errors=True)
 
 
 def directory_variables(plan: Plan) -> dict[str, str]:
-    """Variables that tell the unit's programs where they are."""
+    """Return the variables that point the unit's processes to their directories."""
     found: dict[str, Iterable[str]] = {}
     for managed in plan.folders:
         found[managed.variable] = (*found.get(managed.variable, ()), managed.path)

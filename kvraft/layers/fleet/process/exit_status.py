@@ -1,4 +1,4 @@
-"""Exit codes and signals in the words of systemd: `75/TEMPFAIL`, `killed`, `RTMIN+3`. Pure data."""
+"""Exit codes and signals in systemd's notation: `75/TEMPFAIL`, `killed`, `RTMIN+3`. Pure data."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ _NAMES: Final = {code: name for name, code in CODES.items()}
 
 
 class Exit(NamedTuple):
-    """The end of a process: a code, or a signal."""
+    """How a process exited: with a code, or by a signal."""
 
-    code: int = 0  # beside a signal: 1 if the memory was written to a file
+    code: int = 0  # with a signal: 1 if it dumped core
     signal: int = 0
 
     @property
@@ -72,7 +72,7 @@ class Exit(NamedTuple):
 
 
 UNSEEN: Final = Exit(-1)
-"""The end of a process whose runner had been killed: nobody saw it."""
+"""The unknown exit of a process whose runner had been killed."""
 
 
 def signal_name(number: int) -> str:

@@ -1,7 +1,7 @@
-"""Starts and stops units, with those of the same machine that depend on them or are needed.
+"""Starts and stops units, together with their dependencies and dependents on the machine.
 
-A job ends when each runner has its command: the runners wait for each other. Unlike the backend,
-this needs no unit files, as runners start units, too, by OnFailure=.
+A job is complete once each runner has its command: the runners wait for each other. Unlike the
+backend, this needs no unit files, because runners also start units, for OnFailure=.
 """
 
 # Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
@@ -32,9 +32,9 @@ from kvraft.layers.fleet.process.unit_directory import (
 )
 
 _WITH_MAIN: Final = (State.START, State.START_POST, State.RUNNING)
-STARTER_S: Final = 90.0  # for a start of Python: below a second, but as patient as systemd
+STARTER_S: Final = 90.0  # starting Python takes under a second; this is systemd's timeout
 _RUNNER: Final = "kvraft.layers.fleet.process.runner"
-_ERRORS: Final = "errors"  # what a runner prints before it crashes
+_ERRORS: Final = "errors"  # the runner's stderr
 
 
 def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
@@ -65,7 +65,7 @@ def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
 
 
 def stop(directory: str, name: str, *, forget: bool = False) -> None:
-    """Stop a unit, and first those that cannot be without it. Raises BackendError or OSError."""
+    """Stop a unit, after the units that require it. Raises BackendError or OSError."""
     dependencies = Dependencies(unit_directory.relations(directory))
     for each, earlier in dependencies.stopped_with(name).items():
         unit = UnitDirectory(directory, each)
@@ -79,9 +79,9 @@ def stop(directory: str, name: str, *, forget: bool = False) -> None:
 
 
 def new_runner(unit: UnitDirectory, *, again: bool) -> bool:
-    """Give a unit another runner if its own was killed. Raises BackendError or OSError.
+    """Give a unit a new runner if its own was killed. Raises BackendError or OSError.
 
-    If its program has ended, too, it is started `again`, or nothing is done: False.
+    If its processes are gone, too, it is started `again`; otherwise returns False.
     """
     if unit.last_status().state in AT_REST:
         return True
@@ -90,13 +90,13 @@ def new_runner(unit: UnitDirectory, *, again: bool) -> bool:
         if before.state in AT_REST or unit.has_runner() or _recover(unit) or before.asked:
             return True
         if again:
-            unit.write(STATUS, before.to_json())  # so that it does not start too often
+            unit.write(STATUS, before.to_json())  # keeps the start limit in effect
             _spawn(unit)
         return again
 
 
 def remove_forgotten(unit: UnitDirectory) -> None:
-    """End what is left of a forgotten unit. Raises BackendError or OSError."""
+    """Stop and remove what is left of an unloaded unit. Raises BackendError or OSError."""
     if unit.is_left_over():
         with unit.locked():
             if not unit.is_left_over() or unit.has_runner():
@@ -108,7 +108,7 @@ def remove_forgotten(unit: UnitDirectory) -> None:
 
 
 def _recover(unit: UnitDirectory) -> bool:
-    """After a runner was killed: whether the unit runs on, with a new runner. Needs the lock."""
+    """Return whether a unit that lost its runner continues under a new one. Needs the lock."""
     before = unit.last_status()
     if before.state in AT_REST:
         return False
@@ -124,7 +124,7 @@ def _recover(unit: UnitDirectory) -> bool:
 
 
 def _spawn(unit: UnitDirectory, trigger: Mapping[str, str] = {}, *, found: bool = False) -> None:
-    """Give a unit a runner, which starts it, or takes over what it has `found`. Needs the lock."""
+    """Spawn a runner that starts the unit, or adopts what it has `found`. Needs the lock."""
     words = (sys.executable, "-m", _RUNNER, unit.directory, unit.name, *["found"] * found)
     environ = {
         name: text for name, text in os.environ.items() if not name.startswith(processes.TRIGGER)
@@ -153,7 +153,7 @@ def _spawn(unit: UnitDirectory, trigger: Mapping[str, str] = {}, *, found: bool 
 def _blocked(
     directory: str, relations: Mapping[str, Relations], dependencies: Dependencies, names: list[str]
 ) -> dict[str, str]:
-    """The units that cannot start, with the reason: what they need is missing or refused."""
+    """Return the units whose dependencies are missing or rejected, with the reason."""
     blocked: dict[str, str] = {}
     found = -1
     while found < len(blocked):
@@ -189,6 +189,6 @@ def _is_left_running(unit: UnitDirectory, before: Status) -> bool:
         return False
     try:
         os.close(os.pidfd_open(main.pid))
-    except OSError:  # it has ended, or the kernel is older than 5.3 and would not tell when it does
+    except OSError:  # it has exited, or the kernel predates 5.3 and has no pidfd
         return False
     return main.pid in processes.find_marked(unit.path)

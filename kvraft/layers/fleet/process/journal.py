@@ -1,9 +1,9 @@
-"""The output of a unit: from pipes, line by line with the time, into files with a bound.
+"""The output of a unit: read from pipes, and written with timestamps to size-limited files.
 
     1766219321042417 docker 379 Hello World
 
-The names are those of the programs that wrote; `systemd` writes what happens to the unit, in words
-that people search for. Must not know how journals are shown.
+Each line names the program that wrote it; `systemd` writes the unit's events, in the wording that
+users search for. Must not know how journals are displayed.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from typing import BinaryIO, Final, NamedTuple
 from kvraft.lib.files import PosixFiles
 
 MAX_JOURNAL_BYTES: Final = 1 << 20  # some ten thousand lines; twice as much is kept at most
-MAX_LINE_BYTES: Final = 48 << 10  # longer lines come in pieces, as with journald
-READ_BYTES: Final = 64 << 10  # what a pipe holds
-FOLLOW_S: Final = 0.2  # how late a reader sees a new line: at once, for people
+MAX_LINE_BYTES: Final = 48 << 10  # longer lines are split, as by journald
+READ_BYTES: Final = 64 << 10  # the capacity of a pipe
+FOLLOW_S: Final = 0.2  # polling interval for new lines: feels immediate
 SYSTEMD: Final = "systemd"
 OLDER: Final = ".1"
-_LEVEL: Final = re.compile(rb"^<[0-7]>")  # how important a line is, see sd-daemon(3)
-_FILE_MODE: Final = 0o600  # programs put out all kinds of things
+_LEVEL: Final = re.compile(rb"^<[0-7]>")  # the log level, see sd-daemon(3)
+_FILE_MODE: Final = 0o600  # output may contain secrets
 
 
 class JournalEntry(NamedTuple):
@@ -58,7 +58,7 @@ class Journal:
         if self._size and self._size + len(data) > MAX_JOURNAL_BYTES:
             try:
                 self._rotate()
-            except OSError:  # as below: a full disk costs lines, and not the unit
+            except OSError:  # as below: a full disk loses lines, not the unit
                 return
         with contextlib.suppress(OSError):
             self._size += os.write(self._descriptor, data)
@@ -68,7 +68,7 @@ class Journal:
 
     def _rotate(self) -> None:
         full = self._descriptor
-        with contextlib.suppress(FileNotFoundError):  # the last try got as far as this
+        with contextlib.suppress(FileNotFoundError):  # a previous attempt has renamed it
             os.rename(self._path, self._path + OLDER)
         self._open()
         os.close(full)
@@ -80,13 +80,13 @@ class Journal:
 
 
 class LineSplitter:
-    """Cuts what arrives in pieces into lines."""
+    """Splits a stream of bytes into lines."""
 
     def __init__(self) -> None:
         self._rest = b""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The lines that are complete now; no data means the end, which completes the last one."""
+        """Return the complete lines; empty data means EOF, which completes the last one."""
         *lines, self._rest = (self._rest + data).split(b"\n")
         if self._rest and (not data or len(self._rest) >= MAX_LINE_BYTES):
             lines.append(self._rest)
@@ -99,7 +99,7 @@ class LineSplitter:
 
 
 class JournalReader:
-    """Reads a journal while others write to it; nothing is lost when a new file begins."""
+    """Reads a journal while others write to it, without losing lines at a rotation."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -131,7 +131,7 @@ class JournalReader:
         if following is None:
             return b""  # nothing yet, or the unit was forgotten
         if self._file is not None:
-            data = self._file.read()  # what was written to it before the other one began
+            data = self._file.read()  # written just before the rotation
             self._file.close()
         self._file = following
         return data + following.read()
@@ -153,7 +153,7 @@ def _entries(lines: list[bytes]) -> list[JournalEntry]:
 
 
 def _entry(line: bytes) -> JournalEntry | None:
-    """None for a damaged line."""
+    """Parse a line; None if it is corrupt."""
     parts = line.decode("utf-8", "replace").split(" ", 3)
     if len(parts) < 4 or not (parts[0].isdecimal() and parts[2].isdecimal()):
         return None
@@ -167,7 +167,7 @@ class _Source(NamedTuple):
 
 
 class OutputPipes:
-    """The pipes of all programs, as part of a loop that polls."""
+    """The output pipes of a unit's processes, registered with the runner's poll loop."""
 
     def __init__(self, journal: Journal, poll: select.poll, *, has_levels: bool = True) -> None:
         self._journal = journal
@@ -196,7 +196,7 @@ class OutputPipes:
         return bool(data)
 
     def read_rest(self) -> None:
-        """Read what programs had written when they ended; others may still write."""
+        """Read what exited processes have written; others may still write."""
         for pipe in list(self._sources):
             if self.read(pipe):
                 self.read(pipe)  # the end, if there is one: it completes the last line

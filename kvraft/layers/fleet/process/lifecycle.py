@@ -1,14 +1,14 @@
-"""A unit's life as a table: for each state and each event, the state that follows.
+"""A unit's state machine, as a table of the next state for each state and event. Pure.
 
-Pure. Entering a state begins what the state is named after: `start-pre` runs the commands of
-ExecStartPre, `stop-sigterm` sends the signal. What happened meanwhile comes as an event. Nothing is
-left to chance: every event has an answer in every state, and most answers are to stay.
+Entering a state starts the action it is named after: `start-pre` runs the commands of ExecStartPre,
+`stop-sigterm` sends the signal. The result arrives as an event. Every event is defined in every
+state, and most leave the state unchanged.
 
     waiting -> condition -> start-pre -> start -> start-post -> running -> stop -> stop-sigterm
-        -> stop-sigkill -> stop-post -> final-sigkill -> dead
+            -> stop-sigkill -> stop-post -> final-sigkill -> dead
 
-`dead` stands for the end of a run; `end_state` says what follows. The names are those that
-systemd gives these states, but for `waiting`, which it shows as `dead`.
+`dead` marks the end of a run; `end_state` decides what follows. The names are systemd's, except for
+`waiting`, which systemd shows as `dead`.
 """
 
 from __future__ import annotations
@@ -41,29 +41,29 @@ class State(StrEnum):
 class Event(StrEnum):
     """The events of a unit."""
 
-    DONE = "done"  # what the state began has ended well
-    BROKEN = "broken"  # it has not, and that counts
-    ENDED = "ended"  # the main process is gone, and has ended well
-    KEPT = "kept"  # the same, for a unit that stays active without it
-    EMPTY = "empty"  # none of the processes that had to go is left
-    TIMEOUT = "timeout"  # the state has taken as long as it may
-    STOP = "stop"  # the unit is to end
+    DONE = "done"  # the state's action has succeeded
+    BROKEN = "broken"  # the action has failed, and its failure is not ignored
+    ENDED = "ended"  # the main process has exited successfully
+    KEPT = "kept"  # the same, with RemainAfterExit=
+    EMPTY = "empty"  # all processes that had to exit are gone
+    TIMEOUT = "timeout"  # the state has timed out
+    STOP = "stop"  # a stop was requested
 
 
 class Result(StrEnum):
-    """Why a unit ended; anything but success has it fail."""
+    """Why a run ended, as in `$SERVICE_RESULT`."""
 
     SUCCESS = "success"
     EXIT_CODE = "exit-code"
     SIGNAL = "signal"
     CORE_DUMP = "core-dump"
     TIMEOUT = "timeout"
-    PROTOCOL = "protocol"  # it has ended without having said that it is ready
+    PROTOCOL = "protocol"  # it exited without having sent READY=1
     START_LIMIT = "start-limit-hit"
     DEPENDENCY = "dependency"
-    CONDITION = "condition"  # it is not to run now
+    CONDITION = "condition"  # a Condition directive skipped the start
     ASSERT = "assert"
-    EXEC_CONDITION = "exec-condition"  # the same, as a program has found
+    EXEC_CONDITION = "exec-condition"  # ExecCondition= skipped the start
     RESOURCES = "resources"  # something that a command needs is missing
     LOST = "lost"  # the runner was killed, and it is not known how the unit ended
 

@@ -1,7 +1,7 @@
-"""Gives a process its own view of the disk, in a mount namespace of its own; needs to be root.
+"""Gives a process its own view of the file system, in a new mount namespace; requires root.
 
-Everything that is read-only there is so by the flags of its mount. So a path that is to differ from
-what is around it becomes a mount first; then each mount gets what the nearest listed path says.
+Paths are made read-only by the flags of their mount. So a path that must differ from its parent
+first becomes a mount; then each mount gets the flags of the nearest listed path.
 """
 
 # Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
@@ -23,7 +23,7 @@ from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 
 _NEW_MOUNTS: Final = 0x20000  # CLONE_NEWNS
 _READ_ONLY, _NO_SUID, _NO_DEVICES, _NO_PROGRAMS, _REMOUNT = 1, 2, 4, 8, 32  # of mount(2)
-_BIND, _RECURSIVE, _FROM_HOST = 4096, 16384, 1 << 19  # MS_SLAVE: what the host mounts comes, too
+_BIND, _RECURSIVE, _FROM_HOST = 4096, 16384, 1 << 19  # MS_SLAVE: the host's mounts propagate
 _FLAGS: Final = {
     "nosuid": _NO_SUID,
     "nodev": _NO_DEVICES,
@@ -45,7 +45,7 @@ _CODE: Final = re.compile(r"\\([0-7]{3})")
 
 
 def unshare_mounts() -> None:
-    """From now on no other process sees what this one mounts. Raises OSError."""
+    """Enter a new mount namespace, whose mounts no other process sees. Raises OSError."""
     if LIBC.unshare(_NEW_MOUNTS):
         raise kernel_error("PrivateTmp=, RootDirectory= and the like need CAP_SYS_ADMIN")
     _mount("", "/", flags=_FROM_HOST | _RECURSIVE)
@@ -100,7 +100,7 @@ def _hide(path: str) -> None:
     """Hide a path, even from root."""
     if os.path.isdir(path):
         _mount("tmpfs", path, "tmpfs", _READ_ONLY | _NO_SUID | _NO_DEVICES | _NO_PROGRAMS, "mode=0")
-    else:  # a device that cannot be opened, as devices do not count there
+    else:  # a device that cannot be opened, since the mount is nodev
         _mount(os.devnull, path, flags=_BIND)
         _restrict(path, _READ_ONLY | _NO_SUID | _NO_DEVICES | _NO_PROGRAMS)
 
@@ -148,7 +148,7 @@ def _restrict(path: str, flags: int) -> None:
     try:
         _mount("", path, flags=_REMOUNT | _BIND | flags)
     except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.ENOENT):  # another mount lies above it
+        if error.errno not in (errno.EINVAL, errno.ENOENT):  # hidden by another mount
             raise
 
 

@@ -1,7 +1,4 @@
-"""The view of the disk that a unit wants: ProtectSystem=, ReadOnlyPaths=, BindPaths= and so on.
-
-Pure.
-"""
+"""Translates ProtectSystem=, ReadOnlyPaths=, BindPaths= and the like into mounts. Pure."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The socket where programs tell their runner that they are ready, see sd_notify(3).
+"""The socket on which a unit's processes report readiness to their runner, see sd_notify(3).
 
-It has no path on the disk, so that programs with another root reach it, too. The kernel names the
-sender, and a unit says which senders count.
+It is abstract, so that chrooted processes reach it, too. The kernel identifies the sender, and the
+unit decides which senders are accepted.
 """
 
 # Runners of releases before 0.4.0 import this module late, possibly after an upgrade (see
@@ -22,7 +22,7 @@ _SENDER: Final = struct.Struct("3i")  # process, user, group
 
 
 class NotifySocket:
-    """As part of a loop that polls."""
+    """A notification socket that is registered with the runner's poll loop."""
 
     def __init__(self, poll: select.poll) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)

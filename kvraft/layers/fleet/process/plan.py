@@ -1,7 +1,8 @@
-"""The plan of a unit: `service` translates a unit file into it, and a runner carries it out.
+"""The plan of a unit: `service` translates a unit file into it, and a runner executes it.
 
-A runner reads its plan from a file, which another version of this program may have written: unknown
-fields are ignored, missing ones have their default. Quick to import, for the sake of runners.
+A runner reads its plan from a file that another release may have written: unknown fields are
+ignored, and missing ones get their default. Field names are the keys of that file and must not
+change. Quick to import, for the sake of runners.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any, Final, NamedTuple
 PRIVATE_PATHS: Final = ("/tmp", "/var/tmp")
 UMASK: Final = 0o022  # of programs, as systemd
 MAIN: Final = "ExecStart"
-FORMAT: Final = 2  # a plan of another one is made anew from the unit file
+FORMAT: Final = 2  # a plan in another format is rebuilt from the unit file
 _ENDING_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 
 
@@ -25,7 +26,7 @@ class Command(NamedTuple):
     words: tuple[str, ...]
     may_fail: bool = False
     literal: bool = False  # variables stay as they are written
-    renamed: bool = False  # the second word is what the program is told as its name
+    renamed: bool = False  # the second word is argv[0]
     as_runner: bool = False  # keeps the user of the runner
     unbound: bool = False  # exempt from limits, mounts and dropped rights
 
@@ -37,7 +38,7 @@ class Condition(NamedTuple):
     value: str
     negated: bool = False
     triggers: bool = False  # one of these suffices
-    asserts: bool = False  # a start that it prevents has failed
+    asserts: bool = False  # if unmet, the start counts as failed
 
     def __str__(self) -> str:
         marks = f"{'|' * self.triggers}{'!' * self.negated}"
@@ -65,7 +66,7 @@ class ManagedDirectory(NamedTuple):
 
 
 class MountKind(StrEnum):
-    """The treatments of a path for the programs of a unit, the strictest first."""
+    """What is mounted at a path for a unit's processes, the strictest first."""
 
     HIDDEN = "hidden"
     PRIVATE = "private"  # a directory that lasts as long as the run
@@ -87,7 +88,7 @@ class Mount(NamedTuple):
 
 
 class Relations(NamedTuple):
-    """The other units that a unit names, by what it wants of them."""
+    """The other units that a unit names, by directive."""
 
     after: tuple[str, ...] = ()
     before: tuple[str, ...] = ()
@@ -115,8 +116,8 @@ class Plan(NamedTuple):
     commands: Mapping[str, tuple[Command, ...]] = {}
     conditions: tuple[Condition, ...] = ()
     oneshot: bool = False  # it has started when ExecStart has ended
-    awaits_exec: bool = False  # it has started when the program has been loaded
-    heard: str = ""  # who says that it has started: its processes `main`, `exec` or `all`
+    awaits_exec: bool = False  # it has started when exec has succeeded
+    heard: str = ""  # NotifyAccess= of a Type=notify unit: `main`, `exec` or `all`
     remain: bool = False  # it counts as active when all processes have ended well
     start_timeout_s: float | None = None
     stop_timeout_s: float | None = None
@@ -127,14 +128,14 @@ class Plan(NamedTuple):
     start_limit: int = 0  # 0 for none
     start_limit_interval_s: float = 0.0
     clean: Exits = Exits()  # these count as success
-    never_again: Exits = Exits()  # whatever `restart` says
-    always_again: Exits = Exits()  # the same
+    never_again: Exits = Exits()  # RestartPreventExitStatus=
+    always_again: Exits = Exits()  # RestartForceExitStatus=
     # --- how it ends
     kill_mode: str = "control-group"
     kill_signal: int = signal.SIGTERM
     final_signal: int = signal.SIGKILL  # 0 for none
     hangs_up: bool = False  # SIGHUP is sent, too
-    # --- what a program finds
+    # --- the environment of its processes
     environ: Mapping[str, str] = {}
     environ_files: tuple[str, ...] = ()  # those after a "-" may be missing
     passed: tuple[str, ...] = ()  # variables of the runner that programs get, too
@@ -142,10 +143,10 @@ class Plan(NamedTuple):
     directory: str = ""  # "~" for that of the user; one after a "-" may be missing
     folders: tuple[ManagedDirectory, ...] = ()
     streams: tuple[str, str, str] = ("null", "journal", "inherit")
-    author: str = ""  # in the journal; by default the program's name
-    has_levels: bool = True  # lines may begin with their importance, which is not kept
+    author: str = ""  # SyslogIdentifier=; by default the program's name
+    has_levels: bool = True  # lines may start with a log level, which is stripped
     ignores_sigpipe: bool = True
-    # --- what a program may do
+    # --- the privileges of its processes
     user: str = ""
     group: str = ""
     groups: tuple[str, ...] = ()
@@ -156,15 +157,15 @@ class Plan(NamedTuple):
     own_mounts: bool = False  # what is mounted by its programs is seen by them alone
     umask: int = 0o022
     capabilities: tuple[int, ...] | None = None  # None for all
-    given: tuple[int, ...] = ()  # capabilities that its user does not have
+    given: tuple[int, ...] = ()  # ambient capabilities
     no_new_privileges: bool = False
     limits: Mapping[str, tuple[int, int]] = {}  # of resources: soft, hard; -1 for none
     relations: Relations = Relations()
 
     def accepts(self, command: Command, code: int, number: int, *, main: bool) -> bool:
-        """Whether a process has ended well: with this code, or by the signal of this number.
+        """True if exiting with this code, or by this signal `number`, counts as success.
 
-        A program that serves is asked to end by a signal; a command has to complete.
+        A daemon is stopped by a signal; a command has to complete.
         """
         if command.may_fail or self.clean.has(code, number):
             return True

@@ -1,7 +1,7 @@
-"""The processes of a unit as the kernel knows them: started, found, signalled, waited for.
+"""Starts, finds, signals and reaps the processes of a unit.
 
-All processes that a unit starts are descendants of its runner, because it adopts orphans; none can
-escape. Those that an earlier runner has left bear a mark in their environment.
+The runner is a subreaper, so every process of a unit is its descendant and none can escape.
+Processes that a previous runner left are found by a mark in their environment.
 """
 
 from __future__ import annotations
@@ -34,9 +34,11 @@ MARK: Final = "KVRAFT_UNIT"
 """The variable that names a unit's directory in the environment of all its processes. The runner
 has it, too: what it forks keeps the runner's environment until the program begins."""
 TRIGGER: Final = "MONITOR_"
-"""Begins the variables that tell a unit about the one whose end has started it."""
+"""The prefix of the variables that describe the unit whose exit triggered this one."""
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _KILL_STEP_S: Final = 0.005
+
+_OUTPUTS: Final = (1, 2)  # the descriptors of stdout and stderr
 
 
 def ended() -> Iterator[tuple[int, Exit]]:
@@ -47,12 +49,12 @@ def ended() -> Iterator[tuple[int, Exit]]:
 
 
 def find_marked(mark: str) -> list[int]:
-    """The processes of a unit, but for this one."""
+    """Return the processes of a unit, except this one."""
     return list(_with_environment(_has(mark)))
 
 
 def kill_marked(mark: str) -> bool:
-    """Kill what an earlier runner, which was killed itself, left running; False if it stays."""
+    """Kill the processes that a killed runner left; False if some survive."""
     return kill_by_environment(_has(mark))
 
 
@@ -86,16 +88,17 @@ def _with_environment(is_meant: Callable[[bytes], bool]) -> Iterator[int]:
             continue
 
 
-_OUTPUTS: Final = (1, 2)  # the descriptors of stdout and stderr
-
-
 class OrphanedProcesses:
-    """Those of one unit, as part of a loop that polls; none until `find` is called."""
+    """The processes that a killed runner left, as seen by the next; none until `find` is called.
+
+    They are not its children: the kernel reports when one exits, but not how. What they start is
+    found by its mark. Each still holds its output pipe, which the new runner reopens.
+    """
 
     def __init__(self, mark: str, poll: select.poll) -> None:
         self._mark = mark
         self._poll = poll
-        self._pids: dict[int, int] = {}  # by the descriptors that tell of their ends
+        self._pids: dict[int, int] = {}  # by their pidfds
 
     def __iter__(self) -> Iterator[int]:
         return iter(self._pids.values())
@@ -117,7 +120,7 @@ class OrphanedProcesses:
             self._poll.register(descriptor, select.POLLIN)
 
     def ended(self, descriptor: int) -> int | None:
-        """The process that has ended, if this descriptor tells of one."""
+        """Return the process whose exit this descriptor signals, if any."""
         pid = self._pids.pop(descriptor, None)
         if pid is not None:
             self._poll.unregister(descriptor)

@@ -1,7 +1,7 @@
-"""The other units of the machine that one run waits for, or ends with.
+"""The other units of the machine that a run waits for, or stops with.
 
-A unit with a runner holds a pipe open; when that closes, others know that the runner has ended (see
-`unitdirectory`).
+A runner holds its unit's control pipe open; when that closes, other runners know that it has exited
+(see `unit_directory`).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _START_PREVENTED: Final = (Result.DEPENDENCY, Result.ASSERT)
 
 
 class RelatedUnits:
-    """The units that matter to one run, as part of a loop that polls."""
+    """Watches the units that matter to one run, in the runner's poll loop."""
 
     def __init__(self, own: UnitDirectory, plan: Plan, poll: select.poll) -> None:
         self._own = own
@@ -34,7 +34,7 @@ class RelatedUnits:
         self._dependencies = Dependencies({})
 
     def read_relations(self) -> None:
-        """Read the relations of all units anew."""
+        """Reread the relations of all units."""
         self._dependencies = Dependencies(unit_directory.relations(self._own.directory))
 
     def are_starting(self) -> bool:
@@ -77,7 +77,7 @@ class RelatedUnits:
         return True
 
     def notify_bound(self) -> None:
-        """Tell the units that are bound to this one that it has ended, though it starts again."""
+        """Notify the units bound to this one that it has stopped, although it will restart."""
         for name, relations in unit_directory.relations(self._own.directory).items():
             if self._plan.name in relations.binds_to:
                 other = self._own.other(name)
@@ -95,7 +95,7 @@ class RelatedUnits:
         return bool(self._to_end_first)
 
     def ended(self, descriptor: int) -> str | None:
-        """The unit that has ended, if this descriptor tells of one; "" if it was waited for."""
+        """Return the unit whose stop this descriptor signals, if any; "" if it was awaited."""
         if descriptor not in self._bound and descriptor not in self._to_end_first:
             return None
         self._poll.unregister(descriptor)
@@ -117,5 +117,5 @@ class RelatedUnits:
         if descriptor is None:
             return False
         among[descriptor] = other.name
-        self._poll.register(descriptor, 0)  # errors are always told
+        self._poll.register(descriptor, 0)  # errors are always reported
         return True

@@ -1,7 +1,7 @@
-"""One run of a unit, in its runner: a loop that turns what happens into events.
+"""One run of a unit in its runner: a poll loop that feeds events to the state machine.
 
-`lifecycle` has the table of states. Here is one method for each state, which begins what the state
-is for. After each turn the status is written, for all who ask.
+`lifecycle` has the table of states; each state has a method here that starts its action. The status
+file is written after each iteration.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from kvraft.layers.fleet.process.unit_directory import (
     start_id,
 )
 
-POLL_S: Final = 0.1  # how late a unit notices that the one it waits for has started
+POLL_S: Final = 0.1  # between checks of a unit that has to start first
 _CONDITION: Final = "ExecCondition"
 _UNMET: Final = range(1, 255)  # codes of ExecCondition that only say that the unit is not to run
 _AFTER_MAIN: Final = ("ExecStop", "ExecStopPost")
@@ -95,7 +95,7 @@ class Run:
         }
 
     def begin(self, before: Status) -> None:
-        """Go as far as possible at once; `before` is the last status of an earlier runner."""
+        """Start the run; `before` is the last status of a previous runner."""
         starts_s = () if before.state in AT_REST else before.starts_s
         self._status = self._status._replace(state=State.WAITING, starts_s=starts_s)
         self._save()  # before anything runs: the next runner has to know of it
@@ -103,7 +103,7 @@ class Run:
         self._save()
 
     def take_over(self, before: Status) -> None:
-        """Look after a unit whose program runs already; `before` is the status that was left."""
+        """Adopt a unit that is running already; `before` is its previous runner's last status."""
         self._begun = self._started = True
         state = before.state
         if state is not State.EXITED and not self._plan.oneshot:
@@ -140,7 +140,7 @@ class Run:
         return self._again
 
     def trigger(self) -> None:
-        """Start the units that are to follow this end."""
+        """Start the units of OnFailure= or OnSuccess=."""
         status, plan = self._status, self._plan
         names = plan.relations.on_failure
         if status.state is not State.FAILED:
@@ -160,7 +160,7 @@ class Run:
             except (KvraftError, OSError) as error:
                 self._log(f"{plan.name}: Failed to start {name}: {error}")
 
-    # --- what happens
+    # --- events
 
     def _poll_once(self) -> None:
         timeout_ms = None
@@ -204,7 +204,7 @@ class Run:
         return self._on_enter[state]()
 
     def _deadline_of(self, state: State) -> float | None:
-        """When the state has taken too long; each of its commands gets as much time again."""
+        """Return the state's deadline; each of its commands gets the full timeout."""
         plan = self._plan
         wait_s: float | None = None
         if state in STARTING:
@@ -357,7 +357,7 @@ class Run:
         if name or not self._related.are_ending:
             self._request_stop()
 
-    # --- what the states begin
+    # --- the actions of the states
 
     def _wait_first(self) -> Event | None:
         self._related.read_relations()
@@ -391,7 +391,7 @@ class Run:
         return self._status.result is not Result.SUCCESS
 
     def _begin_run(self) -> Event | None:
-        """Here the run begins."""
+        """Create the unit's directories, and run ExecCondition=."""
         self._begun = True
         self._log(f"Starting {self._title()}...")
         starts_s = (*self._status.starts_s, time.monotonic())
@@ -525,7 +525,7 @@ class Run:
         return None
 
     def _variables(self, directive: str) -> dict[str, str]:
-        """The variables that tell a command of the run so far."""
+        """Return the variables that describe the run so far to a command."""
         found = execution.directory_variables(self._plan)
         if self._notify_socket is not None:
             found["NOTIFY_SOCKET"] = self._notify_socket.address
@@ -538,7 +538,7 @@ class Run:
                 found |= {"EXIT_CODE": main.exit.code_name, "EXIT_STATUS": main.exit.status}
         return found
 
-    # --- what is known
+    # --- status and journal
 
     def _title(self) -> str:
         plan = self._plan

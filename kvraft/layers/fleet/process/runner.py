@@ -1,13 +1,13 @@
-"""The runner: a process that looks after one unit.
+"""The runner: a process that supervises one unit.
 
     python -m kvraft.layers.fleet.process.runner DIRECTORY NAME [found]
 
-The command returns as soon as the unit is being started; the runner stays in the background
-until the unit is at rest. It keeps what it knows in the unit's directory, and gets its commands
-there (see `unitdirectory`). With `found` the unit's program runs already, as an earlier runner was
-killed.
+The command returns as soon as the unit is starting; the runner stays in the background until the
+unit is at rest. Its state and its control pipe are in the unit's directory (see `unit_directory`).
+With `found` it adopts the running processes of a killed runner.
 
-Invariant: when the pipe for commands closes, the status says how the unit ended.
+Invariants: when the control pipe closes, the status says how the unit ended. A runner imports
+nothing after its start, since an upgrade may replace the files while it runs.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ FOUND: Final = "found"
 
 
 def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) -> None:
-    """Do one run after the other, as long as another one is wanted.
+    """Run the unit repeatedly, as long as another run is requested.
 
-    `found` if the program of the first one runs already.
+    With `found`, the processes of the first run exist already.
     """
     signals = _catch_signals()
     before = unit.last_status()
@@ -44,7 +44,7 @@ def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) ->
             os.close(ready)
             ready = -1
         run.run()
-        processes.adopt_orphans(False)  # other units that start now are none of this one
+        processes.adopt_orphans(False)  # units that start now are not part of this one
         run.trigger()
         with unit.locked():
             again = run.finish()

@@ -1,7 +1,7 @@
-"""Translates unit files into plans: values in, values out.
+"""Translates unit files into plans. Only `this_host` does I/O.
 
-Only services can be run, of the types that need nothing from systemd. `directives` has what is
-refused; the meaning of the others is here.
+Only services can run, of the types that need nothing from systemd. `directives` lists what is
+rejected; the meaning of the other directives is defined here.
 """
 
 from __future__ import annotations
@@ -33,9 +33,32 @@ from kvraft.layers.fleet.process.unit_directory import boot_id
 from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
 from kvraft.layers.fleet.unit_file import UnitFile
 
+TIMEOUT_S: Final = 90.0  # for each command of the start and of the end, as systemd
+RESTART_DELAY_S: Final = 0.1  # before a unit is started again by itself, as systemd
+START_LIMIT: Final = 5  # starts within the interval; one more and the unit has failed, as systemd
+START_LIMIT_INTERVAL_S: Final = 10.0  # for START_LIMIT, as in systemd
+COMMANDS: Final = (
+    "ExecCondition",
+    "ExecStartPre",
+    MAIN,
+    "ExecStartPost",
+    "ExecStop",
+    "ExecStopPost",
+)
+_TYPES: Final = ("simple", "exec", "idle", "oneshot", "notify")
+_KILL_MODES: Final = ("control-group", "mixed", "process", "none")
+_OUTPUTS: Final = {
+    **dict.fromkeys(("journal", "syslog", "kmsg"), "journal"),
+    **dict.fromkeys(("journal+console", "syslog+console", "kmsg+console"), "journal"),
+    "inherit": "inherit",
+    "null": "null",
+}
+_ESCAPED: Final = re.compile(r"\\x([0-9a-fA-F]{2})")
+_FILES: Final = ("file", "append", "truncate")
+
 
 class Host(NamedTuple):
-    """One machine and one user."""
+    """The machine and the user that run units, for specifiers and directories."""
 
     machine_id: str = ""
     boot_id: str = ""
@@ -104,20 +127,6 @@ def _os_release() -> Mapping[str, str]:
         return {}
 
 
-TIMEOUT_S: Final = 90.0  # for each command of the start and of the end, as systemd
-RESTART_DELAY_S: Final = 0.1  # before a unit is started again by itself, as systemd
-START_LIMIT: Final = 5  # starts within the interval; one more and the unit has failed, as systemd
-START_LIMIT_INTERVAL_S: Final = 10.0  # see above
-COMMANDS: Final = (
-    "ExecCondition",
-    "ExecStartPre",
-    MAIN,
-    "ExecStartPost",
-    "ExecStop",
-    "ExecStopPost",
-)
-_TYPES: Final = ("simple", "exec", "idle", "oneshot", "notify")
-_KILL_MODES: Final = ("control-group", "mixed", "process", "none")
 _DIRECTORY_ROOTS: Final[Mapping[str, Callable[[Host], str]]] = {
     "Runtime": lambda host: host.runtime,
     "State": lambda host: host.state,
@@ -125,14 +134,6 @@ _DIRECTORY_ROOTS: Final[Mapping[str, Callable[[Host], str]]] = {
     "Logs": lambda host: host.logs,
     "Configuration": lambda host: host.configuration,
 }
-_OUTPUTS: Final = {
-    **dict.fromkeys(("journal", "syslog", "kmsg"), "journal"),
-    **dict.fromkeys(("journal+console", "syslog+console", "kmsg+console"), "journal"),
-    "inherit": "inherit",
-    "null": "null",
-}
-_ESCAPED: Final = re.compile(r"\\x([0-9a-fA-F]{2})")
-_FILES: Final = ("file", "append", "truncate")
 
 
 def translate(
@@ -182,7 +183,7 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
     if len(starts) > 1 and kind != "oneshot":
         raise BackendError("ExecStart= has several commands, which needs Type=oneshot")
     heard = values.choice("NotifyAccess", ("none", "main", "exec", "all"), "none")
-    if heard == "none":  # a message has to count, or the unit would never be ready
+    if heard == "none":  # some sender must be accepted, or the unit would never be ready
         heard = "main"
     if values.yes("PermissionsStartOnly"):
         for directive in set(COMMANDS) - {MAIN}:
@@ -233,7 +234,7 @@ def _with_exit(plan: Plan, values: Values) -> Plan:
 
 
 def _with_environment(plan: Plan, values: Values, host: Host, environ: Mapping[str, str]) -> Plan:
-    if values.last_raw("User"):  # who has a home of its own
+    if values.last_raw("User"):  # that user has another home
         environ = {name: value for name, value in environ.items() if name != "HOME"}
     if search := values.text("ExecSearchPath"):
         environ = {**environ, "PATH": search}

@@ -1,7 +1,7 @@
-"""Units as `systemctl status` shows them, and their journals as `journalctl` does.
+"""Formats units as `systemctl status` does, and their journals as `journalctl` does.
 
-People and scripts know these texts, so they stay as they are. Reads no files: callers pass in the
-data. Times are those of the zone that the process runs in.
+Users and scripts rely on these texts, so they must not change. Reads no files: callers pass in the
+data. Times are in the process's time zone.
 """
 
 from __future__ import annotations

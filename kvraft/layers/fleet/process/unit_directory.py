@@ -1,20 +1,20 @@
-"""The directory of a unit: all that is known about it, and the way to its runner.
+"""The directory of a unit: all its state, and the pipe to its runner.
 
-    unit             its unit file; without it the unit is forgotten, and the directory removed
-    plan.json        what is to be run, empty for a unit that can never run here
+    unit             its unit file; without it the unit is unloaded, and the directory removed
+    plan.json        what to run; empty for a unit that can never run here
     refusal          why it cannot
-    relations.json   the other units that it names, if there are any; for these to look up
-    status.json      the status of the last run, written beside and renamed
-    control          a named pipe, which the runner alone reads: commands, one a line
-    journal          the unit's output, and `journal.1` before that
+    relations.json   the other units that it names, if any, for those to look up
+    status.json      the status of the last run, written atomically
+    control          a named pipe that only the runner reads: one command per line
+    journal          the unit's output; `journal.1` has the older part
     errors           what a runner printed before it crashed
 
-The pipe tells more than what is written to it: it can be opened for writing only as long as there
-is a runner, and the kernel tells all that hold it open when the runner ends, however that happens.
-A process takes the lock on the directory to command a unit, and a runner to end. So no command goes
-to a runner that has just decided to end, and no unit gets two runners.
+The pipe also identifies the runner, of whatever release: it can be opened for writing only while a
+runner exists, and the kernel notifies its writers when the runner exits, however that happens. A
+process locks the directory to send a command, and a runner to exit. So no command goes to a runner
+that has decided to exit, and no unit gets two runners.
 
-Quick to import: each runner is a process of its own.
+Quick to import: each runner is a separate process.
 """
 
 from __future__ import annotations
@@ -34,6 +34,23 @@ from kvraft.layers.fleet.process.lifecycle import AT_REST, Result, State
 from kvraft.layers.fleet.process.plan import Plan, Relations
 from kvraft.lib.files import PosixFiles
 
+START: Final = "start"
+STOP: Final = "stop"  # the units named after it have to end before
+LEFT: Final = "left"  # the unit named after it has ended, and is about to start again
+UNIT: Final = "unit"
+PLAN: Final = "plan.json"
+RELATIONS: Final = "relations.json"
+REJECTION: Final = "refusal"
+STATUS: Final = "status.json"
+_FILE_MODE: Final = 0o644
+_DIRECTORY_MODE: Final = 0o755
+_PIPE_MODE: Final = 0o600  # who can write to it can stop the unit
+_NEW: Final = ".new"
+_FILES: Final = frozenset(
+    f"{UNIT} {PLAN} {RELATIONS} {REJECTION} {STATUS} control journal journal.1 errors".split()
+)
+_START_TIME: Final = 19  # of the fields after the name in /proc/PID/stat
+
 
 class Process(NamedTuple):
     """A command that was started; `exit` is None while it runs."""
@@ -45,18 +62,18 @@ class Process(NamedTuple):
 
 
 class Status(NamedTuple):
-    """All that is known of the last run. Times are in seconds since 1970."""
+    """The contents of status.json: the state of the last run. Times are Unix times."""
 
     state: State = State.DEAD
     result: Result = Result.SUCCESS
-    boot_id: str = ""  # `unitdirectory.start_id`: after the next boot the status is history
+    boot_id: str = ""  # `start_id()`; a status from another boot is void
     runner: int = 0
     since: float = 0.0  # when `ACTIVE[state]` last changed
     main: Process | None = None
     processes: tuple[Process, ...] = ()  # the others
-    asked: bool = False  # it was stopped on purpose
+    asked: bool = False  # a stop was requested
     restarts: int = 0
-    private: str = ""  # see `folders.make_private_tmp`
+    private: str = ""  # see `execution.make_private_tmp`
     starts_s: tuple[float, ...] = ()  # monotonic: too many recent ones prevent another
 
     def to_json(self) -> str:
@@ -79,24 +96,6 @@ def status_from_json(text: str) -> Status:
 def _process(values: list[Any]) -> Process:
     directive, line, pid, ended = values
     return Process(directive, line, pid, None if ended is None else Exit(*ended))
-
-
-START: Final = "start"
-STOP: Final = "stop"  # the units named after it have to end before
-LEFT: Final = "left"  # the unit named after it has ended, and is about to start again
-UNIT: Final = "unit"
-PLAN: Final = "plan.json"
-RELATIONS: Final = "relations.json"
-REJECTION: Final = "refusal"
-STATUS: Final = "status.json"
-_FILE_MODE: Final = 0o644
-_DIRECTORY_MODE: Final = 0o755
-_PIPE_MODE: Final = 0o600  # who can write to it can stop the unit
-_NEW: Final = ".new"
-_FILES: Final = frozenset(
-    f"{UNIT} {PLAN} {RELATIONS} {REJECTION} {STATUS} control journal journal.1 errors".split()
-)
-_START_TIME: Final = 19  # of the fields after the name in /proc/PID/stat
 
 
 def boot_id() -> str:
@@ -143,7 +142,7 @@ class UnitDirectory:
 
     @contextlib.contextmanager
     def locked(self, *, create: bool = False) -> Iterator[None]:
-        """No other process begins or ends a run meanwhile. Raises FileNotFoundError for no unit."""
+        """Hold the lock for starting or ending a run. Raises FileNotFoundError for no unit."""
         descriptor = self._lock(create)
         try:
             yield
@@ -167,7 +166,7 @@ class UnitDirectory:
             os.close(descriptor)  # of a directory that was removed while this one waited
 
     def write(self, name: str, text: str) -> None:
-        """Replace a file in one step."""
+        """Write a file atomically."""
         path = f"{self.path}/{name}"
         descriptor = os.open(path + _NEW, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, _FILE_MODE)
         with open(descriptor, "w", encoding="utf-8") as file:
@@ -183,7 +182,7 @@ class UnitDirectory:
             return None
 
     def forget(self) -> None:
-        """Make the unit unknown; its directory is removed when it is at rest."""
+        """Unload the unit; its directory is removed once it is at rest."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(f"{self.path}/{UNIT}")
 
@@ -193,7 +192,7 @@ class UnitDirectory:
         os.rmdir(self.path)
 
     def is_left_over(self) -> bool:
-        """Whether this is left of a unit: people may have other things beside units."""
+        """True for the remains of a unit, as opposed to a user's own directory."""
         try:
             names = {name.removesuffix(_NEW) for name in os.listdir(self.path)}
         except (FileNotFoundError, NotADirectoryError):
@@ -215,7 +214,7 @@ class UnitDirectory:
         return "" if self.can_run() else self.read(REJECTION) or "it has no plan"
 
     def is_planned(self) -> bool:
-        """Whether this release has translated the unit file, or refused it."""
+        """True if this release has translated or rejected the unit file."""
         if self.can_run():
             return self.plan().format == plan.FORMAT
         return self.read(REJECTION) is not None
@@ -264,7 +263,7 @@ class UnitDirectory:
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            if error.errno == errno.ENXIO:  # nobody reads it
+            if error.errno == errno.ENXIO:  # it has no reader
                 return None
             raise
 

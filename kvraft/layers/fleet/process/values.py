@@ -1,8 +1,8 @@
-"""The values of directives in unit files, read as systemd reads each kind.
+"""Parses the values of directives as systemd does. Pure.
 
 Times (`1min 30s`), sizes (`4G`), limits (`1024:4096`), capabilities (`~CAP_SYS_ADMIN`) and so on.
-An error names the directive, and says what was expected. `directives` lists the directives, and
-`service` knows what they mean. Pure.
+An error names the directive and what was expected. `directives` lists the directives, and `service`
+defines their meaning.
 """
 
 from __future__ import annotations
@@ -63,18 +63,18 @@ class Values:
                 self._found.setdefault(option.name, []).append(option.value)
 
     def all(self, name: str) -> list[str]:
-        """All values, of whatever section, as some have moved; an empty one takes back others."""
+        """All values in any section, since some have moved; an empty one resets the list."""
         found = self.raw(name)
         while "" in found:
             found = found[found.index("") + 1 :]
         return found
 
     def raw(self, name: str) -> list[str]:
-        """All values as they stand, for what has a rule of its own for empty ones."""
+        """All values verbatim, for directives with their own rule for empty ones."""
         return self._found.get(name, [])
 
     def last_raw(self, name: str) -> str:
-        """The last value as it stands, "" for none."""
+        """The last value, unexpanded; "" for none."""
         return (self.all(name) or [""])[-1]
 
     def text(self, name: str) -> str:
@@ -85,7 +85,7 @@ class Values:
         return command_line.expand(text, self._specifiers)
 
     def parse(self, name: str, read: Callable[[str], T], value: str) -> T:
-        """Let `read` have a value. Raises BackendError."""
+        """Parse a value with `read`. Raises BackendError."""
         try:
             return read(value)
         except (ValueError, CallerError) as error:
@@ -210,7 +210,7 @@ _LIMITS: Final[Mapping[str, Callable[[str], int]]] = {
 
 
 def _limit(read: Callable[[str], int], text: str) -> tuple[int, int]:
-    """The soft and the hard limit; one number stands for both."""
+    """Parse a soft and a hard limit; a single number sets both."""
     soft, _, hard = text.partition(":")
     found = [
         _INFINITE if part.strip() == "infinity" else read(part.strip())

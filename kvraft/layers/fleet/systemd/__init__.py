@@ -1,1 +1,1 @@
-"""Runs the units of a machine on its systemd."""
+"""The backend that runs units on systemd. Start with `backend`; `manager` is its D-Bus client."""

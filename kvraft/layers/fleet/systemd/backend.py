@@ -1,11 +1,11 @@
-"""Runs a fleet's units on systemd, as fleetd does: files linked into systemd's runtime directory.
+"""Runs units on systemd as fleetd does, by linking their files into its runtime directory.
 
-Systemd keeps the units, so they run on when this process ends; the directory of unit files has all
-that fleetd has to remember. Units that systemd does not know count as stopped and unloaded: it
-forgets units by itself, and cannot stop those whose settings it refuses.
+systemd owns the units, so they outlive this process; the directory of unit files is fleetd's only
+state. Units that systemd does not know count as stopped and unloaded: it garbage-collects units,
+and cannot stop those whose settings it rejects.
 
-A unit that is to be unloaded keeps its file until it has stopped. Systemd reads all units again
-whenever another one is loaded, and would forget what to do at the end of this one.
+A unit being unloaded keeps its file until it has stopped. systemd rereads all units whenever
+another one is loaded, and would otherwise forget this unit's stop commands.
 """
 
 from __future__ import annotations
@@ -27,11 +27,21 @@ from kvraft.lib.program.logs import logger
 
 _FILE_MODE: Final = 0o644
 
+STOPPING_INTERVAL_S: Final = 0.5  # between polls of stopping units, which may take long; one call
+_REPLACE: Final = "replace"  # job mode: replace a queued job of the unit
+
+STATUS_TIMEOUT_S: Final = 30.0  # systemctl searches the whole journal for the last lines
+MAX_LINE_BYTES: Final = 1 << 20  # ample: journald splits output at 48 KiB
+_SINCE: Final = "StateChangeTimestampMonotonic"
+
 _log = logger("fleet")
 
 
 class UnitFileDirectory:
-    """Unit files by name."""
+    """The directory of unit files that fleet, perhaps a previous daemon, wrote for systemd.
+
+    Files of other kinds are left alone, and logged once.
+    """
 
     def __init__(self, directory: str) -> None:
         self._directory = os.path.abspath(directory)
@@ -44,7 +54,7 @@ class UnitFileDirectory:
         return os.path.isfile(self.path(name))
 
     def hashes(self) -> dict[str, str]:
-        """The units there, by name, with the hash of their content."""
+        """Return the content hash of each unit file."""
         found = {}
         foreign = set()
         for name in self._names():
@@ -67,7 +77,7 @@ class UnitFileDirectory:
             return []
 
     def write(self, name: str, file: UnitFile) -> None:
-        """Put a unit there. A file that was not written to its end has another hash."""
+        """Write a unit file. An incompletely written file has a different hash."""
         os.makedirs(self._directory, exist_ok=True)
         with open(self.path(name), "wb") as target:
             os.fchmod(target.fileno(), _FILE_MODE)
@@ -83,12 +93,8 @@ def _hash(path: str) -> str:
         return hashlib.file_digest(file, lambda: hashlib.sha1(usedforsecurity=False)).hexdigest()
 
 
-STOPPING_INTERVAL_S: Final = 0.5  # to see that a unit has stopped, which may take long: one call
-_REPLACE: Final = "replace"  # a job of the unit that is still waiting gives way
-
-
 class SystemdBackend:
-    """The units of one machine. See `backend.UnitBackend`; needs dbus-fast, else ImportError."""
+    """A `UnitBackend` for systemd. Raises ImportError without dbus-fast."""
 
     def __init__(self, directory: str, user: bool = False) -> None:
         self._files = UnitFileDirectory(directory)
@@ -99,7 +105,7 @@ class SystemdBackend:
         self._cleanup: asyncio.Task[None] | None = None
 
     async def units(self) -> dict[str, str]:
-        """See `UnitBackend.units`. A file of which systemd knows nothing is not loaded."""
+        """See `UnitBackend.units`. A file that systemd does not know is not loaded."""
         hashes = self._files.hashes()
         states = await self.states(hashes)
         return {
@@ -125,7 +131,7 @@ class SystemdBackend:
                 raise BackendError(f"{name} cannot be loaded: {error}") from error
 
     async def unload(self, name: str) -> None:
-        """See `UnitBackend.unload`. What is in no file here is the machine's own."""
+        """See `UnitBackend.unload`. Units without a file here belong to the machine."""
         async with self._changing:
             if not self._files.has(name):
                 return
@@ -145,7 +151,7 @@ class SystemdBackend:
 
     async def states(self, names: Iterable[str]) -> dict[str, RunState]:
         wanted = dict.fromkeys(names, NOT_FOUND)
-        valid = [name for name in wanted if _can_run(name)]  # one other, and none is answered
+        valid = [name for name in wanted if _can_run(name)]  # one invalid name fails the call
         [units] = await self._manager.call("ListUnitsByNames", "as", valid)
         return wanted | {unit[0]: RunState(*unit[2:5]) for unit in units}
 
@@ -153,7 +159,7 @@ class SystemdBackend:
         return time.monotonic() - await unchanged_since_s(name, self._user)
 
     async def close(self) -> None:
-        """See `UnitBackend.close`. Systemd still knows how to end what is stopping."""
+        """See `UnitBackend.close`. systemd still completes the stops in progress."""
         if self._cleanup is not None:
             self._cleanup.cancel()
             await asyncio.wait((self._cleanup,))
@@ -174,7 +180,7 @@ class SystemdBackend:
     async def _clean_up(self) -> None:
         """Forget each unit that was unloaded as soon as it has stopped."""
         while self._stopping:
-            with contextlib.suppress(SystemdError):  # systemd is back soon, or it is all over
+            with contextlib.suppress(SystemdError):  # retry: systemd may be restarting
                 async with self._changing:
                     if await self._forget_stopped():
                         await self.reload()
@@ -193,7 +199,7 @@ class SystemdBackend:
         return bool(stopped)
 
     async def _forget(self, name: str) -> None:
-        """Remove all that there is of a unit."""
+        """Remove every trace of a unit."""
         try:
             await self._if_known("DisableUnitFiles", "asb", [name], True)
             await self._if_known("ResetFailedUnit", "s", name)
@@ -215,11 +221,6 @@ def _can_run(name: str) -> bool:
     except names.UnitNameError:
         return False
     return not names.split(name).is_template
-
-
-STATUS_TIMEOUT_S: Final = 30.0  # systemctl looks through the whole journal for the last lines
-MAX_LINE_BYTES: Final = 1 << 20  # of the journal, which cuts what programs print at 48 KiB
-_SINCE: Final = "StateChangeTimestampMonotonic"
 
 
 async def unit_status(name: str, user: bool) -> tuple[str, int]:
@@ -267,7 +268,7 @@ async def unit_journal(
 
 @contextlib.asynccontextmanager
 async def _running(*command: str) -> AsyncIterator[Process]:
-    """A program that ends with the block at the latest."""
+    """Run a command, and kill it at the end of the block if necessary."""
     try:
         process = await asyncio.create_subprocess_exec(
             *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, limit=MAX_LINE_BYTES

@@ -1,8 +1,7 @@
 """Calls systemd's manager over D-Bus.
 
-The connection is made when it is needed, and anew after systemd or the bus was restarted. Must not
-know what a fleet is. Invariant: every failure of a call is a SystemdError, and no call waits for
-ever.
+Connects on demand, and again after systemd or the bus has restarted. Must not know what a fleet is.
+Invariant: every failed call raises SystemdError, and every call has a timeout.
 """
 
 from __future__ import annotations
@@ -16,8 +15,8 @@ from typing import Any, Final
 
 from kvraft.layers.fleet.backend import BackendError
 
-CONNECT_TIMEOUT_S: Final = 10.0  # a bus that is well answers within milliseconds
-CALL_TIMEOUT_S: Final = 90.0  # reading thousands of units again takes long; as systemctl waits
+CONNECT_TIMEOUT_S: Final = 10.0  # a healthy bus responds within milliseconds
+CALL_TIMEOUT_S: Final = 90.0  # reloading thousands of units is slow; systemctl's own timeout
 _SERVICE: Final = "org.freedesktop.systemd1"
 _OBJECT: Final = "/org/freedesktop/systemd1"
 _SYSTEM_BUS: Final = "unix:path=/run/dbus/system_bus_socket"
@@ -32,7 +31,7 @@ NO_SUCH_UNIT: Final = f"{_SERVICE}.NoSuchUnit"
 
 
 class SystemdError(BackendError):
-    """A call failed; `code` is the name of systemd's error, "" if there was no answer."""
+    """A call failed; `code` is the name of systemd's error, "" if there was no response."""
 
     def __init__(self, reason: str, code: str = "") -> None:
         super().__init__(reason)
@@ -54,7 +53,7 @@ class Manager:
         self._ending: asyncio.Task[None] | None = None
 
     async def call(self, method: str, signature: str = "", *values: object) -> list[Any]:
-        """The answer of a method of org.freedesktop.systemd1.Manager. Raises SystemdError."""
+        """Call a method of org.freedesktop.systemd1.Manager. Raises SystemdError."""
         bus = await self._connected()
         message = self._fast.Message(
             destination=_SERVICE,
@@ -78,7 +77,7 @@ class Manager:
         return body
 
     async def close(self) -> None:
-        """End the connection; a later call makes another one."""
+        """Disconnect; a later call reconnects."""
         if self._ending is not None:
             self._bus.disconnect()
             await self._ending
@@ -101,7 +100,7 @@ class Manager:
 
 
 async def _ended(bus: Any) -> None:
-    """Wait for the end of a connection, whose cause asyncio would else complain about."""
+    """Wait for the disconnect, so that asyncio does not log its cause as unretrieved."""
     with contextlib.suppress(OSError, EOFError):
         await bus.wait_for_disconnect()
 

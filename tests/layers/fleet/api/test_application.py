@@ -19,11 +19,10 @@ from kvraft.layers.fleet.live_fleet import LiveFleet
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.registry import Registry
 from kvraft.testing.fakekeys import FakeKeys, Fault
-from tests.layers.fleet.fleets import NOTHING
+from tests.layers.fleet.fleets import KEYS, NOTHING
 
 pytestmark = pytest.mark.asyncio
 
-KEYS = records.Keys()
 MACHINE = "m1"
 UNIT = "/fleet/v1/units/a.service"
 OURS = "/kvraft/v1/units/a.service"

@@ -4,6 +4,8 @@ import os
 
 import pytest
 
+from tests.layers.fleet.fleets import write_script
+
 REFUSING = '#!/bin/sh\necho "a test would have run $0 $*" >&2\nexit 97\n'
 
 
@@ -11,6 +13,5 @@ REFUSING = '#!/bin/sh\necho "a test would have run $0 $*" >&2\nexit 97\n'
 def _no_real_tools(tmp_path_factory, monkeypatch):
     directory = tmp_path_factory.mktemp("refusing")
     for name in ("ssh", "systemctl", "journalctl"):
-        (directory / name).write_text(REFUSING)
-        (directory / name).chmod(0o755)
+        write_script(directory / name, REFUSING)
     monkeypatch.setenv("PATH", str(directory), prepend=os.pathsep)

@@ -1,14 +1,19 @@
 """Command lines of ssh, and which machine a word means."""
 
+import os
 import shlex
+import socket
 
 import pytest
 
 from kvraft.layers.fleet.ctl import ssh
 from kvraft.layers.fleet.ctl.ssh import SshError, SshOptions
+from kvraft.layers.fleet.ctl.tunnel import Tunnel
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.unit_file import parse
-from tests.layers.fleet.fleets import a_fleet, a_unit
+from tests.layers.fleet.ctl.fakes import run, serving_once
+from tests.layers.fleet.fleets import a_fleet, a_unit, write_script
+from tests.support.scripted import answer
 
 ACCESS = SshOptions(known_hosts="/home/me/.fleetctl/known_hosts")
 STRICT = [
@@ -106,3 +111,59 @@ def test_machines_that_words_mean(look, word, found):
     except SshError as error:
         answer = str(error)
     assert answer == found
+
+
+# --- A socket that leads through another host, with a stand-in for ssh ----------------------------
+
+
+# Forwards a socket as -L has it, then runs its last word as the host would.
+STAND_IN = """#!/bin/sh
+while [ $# -gt 1 ]; do
+    if [ "$1" = -L ]; then ln -s "${2#*:}" "${2%%:*}"; fi
+    shift
+done
+exec sh -c "$1"
+"""
+
+
+@pytest.fixture
+def fake_ssh(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    program = tmp_path / "ssh"
+    write_script(program, STAND_IN)
+    return program
+
+
+def test_a_socket_that_leads_there(fake_ssh, tmp_path):
+    path = f"{tmp_path}/fleet.sock"
+    with socket.create_server(path, family=socket.AF_UNIX) as listening:
+        tunnel = Tunnel(SshOptions(tunnel="gate"), path)
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(tunnel.address)
+            listening.accept()[0].close()
+        tunnel.close()
+    assert not os.path.lexists(tunnel.address)
+
+
+def test_a_port_that_leads_there(fake_ssh, capfd):
+    fake_ssh.write_text('#!/bin/sh\necho "$@" >&2\necho\nexec cat\n')
+    tunnel = Tunnel(SshOptions(tunnel="gate"), "10.0.0.1:2379", tcp=True)
+    tunnel.close()
+    assert tunnel.address.startswith("127.0.0.1:")
+    assert f" -L {tunnel.address}:10.0.0.1:2379 -- gate " in capfd.readouterr().err
+
+
+def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
+    reply = answer(200, {"machines": [{"id": "0682a8f2"}]})
+    path = f"{tmp_path}/fleet.sock"
+    words = ("--tunnel=gate", f"--endpoint=unix://{path}", "list-machines", "--no-legend")
+    with serving_once(path, reply):
+        assert run(*words, environ={"HOME": str(tmp_path)}) == (0, "0682a8f2...\t-\t-\n", "")
+
+
+def test_no_tunnel(fake_ssh):
+    fake_ssh.write_text("#!/bin/sh\nexit 255\n")
+    reason = "failed initializing SSH client: no connection to gate"
+    said = f"Unable to initialize client: {reason}\n"
+    assert run("--tunnel=gate", "list-machines") == (1, "", said)

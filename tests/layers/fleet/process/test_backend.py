@@ -1,12 +1,23 @@
 """Units of real processes, as an agent sees them."""
 
 import json
+import os
 
 import pytest
 
 from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.process.backend import ProcessBackend
-from kvraft.layers.fleet.process.unit_directory import PLAN
+from kvraft.layers.fleet.process.lifecycle import Result, State
+from kvraft.layers.fleet.process.unit_directory import (
+    PLAN,
+    START,
+    STATUS,
+    STOP,
+    UNIT,
+    Status,
+    UnitDirectory,
+    start_id,
+)
 from tests.layers.fleet.process.units import at_rest, backend_in, logged, service, unit_in
 
 pytestmark = pytest.mark.asyncio
@@ -90,3 +101,77 @@ async def test_plans_of_earlier_releases_are_made_anew(tmp_path):
             assert await after.states(["a.service"]) == {"a.service": BAD}
             with pytest.raises(BackendError, match="DynamicUser=yes in .* create a user"):
                 await after.start("a.service")
+
+
+# --- The directory of a unit ----------------------------------------------------------------------
+
+
+@pytest.fixture
+def unit(tmp_path):
+    found = UnitDirectory(str(tmp_path / "units"), "a.service")
+    with found.locked(create=True):
+        found.write(UNIT, "")
+    return found
+
+
+async def test_a_run_goes_on_as_long_as_its_runner(unit):
+    running = Status(State.RUNNING, boot_id=start_id(), runner=7)
+    with unit.locked():
+        runner = unit.listen()
+        unit.write(STATUS, running.to_json())
+    assert unit.status() == running
+    os.close(runner)
+    assert unit.status() == running._replace(state=State.FAILED, result=Result.LOST)
+
+
+async def test_a_status_counts_until_the_machine_starts_again(unit):
+    ended = Status(State.FAILED, Result.SIGNAL, boot_id=start_id())
+    unit.write(STATUS, ended.to_json())
+    assert unit.status() == ended
+    for state in (State.FAILED, State.RUNNING):
+        unit.write(STATUS, Status(state, boot_id="another").to_json())
+        assert unit.status() == Status()
+
+
+async def test_commands_reach_the_runner_that_there_is(unit):
+    assert not unit.send(START)
+    first = unit.listen()
+    watcher = unit.watch()
+    assert unit.send(START)
+    assert unit.send(STOP)
+    assert os.read(first, 99) == b"start\nstop\n"
+    second = unit.listen()
+    os.close(first)
+    with pytest.raises(BrokenPipeError):  # the next runner is not the one that was watched
+        os.write(watcher, b"x")
+    assert unit.send(START)
+    os.close(second)
+    assert not unit.send(START)
+    os.close(watcher)
+
+
+async def test_a_forgotten_unit_is_not_loaded_and_leaves_nothing(unit):
+    assert unit.is_loaded()
+    with unit.locked():
+        unit.forget()
+        assert not unit.is_loaded()
+        unit.remove()
+    assert unit.name not in os.listdir(unit.directory)
+    with pytest.raises(FileNotFoundError), unit.locked():
+        pass
+
+
+def files_below(directory):
+    return sorted(path for path in directory.rglob("*") if path.is_file())
+
+
+async def test_other_directories_are_left_alone(backend, tmp_path):
+    """Other things may lie beside units."""
+    files = [tmp_path / "units" / name for name in ("notes/plan.json", "notes/todo", "x/unit.txt")]
+    for file in files:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("{}")
+    await backend.load("a.service", service("ExecStart=/bin/true"))
+    (tmp_path / "units" / "a.service" / UNIT).unlink()
+    assert await backend.units() == {}
+    assert files_below(tmp_path) == sorted(files)

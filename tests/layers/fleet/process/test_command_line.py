@@ -1,10 +1,18 @@
-"""Command lines, as systemd cuts them."""
+"""Command lines and environment variables, as systemd parses them."""
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.layers.fleet.process.command_line import CommandLineError, arguments, parse, split
+from kvraft.layers.fleet.process.command_line import (
+    CommandLineError,
+    arguments,
+    assignments,
+    parse,
+    read_environment_file,
+    split,
+    unset_variables,
+)
 from kvraft.layers.fleet.process.plan import Command
 
 SPECIFIERS = {"i": "1", "m": "0682a8f2", "%": "%"}
@@ -96,3 +104,33 @@ def test_variables(word, found):
 def test_quoted_words_come_back(words):
     quoted = ('"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"' for word in words)
     assert split(" ".join(quoted)) == words
+
+
+# --- Variables for programs -----------------------------------------------------------------------
+
+
+def test_assignments():
+    assert assignments(["A=1", "B=", "C=x=y", "nothing", "1D=2"]) == {"A": "1", "B": "", "C": "x=y"}
+
+
+FILES = [
+    ("A=1\nB=two words\n", {"A": "1", "B": "two words"}),
+    ("\ufeffA=1 \r\n\r\n# B=2\r\n; C=3\r\nD=4", {"A": "1", "D": "4"}),
+    ('A="x \\"y\\" \\n"\nB=\'a\\b\'\nC=a\\ b', {"A": 'x "y" \\n', "B": "a\\b", "C": "a b"}),
+    ("A=one \\\ntwo\nB=2", {"A": "one two", "B": "2"}),
+    ("A=it's", {"A": "it's"}),
+    ("no assignment\nA=1\nA=2", {"A": "2"}),
+    ('A=\'x\' "y" z "w" \nB="a"b', {"A": 'xyz "w"', "B": "ab"}),
+    ('A=-Dname="a b"\nB="one\ntwo"', {"A": '-Dname="a b"', "B": "one\ntwo"}),
+    ("; B=1 \\\nC=2\nA=end\\  \n D = x ", {"A": "end ", "D": "x"}),
+    ("A='open\n", {"A": "open\n"}),
+]
+
+
+@pytest.mark.parametrize(("text", "variables"), FILES)
+def test_files(text, variables):
+    assert read_environment_file(text) == variables
+
+
+def test_variables_are_taken_away_by_name_or_with_their_value():
+    assert unset_variables({"A": "1", "B": "2", "C": "3"}, ["A", "B=2", "C=4"]) == {"C": "3"}

@@ -9,27 +9,31 @@ from kvraft.layers.fleet.process.dependencies import Dependencies
 from kvraft.layers.fleet.process.lifecycle import State
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.unit_directory import STATUS, Status, start_id
+from kvraft.layers.fleet.unit_file import parse
+from tests.layers.fleet.fleets import write_script
 from tests.layers.fleet.process.units import (
     at_rest,
     backend_in,
     logged,
     service,
+    start,
     unit_in,
+    wait_for_line,
     wait_for_state,
 )
+
+pytestmark = pytest.mark.asyncio
 
 SLEEP = "ExecStart=/bin/sleep 1000"
 LEADER, FOLLOWER = "web@1.service", "announce@1.service"
 
 
-@pytest.mark.asyncio
 async def test_a_bound_unit_starts_after_the_other_and_ends_with_it(backend, tmp_path):
     go_on = tmp_path / "pulled"
     os.mkfifo(go_on)
     bound = "BindsTo=web@%i.service\nAfter=web@%i.service docker.service\nRequires=docker.service"
     await backend.load(LEADER, service(f"ExecStartPre=/bin/sh {go_on}", SLEEP))
-    await backend.load(FOLLOWER, service(SLEEP, unit=bound))
-    await backend.start(FOLLOWER)
+    await start(backend, FOLLOWER, SLEEP, unit=bound)
     states = await backend.states([LEADER, FOLLOWER])
     assert [state.sub for state in states.values()] == ["start-pre", "dead"]
     go_on.write_text("true")
@@ -42,17 +46,14 @@ async def test_a_bound_unit_starts_after_the_other_and_ends_with_it(backend, tmp
     assert f"{FOLLOWER}: Bound to unit {LEADER}, but unit isn't active." in told
 
 
-@pytest.mark.asyncio
 async def test_a_unit_that_requires_another_ends_when_that_is_stopped(backend, tmp_path):
     await backend.load(LEADER, service(SLEEP))
-    await backend.load(FOLLOWER, service(SLEEP, unit=f"Requires={LEADER}"))
-    await backend.start(FOLLOWER)
+    await start(backend, FOLLOWER, SLEEP, unit=f"Requires={LEADER}")
     await wait_for_state(backend, FOLLOWER, "running")
     await backend.stop(LEADER)
     assert await at_rest(unit_in(tmp_path, FOLLOWER)) == "dead"
 
 
-@pytest.mark.asyncio
 async def test_without_the_other_there_is_no_start(backend, tmp_path):
     await backend.load(FOLLOWER, service(SLEEP, unit=f"BindsTo={LEADER}\nAfter={LEADER}"))
     with pytest.raises(BackendError, match=f"Unit {LEADER} not found"):
@@ -63,7 +64,6 @@ async def test_without_the_other_there_is_no_start(backend, tmp_path):
     assert f"Dependency failed for {FOLLOWER}." in await logged(backend, FOLLOWER)
 
 
-@pytest.mark.asyncio
 async def test_a_unit_whose_runner_is_about_to_end_has_failed(backend, tmp_path):
     await backend.load(LEADER, service(SLEEP))
     await backend.load(FOLLOWER, service(SLEEP, unit=f"BindsTo={LEADER}\nAfter={LEADER}"))
@@ -76,7 +76,6 @@ async def test_a_unit_whose_runner_is_about_to_end_has_failed(backend, tmp_path)
     os.close(runner)
 
 
-@pytest.mark.asyncio
 async def test_two_units_that_come_after_each_other_start(backend):
     await backend.load(LEADER, service(SLEEP, unit=f"After={FOLLOWER}\nWants={FOLLOWER}"))
     await backend.load(FOLLOWER, service(SLEEP, unit=f"After={LEADER}"))
@@ -85,18 +84,16 @@ async def test_two_units_that_come_after_each_other_start(backend):
     await wait_for_state(backend, FOLLOWER, "running")
 
 
-@pytest.mark.asyncio
 async def test_other_services_have_to_be_named(tmp_path):
     async with backend_in(tmp_path, present=["etcd*.service"]) as backend:
         await backend.load("a.service", service(SLEEP, unit="Requires=docker.service"))
         with pytest.raises(BackendError, match="Unit docker.service not found"):
             await backend.start("a.service")
-        await backend.load("a.service", service(SLEEP, unit="Requires=etcd2.service"))
-        await backend.start("a.service")
+        await start(backend, "a.service", SLEEP, unit="Requires=etcd2.service")
         await wait_for_state(backend, "a.service", "running")
 
 
-def test_dependencies_are_seen_from_both_sides():
+async def test_dependencies_are_seen_from_both_sides():
     found = Dependencies(
         {
             "app": Relations(requires=("db",), after=("db",), wants=("log",)),
@@ -113,3 +110,81 @@ def test_dependencies_are_seen_from_both_sides():
     assert found.stopped_with("a") == {"a": (), "b": ()}, "in a circle nobody waits"
     assert found.waits_for("a", "b", ["a", "b"])
     assert not found.waits_for("a", "b", ["a"])
+
+
+# --- The units that the guides to fleet use, with stand-ins for the programs that they call -------
+
+
+# One process for each container, whose number stands in a file of its name.
+DOCKER = """#!/bin/sh
+cd "${0%/*}"
+case "$1" in
+pull) echo "Status: Image is up to date for $2:latest" ;;
+run) while [ "$1" != --name ]; do shift; done; echo $$ >"$2"; echo "$2 runs"; exec sleep 1000 ;;
+*) [ -e "$2" ] || { echo "No such container: $2" >&2; exit 1; }
+   [ "$1" = rm ] || kill "$(cat "$2")"; rm "$2" ;;
+esac
+"""
+ETCDCTL = """#!/bin/sh
+echo "$@"
+"""
+WEB = """[Unit]
+Description=My Apache Frontend
+After=docker.service
+Requires=docker.service
+
+[Service]
+TimeoutStartSec=0
+ExecStartPre=-/usr/bin/docker kill apache%i
+ExecStartPre=-/usr/bin/docker rm apache%i
+ExecStartPre=/usr/bin/docker pull coreos/apache
+ExecStart=/usr/bin/docker run --rm --name apache%i -p ${COREOS_PUBLIC_IPV4}:%i:80 coreos/apache
+ExecStop=/usr/bin/docker stop apache%i
+"""
+SIDEKICK = """[Unit]
+Description=Announce Apache1
+BindsTo=apache@%i.service
+After=apache@%i.service
+
+[Service]
+ExecStart=/bin/sh -c "\\
+  /usr/bin/etcdctl set /services/website/apache@%i '{ \\"machine\\": \\"%m\\" }' \\
+  --ttl 60; sleep 45"
+ExecStop=/usr/bin/etcdctl rm /services/website/apache@%i
+"""
+
+
+@pytest.fixture
+def programs(tmp_path):
+    directory = tmp_path / "bin"
+    directory.mkdir()
+    for name, text in (("docker", DOCKER), ("etcdctl", ETCDCTL)):
+        write_script(directory / name, text)
+    return directory
+
+
+def unit(text, programs):
+    return parse(text.replace("/usr/bin", str(programs)))
+
+
+async def test_a_web_server_and_its_sidekick(backend, tmp_path, programs):
+    web, sidekick = "apache@1.service", "apache_discovery@1.service"
+    await backend.load(web, unit(WEB, programs))
+    await backend.load(sidekick, unit(SIDEKICK, programs))
+    await backend.start(web)
+    await backend.start(sidekick)
+    await wait_for_line(backend, web, "apache1 runs")
+    machine = '{ "machine": "0682a8f2b6f04ae5a1bbdc6ce4a49a65" }'
+    await wait_for_line(backend, sidekick, f"set /services/website/apache@1 {machine} --ttl 60")
+    text, code = await backend.status(web)
+    assert text.startswith("● apache@1.service - My Apache Frontend\n")
+    assert "(code=exited, status=1/FAILURE)" in text
+    assert ": Started apache@1.service - My Apache Frontend.\n" in text
+    assert code == 0
+
+    await backend.stop(web)
+    assert await at_rest(unit_in(tmp_path, web)) == "dead"
+    assert (await backend.states([sidekick]))[sidekick].sub == "dead"
+    assert not (programs / "apache1").exists()
+    told = await logged(backend, sidekick)
+    assert "rm /services/website/apache@1" in told

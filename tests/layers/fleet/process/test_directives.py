@@ -1,5 +1,6 @@
 """The table of directives: complete, obeyed where it says so, and the one that the manual shows."""
 
+import re
 import subprocess
 from pathlib import Path
 
@@ -19,7 +20,6 @@ from kvraft.layers.fleet.process.directives import (
 from kvraft.layers.fleet.process.service import Host, translate
 from kvraft.layers.fleet.process.values import Values
 from kvraft.layers.fleet.unit_file import parse
-from tests.layers.fleet.process.directive_table import PAGE, table
 from tests.layers.fleet.process.units import service
 
 SLOWER = (
@@ -100,5 +100,38 @@ def test_no_directive_of_systemd_is_missing():
 
 
 def test_the_manual_shows_this_table():
-    """`python -m tests.layers.fleet.process.directive_table` puts it there."""
-    assert table() in Path(PAGE).read_text("utf-8")
+    """`python -m tests.layers.fleet.process.test_directives` puts it there."""
+    assert table() in PAGE.read_text("utf-8")
+
+
+# --- The table of directives as docs/units.md has it; run this module to write it there -----------
+
+
+PAGE = Path(__file__).parents[4] / "docs" / "units.md"
+_HEAD = "| | Without systemd | Directives |\n|---|---|---|\n"
+_ALL = re.compile(r"<!-- directives -->\n.*?<!-- end of directives -->\n", re.DOTALL)
+
+
+def table():
+    """One part for each section."""
+    parts = []
+    for section in SECTIONS:
+        rows = "".join(_row(group) for group in GROUPS if group.section == section)
+        parts.append(f"### [{section}]\n\n{_HEAD}{rows}")
+    return "\n".join(parts)
+
+
+def _row(group):
+    names = ", ".join(f"`{word.partition('=')[0]}`" for word in group.names.split())
+    note = f": {group.advice}" if group.advice else ""
+    return f"| {group.topic} | {group.support}{note} | {names} |\n"
+
+
+def main():
+    """Write the table into the page."""
+    new = f"<!-- directives -->\n{table()}<!-- end of directives -->\n"
+    PAGE.write_text(_ALL.sub(lambda _found: new, PAGE.read_text("utf-8")), "utf-8")
+
+
+if __name__ == "__main__":
+    main()

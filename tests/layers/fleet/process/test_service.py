@@ -1,14 +1,31 @@
-"""Unit files, translated."""
+"""Translation of unit files into plans."""
 
 import json
+import os
+import subprocess
+import sys
 from pathlib import Path
+from signal import SIGKILL, SIGTERM
 
 import pytest
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.plan import Exits, ManagedDirectory
+from kvraft.layers.fleet.process.conditions import unmet
+from kvraft.layers.fleet.process.plan import (
+    MAIN,
+    Command,
+    Condition,
+    Exits,
+    ManagedDirectory,
+    Mount,
+    MountKind,
+    Plan,
+    Relations,
+    from_json,
+)
 from kvraft.layers.fleet.process.service import Host, specifiers, translate
+from kvraft.layers.fleet.process.values import timespan
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import service
 
@@ -143,3 +160,174 @@ def test_specifiers():
         "%": "%",
     }
     assert {letter: found[letter] for letter in wanted} == wanted
+
+
+# --- Views of the disk, as one list of paths ------------------------------------------------------
+
+
+def kinds(*lines):
+    return {mount.path: str(mount.kind) for mount in translated(*lines).mounts}
+
+
+def test_the_stricter_treatment_of_a_path_counts_and_directories_stay_writable():
+    found = kinds(
+        "ProtectSystem=strict",
+        "ProtectHome=yes",
+        "ReadWritePaths=/srv /usr/a/",
+        "ReadOnlyPaths=/srv",
+        "StateDirectory=a",
+    )
+    assert list(found) == sorted(found), "the outer ones first"
+    assert found == {
+        "/": "read-only",
+        "/dev": "writable",
+        "/home": "hidden",
+        "/proc": "writable",
+        "/root": "hidden",
+        "/run/user": "hidden",
+        "/srv": "read-only",
+        "/sys": "writable",
+        "/usr/a": "writable",
+        "/var/lib/a": "writable",
+    }
+
+
+def test_binds_and_temporary_file_systems():
+    found = translated("BindReadOnlyPaths=-/a:/b:norbind /c", "TemporaryFileSystem=/t:ro,size=1M")
+    assert found.mounts == (
+        Mount(MountKind.BIND, "/b", "/a", "ro,norbind", optional=True),
+        Mount(MountKind.BIND, "/c", "/c", "ro"),
+        Mount(MountKind.TMPFS, "/t", options="ro,size=1M"),
+    )
+
+
+def test_rights_that_go_with_a_view():
+    assert translated("PrivateTmp=no").capabilities is None
+    assert translated(
+        "CapabilityBoundingSet=CAP_MKNOD CAP_KILL", "PrivateDevices=yes"
+    ).capabilities == (5,)
+    assert 16 not in (translated("ProtectKernelModules=yes").capabilities or ())
+
+
+@pytest.mark.parametrize(
+    ("lines", "reason"),
+    [
+        (["PrivateTmp=yes", "RootDirectory=/srv"], "RootDirectory= cannot be combined"),
+        (["TemporaryFileSystem=/t:exec"], "the option exec is not known"),
+        (["BindPaths=/a:/b:deep"], "deep is neither rbind nor norbind"),
+        (["ReadOnlyPaths=a"], "ReadOnlyPaths=a: no path from / on"),
+        (["ProtectSystem=maybe"], "ProtectSystem=maybe: neither yes nor no"),
+    ],
+)
+def test_impossible_mounts_are_rejected(lines, reason):
+    with pytest.raises(BackendError, match=reason):
+        translated(*lines)
+
+
+def test_without_the_right_to_mount_the_error_names_it():
+    code = (
+        "from kvraft.layers.fleet.process.mount_namespace import unshare_mounts; unshare_mounts()"
+    )
+    powerless = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin"]
+    command = [*(powerless if os.geteuid() == 0 else []), sys.executable, "-c", code]
+    said = subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    assert "PrivateTmp=, RootDirectory= and the like need CAP_SYS_ADMIN: Operation not" in said
+
+
+# --- Values of directives -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        ("90", 90),
+        ("0", 0),
+        ("1min 30s", 90),
+        ("1min30s", 90),
+        ("2.5h", 9000),
+        ("100ms", 0.1),
+        ("1 week 1d", 691200),
+        ("infinity", None),
+        ("1month", 2629800),
+        ("1M 1m", 2629860),
+        ("2 years", 63115200),
+    ],
+)
+def test_spans_of_time(text, seconds):
+    assert timespan(text) == seconds
+
+
+@pytest.mark.parametrize("text", ["", "soon", "5 apples", "-1", "5s x"])
+def test_bad_spans_of_time(text):
+    with pytest.raises(ValueError, match="no span of time"):
+        timespan(text)
+
+
+# --- Conditions that prevent a start; `unitcases.txt` compares their tests with systemd -----------
+
+
+MET = Condition("PathExists", "/")
+UNMET = Condition("PathExists", "/nowhere")
+
+
+def test_all_have_to_hold_and_one_of_those_that_trigger():
+    first, second = (each._replace(triggers=True) for each in (UNMET, MET))
+    assert unmet(()) is None
+    assert unmet((MET, UNMET)) == UNMET
+    assert unmet((MET, UNMET._replace(negated=True))) is None
+    assert unmet((first, second)) is None
+    assert unmet((first, MET)) == first
+    assert unmet((first, second, UNMET)) == UNMET
+
+
+def test_they_are_shown_as_they_are_written():
+    assert str(UNMET) == "ConditionPathExists=/nowhere"
+    other = Condition("Host", "a*", negated=True, triggers=True, asserts=True)
+    assert str(other) == "AssertHost=|!a*"
+
+
+def test_an_unreadable_path_does_not_meet_a_condition():
+    assert unmet((Condition("PathIsReadWrite", "/proc/self/fd/none/x"),)) is not None
+
+
+# --- Plans for runners ----------------------------------------------------------------------------
+
+
+COMMAND = Command(("/bin/a", "b c"))
+PLAN = Plan("a.service", commands={MAIN: (COMMAND,)}, relations=Relations(after=("b.service",)))
+FULL = PLAN._replace(
+    conditions=(Condition("PathExists", "/a", negated=True),),
+    clean=Exits((1,), (2,)),
+    folders=(ManagedDirectory("/run/a", "RUNTIME_DIRECTORY"),),
+    limits={"NOFILE": (1, 2)},
+    environ={"A": "1"},
+)
+
+
+def test_a_plan_survives_its_file():
+    assert from_json(FULL.to_json()) == FULL
+
+
+def test_a_plan_of_another_version_is_read():
+    fields = {"name": "a.service", "commands": {MAIN: [{"words": ["x"], "new": 1}]}, "new": 2}
+    assert from_json(json.dumps(fields)) == Plan("a.service", commands={MAIN: (Command(("x",)),)})
+
+
+TOLERANT = PLAN._replace(clean=Exits((7,), (SIGKILL,)))
+ENDS = [
+    (PLAN, 0, 0, True, True),
+    (PLAN, 1, 0, True, False),
+    (PLAN, 0, SIGTERM, True, True),
+    (PLAN, 0, SIGTERM, False, False),
+    (PLAN, 0, SIGKILL, True, False),
+    (PLAN._replace(oneshot=True), 0, SIGTERM, True, False),
+    (TOLERANT, 7, 0, True, True),
+    (TOLERANT, 8, 0, True, False),
+    (TOLERANT, 0, SIGKILL, True, True),
+]
+
+
+@pytest.mark.parametrize(("plan", "code", "number", "main", "well"), ENDS)
+def test_ends_of_processes(plan, code, number, main, well):
+    assert plan.accepts(COMMAND, code, number, main=main) == well
+    assert plan.accepts(COMMAND._replace(may_fail=True), code, number, main=main)

@@ -19,6 +19,12 @@ def service(*lines, unit=""):
     return parse("\n".join(("[Unit]", unit, "[Service]", *lines, "")))
 
 
+async def start(backend, name, *lines, unit=""):
+    """Load and start a service of these lines."""
+    await backend.load(name, service(*lines, unit=unit))
+    await backend.start(name)
+
+
 def unit_in(directory, name):
     """Where a unit of `backend_in(directory)` lives."""
     return UnitDirectory(str(directory / "units"), name)

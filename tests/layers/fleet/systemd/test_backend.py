@@ -4,6 +4,7 @@ import asyncio
 from contextlib import aclosing, asynccontextmanager, suppress
 
 import pytest
+import pytest_asyncio
 
 from jepsen_like.cluster import machines
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
@@ -59,6 +60,12 @@ async def opened(machine):
         await backend.close()
 
 
+@pytest_asyncio.fixture
+async def backend(machine):
+    async with opened(machine) as backend:
+        yield backend
+
+
 async def load(backend, name, file):
     await backend.load(name, file)
     await backend.reload()
@@ -109,30 +116,28 @@ async def test_a_unit_with_an_install_section_is_enabled(machine):
     assert not (wanted / HELLO).is_symlink()
 
 
-async def test_a_unit_that_systemd_refuses_can_be_unloaded(machine):
-    async with opened(machine) as backend:
-        await load(backend, "bad.service", parse("[Service]\nRestart=no\n"))
-        bad = RunState("bad-setting", "inactive", "dead")
-        assert await backend.states(["bad.service"]) == {"bad.service": bad}
-        with pytest.raises(BackendError, match=r"Unit bad\.service has a bad unit file setting"):
-            await backend.start("bad.service")
-        await backend.unload("bad.service")
-        assert await backend.units() == {}
+async def test_a_unit_that_systemd_refuses_can_be_unloaded(backend):
+    await load(backend, "bad.service", parse("[Service]\nRestart=no\n"))
+    bad = RunState("bad-setting", "inactive", "dead")
+    assert await backend.states(["bad.service"]) == {"bad.service": bad}
+    with pytest.raises(BackendError, match=r"Unit bad\.service has a bad unit file setting"):
+        await backend.start("bad.service")
+    await backend.unload("bad.service")
+    assert await backend.units() == {}
 
 
-async def test_a_name_that_no_running_unit_has_leaves_nothing(machine):
+async def test_a_name_that_no_running_unit_has_leaves_nothing(backend):
     bad = ("x.snapshot", "a@.service", "../a.service", "a@b.mount")
-    async with opened(machine) as backend:
-        await load(backend, HELLO, SLEEPER)
-        for name in bad:
-            with pytest.raises(BackendError, match="cannot be loaded: "):
-                await backend.load(name, SLEEPER)
-        assert await backend.units() == {HELLO: SLEEPER.hash}
-        states = await backend.states([HELLO, *bad])
-        assert states == {HELLO: IDLE} | dict.fromkeys(bad, NOT_FOUND)
+    await load(backend, HELLO, SLEEPER)
+    for name in bad:
+        with pytest.raises(BackendError, match="cannot be loaded: "):
+            await backend.load(name, SLEEPER)
+    assert await backend.units() == {HELLO: SLEEPER.hash}
+    states = await backend.states([HELLO, *bad])
+    assert states == {HELLO: IDLE} | dict.fromkeys(bad, NOT_FOUND)
 
 
-async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine):
+async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine, backend):
     ended = machine.directory / "ended"
     go = machine.directory / "go"
     file = parse(
@@ -140,67 +145,62 @@ async def test_a_unit_ends_as_its_file_says_also_after_it_was_unloaded(machine):
         f"ExecStop=/bin/sh -c 'while ! test -e {go}; do sleep 0.01; done'\n"
         f"ExecStopPost=/bin/touch {ended}\n"
     )
-    async with opened(machine) as backend:
-        await load(backend, "slow.service", file)
-        await backend.start("slow.service")
-        await reached(backend, "slow.service", RUNNING)
-        await backend.unload("slow.service")
-        assert await backend.units() == {}
-        await backend.reload()  # another unit came or went
-        go.touch()
-        await reached(backend, "slow.service", NOT_FOUND)
-        assert ended.exists()
+    await load(backend, "slow.service", file)
+    await backend.start("slow.service")
+    await reached(backend, "slow.service", RUNNING)
+    await backend.unload("slow.service")
+    assert await backend.units() == {}
+    await backend.reload()  # another unit came or went
+    go.touch()
+    await reached(backend, "slow.service", NOT_FOUND)
+    assert ended.exists()
 
 
-async def test_a_unit_that_comes_back_while_it_stops_is_there_again(machine):
+async def test_a_unit_that_comes_back_while_it_stops_is_there_again(machine, backend):
     go = machine.directory / "again"
     stop = f"ExecStop=/bin/sh -c 'while ! test -e {go}; do sleep 0.01; done'\n"
     file = parse(f"{SLEEPER.text}{stop}")
-    async with opened(machine) as backend:
-        await load(backend, HELLO, file)
-        await backend.start(HELLO)
-        await reached(backend, HELLO, RUNNING)
-        await backend.unload(HELLO)
-        await load(backend, HELLO, SLEEPER)
-        await backend.start(HELLO)
-        go.touch()
-        await reached(backend, HELLO, RUNNING)
-        assert await backend.units() == {HELLO: SLEEPER.hash}
+    await load(backend, HELLO, file)
+    await backend.start(HELLO)
+    await reached(backend, HELLO, RUNNING)
+    await backend.unload(HELLO)
+    await load(backend, HELLO, SLEEPER)
+    await backend.start(HELLO)
+    go.touch()
+    await reached(backend, HELLO, RUNNING)
+    assert await backend.units() == {HELLO: SLEEPER.hash}
 
 
-async def test_a_unit_of_the_machine_itself_is_not_stopped(machine):
-    async with opened(machine) as backend:
-        await backend.unload("systemd-journald.service")
-        assert await backend.states(["systemd-journald.service"]) == {
-            "systemd-journald.service": RUNNING
-        }
+async def test_a_unit_of_the_machine_itself_is_not_stopped(backend):
+    await backend.unload("systemd-journald.service")
+    assert await backend.states(["systemd-journald.service"]) == {
+        "systemd-journald.service": RUNNING
+    }
 
 
-async def test_the_connection_comes_back_after_bus_and_systemd_restart(machine):
-    async with opened(machine) as backend:
-        await load(backend, HELLO, SLEEPER)
-        await backend.start(HELLO)
-        for command in ("restart dbus.service", "daemon-reexec"):
-            await asyncio.to_thread(machine.systemctl, *command.split())
-            found = None
-            while found is None:
-                with suppress(BackendError):
-                    found = await backend.states([HELLO])
-            assert found == {HELLO: RUNNING}
+async def test_the_connection_comes_back_after_bus_and_systemd_restart(machine, backend):
+    await load(backend, HELLO, SLEEPER)
+    await backend.start(HELLO)
+    for command in ("restart dbus.service", "daemon-reexec"):
+        await asyncio.to_thread(machine.systemctl, *command.split())
+        found = None
+        while found is None:
+            with suppress(BackendError):
+                found = await backend.states([HELLO])
+        assert found == {HELLO: RUNNING}
 
 
-async def test_what_systemctl_and_journalctl_print(machine):
-    async with opened(machine) as backend:
-        await load(backend, "talk.service", SLEEPER)
-        await backend.start("talk.service")
-        follow = backend.journal("talk.service", 10, follow=True, output="cat")
-        async with aclosing(follow) as lines:
-            while await anext(lines) != "World":
-                pass
-        text, status = await backend.status("talk.service")
-        assert (text.partition("\n")[0], status) == ("● talk.service - Sleeper", 0)
-        text, status = await backend.status("none.service")
-        assert (text, status) == ("Unit none.service could not be found.\n", 4)
+async def test_what_systemctl_and_journalctl_print(backend):
+    await load(backend, "talk.service", SLEEPER)
+    await backend.start("talk.service")
+    follow = backend.journal("talk.service", 10, follow=True, output="cat")
+    async with aclosing(follow) as lines:
+        while await anext(lines) != "World":
+            pass
+    text, status = await backend.status("talk.service")
+    assert (text.partition("\n")[0], status) == ("● talk.service - Sleeper", 0)
+    text, status = await backend.status("none.service")
+    assert (text, status) == ("Unit none.service could not be found.\n", 4)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""`version`, `completion`, and `verify`, which says that it is gone."""
+"""`version`, `completion`, and the obsolete `verify`."""
 
 from __future__ import annotations
 

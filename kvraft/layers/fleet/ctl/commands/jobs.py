@@ -1,4 +1,4 @@
-"""`wait`, `run`, `roll` and `tail`: units whose outcome a script wants to know."""
+"""`wait`, `run`, `roll` and `tail`: commands that report the outcome of units to scripts."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from kvraft.layers.fleet.ctl.polling import (
     ProgressLine,
     ProgressReports,
     is_in_state_everywhere,
+    on_driver_error,
     placed_copies,
     read_fleet,
-    reporting_change_errors,
     require_unit,
     single_unit,
     wait_failed,
@@ -38,8 +38,8 @@ STATES: Final = frozenset(
     "active inactive failed activating deactivating reloading "
     "running exited dead waiting listening elapsed mounted".split()
 )
-REPORTED_S: Final = 3.0  # machines look at their units each second, and a job may take less
-STEADY_S: Final = 5.0  # a program that cannot read its settings or reach its port ends sooner
+REPORTED_S: Final = 3.0  # machines sample their units once a second; a job may be shorter
+STEADY_S: Final = 5.0  # a service with bad settings or a taken port exits sooner
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
 _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
 _ENDED: Final = re.compile(r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)")
@@ -58,10 +58,8 @@ def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     name = single_unit(arguments)
-    try:
+    with on_driver_error(f"Error reading the last lines of {name}"):
         lines = context.driver.tail(name)
-    except DriverError as error:
-        raise Failure(f"Error reading the last lines of {name}: {error}\n", BAD_ARGUMENTS) from None
     if lines is None:
         text = "it has not failed within the hour, or its fleetd has no --log-tail"
         raise Failure(f"No lines are kept of {name}: {text}\n", NOT_DONE)
@@ -73,14 +71,14 @@ def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    """Give units the content of their files, one after the other, as long as they stay active."""
+    """Replace the content of units one at a time, as long as each stays active."""
     if not arguments:
         raise Failure("Give the units to replace\n", OWN_USAGE)
     for argument in arguments:
         name = names.complete(argument)
         if (file := _file(context, argument, replace=True)) is None:
             continue
-        with reporting_change_errors(name):
+        with on_driver_error(f"Error changing {name}"):
             context.driver.create(name, file, DesiredState.LAUNCHED)
         wait_until_steady(context, flags, name, flags.seconds("wait"))
         context.echo(f"{name} is active with the new content")
@@ -88,7 +86,7 @@ def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def _file(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
-    """The new content of a unit, None if the fleet's is to stay. Raises Failure."""
+    """Return the new content of a unit; None to keep the current one. Raises Failure."""
     name = names.complete(argument)
     try:
         return new_files(context, [argument], DesiredState.LAUNCHED, replace=replace).get(name)
@@ -109,13 +107,13 @@ def wait_until_steady(context: Context, flags: Flags, name: str, timeout_s: floa
     progress.show("")
     later = _processes(context, flags, name)
     if any(later.get(machine, process) != process for machine, process in processes.items()):
-        # machines tell of their units each second, and a restart takes less
+        # machines report their units once a second, and a restart is quicker
         text = f"{name} has died and was started again within {STEADY_S:g} s\n"
         raise Failure(text, NOT_DONE)
 
 
 def _processes(context: Context, flags: Flags, name: str) -> dict[str, str]:
-    """The main process of a unit on each machine whose fleetd tells of it."""
+    """Return the unit's main PID on each machine whose fleetd reports it."""
     fleet = read_fleet(context)
     reader = OutputReader(context, flags)
     found = {}
@@ -129,7 +127,7 @@ def _processes(context: Context, flags: Flags, name: str) -> dict[str, str]:
 
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    """Start a unit, and end with its exit status."""
+    """Start a unit, wait for it, and return its exit status."""
     name = single_unit(arguments)
     fleet = read_fleet(context, "units", only=[name])
     before = fleet.units.get(name)
@@ -140,7 +138,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     file = _file(context, arguments[0], replace=False)
     if requirements.read(file or require_unit(fleet, name).file).is_global:
         raise Failure(f"{name} would run on every machine: leave out Global\n", BAD_ARGUMENTS)
-    with reporting_change_errors(name):
+    with on_driver_error(f"Error changing {name}"):
         if file is None:
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
         else:
@@ -154,7 +152,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         reader.journal(fleet, unit, {"lines": str(flags.number("lines")), "output": "cat"})
     finally:  # also after Ctrl-C
         if flags.boolean("rm"):
-            with reporting_change_errors(name):
+            with on_driver_error(f"Error changing {name}"):
                 context.driver.destroy(name)
     return code
 
@@ -184,7 +182,7 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
 
 
 def _exit_status(fleet: Fleet, name: str, status: str) -> int:
-    """The main process's exit status, as shells have it; without it, whether the unit failed."""
+    """Return the main process's status as a shell would; if unknown, whether the unit failed."""
     if found := _ENDED.search(status):
         how, what = found.groups()
         if how == "exited" and what.isdecimal():

@@ -1,7 +1,7 @@
-"""`lint`: what is wrong with unit files, before a fleet gets them.
+"""`lint`: checks unit files before they are submitted.
 
-Systemd says whether [Service] and the like make sense. This is about what fleet reads, and about
-units that will never be placed, or not together, though no fleet refuses them.
+systemd validates [Service] and similar sections. This module checks what fleet reads, and finds
+units that a fleet accepts but will never place, or not place together.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SYSTEMD_S: Final = 20.0  # it loads the units of this machine, too
 
 
 class Finding(NamedTuple):
-    """Something that is wrong, at a line counted from 1, or with the whole file."""
+    """A problem at a line (counted from 1), or with the whole file."""
 
     line: int
     text: str
@@ -67,7 +67,7 @@ def _findings(path: str) -> list[Finding]:
 
 
 def _verify_with_systemd(path: str) -> list[Finding]:
-    """The findings of systemd, if it is here."""
+    """Return the findings of `systemd-analyze`, if it is installed."""
     command = ["systemd-analyze", "--man=no", "verify", path]
     try:
         ran = subprocess.run(command, capture_output=True, timeout=SYSTEMD_S, check=False)
@@ -102,7 +102,7 @@ def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[F
 
 
 def _suspicious_options(file: UnitFile) -> Iterator[tuple[str, str]]:
-    """Options of [X-Fleet] that have no effect, or another one than it seems."""
+    """Yield the options of [X-Fleet] that have no effect, or a surprising one."""
     for option in requirements.unknown_options(file):
         yield option, f"{option}: fleet knows no such option in [{SECTION}]"
     for section in dict.fromkeys(option.section for option in file.options):
@@ -113,7 +113,7 @@ def _suspicious_options(file: UnitFile) -> Iterator[tuple[str, str]]:
     for _, option, value in commented:
         advice = "the comment is read as part of the value; put it on a line of its own"
         yield option, f"{option}={value}: {advice}"
-    # Other advice about those lines would be about the words of the comment.
+    # Further checks of those lines would only flag the words of the comment.
     file = UnitFile(tuple(option for option in fleet if option not in commented))
     for value in file.values(SECTION, "Global"):
         if not _is_boolean(value):
@@ -142,7 +142,7 @@ def _is_boolean(value: str) -> bool:
 
 
 def _is_complete(name: str) -> bool:
-    """Whether a name or pattern may fit a name with its type."""
+    """True if a name or pattern can match a name that includes its type."""
     return name.endswith(("*", "]", "%n")) or name.rpartition(".")[2] in names.TYPES
 
 

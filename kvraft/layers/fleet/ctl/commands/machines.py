@@ -1,4 +1,4 @@
-"""`ssh`, `status`, `journal` and `fd-forward`: commands that ask machines themselves."""
+"""`ssh`, `status`, `journal` and `fd-forward`: commands that contact machines directly."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Write
     from kvraft.lib.cli.flags import Flags
 
-MAX_WAITING_LINES: Final = 1000  # a slow terminal slows the readers down, and fills no memory
+MAX_WAITING_LINES: Final = 1000  # a slow terminal slows the readers instead of filling memory
 MACHINE_READABLE: Final = (
     "json",
     "export",
-)  # formats of journals, whose entries name their machine
+)  # journal formats whose entries name their machine
 
 Reader = Callable[["Write"], int]
-"""Hands over bytes as they come, and returns an exit status. May raise Failure."""
+"""Passes bytes to its argument as they arrive, and returns an exit status. May raise Failure."""
 
 
 def ssh(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
@@ -103,7 +103,7 @@ def journal(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def _loaded(fleet: Fleet, name: str, flags: Flags, nowhere: str) -> list[Unit]:
-    """The copies of a unit, or that which `--machine` asks for. Raises Failure if there is none."""
+    """Return a unit's copies, or the one that `--machine` selects. Raises Failure for none."""
     found = placed_copies(fleet, require_unit(fleet, name))
     if not found:
         raise Failure(nowhere.format(name) + "\n", BAD_ARGUMENTS)
@@ -120,7 +120,7 @@ def _loaded(fleet: Fleet, name: str, flags: Flags, nowhere: str) -> list[Unit]:
 
 
 def fd_forward(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
-    """Join stdin and stdout with a socket. If no process listens there, it says so and succeeds."""
+    """Connect stdin and stdout to a socket. If nothing listens, warn and succeed."""
     import socket
 
     from kvraft.layers.fleet.ctl.tunnel import join
@@ -142,16 +142,16 @@ def fd_forward(context: Context, _flags: Flags, arguments: Sequence[str]) -> int
 
 
 def _print_merged(context: Context, readers: Sequence[tuple[str, Reader]], *, at_once: bool) -> int:
-    """Print everything, one reader after the other or all `at_once`; the first bad exit status.
+    """Print the readers' lines, in turn or `at_once`; return the first nonzero exit status.
 
-    With each reader stands what its lines begin with.
+    Each reader is paired with the prefix of its lines.
     """
     groups = [readers] if at_once else [[reader] for reader in readers]
     codes = []
     for group in groups:
         found: Queue[str | int] = Queue(MAX_WAITING_LINES)
         for prefix, reader in group:
-            # Ctrl-C ends the process, whatever these threads are doing.
+            # Ctrl-C exits the process, whatever these threads are doing.
             Thread(target=_read_lines, args=(context, prefix, reader, found), daemon=True).start()
         running = len(group)
         while running:

@@ -1,6 +1,6 @@
-"""`why`, `drain` and `rebalance`: the machines of units, and how to change them.
+"""`why`, `drain` and `rebalance`: explain and change the placement of units.
 
-Reasons and moves are those of the engine: the same code, run here on the same picture.
+Reasons and moves are the engine's: the same code runs here, on the same state.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from kvraft.layers.fleet.ctl.polling import (
     NOT_DONE,
     Poller,
     ProgressLine,
+    on_driver_error,
     read_fleet,
-    reporting_change_errors,
     require_unit,
     single_unit,
 )
@@ -67,7 +67,7 @@ def reasons(fleet: Fleet, unit: Unit) -> list[str]:
 
 
 def _warn_of_leader(context: Context, fleet: Fleet, what: str) -> None:
-    """Warn if the engine that leads is not ours, as only ours can do some things."""
+    """Warn if the leading engine is not kvraft's, since only that one has the feature."""
     leader = fleet.machines.get(fleet.leader)
     if leader and not leader.is_kvraft:
         context.warn(f"{leader.id[:SHORT_ID]} leads: only kvraft-fleetd {what}")
@@ -85,7 +85,7 @@ def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     except ssh.SshError as error:
         raise Failure(f"{arguments[0]}: {error}\n", BAD_ARGUMENTS) from None
     undo = flags.boolean("undo")
-    with reporting_change_errors(f"the metadata of {machine.id[:SHORT_ID]}"):
+    with on_driver_error(f"Error changing the metadata of {machine.id[:SHORT_ID]}"):
         context.driver.set_metadata(machine.id, constraints.DRAIN, None if undo else "true")
     if undo:
         context.echo(f"{machine.id[:SHORT_ID]} takes units again")
@@ -95,7 +95,7 @@ def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int:
-    """Each unit that leaves gives the next one as much time."""
+    """Wait until the machine is drained; each unit that leaves restarts the timeout."""
     progress = ProgressLine(context)
     left: set[str] = set()
     for fleet in poller.fleets():
@@ -152,15 +152,15 @@ def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
 
 
 def _move(context: Context, flags: Flags, name: str) -> None:
-    """Unload a unit and start it again: any engine gives it to the machine with the fewest."""
+    """Unload and restart a unit: any engine assigns it to the least loaded machine."""
     timeout_s = flags.seconds("wait")
     try:
-        with reporting_change_errors(name):
+        with on_driver_error(f"Error changing {name}"):
             context.driver.set_desired_state(name, DesiredState.INACTIVE)
         for fleet in Poller(context, timeout_s).fleets("units", only=[name]):
             if not require_unit(fleet, name).target:
                 break
     finally:  # also after Ctrl-C
-        with reporting_change_errors(name):
+        with on_driver_error(f"Error changing {name}"):
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
     wait_until_steady(context, flags, name, timeout_s)

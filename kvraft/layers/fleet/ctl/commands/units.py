@@ -1,7 +1,6 @@
-"""`submit`, `load`, `start`, `stop` and so on: commands that change the wanted state of units.
+"""`submit`, `load`, `start`, `stop` and similar commands, which change the desired state.
 
-Each first finds out whether all of it can be done. It then waits only for the units whose wanted
-state it has changed.
+Each validates all its arguments first. It then waits only for the units that it changed.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl.driver import DriverError
-from kvraft.layers.fleet.ctl.polling import wait, warn_of_unplaceable
+from kvraft.layers.fleet.ctl.polling import on_driver_error, wait, warn_of_unplaceable
 from kvraft.layers.fleet.ctl.submission import SubmissionRejected, new_files
 from kvraft.layers.fleet.model import DesiredState, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
@@ -23,22 +22,22 @@ if TYPE_CHECKING:
 
 
 class _Verb(NamedTuple):
-    """A command as its messages call it, and the states that it brings units to."""
+    """A command's name in messages, and the states that it waits for."""
 
     name: str
     participle: str
-    goals: tuple[DesiredState, ...]  # the first is what it wants, the others do as well
+    goals: tuple[DesiredState, ...]  # the first is requested; the others are accepted, too
 
 
 _SUBMIT: Final = _Verb("submit", "creating", (DesiredState.INACTIVE,))
 _LOAD: Final = _Verb("load", "loading", (DesiredState.LOADED,))
 _START: Final = _Verb("start", "starting", (DesiredState.LAUNCHED,))
-# one that no machine can have will never be loaded, but does not run either
+# a unit that no machine can run is never loaded, but does not run either
 _STOP: Final = _Verb("stop", "stopping", (DesiredState.LOADED, DesiredState.INACTIVE))
 _UNLOAD: Final = _Verb("unload", "unloading", (DesiredState.INACTIVE,))
 
 
-# --- towards running --------------------------------------------------------------------
+# --- submit, load, start ----------------------------------------------------------------
 
 
 def _activate(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[str]) -> int:
@@ -47,7 +46,7 @@ def _activate(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[s
     try:
         created = _create(verb, context, flags, arguments)
     except (SubmissionRejected, names.UnitNameError, DriverError) as error:
-        raise _failed(_SUBMIT, error) from None
+        raise Failure(f"Error creating units: {error}\n", BAD_ARGUMENTS) from None
     if created:
         wait(context, created, _SUBMIT.goals, flags.number("block-attempts"))
     if verb is _SUBMIT:
@@ -75,7 +74,7 @@ def _create(
     return files
 
 
-# --- and back ---------------------------------------------------------------------------
+# --- stop, unload, restart, destroy, cat ------------------------------------------------
 
 
 def _deactivate(
@@ -121,18 +120,16 @@ def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def destroy(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
-    """Forget units; unknown ones are passed over."""
+    """Remove units; unknown ones are skipped."""
     if not arguments:
         return _nothing_given(context)
     verb = _Verb("destroy", "destroying", ())
-    try:
+    with on_driver_error(f"Error {verb.participle} units"):
         known = context.driver.fleet("units", names=_completed(arguments)).units
         for name in _completed(arguments):
             if name in known:
                 context.driver.destroy(name)
                 context.echo(f"Destroyed {name}")
-    except DriverError as error:
-        raise _failed(verb, error) from None
     if not known:
         context.warn("Units not found in registry")
     return SUCCESS
@@ -142,17 +139,15 @@ def cat(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     if len(arguments) != 1:
         raise Failure("One unit file must be provided\n", BAD_ARGUMENTS)
     name = names.complete(arguments[0])
-    try:
+    with on_driver_error(f"Error retrieving Unit {name}"):
         unit = context.driver.fleet("units", names=[name]).units.get(name)
-    except DriverError as error:
-        raise Failure(f"Error retrieving Unit {name}: {error}\n", BAD_ARGUMENTS) from None
     if unit is None:
         raise Failure(f"Unit {name} not found\n", BAD_ARGUMENTS)
     context.stdout.write(unit.file.text)
     return SUCCESS
 
 
-# --- what they share --------------------------------------------------------------------
+# --- helpers ----------------------------------------------------------------------------
 
 
 def _nothing_given(context: Context) -> int:
@@ -168,10 +163,8 @@ def _completed(arguments: Sequence[str]) -> list[str]:
 def _read(verb: _Verb, context: Context, arguments: Sequence[str]) -> list[Unit]:
     """The units as the fleet has them. Raises Failure if one does not exist."""
     given = _completed(arguments)
-    try:
+    with on_driver_error(f"Error {verb.participle} units"):
         units = context.driver.fleet("units", names=given).units
-    except DriverError as error:
-        raise _failed(verb, error) from None
     if missing := [name for name in given if name not in units]:
         text = "".join(f"Unit {name} does not exist.\n" for name in missing)
         raise Failure(text, BAD_ARGUMENTS)
@@ -186,7 +179,7 @@ def _check_active(verb: _Verb, units: Sequence[Unit]) -> None:
 
 
 def _move(verb: _Verb, context: Context, flags: Flags, units: Sequence[Unit]) -> list[str]:
-    """Bring units where the verb wants them, and wait; returns the names of the local ones."""
+    """Set the desired state of units, and wait; return the names of the non-global ones."""
     for unit in units:
         _set_desired_state(verb, context, unit, verb.goals[0])
         if unit.needs.is_global:
@@ -203,11 +196,5 @@ def _move(verb: _Verb, context: Context, flags: Flags, units: Sequence[Unit]) ->
 
 
 def _set_desired_state(verb: _Verb, context: Context, unit: Unit, desired: DesiredState) -> None:
-    try:
+    with on_driver_error(f"Error {verb.participle} units"):
         context.driver.set_desired_state(unit.name, desired)
-    except DriverError as error:
-        raise _failed(verb, error) from None
-
-
-def _failed(verb: _Verb, error: Exception) -> Failure:
-    return Failure(f"Error {verb.participle} units: {error}\n", BAD_ARGUMENTS)

@@ -14,6 +14,7 @@ import pytest
 from kvraft.layers.fleet.ctl.driver import UnitStatus
 from kvraft.layers.fleet.model import DesiredState, Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl, serving_once
+from tests.layers.fleet.fleets import write_script
 from tests.support.scripted import answer
 
 HERE, THERE = "0682a8f2b6f04ae5", "90c1e40ca1e749ab"
@@ -27,8 +28,7 @@ exit ${EXIT:-0}
 @pytest.fixture
 def tools(tmp_path, monkeypatch):
     for name in ("ssh", "systemctl", "journalctl"):
-        (tmp_path / name).write_text(STAND_IN)
-        (tmp_path / name).chmod(0o755)
+        write_script(tmp_path / name, STAND_IN)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     return tmp_path
 

@@ -1,0 +1,136 @@
+"""The parts of the systemd backend that can be tested without systemd."""
+
+import logging
+import socket
+
+import pytest
+
+from kvraft.layers.fleet.backend import BackendError
+from kvraft.layers.fleet.systemd import backend, manager
+from kvraft.layers.fleet.systemd.backend import UnitFileDirectory
+from kvraft.layers.fleet.systemd.manager import Manager, SystemdError, bus_address
+from kvraft.layers.fleet.unit_file import parse
+from tests.layers.fleet.fleets import write_script
+
+pytestmark = pytest.mark.asyncio
+
+
+@pytest.fixture
+def programs(tmp_path, monkeypatch):
+    """Makes a program that is found before all others."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    def make(name, script):
+        write_script(tmp_path / name, f"#!/bin/sh\n{script}\n")
+
+    return make
+
+
+async def read(*, user=False, follow=False):
+    lines = backend.unit_journal("a.service", user, 10, follow=follow, output="cat")
+    return [line async for line in lines]
+
+
+async def test_the_status_comes_with_the_exit_status(programs):
+    programs("systemctl", 'echo "$@"; echo 中 >&2; exit 3')
+    valid = "status --no-pager -l -- a.service\n中\n"
+    assert await backend.unit_status("a.service", False) == (valid, 3)
+    assert await backend.unit_status("a.service", True) == (f"--user {valid}", 3)
+
+
+async def test_since_when_a_unit_is_what_it_is(programs):
+    programs("systemctl", 'echo "StateChangeTimestampMonotonic=${#5}500000"')
+    assert await backend.unchanged_since_s("a.service", True) == 9.5
+    programs("systemctl", "echo nothing")
+    with pytest.raises(BackendError, match=r"since when a\.service is so: nothing"):
+        await backend.unchanged_since_s("a.service", False)
+
+
+async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
+    programs("journalctl", 'for word; do echo "$word"; done')
+    rest = ["--no-pager", "--lines=10", "--output=cat"]
+    assert await read() == ["--unit=a.service", *rest]
+    assert await read(user=True, follow=True) == ["--user-unit=a.service", *rest, "--follow"]
+
+
+async def test_a_line_without_an_end_is_refused(programs, monkeypatch):
+    monkeypatch.setattr(backend, "MAX_LINE_BYTES", 100)
+    programs("journalctl", "while :; do printf 0123456789; done")
+    with pytest.raises(BackendError, match=r"a\.service has put out a line of more than 100 bytes"):
+        await read()
+
+
+async def test_a_missing_program_is_named(programs):
+    with pytest.raises(BackendError, match="systemctl cannot be run: No such file"):
+        await backend.unit_status("a.service", False)
+
+
+# --- Errors when systemd cannot be asked, or refuses ----------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("user", "environ", "address"),
+    [
+        (False, {"XDG_RUNTIME_DIR": "/run/user/0"}, "unix:path=/run/dbus/system_bus_socket"),
+        (False, {"DBUS_SYSTEM_BUS_ADDRESS": "unix:path=/x"}, "unix:path=/x"),
+        (True, {"XDG_RUNTIME_DIR": "/run/user/0"}, "unix:path=/run/user/0/bus"),
+        (
+            True,
+            {"XDG_RUNTIME_DIR": "/x", "DBUS_SESSION_BUS_ADDRESS": "unix:path=/y"},
+            "unix:path=/y",
+        ),
+    ],
+)
+async def test_the_bus_is_found_as_other_programs_find_it(user, environ, address):
+    assert bus_address(user, environ) == address
+
+
+async def test_a_user_without_a_bus_hears_what_is_missing():
+    with pytest.raises(SystemdError, match="set DBUS_SESSION_BUS_ADDRESS"):
+        bus_address(True, {})
+
+
+async def test_a_bus_that_is_not_there_is_named(tmp_path, monkeypatch):
+    monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", f"unix:path={tmp_path}/none")
+    with pytest.raises(SystemdError, match=f"by way of unix:path={tmp_path}/none: .*No such file"):
+        await Manager(False).call("Reload")
+
+
+async def test_a_bus_that_says_nothing_is_not_waited_for_for_ever(tmp_path, monkeypatch):
+    path = str(tmp_path / "bus")
+    monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", f"unix:path={path}")
+    monkeypatch.setattr(manager, "CONNECT_TIMEOUT_S", 0.01)
+    with socket.socket(socket.AF_UNIX) as server:
+        server.bind(path)
+        server.listen()
+        with pytest.raises(SystemdError, match="no answer"):
+            await Manager(False).call("Reload")
+
+
+# --- The files of a machine's units ---------------------------------------------------------------
+
+
+UNIT = parse("[Service]\nExecStart=/bin/echo café 中\n")
+
+
+async def test_a_unit_is_found_by_the_hash_that_it_has_in_the_fleet(tmp_path):
+    files = UnitFileDirectory(str(tmp_path / "new" / "units"))
+    assert files.hashes() == {}
+    files.write("a.service", UNIT)
+    assert files.hashes() == {"a.service": UNIT.hash}
+    assert (tmp_path / "new/units/a.service").stat().st_mode & 0o777 == 0o644
+    files.remove("a.service")
+    files.remove("a.service")
+    assert not files.has("a.service")
+
+
+async def test_other_files_are_logged_once(tmp_path, caplog):
+    (tmp_path / "notes.txt").touch()
+    (tmp_path / "folder.service").mkdir()
+    files = UnitFileDirectory(str(tmp_path))
+    with caplog.at_level(logging.WARNING):
+        assert files.hashes() == files.hashes() == {}
+    assert caplog.messages == [
+        f"Found unrecognized file in {tmp_path}/{name}, ignoring"
+        for name in ("folder.service", "notes.txt")
+    ]
