@@ -210,7 +210,7 @@ MUTANTS: Final = (
         SimRuns(ROUGH._replace(auth_every_ms=200), "was judged by"),
         OneTest(
             "tests/core/replica/test_authorization.py::"
-            "test_a_new_leader_trusts_no_judgement_from_before_its_time",
+            "test_a_new_leader_trusts_no_authorization_from_before_its_time",
             "authorizer.requests",
         ),
     ),

@@ -62,6 +62,6 @@ def test_parse(text: str, number: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "zzz", "0x1", "-1", "+1", "1_0", " 1", "1" + "0" * 16, "١"])
-def test_parse_refuses(text: str) -> None:
+def test_parse_rejects(text: str) -> None:
     with pytest.raises(IdError):
         parse_id(text)

@@ -14,8 +14,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
-from kvraft.core.store.json_text import escape
 from kvraft.errors import CallerError
+from kvraft.lib.go.json_encoding import escape
 
 ROOT: Final = "root"  # the user that has to exist, and the role that may do everything
 GUEST: Final = "guest"  # the role of requests without credentials

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvraft.core.store.json_text import escape, remaining_seconds, rfc3339
+from kvraft.core.store.json_text import remaining_seconds, rfc3339
 from kvraft.core.store.node import EventNode, File
+from kvraft.lib.go.json_encoding import escape
 
 SET: Final = b"set"
 CREATE: Final = b"create"

@@ -8,10 +8,6 @@ from __future__ import annotations
 from datetime import date
 from typing import Final
 
-from kvraft.lib.go.json_encoding import escape
-
-__all__ = ["escape", "remaining_seconds", "rfc3339", "wrap64"]
-
 _NS: Final = 1_000_000_000
 _DAY_NS: Final = 86_400 * _NS
 _EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()

@@ -21,7 +21,7 @@ from kvraft.core.store import event as actions
 from kvraft.core.store.codec import Restorer, SnapshotView, State
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.event import Event
-from kvraft.core.store.json_text import escape, wrap64
+from kvraft.core.store.json_text import wrap64
 from kvraft.core.store.limits import (
     EXPIRE_BATCH,
     GET_INLINE_NODES,
@@ -43,6 +43,7 @@ from kvraft.core.store.view import (
     file_json,
 )
 from kvraft.core.store.watch import Watcher, WatcherHub
+from kvraft.lib.go.json_encoding import escape
 
 _NS: Final = 1_000_000_000
 LATENESS_BOUNDS_S: Final = doubling(0.025, 12)

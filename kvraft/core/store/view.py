@@ -20,11 +20,11 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from kvraft.core.store.event import lifetime_json
-from kvraft.core.store.json_text import escape
 from kvraft.core.store.limits import RECLAIM_BACKLOG, SORT_RUN_NODES, VIEW_CHUNK_BYTES
 from kvraft.core.store.node import Directory, File, Node
 from kvraft.core.store.path import is_below
 from kvraft.core.store.ttl import Expirations
+from kvraft.lib.go.json_encoding import escape
 
 _BATCH_NODES = 256  # taken from a directory at once; limits what is held, not what is read
 

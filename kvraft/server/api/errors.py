@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import ErrorKind
-from kvraft.core.store.json_text import escape
+from kvraft.lib.go.json_encoding import escape
 
 
 class ErrorCode(NamedTuple):

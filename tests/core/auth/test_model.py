@@ -124,14 +124,14 @@ def test_repeated_fields_cost_what_they_are_long() -> None:
 
 
 @pytest.mark.parametrize("body", [b"{}", b"null", b'{"user":"x"}', b'{"user":""}', b'{"user":"U"}'])
-def test_the_name_of_a_user_stands_in_both_places(body: bytes) -> None:
+def test_the_name_of_a_user_must_match_the_url(body: bytes) -> None:
     assert rejection(model.requested_user, body, "u") == (
         400,
         "User JSON name does not match the name in the URL",
     )
 
 
-def test_the_name_of_a_role_stands_in_both_places() -> None:
+def test_the_name_of_a_role_must_match_the_url() -> None:
     assert rejection(model.requested_role, b'{"role":"x"}', "r") == (
         400,
         "Role JSON name does not match the name in the URL",
@@ -221,7 +221,7 @@ EMPTY = "auth: Cannot create user u with an empty password"
         ),
     ],
 )
-def test_user_is_refused(exists: bool, document: str, status: int, text: str) -> None:
+def test_user_is_rejected(exists: bool, document: str, status: int, text: str) -> None:
     old = User("u", "old", ("r1", "r2")) if exists else None
     assert rejection(put_user, old, document) == (status, text)
 
@@ -336,7 +336,7 @@ BOTH = "Role JSON contains both permissions and grant/revoke"
         ),
     ],
 )
-def test_role_is_refused(old: Role | None, document: str, status: int, text: str) -> None:
+def test_role_is_rejected(old: Role | None, document: str, status: int, text: str) -> None:
     assert rejection(put_role, old, document) == (status, text)
 
 

@@ -73,7 +73,7 @@ def test_the_default_guest_may_do_everything_but_name_the_root_by_nothing() -> N
     assert decide_guest(None, b"/any", False) == (False, 0, 1)
 
 
-def test_roles_are_asked_in_their_order_until_one_allows() -> None:
+def test_roles_are_tried_in_order_until_one_allows() -> None:
     roles = {
         "r": compile_role(Role("r", Access(("/r",), None))),
         "w": compile_role(Role("w", Access(None, ("/r",)))),

@@ -62,6 +62,6 @@ def test_each_kind_of_change(
         (ConfChangeKind.UPDATE, 9),
     ],
 )
-def test_impossible_changes_are_refused(kind: ConfChangeKind, member: int) -> None:
+def test_impossible_changes_are_rejected(kind: ConfChangeKind, member: int) -> None:
     with pytest.raises(Refused):
         confchange.check(Membership((1,), (3,)), ConfChange(kind, member, b""))

@@ -33,7 +33,7 @@ def test_impossible_fields(fields: object) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_decode_or_are_refused(data: bytes) -> None:
+def test_any_bytes_decode_or_are_rejected(data: bytes) -> None:
     try:
         change = decode_conf_change(data)
     except CorruptEntry:

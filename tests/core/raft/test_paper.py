@@ -173,7 +173,7 @@ def test_a_candidate_follows_a_leader_of_its_term() -> None:
     assert core.leader == 3
 
 
-def test_a_majority_of_refusals_ends_a_candidacy() -> None:
+def test_a_majority_of_rejections_ends_a_candidacy() -> None:
     core = member(settings=RaftSettings(1, pre_vote=False))
     core.campaign()
     flush(core)
@@ -236,7 +236,7 @@ def test_entries_of_older_terms_are_not_committed_by_counting() -> None:
     assert core.commit == 4
 
 
-def test_a_follower_refuses_what_does_not_fit_its_log() -> None:
+def test_a_follower_rejects_what_does_not_fit_its_log() -> None:
     core = member(terms=(1, 1))
     core.step(Append(1, 2, 2, 5, 2, 1, [], 0))
     replies = [m for m in sent(core) if isinstance(m, AppendReply)]
@@ -328,7 +328,7 @@ def test_pre_vote_changes_no_term(core: RaftCore) -> None:
     assert [(m.term, m.granted) for m in replies] == [(7, True)]
 
 
-def test_a_granted_pre_vote_of_another_question_does_not_count(core: RaftCore) -> None:
+def test_a_granted_pre_vote_of_another_term_does_not_count(core: RaftCore) -> None:
     core.campaign()
     core.step(PreVoteReply(1, 2, 9, True, 0, 0))
     assert core.role is Role.PRE_CANDIDATE
@@ -347,14 +347,14 @@ def test_candidates_are_ignored_while_a_leader_is_heard(core: RaftCore) -> None:
     assert core.vote == 3
 
 
-def test_an_election_the_leader_asked_for_is_not_ignored(core: RaftCore) -> None:
+def test_an_election_that_the_leader_requested_is_not_ignored(core: RaftCore) -> None:
     """Thesis 3.10."""
     core.step(Heartbeat(1, 2, 1, 1, 0, 9))
     core.step(Vote(1, 3, 2, 1, 1, True, 1, 1))
     assert core.vote == 3
 
 
-def test_a_read_needs_a_majority_that_answers_after_it_came(leader: RaftCore) -> None:
+def test_a_read_needs_a_majority_that_replies_after_it_came(leader: RaftCore) -> None:
     """Thesis 6.4."""
     leader.step(HeartbeatReply(1, 2, leader.term, 0))
     leader.read_index(5)
@@ -365,7 +365,7 @@ def test_a_read_needs_a_majority_that_answers_after_it_came(leader: RaftCore) ->
     assert [tuple(state) for state in leader.ready().reads] == [(5, leader.commit)]
 
 
-def test_proposals_are_refused_by_followers_and_when_too_many_wait() -> None:
+def test_proposals_are_rejected_by_followers_and_when_too_many_wait() -> None:
     with pytest.raises(NotLeader):
         member().propose([b"a"])
     core = leading(settings=RaftSettings(1, max_uncommitted_bytes=1000))

@@ -38,7 +38,7 @@ def test_the_window_is_full_by_count_and_by_bytes() -> None:
     assert (one.inflight_bytes, one.next, one.match) == (0, 8, 7)
 
 
-def test_a_heartbeats_answer_frees_one_of_a_full_window() -> None:
+def test_a_heartbeat_reply_frees_one_of_a_full_window() -> None:
     one = progress()
     one.replicate()
     one.sent(5, 10)
@@ -64,7 +64,7 @@ def test_probing_never_goes_behind_what_is_acknowledged() -> None:
     assert (one.state, one.next) == (REPLICATE, 21)
 
 
-def test_a_probe_is_answered_though_the_news_before_it_was_lost(leader: RaftCore) -> None:
+def test_a_probe_gets_a_reply_though_the_news_before_it_was_lost(leader: RaftCore) -> None:
     leader.report_unreachable(2)
     leader.step(HeartbeatReply(1, 2, leader.term, 0, 0))
     (probe,) = [each for each in sent(leader) if isinstance(each, Append) and each.to == 2]

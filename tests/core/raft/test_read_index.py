@@ -32,7 +32,7 @@ def test_a_round_does_not_confirm_later_ones() -> None:
     assert reads.local_requests() == [2]
 
 
-def test_a_repeated_question_waits_once() -> None:
+def test_a_repeated_request_waits_once() -> None:
     reads = LeaderReads()
     reads.add(2, 7)
     reads.add(2, 7)
@@ -44,14 +44,14 @@ def test_a_repeated_question_waits_once() -> None:
     assert len(reads.waiting) == 1
 
 
-def test_forwarded_questions_are_bounded() -> None:
+def test_forwarded_requests_are_bounded() -> None:
     reads = LeaderReads()
     for ctx in range(MAX_WAITING_READS + 5):
         reads.add(2, ctx)
     assert len(reads.waiting) == MAX_WAITING_READS
 
 
-def test_forwarded_reads_are_asked_together() -> None:
+def test_forwarded_reads_share_a_request() -> None:
     reads = ForwardedReads(100)
     reads.waiting += [1, 2]
     first = reads.batch()

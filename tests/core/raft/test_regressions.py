@@ -154,7 +154,7 @@ def test_stale_leader_read() -> None:
     assert cluster.hosts[1].reads == {1: None}
 
 
-def test_stale_answer_to_a_read_from_before_the_restart(cluster: Cluster) -> None:
+def test_stale_reply_to_a_read_from_before_the_restart(cluster: Cluster) -> None:
     cluster.dropped_kinds.add("ReadReply")
     cluster.core(3).read_index(1)
     [request] = [m for m in sent(cluster.core(3)) if isinstance(m, ReadRequest)]
@@ -309,7 +309,7 @@ def test_state_served_while_replaying() -> None:
     assert [entry.index for entry in core.ready().committed] == [2, 3]
 
 
-def test_heartbeat_answer_shows_a_term_that_is_not_durable(core: RaftCore) -> None:
+def test_heartbeat_reply_shows_a_term_that_is_not_durable(core: RaftCore) -> None:
     core.step(Heartbeat(1, 2, 7, 1, 4, 9))
     ready = core.ready()
     assert ready.messages == []

@@ -54,7 +54,7 @@ def write(
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_a_write_that_was_judged_by_the_newest_records_is_made_at_once(asked: int) -> None:
+def test_a_write_that_was_authorized_by_the_newest_records_is_made_at_once(asked: int) -> None:
     cluster = led_by_one()
     put_record(cluster, SWITCH)
     cluster.tick()
@@ -81,7 +81,7 @@ def test_a_member_that_was_cut_off_writes_nothing_by_old_records() -> None:
     assert len(cluster[3].proposals) == 0
 
 
-def test_the_leaders_own_clients_are_judged_alike(cluster: Cluster) -> None:
+def test_the_leaders_own_clients_are_authorized_alike(cluster: Cluster) -> None:
     """Its log holds a change that is not committed yet."""
     cluster.isolate(1)
     changed = Completion()
@@ -99,7 +99,7 @@ def test_the_leaders_own_clients_are_judged_alike(cluster: Cluster) -> None:
     assert cluster.value(1, b"/a") is None
 
 
-def test_a_judgement_waits_for_the_change_however_slow_the_disks_are(cluster: Cluster) -> None:
+def test_an_authorization_waits_for_the_change_however_slow_the_disks_are(cluster: Cluster) -> None:
     """No reauthorization happens while the records are still the old ones."""
     cluster.slow = {2, 3}
     changed = Completion()
@@ -118,7 +118,7 @@ def test_a_judgement_waits_for_the_change_however_slow_the_disks_are(cluster: Cl
     assert isinstance(done.outcome, Event)
 
 
-def test_a_new_leader_trusts_no_judgement_from_before_its_time() -> None:
+def test_a_new_leader_trusts_no_authorization_from_before_its_time() -> None:
     """Its inherited log may hold a change that the asking member has not seen."""
     cluster = led_by_one()
     cluster.drop = lambda frame: 3 in frame[:2]
@@ -173,7 +173,7 @@ def test_a_change_of_auth_is_the_last_of_its_batch(cluster: Cluster) -> None:
     assert done.outcomes == []
 
 
-def test_the_programs_own_writes_need_no_judge(cluster: Cluster) -> None:
+def test_internal_writes_need_no_authorizer(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
     done = cluster.put(3, b"/a")
@@ -204,7 +204,7 @@ def test_members_are_changed_by_the_newest_records_only(cluster: Cluster) -> Non
     assert done.outcome.peer_urls == ("http://127.0.0.1:1",)
 
 
-def test_a_write_keeps_its_deadline_while_it_is_judged_again(cluster: Cluster) -> None:
+def test_a_write_keeps_its_deadline_while_it_is_reauthorized(cluster: Cluster) -> None:
     cluster.isolate(3)
     put_record(cluster, SWITCH)
     authorizer = FakeAuthorizer()

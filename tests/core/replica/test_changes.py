@@ -169,7 +169,7 @@ def rejected_after(
     return rejected(done)
 
 
-def test_a_leader_that_is_removed_hands_over_first(cluster: Cluster) -> None:
+def test_a_leader_that_is_removed_transfers_leadership_first(cluster: Cluster) -> None:
     done = cluster.remove(1, 1)
     cluster.tick(2)
     assert done.outcome is None
@@ -208,7 +208,7 @@ def test_the_last_member_may_go_only_without_the_check() -> None:
         (MemberChange(ChangeKind.REMOVE, 0), ChangeRejection.UNKNOWN_MEMBER),
     ],
 )
-def test_refusals(
+def test_rejections(
     cluster: Cluster, via: int, change: MemberChange, reason: ChangeRejection
 ) -> None:
     last = cluster[1].core.log.last
@@ -234,7 +234,7 @@ def test_a_deposed_leader_says_nothing_of_what_it_no_longer_knows(cluster: Clust
     assert rejected(done) is ChangeRejection.UNKNOWN_MEMBER
 
 
-def test_three_additions_at_once_get_definite_answers_at_once(cluster: Cluster) -> None:
+def test_three_additions_at_once_get_definite_outcomes_at_once(cluster: Cluster) -> None:
     done = [cluster.add(number, f"http://127.0.0.1:{8000 + number}") for number in (1, 2, 3)]
     cluster.tick(SAFETY_WAIT_TICKS + 3)
     outcomes = [one.outcome for one in done]
@@ -268,7 +268,7 @@ def added_after(cluster: Cluster, done: Completion) -> int:
     return added(done).id
 
 
-def test_a_fresh_leader_gives_the_others_time_to_answer(cluster: Cluster) -> None:
+def test_a_fresh_leader_gives_the_others_time_to_reply(cluster: Cluster) -> None:
     done = cluster.add(1, NEW)
     cluster.isolate(3)
     cluster[1].core.progress[3].heard = False
@@ -282,7 +282,7 @@ def test_a_fresh_leader_gives_the_others_time_to_answer(cluster: Cluster) -> Non
 # --- at most once, and never in the dark -------------------------------------------------
 
 
-def test_a_repeated_frame_is_answered_and_not_appended_again(cluster: Cluster) -> None:
+def test_a_repeated_frame_gets_a_reply_and_is_not_appended_again(cluster: Cluster) -> None:
     cluster.drop = lambda frame: isinstance(frame, (ChangeReply, Append)) and frame.to == 2
     done = cluster.add(2, NEW)
     cluster.settle()
@@ -362,7 +362,7 @@ def test_a_snapshot_of_the_same_term_may_hold_the_change() -> None:
     assert done.outcomes == [unknown]
 
 
-def test_too_many_at_once_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_at_once_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_WAITING_CHANGES", 2)
     cluster = Cluster(3)
     done = [cluster.add(1, f"http://a:{port}") for port in (1, 2, 3)]
@@ -373,7 +373,7 @@ def test_too_many_at_once_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     assert done[0].unavailable == done[1].unavailable == (replica_module.STOPPED, False)
 
 
-def test_a_full_queue_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_queue_rejects(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_QUEUED_CHANGES", 0)
     cluster = led_by_one()
     done = cluster.add(2, NEW)

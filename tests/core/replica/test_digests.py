@@ -33,7 +33,7 @@ def test_more_than_half_of_the_voters_are_right(
     assert compare_digests(digests, voters) == expected
 
 
-def test_learners_are_judged_and_do_not_judge() -> None:
+def test_learners_are_compared_but_do_not_count() -> None:
     assert compare_digests({1: A, 2: B, 8: B, 9: B}, (1, 2)) == DigestComparison(
         None, (), (1, 2, 8, 9)
     )
@@ -51,7 +51,7 @@ def test_frames_survive_the_wire(frame: Any) -> None:
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: type(frame).__name__)
 @pytest.mark.parametrize("wrong", [None, -1, 2**64, b"x" * 65, "text", 1.5, ()])
-def test_frames_with_a_wrong_field_are_refused(frame: Any, wrong: Any) -> None:
+def test_frames_with_a_wrong_field_are_rejected(frame: Any, wrong: Any) -> None:
     number = FRAME_NUMBERS[type(frame)]
     for place in range(len(frame)):
         fields = (*frame[:place], wrong, *frame[place + 1 :])

@@ -53,7 +53,7 @@ def test_batches_are_tagged_numbered_and_accepted_in_order() -> None:
     assert outbox.tick() == []
 
 
-def test_a_repeated_batch_is_answered_but_not_taken_again() -> None:
+def test_a_repeated_batch_gets_a_reply_but_is_not_taken_again() -> None:
     outbox, inbox = aimed(), ForwardInbox(LEADER)
     frame = outbox.send([pending(b"a")], False)
     take(inbox, frame)
@@ -78,7 +78,7 @@ def test_a_batch_that_overtakes_closes_the_session_and_everything_comes_back() -
     assert inbox.reject(first).verdict == ForwardVerdict.UNKNOWN_SESSION
 
 
-def test_only_what_is_behind_the_accepted_comes_back() -> None:
+def test_only_what_follows_the_accepted_comes_back() -> None:
     outbox, inbox = aimed(), ForwardInbox(LEADER)
     proposals = [pending(b"a"), pending(b"b"), pending(b"c")]
     frames = [outbox.send([proposal], False) for proposal in proposals]
@@ -112,7 +112,7 @@ def test_a_write_that_the_log_has_given_back_does_not_come_back_again() -> None:
     assert outbox.handle_reply(reply) == []
 
 
-def test_answers_from_elsewhere_change_nothing() -> None:
+def test_replies_from_elsewhere_change_nothing() -> None:
     outbox = aimed()
     frame = outbox.send([pending(b"a")], False)
     reply = ForwardReply(FOLLOWER, LEADER, TERM, frame.session, 0, ForwardVerdict.REJECTED)
@@ -121,7 +121,7 @@ def test_answers_from_elsewhere_change_nothing() -> None:
     assert len(outbox.handle_reply(reply)) == 1
 
 
-def test_unanswered_batches_are_repeated_after_a_few_ticks() -> None:
+def test_unacknowledged_batches_are_repeated_after_a_few_ticks() -> None:
     outbox = aimed()
     frame = outbox.send([pending(b"a")], False)
     for _ in range(ForwardOutbox.RESEND_TICKS - 1):
@@ -139,7 +139,7 @@ def test_another_leader_or_term_opens_a_new_session() -> None:
     assert sessions[0] == sessions[1] < sessions[2] < sessions[3]
 
 
-def test_a_later_life_has_higher_sessions() -> None:
+def test_a_later_incarnation_has_higher_sessions() -> None:
     outbox = aimed(7)
     for term in range(TERM, TERM + 1000):
         outbox.follow_leader(LEADER, term)

@@ -172,7 +172,7 @@ def test_the_first_word_of_a_leader_does_not_undercut_a_stamp(ahead_ns: int) -> 
     assert log_time.now_ns() == BOOT
 
 
-def test_a_member_tells_the_time_only_after_it_has_been_told() -> None:
+def test_a_member_shares_log_time_only_after_receiving_it() -> None:
     log_time = LogTime(ManualClock(BOOT + HOUR), 0)
     assert log_time.known_ns() == 0, "its wall clock may be wrong"
     log_time.follow(BOOT, 3)

@@ -260,7 +260,7 @@ def test_a_member_that_was_not_removed_stays() -> None:
     assert not removals().may_leave((2, 3), 10**9)
 
 
-def test_others_are_told_once_it_is_on_the_disk() -> None:
+def test_a_removal_is_reported_once_it_is_on_the_disk() -> None:
     found = removals()
     assert found.may_report(5)
     found.applied(5, 20, 0)
@@ -350,7 +350,7 @@ def test_a_removed_member_sends_its_clients_away() -> None:
     assert third.may_leave()
 
 
-def test_being_told_is_enough_for_sending_clients_away(cluster: Cluster) -> None:
+def test_a_report_is_enough_for_sending_clients_away(cluster: Cluster) -> None:
     cluster.isolate(3)
     waiting = cluster.put(3, b"/a")
     cluster.tick(2 * ELECTION_TICKS)

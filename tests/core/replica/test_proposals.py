@@ -50,7 +50,7 @@ def test_a_batch_is_timed_if_one_write_is(writers: Writers) -> None:
     assert writers.table.take_batch(2, 1000)[1] is True
 
 
-def test_an_entry_of_another_member_with_the_same_id_answers_no_writer(writers: Writers) -> None:
+def test_an_entry_of_another_member_with_the_same_id_completes_no_write(writers: Writers) -> None:
     pending = writers.add(1)
     writers.table.complete(1, LOST, b"what another member asked for")
     assert writers.outcomes == {1: []}
@@ -58,7 +58,7 @@ def test_an_entry_of_another_member_with_the_same_id_answers_no_writer(writers: 
     assert writers.outcomes == {1: [LOST]}
 
 
-def test_each_writer_is_answered_once(writers: Writers) -> None:
+def test_each_writer_is_completed_once(writers: Writers) -> None:
     writers.add(1)
     for _ in range(2):
         writers.table.complete(1, LOST)
@@ -68,14 +68,14 @@ def test_each_writer_is_answered_once(writers: Writers) -> None:
     assert len(writers.table) == 0
 
 
-def test_the_answered_are_not_proposed(writers: Writers) -> None:
+def test_completed_writes_are_not_proposed(writers: Writers) -> None:
     writers.add(1)
     second = writers.add(2)
     writers.table.complete(1, LOST)
     assert writers.table.take_batch(10, 1000)[0] == [second]
 
 
-def test_put_back_keeps_the_order_and_forgets_the_answered(writers: Writers) -> None:
+def test_put_back_keeps_the_order_and_forgets_completed_writes(writers: Writers) -> None:
     added = [writers.add(request_id) for request_id in range(1, 5)]
     batch, _ = writers.table.take_batch(3, 1000)
     for pending in batch:

@@ -51,7 +51,7 @@ def test_without_readers_there_is_no_round(readers: Readers) -> None:
     assert not readers.queue.wants_round()
 
 
-def test_a_reader_goes_on_when_the_index_is_applied(readers: Readers) -> None:
+def test_a_reader_continues_when_the_index_is_applied(readers: Readers) -> None:
     readers.add("a")
     readers.queue.confirmed(readers.start(), 10)
     readers.queue.release(9)
@@ -77,7 +77,7 @@ def test_later_readers_share_the_next_round(readers: Readers) -> None:
     assert readers.outcomes == {"a": [None], "b": [None], "c": [None]}
 
 
-def test_answers_to_other_rounds_are_ignored(readers: Readers) -> None:
+def test_replies_to_other_rounds_are_ignored(readers: Readers) -> None:
     readers.add("a")
     round_ = readers.start()
     readers.queue.confirmed(round_ + 1, 1)
@@ -101,7 +101,7 @@ def test_a_failed_round_is_repeated_after_the_next_tick(readers: Readers) -> Non
     assert readers.outcomes == {"a": [None], "b": [None]}
 
 
-def test_readers_that_are_late_are_told_so_wherever_they_wait(readers: Readers) -> None:
+def test_readers_that_are_late_time_out_wherever_they_wait(readers: Readers) -> None:
     readers.add("confirmed", 10)
     readers.queue.confirmed(readers.start(), 1000)
     readers.add("in round", 20)
@@ -148,7 +148,7 @@ def test_there_is_a_limit(readers: Readers, monkeypatch: pytest.MonkeyPatch) -> 
     assert rejection.definite
 
 
-def test_the_end_answers_all_readers_once(readers: Readers) -> None:
+def test_a_stop_fails_all_readers_once(readers: Readers) -> None:
     readers.add("confirmed")
     readers.queue.confirmed(readers.start(), 1000)
     readers.add("in round")

@@ -43,7 +43,7 @@ def writes_of(cluster: Cluster, number: int, path: bytes) -> int:
 # --- answers -----------------------------------------------------------------------------
 
 
-def test_alone_a_write_is_answered_only_when_it_is_on_disk() -> None:
+def test_alone_a_write_is_acknowledged_only_when_it_is_on_disk() -> None:
     cluster = led_by_one(1)
     cluster.slow.add(1)
     completion = cluster.put(1, b"/a")
@@ -54,7 +54,7 @@ def test_alone_a_write_is_answered_only_when_it_is_on_disk() -> None:
     assert cluster.value(1, b"/a") == b"v"
 
 
-def test_a_write_is_answered_when_a_majority_has_it_on_disk(cluster: Cluster) -> None:
+def test_a_write_is_acknowledged_when_a_majority_has_it_on_disk(cluster: Cluster) -> None:
     cluster.slow |= {1, 2, 3}
     completion = cluster.put(1, b"/a")
     cluster.settle()
@@ -66,7 +66,7 @@ def test_a_write_is_answered_when_a_majority_has_it_on_disk(cluster: Cluster) ->
     assert isinstance(completion.outcome, Event)
 
 
-def test_a_follower_hands_its_writes_to_the_leader_and_answers_when_it_shows_them() -> None:
+def test_a_follower_forwards_writes_and_responds_once_it_has_applied_them() -> None:
     cluster = led_by_one()
     completion = [cluster.put(number, b"/%d" % number) for number in (2, 3)]
     cluster.tick()
@@ -94,14 +94,14 @@ def test_without_a_leader_a_write_certainly_did_not_happen() -> None:
     assert completion.unavailable == (replica_module.TIMED_OUT, True)
 
 
-def test_a_write_that_was_handed_over_may_have_been_made(cluster: Cluster) -> None:
+def test_a_write_that_was_forwarded_may_have_been_made(cluster: Cluster) -> None:
     completion = cluster.put(2, b"/a")
     cluster.isolate(1)
     cluster.tick(TIMEOUT_TICKS, only={2})
     assert completion.unavailable.definite is False
 
 
-def test_an_entry_that_comes_after_the_timeout_is_applied_and_answered_no_more() -> None:
+def test_an_entry_that_comes_after_the_timeout_is_applied_and_acknowledged_no_more() -> None:
     cluster = led_by_one(1)
     cluster.slow.add(1)
     completion = cluster.put(1, b"/a")
@@ -111,7 +111,7 @@ def test_an_entry_that_comes_after_the_timeout_is_applied_and_answered_no_more()
     assert cluster.value(1, b"/a") == b"v"
 
 
-def test_too_many_waiting_writes_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_waiting_writes_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_PENDING_PROPOSALS", 2)
     cluster = Cluster(3)
     completion = [cluster.put(1, b"/a") for _ in range(3)]
@@ -119,7 +119,7 @@ def test_too_many_waiting_writes_are_refused(monkeypatch: pytest.MonkeyPatch) ->
     assert completion[2].unavailable == (replica_module.OVERLOADED, True)
 
 
-def test_a_full_disk_refuses_writes_and_goes_on_reading() -> None:
+def test_a_full_disk_rejects_writes_and_keeps_serving_reads() -> None:
     cluster = led_by_one(1)
     cluster.put(1, b"/a")
     cluster.settle()
@@ -146,7 +146,7 @@ def test_a_leader_with_a_full_disk_takes_nothing_from_others(cluster: Cluster) -
     assert isinstance(completion.outcome, Event)
 
 
-def test_the_end_answers_all_requests() -> None:
+def test_a_stop_fails_all_requests() -> None:
     cluster = Cluster(3)
     completion, read = cluster.put(1, b"/a"), cluster.read(1)
     cluster[1].stop()
@@ -209,7 +209,7 @@ def test_writes_of_an_isolated_leader_are_proposed_again_under_the_next(cluster:
 
 
 @pytest.mark.parametrize("writer", [1, 3])
-def test_a_write_during_a_hand_over_waits_for_the_next_leader_only(writer: int) -> None:
+def test_a_write_during_a_transfer_waits_for_the_next_leader_only(writer: int) -> None:
     """And not for a tick, which is a hundred times longer."""
     cluster = led_by_one()
     cluster.slow = {2}
@@ -241,7 +241,7 @@ def test_a_write_that_reached_the_next_leader_is_not_proposed_again(cluster: Clu
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_every_write_happens_at_most_once_and_as_it_was_answered(seed: int) -> None:
+def test_every_write_happens_at_most_once_and_as_it_was_acknowledged(seed: int) -> None:
     """Frames are lost at random, leaders change; every written path is in the log once."""
     rng = random.Random(seed)
     cluster = Cluster(3)
@@ -495,7 +495,7 @@ def lagging() -> tuple[Cluster, int]:
     return cluster, snapshot(cluster, 1)
 
 
-def test_a_member_that_lags_gets_a_snapshot_and_goes_on_from_it() -> None:
+def test_a_member_that_lags_gets_a_snapshot_and_continues_from_it() -> None:
     cluster, index = lagging()
     assert cluster.value(3, b"/new0") is None
     cluster.heal()
@@ -578,7 +578,7 @@ def test_every_member_publishes_itself_and_the_leader_sets_the_version() -> None
         assert cluster[number].store.get_record(b"/0/version") == b"2.3.0"
 
 
-def test_publishing_is_tried_again_when_it_was_refused() -> None:
+def test_publishing_is_tried_again_when_it_was_rejected() -> None:
     cluster = Cluster(1)
     cluster[1].disk_full = True
     cluster.elect(1)

@@ -58,7 +58,7 @@ def test_the_key_space_does_not_notice() -> None:
     assert cluster[1].store.index == before
 
 
-def test_an_exception_is_the_outcome_and_the_member_goes_on() -> None:
+def test_an_exception_is_the_outcome_and_the_member_continues() -> None:
     cluster, machines = adders(3)
     refused = submit(cluster, 2, b"not a number")
     after = submit(cluster, 2, b"7")
@@ -68,7 +68,7 @@ def test_an_exception_is_the_outcome_and_the_member_goes_on() -> None:
     assert totals(machines) == [7, 7, 7]
 
 
-def test_a_command_without_a_leader_is_told_that_it_did_not_happen() -> None:
+def test_a_command_without_a_leader_certainly_did_not_happen() -> None:
     cluster = Cluster(3, {number: Adder() for number in (1, 2, 3)})
     cluster.isolate(1)
     done = submit(cluster, 1, b"1")
@@ -133,7 +133,7 @@ def test_text_that_an_earlier_release_wrote_into_a_snapshot_is_read() -> None:
     assert machine.added == [42]
 
 
-def test_a_state_that_cannot_be_read_back_is_refused() -> None:
+def test_a_state_that_cannot_be_read_back_is_rejected() -> None:
     class Careless(Adder):
         state: Any = None
 

@@ -155,7 +155,7 @@ def test_foreign_data_is_not_called_damaged(
     assert all(part in text for part in parts), text
 
 
-def test_a_refusal_says_how_to_find_the_process_that_uses_the_directory(disk: FakeDisk) -> None:
+def test_an_error_says_how_to_find_the_process_that_uses_the_directory(disk: FakeDisk) -> None:
     storage, _ = run(disk, ROUNDS)
     with pytest.raises(Locked, match=r"stop it first \(fuser /data/member/lock names it\)"):
         reopen(disk)
@@ -185,7 +185,7 @@ ETCD3 = bytes.fromhex("0400000000000084 0804100000000000 1e00000000000082 080110
 
 
 @pytest.mark.parametrize(("content", "version"), [(ETCD2, "etcd 2"), (ETCD3, "etcd 3")])
-def test_a_directory_of_etcd_is_refused_with_the_migration(
+def test_a_directory_of_etcd_is_rejected_with_the_migration(
     tmp_path: Path, content: bytes, version: str
 ) -> None:
     wal = tmp_path / "member" / "wal"

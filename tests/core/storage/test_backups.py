@@ -63,7 +63,7 @@ def test_every_changed_byte_is_noticed() -> None:
             read(changed)
 
 
-def test_bytes_behind_the_end_and_a_missing_chunk_are_noticed() -> None:
+def test_bytes_after_the_end_and_a_missing_chunk_are_noticed() -> None:
     with pytest.raises(Corrupt, match="behind the end"):
         read(encoded() + b"x")
     encoder = BackupEncoder(INFO)
@@ -78,7 +78,7 @@ def test_a_cut_off_download_is_named_so() -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"\x04\0\0\0\0\0\0\0\x08\x04", b"\x1f\x8b\x08"])
-def test_other_files_are_refused(content: bytes) -> None:
+def test_other_files_are_rejected(content: bytes) -> None:
     with pytest.raises((Corrupt, ForeignData), match="empty|neither a backup nor"):
         read(content)
 
@@ -107,6 +107,6 @@ def test_a_snapshot_file_of_a_member_serves_too(disk: FakeDisk) -> None:
     again.close()
 
 
-def test_a_header_of_a_later_format_is_refused() -> None:
+def test_a_header_of_a_later_format_is_rejected() -> None:
     with pytest.raises(Corrupt, match="where a number belongs"):
         read(encoded(INFO._replace(etcd_index=None)))

@@ -153,7 +153,7 @@ def test_files_that_were_opened_to_others_are_closed_again(tmp_path: Path) -> No
     assert {path.stat().st_mode & 0o777 for path in below if path.is_file()} == {0o600}
 
 
-def test_a_file_system_without_modes_is_lived_with() -> None:
+def test_a_file_system_without_modes_is_tolerated() -> None:
     class Shared(FakeDisk):
         """Shows one mode for all files, which cannot be changed."""
 
@@ -170,7 +170,7 @@ def test_a_file_system_without_modes_is_lived_with() -> None:
 
 
 @pytest.mark.parametrize("code", [errno.EINVAL, errno.EOPNOTSUPP, errno.EBADF, errno.EISDIR])
-def test_a_file_system_that_cannot_sync_directories_is_lived_with(
+def test_a_file_system_that_cannot_sync_directories_is_tolerated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     def fsync(handle: int) -> None:
@@ -232,7 +232,7 @@ def test_a_second_member_is_not_created_over_the_first(disk: FakeDisk) -> None:
 
 
 @pytest.mark.parametrize("leftover", ["snap", "broken"])
-def test_snapshots_without_a_log_are_refused_with_advice(disk: FakeDisk, leftover: str) -> None:
+def test_snapshots_without_a_log_are_rejected_with_advice(disk: FakeDisk, leftover: str) -> None:
     storage, _ = run(disk, ROUND)
     storage.close()
     for name in disk.names(WAL):
@@ -304,7 +304,7 @@ def test_short_writes_are_completed() -> None:
 
 
 @pytest.mark.parametrize("spare", [0, 1, 27, 28, 60, 500])
-def test_a_full_disk_refuses_loses_nothing_and_recovers(disk: FakeDisk, spare: int) -> None:
+def test_a_full_disk_rejects_loses_nothing_and_recovers(disk: FakeDisk, spare: int) -> None:
     storage = create(disk)
     storage.save(None, entry(2), True)
     (path,) = (f"{WAL}/{name}" for name in disk.names(WAL))
@@ -352,7 +352,7 @@ def test_a_failed_sync_at_a_segment_cut_is_final() -> None:
         storage.save(None, entry(3), True)
 
 
-def test_a_full_disk_refuses_a_snapshot_and_leaves_no_trace(disk: FakeDisk) -> None:
+def test_a_full_disk_rejects_a_snapshot_and_leaves_no_trace(disk: FakeDisk) -> None:
     storage, model = run(disk, [Save((9, 9), advance=2)])
     meta = Snapshot().meta(model)
     assert meta is not None
@@ -424,7 +424,7 @@ def test_an_unsynced_state_goes_along_with_the_next_batch(disk: FakeDisk) -> Non
     assert reopen(durable)[1].hard_state == HardState(1, 0, 2)
 
 
-def test_entries_that_do_not_follow_are_refused_before_they_are_written(disk: FakeDisk) -> None:
+def test_entries_that_do_not_follow_are_rejected_before_they_are_written(disk: FakeDisk) -> None:
     storage = create(disk)
     calls = disk.device.calls
     for wrong in (entry(3), entry(1), [*entry(2), *entry(4)]):
@@ -443,7 +443,7 @@ def test_a_term_may_not_be_known_only_to_a_received_snapshot(disk: FakeDisk) -> 
     assert reopen(disk)[1].hard_state == HardState(5, 0, 9)
 
 
-def test_a_snapshot_damaged_while_running_is_refused_when_read(disk: FakeDisk) -> None:
+def test_a_snapshot_damaged_while_running_is_rejected_when_read(disk: FakeDisk) -> None:
     storage, model = run(disk, [*ROUND])
     assert model.snapshot is not None
     (name,) = disk.names(SNAP)
@@ -461,7 +461,7 @@ def test_a_snapshot_damaged_while_running_is_refused_when_read(disk: FakeDisk) -
     storage.close()
 
 
-def test_a_snapshot_of_another_cluster_is_refused(disk: FakeDisk) -> None:
+def test_a_snapshot_of_another_cluster_is_rejected(disk: FakeDisk) -> None:
     storage, _ = run(disk, ROUND)
     storage.close()
     (name,) = disk.names(SNAP)
@@ -547,7 +547,7 @@ def entries_after(count: int, size: int = 10) -> list[Entry]:
 
 
 @pytest.mark.parametrize("count", [0, 1, 20])
-def test_a_member_may_begin_behind_a_snapshot(disk: FakeDisk, count: int) -> None:
+def test_a_member_may_begin_after_a_snapshot(disk: FakeDisk, count: int) -> None:
     entries = entries_after(count)
     begin(disk, entries).close()
     storage, found = Storage.open(disk.copy(), DATA)
@@ -559,7 +559,7 @@ def test_a_member_may_begin_behind_a_snapshot(disk: FakeDisk, count: int) -> Non
     assert datadir_status.read_status(disk, DATA).problems == []
 
 
-def test_many_entries_behind_a_snapshot_take_several_records(
+def test_many_entries_after_a_snapshot_take_several_records(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("kvraft.core.storage.wal.MAX_FRAME_BYTES", 500)

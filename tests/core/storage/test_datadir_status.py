@@ -75,6 +75,6 @@ def test_a_torn_end_is_remarked_but_no_problem(disk: FakeDisk) -> None:
     assert disk.paths(WAL, ".broken") == []
 
 
-def test_an_empty_directory_is_refused_with_advice(tmp_path: Path) -> None:
+def test_an_empty_directory_is_rejected_with_advice(tmp_path: Path) -> None:
     with pytest.raises(Corrupt, match="there is no log.*--data-dir"):
         datadir_status.read_status(PosixFiles(), str(tmp_path))

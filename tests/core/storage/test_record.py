@@ -109,7 +109,7 @@ def test_every_changed_byte_is_damage(room: int) -> None:
 
 
 @given(st.binary(min_size=1, max_size=200))
-def test_garbage_behind_the_end_is_no_record(garbage: bytes) -> None:
+def test_garbage_after_the_end_is_no_record(garbage: bytes) -> None:
     whole = b"".join(frames([b"head", b"x"]))
     result = scan(whole + garbage, CAP)
     assert result.tail in (Tail.TORN, Tail.ZEROS)
@@ -131,7 +131,7 @@ def test_a_lost_record_before_a_whole_one_is_damage() -> None:
     assert (result.tail, result.end) == (Tail.DAMAGED, len(parts[0]))
 
 
-def test_a_header_alone_behind_a_bad_record_is_damage() -> None:
+def test_a_header_alone_after_a_bad_record_is_damage() -> None:
     parts = frames([b"head", b"x" * 100, b"y" * 100])
     bad = bytearray(b"".join(parts)[:-90])
     bad[len(parts[0]) + HEADER_BYTES] ^= 1
@@ -164,7 +164,7 @@ def test_hostile_contents_cannot_make_the_search_slow() -> None:
     assert scan(b"".join(parts)[:-1], CAP).tail is Tail.TORN
 
 
-def test_unframer_refuses_what_scan_refuses() -> None:
+def test_unframer_rejects_what_scan_rejects() -> None:
     parts = frames([b"head", b"x" * 9])
     reader = Unframer()
     header = reader.header(parts[0][:HEADER_BYTES])

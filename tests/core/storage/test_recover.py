@@ -144,7 +144,7 @@ def test_a_torn_record_is_cut_only_above_the_commit() -> None:
         reopen(_with_torn_record(3, 3))
 
 
-def test_a_refusal_names_path_offset_and_advice() -> None:
+def test_an_error_names_path_offset_and_advice() -> None:
     disk, _ = stopped([Save((20, 20)), Save((9,))])
     (path,) = segments(disk)
     whole = disk.contents(path)
@@ -157,7 +157,7 @@ def test_a_refusal_names_path_offset_and_advice() -> None:
     assert path in str(caught.value)
 
 
-def test_a_missing_segment_is_refused() -> None:
+def test_a_missing_segment_is_rejected() -> None:
     clean, model = stopped([Save((700, 900)), Save((700, 900)), Save((700, 900)), Save((5,))])
     paths = segments(clean)
     assert len(paths) == 4
@@ -170,7 +170,7 @@ def test_a_missing_segment_is_refused() -> None:
 
 
 @pytest.mark.parametrize("kept", [1, 2, 3])
-def test_a_log_set_back_behind_its_snapshots_is_refused(kept: int) -> None:
+def test_a_log_set_back_behind_its_snapshots_is_rejected(kept: int) -> None:
     disk, _ = stopped(MANY_SEGMENTS)
     for path in segments(disk)[kept:]:
         disk.remove(path)
@@ -178,7 +178,7 @@ def test_a_log_set_back_behind_its_snapshots_is_refused(kept: int) -> None:
         reopen(disk)
 
 
-def test_a_log_set_back_behind_its_only_snapshot_is_refused() -> None:
+def test_a_log_set_back_behind_its_only_snapshot_is_rejected() -> None:
     disk, _ = stopped([Save((900, 900)), Save((9,), advance=3), Snapshot()])
     disk.remove(segments(disk)[-1])
     with pytest.raises(Corrupt, match="snapshot of entry 4, but the log ends at 3"):
@@ -235,7 +235,7 @@ def test_without_any_good_snapshot_the_whole_log_serves() -> None:
     assert found.hard_state == model.state
 
 
-def test_a_bad_snapshot_is_refused_if_the_log_does_not_reach_back() -> None:
+def test_a_bad_snapshot_is_rejected_if_the_log_does_not_reach_back() -> None:
     disk, _ = stopped([*MANY_SEGMENTS, Purge(2, 1)])
     first, second = sorted(disk.names(SNAP))
     for name in (first, second):
@@ -245,7 +245,7 @@ def test_a_bad_snapshot_is_refused_if_the_log_does_not_reach_back() -> None:
     assert disk.names(SNAP) == [first, second]
 
 
-def test_a_bad_received_snapshot_is_refused_as_the_log_before_it_is_another_one() -> None:
+def test_a_bad_received_snapshot_is_rejected_as_the_log_before_it_is_another_one() -> None:
     disk = FakeDisk()
     storage, model = run(disk, TWO_SNAPSHOTS)
     meta = SnapshotMeta(500, 2, MEMBERS)
@@ -280,7 +280,7 @@ def test_a_snapshot_the_log_never_recorded_does_not_count() -> None:
         ([], HardState(1, 0, 1), "another index"),
     ],
 )
-def test_records_that_contradict_each_other_are_refused(
+def test_records_that_contradict_each_other_are_rejected(
     entries: list[Entry], state: HardState, reason: str
 ) -> None:
     disk, _ = stopped([])
@@ -291,7 +291,7 @@ def test_records_that_contradict_each_other_are_refused(
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xc1", b"\x01", b"\x93\x01\x02\xa1x", b"\x91\x01"])
-def test_a_record_of_unknown_form_is_refused(payload: bytes) -> None:
+def test_a_record_of_unknown_form_is_rejected(payload: bytes) -> None:
     disk, _ = stopped([])
     append(disk, RecordKind.STATE, 2, payload)
     with pytest.raises(Corrupt, match="unknown form"):
@@ -316,7 +316,7 @@ def test_adoption_drops_a_tail_that_would_fit_the_snapshot(disk: FakeDisk) -> No
     assert model.last == 4
 
 
-def test_an_exchanged_earlier_segment_is_refused() -> None:
+def test_an_exchanged_earlier_segment_is_rejected() -> None:
     disk, _ = stopped([Save((700, 900)), Save((5,))])
     other, _ = stopped([Save((800, 800)), Save((5,))])
     first, _ = segments(disk)

@@ -134,7 +134,7 @@ def test_any_call_may_find_no_space(code: int, times: int) -> None:
     assert refused >= {"create", "write", "sync", "rename", "remove", "sync_dir"}
 
 
-def test_a_record_whose_sync_was_refused_goes_into_a_new_file() -> None:
+def test_a_record_whose_sync_was_rejected_goes_into_a_new_file() -> None:
     """A second sync of the old file says nothing about the pages that the first one refused."""
     disk = Disk(random.Random(0))
     disk.make_data_dir(DATA)

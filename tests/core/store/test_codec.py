@@ -58,7 +58,7 @@ def test_a_restored_store_gives_the_same_snapshot() -> None:
     assert copy.records() == store.records()
 
 
-def test_a_restored_store_goes_on_alike() -> None:
+def test_a_restored_store_continues_alike() -> None:
     store = busy()
     copy = copy_of(store)
     for each in (store, copy):

@@ -72,7 +72,7 @@ def test_a_command_of_text_in_an_old_log_is_known_as_such() -> None:
 
 
 @given(st.binary())
-def test_other_bytes_are_refused(data: bytes) -> None:
+def test_other_bytes_are_rejected(data: bytes) -> None:
     try:
         decode_request(data)
     except MalformedRequest:
@@ -81,7 +81,7 @@ def test_other_bytes_are_refused(data: bytes) -> None:
 
 
 @given(REQUESTS, st.data())
-def test_a_damaged_request_is_refused_or_is_another_one(request: Request, data: Any) -> None:
+def test_a_damaged_request_is_rejected_or_is_another_one(request: Request, data: Any) -> None:
     encoded = bytearray(encode_request(5, request))
     place = data.draw(st.integers(0, len(encoded) - 1))
     encoded[place] ^= data.draw(st.integers(1, 255))

@@ -96,7 +96,7 @@ def test_set_replaces_a_file(store: Store) -> None:
     assert counted(store) == {"setsSuccess": 2}
 
 
-def test_set_refusals(store: Store) -> None:
+def test_set_rejections(store: Store) -> None:
     put(store, b"/f")
     assert rejected(store, Op.SET, b"/") == ("ROOT_READ_ONLY", b"/")
     assert rejected(store, Op.SET, b"/f/x/y") == ("NOT_A_DIRECTORY", b"/f")
@@ -188,7 +188,7 @@ def test_failed_comparisons(store: Store, conditions: dict[str, Any], cause: byt
     }
 
 
-def test_compare_and_swap_refusals(store: Store) -> None:
+def test_compare_and_swap_rejections(store: Store) -> None:
     put(store, b"/d/k")
 
     def cas(path: bytes) -> tuple[str, bytes]:
@@ -209,7 +209,7 @@ def test_compare_and_swap_refusals(store: Store) -> None:
 # --- delete, compare-and-delete ---------------------------------------------------------
 
 
-def test_delete_refusals(store: Store) -> None:
+def test_delete_rejections(store: Store) -> None:
     put(store, b"/f")
     assert rejected(store, Op.DELETE, b"/", recursive=True) == ("ROOT_READ_ONLY", b"/")
     assert rejected(store, Op.DELETE, b"/x") == ("KEY_NOT_FOUND", b"/x")
@@ -408,7 +408,7 @@ def test_records_change_only_if_they_hold_what_is_expected(store: Store) -> None
     assert counted(store) == {**counters, "deleteSuccess": 1, "deleteFail": 1}
 
 
-def test_listeners_are_told_which_record_changed(store: Store) -> None:
+def test_listeners_get_the_name_of_the_changed_record(store: Store) -> None:
     told: list[bytes | None] = []
     store.on_record_change(told.append)
     do(store, Op.PUT_RECORD, b"/0/version", b"2.3.0")

@@ -44,7 +44,7 @@ def tree(document: bytes) -> dict[str, Any]:
     return node
 
 
-def test_a_small_answer_is_no_view() -> None:
+def test_a_small_response_is_no_view() -> None:
     store = wide(GET_INLINE_NODES)
     assert isinstance(store.get_body(b"/w", False, True, 0), bytes)
     put(store, b"/w/one-more")
@@ -166,7 +166,7 @@ def random_change(store: Store, rng: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_pictures_read_in_slices_under_random_changes(seed: int) -> None:
+def test_views_read_in_slices_under_random_changes(seed: int) -> None:
     """Several listings and snapshots at once, opened, read and dropped at any time."""
     rng = Random(seed)
     store = started()
@@ -257,7 +257,7 @@ def test_a_text_is_looked_for_in_whole_paths(
     assert found(filled, b"/", query._replace(max_names=10)) == expected
 
 
-def test_no_more_than_wanted_are_told(filled: Store) -> None:
+def test_no_more_than_the_limit_are_listed(filled: Store) -> None:
     document = names(filled, b"/", NameQuery(recursive=True, max_names=2))
     assert (len(document["names"]), document["count"], document["complete"]) == (2, 2, False)
     exact = names(filled, b"/a", NameQuery(max_names=3))
@@ -269,7 +269,7 @@ def test_they_can_be_counted_only(filled: Store) -> None:
     assert (document["names"], document["count"]) == ([], 6)
 
 
-def test_they_are_those_of_the_moment_when_it_was_asked(filled: Store) -> None:
+def test_they_are_those_of_the_moment_of_the_request(filled: Store) -> None:
     listing = filled.names(b"/", NameQuery(recursive=True, max_names=10), 0)
     chunks = listing.json_chunks(1)
     first = next(chunks)
@@ -319,7 +319,7 @@ def test_a_search_takes_as_long_for_every_text() -> None:
     assert cpu_s(b"a" * 1248 + b"ba") < 20 * usual  # hundreds of times with a step for each pair
 
 
-def test_a_lifetime_is_told() -> None:
+def test_the_ttl_is_listed() -> None:
     store = started()
     put(store, b"/short", b"", ttl_seconds=5, directory=True)
     document = json.loads(b"".join(store.names(b"/short", NameQuery(), NOW).json_chunks(1)))
@@ -379,7 +379,7 @@ def test_expirations_below_a_removed_directory_are_cancelled(store: Store) -> No
     assert not store.has_ttls()
 
 
-def test_nothing_is_freed_that_a_picture_may_show(store: Store) -> None:
+def test_nothing_is_freed_that_a_view_may_show(store: Store) -> None:
     fill(store, 50)
     expected = chunks_of(store, 1000)
     snapshot = store.snapshot()
@@ -393,7 +393,7 @@ def test_nothing_is_freed_that_a_picture_may_show(store: Store) -> None:
     later.close()
 
 
-def test_lists_that_pictures_share_go_with_the_last_of_them(store: Store) -> None:
+def test_lists_that_views_share_go_with_the_last_of_them(store: Store) -> None:
     fill(store, 50)
     first, second = store.snapshot(), store.snapshot()
     expected = chunks_of(store, 1000)

@@ -81,7 +81,7 @@ def test_the_end_of_a_directory_above(store: Store, expires: bool) -> None:
     assert taken(gone)[-1] == (action, "/d", 5)
 
 
-def test_a_removed_key_is_told_once(store: Store) -> None:
+def test_a_removed_key_is_reported_once(store: Store) -> None:
     put(store, b"/k")
     watcher = watch_below(store, b"/k")
     remove(store, b"/k")
@@ -93,7 +93,7 @@ def test_a_removed_key_is_told_once(store: Store) -> None:
     assert actions == ["delete", "set", "expire", "set", "compareAndDelete"]
 
 
-def test_refusals_and_refreshes_wake_no_watcher(store: Store) -> None:
+def test_rejections_and_refreshes_wake_no_watcher(store: Store) -> None:
     put(store, b"/k", ttl_seconds=5)
     watcher = watch(store, b"/k")
     with pytest.raises(StoreError):

@@ -85,7 +85,7 @@ BUGS: Final = (
         "single-member early ack",
         (
             f"{RAFT}::test_single_member_early_acknowledgement",
-            f"{REPLICA}::test_alone_a_write_is_answered_only_when_it_is_on_disk",
+            f"{REPLICA}::test_alone_a_write_is_acknowledged_only_when_it_is_on_disk",
         ),
         ("own log counted early", "answer before sync"),
     ),
