@@ -13,8 +13,7 @@ from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvraft.client.model import KeyNode, WatchEvent
-from kvraft.core.store.event import EXPIRE, Event
-from kvraft.core.store.json_text import remaining_seconds, rfc3339
+from kvraft.core.store.event import EXPIRE, Event, remaining_seconds, rfc3339
 from kvraft.core.store.limits import GET_INLINE_NODES
 from kvraft.core.store.node import Directory, EventNode, File, Node
 from kvraft.server.api.limits import VIEW_SLICE_NODES

@@ -20,8 +20,7 @@ from kvraft.core.histogram import Histogram, doubling
 from kvraft.core.store import event as actions
 from kvraft.core.store.codec import Restorer, SnapshotView, State
 from kvraft.core.store.errors import ErrorKind, StoreError
-from kvraft.core.store.event import Event
-from kvraft.core.store.json_text import wrap64
+from kvraft.core.store.event import Event, wrap64
 from kvraft.core.store.limits import (
     EXPIRE_BATCH,
     GET_INLINE_NODES,

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.store.json_text import remaining_seconds, rfc3339, wrap64
+from kvraft.core.store.event import remaining_seconds, rfc3339, wrap64
 from kvraft.lib.go.json_encoding import escape
 
 NS = 1_000_000_000
