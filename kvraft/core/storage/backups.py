@@ -1,18 +1,18 @@
-"""The format of a backup: one state of a cluster as a file that any machine can verify.
+"""The backup format: one state of a cluster, as a file that any machine can verify.
 
-A backup is one chain of frames (record.py), as a snapshot file is:
+Like a snapshot file, a backup is one chain of frames (record.py):
 
     HEADER   format, cluster, member that made it, snapshot (index, term, voters, learners), etcd
-             index, time of making in seconds since 1970, program that made it
+             index, creation time in seconds since 1970, program that made it
     CHUNK    the chunks of a snapshot, exactly as a member keeps them
     END      number of chunks, their total size, their SHA-256
 
-A member makes a backup front to back while it sends it, and never holds all of it. Only the end
-shows that a backup is whole, so readers notice a download that was cut off. The SHA-256 is the
-digest that two members with the same state agree on.
+A member streams a backup while encoding it, and never holds all of it. Only END shows that a backup
+is complete, so readers detect a truncated download. The SHA-256 is the digest on which two members
+with the same state agree.
 
-`open_state` reads snapshot files of a member, too: they lack only the sums of END. `store/codec.py`
-has the content of the chunks.
+`open_state` also reads a member's snapshot files, which lack only the sums of END. `store/codec.py`
+defines the chunks.
 """
 
 from __future__ import annotations

@@ -1,35 +1,35 @@
-"""Framing of records in files, and the verdict on a file whose last one is not whole. Pure.
+"""The framing of records in files, and the classification of an incomplete last one. No I/O.
 
 Logs, snapshots and backups are such files: a sequence of frames, nothing else.
 
     tag      3 bytes "kvR", 1 byte kind
     length   u32, of the payload
-    position u64, index in the log (or count in the snapshot) at which this record stands
+    position u64, the record's index in the log (or count in the snapshot)
     crc      u32, CRC-32 of the payload
     chain    u32, CRC-32 over the 20 bytes above, continued from the frame before (first: from 0)
     check    u32, CRC-32 over the same 20 bytes, started from seed + offset of the frame
     payload
     mark     1 byte, never zero                                       (integers little endian)
 
-`chain` proves that nothing is missing or exchanged between the frames. `check` proves one header
-on its own, wherever reading starts, and only at its own offset: its start value is the chain after
-the first frame of this very file plus the offset. So a header that is found after a damaged
-stretch is surely one of this file, and not a copy of log bytes that a user has stored as a value.
+`chain` proves that no frame is missing or swapped. `check` validates one header on its own,
+wherever reading starts, and only at its own offset: its start value is the chain after the file's
+first frame plus the offset. So a header found after a corrupt region certainly belongs to this
+file, and is not a copy of log bytes that a user has stored as a value.
 
-Verdict on the end (`Tail`), given that at most one frame was being written when a machine
-stopped, that a lost block reads as zeros, and that everything before that frame was synced:
+Classification of the end (`Tail`), assuming that at most one frame was being written when the
+machine stopped, that a lost block reads as zeros, and that everything before that frame was synced:
 
     CLEAN    the file ends where a frame ends
-    ZEROS    only zeros follow: space for more, or contents that never arrived
-    TORN     the last frame is short, has a zero block, or is no frame of this file (a repeated
-             tail, garbage): cutting it loses nothing that was acknowledged
+    ZEROS    only zeros follow: preallocated space, or contents that never arrived
+    TORN     the last frame is short, has a zero block, or is not a frame of this file (a repeated
+             tail, garbage): truncating it loses nothing that was acknowledged
     DAMAGED  anything else: a whole frame follows (its header is enough, as frames are synced one
-             by one), or the last frame is complete and yet wrong; cutting could lose data
+             by one), or the last frame is complete but wrong; truncating could lose data
 
-A complete last frame with a changed byte is damage, not a tear: no block of it is missing. For
-its payload that is seen at once; for its header by trying whether one byte makes it right. The
-mark at the end sees to it that the last block of a frame is never zeros by nature. What remains
-undecidable is damage in the very last frame if its payload holds a whole block of zeros.
+A complete last frame with a changed byte is corruption, not a torn write: none of its blocks is
+missing. For the payload that is seen at once; for the header, by trying whether changing one byte
+makes it valid. The mark ensures that the last block of a frame is never all zeros. Only corruption
+in a last frame whose payload holds a whole block of zeros remains undecidable.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ _pack_proof = _PROOF.pack
 
 
 class Tail(Enum):
-    """The verdict on the end of a file."""
+    """The classification of the end of a file."""
 
     CLEAN = "clean"
     ZEROS = "zeros"
@@ -76,7 +76,7 @@ class Record(NamedTuple):
 
 
 class FrameHeader(NamedTuple):
-    """A header that its own check has proved."""
+    """A header that has passed its own check."""
 
     kind: int
     length: int

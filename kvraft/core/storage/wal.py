@@ -1,7 +1,7 @@
-"""The write-ahead log: the content of its records, and the one writer at its end.
+"""The write-ahead log: the content of its records, and its single writer.
 
 Segments are named `<sequence>-<first index>.wal`, 16 hexadecimal digits each; the first index is
-the one the next entry would have had when the segment was begun. Each segment is one chain of
+the one the next entry would have had when the segment was created. Each segment is one chain of
 frames (record.py). recover.py reads what this module writes.
 
 Every payload is one msgpack array. Records:
@@ -15,17 +15,17 @@ Every payload is one msgpack array. Records:
 
 Invariants:
   - Between two syncs exactly one record is written, in one write. A hard state that need not be
-    durable is therefore not written but goes along with the next record: two unsynced writes could
-    reach the disk in either order, and a whole record after a hole reads as corruption.
-  - The file is longer than what is written, as syncs are quicker while its length stays. The zeros
-    after the last record promise nothing: they may be there or not, and `close` cuts them off.
-  - The position in the header of a record is the log index it stands at (of its first entry, or
-    of the next one to come), so a torn record with a whole header still tells whether it could
-    have been committed.
-  - After DiskFull the call may be repeated: nothing of it counts. Before the next record is
-    written, the file ends at the last good one, durably. If it was the sync that found no space,
-    it is unknown which pages were given up, and a second sync would not tell: the refused record is
-    written again, and into a new file.
+    durable is therefore deferred to the next record: two unsynced writes could reach the disk in
+    either order, and a whole record after a hole reads as corruption.
+  - The file is preallocated, because a sync is faster if the length does not change. The zeros
+    after the last record mean nothing: they may be there or not, and `close` truncates them.
+  - The position in a record's header is a log index (of its first entry, or of the next one to
+    come), so a torn record with an intact header still shows whether it could have been
+    committed.
+  - After DiskFull the call has had no effect and may be repeated. Before the next record is
+    written, the file durably ends at the last good one. If the sync ran out of space, it is
+    unknown which pages were dropped, and a second sync would not report them: the failed record
+    is written again, into a new file.
   - After DiskFailed nothing is written any more.
 
 Diego Ongaro, "Consensus: Bridging Theory and Practice", 2014, sections 3.8 and 10.2.

@@ -1,8 +1,8 @@
-"""State machines of programs that embed a member, changed by commands in the log of the keys.
+"""State machines of applications that embed a member; their commands share the log with the keys.
 
 Every member of the cluster applies the same commands in the same order, so equal machines stay
-equal, and each answered command is on a majority of the disks like any write to a key. A replicated
-counter:
+equal, and an acknowledged command is on a majority of the disks like any write to a key. A
+replicated counter:
 
     class Counter:
         def __init__(self) -> None:

@@ -55,7 +55,7 @@ def settings(number: int, **changes: Any) -> ReplicaSettings:
 
 
 class Completion:
-    """Takes the outcome of `propose` or `read_barrier`; a second one is an error."""
+    """Receives the outcome of `propose` or `read_barrier`; a second one is an error."""
 
     def __init__(self) -> None:
         self.outcomes: list[Any] = []

@@ -1,4 +1,4 @@
-"""Strings and times in JSON."""
+"""Strings and times in the JSON documents of events."""
 
 from __future__ import annotations
 
