@@ -127,19 +127,24 @@ def take_port(port: int) -> bool:
 def _reserve(port: int) -> bool:
     """Take the lock of this port; False if another process has it."""
     with _reserving:
-        if port in _reserved:
-            return False
-        directory = Path(tempfile.gettempdir()) / f"kvraft-ports-{os.getuid()}"
-        directory.mkdir(exist_ok=True)
-        # Not inherited by servers, which outlive a test that fails.
-        handle = os.open(directory / str(port), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(handle)
-            return False
-        _reserved[port] = handle
-        return True
+        handle = None if port in _reserved else lock_number("ports", port)
+        if handle is not None:
+            _reserved[port] = handle
+        return handle is not None
+
+
+def lock_number(kind: str, number: int) -> int | None:
+    """Lock a number until the returned file is closed; None if another process has it."""
+    directory = Path(tempfile.gettempdir()) / f"kvraft-{kind}-{os.getuid()}"
+    directory.mkdir(mode=0o700, exist_ok=True)
+    # Not inherited by servers, which outlive a test that fails.
+    handle = os.open(directory / str(number), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(handle)
+        return None
+    return handle
 
 
 def release_ports(ports: Sequence[int]) -> None:

@@ -11,21 +11,19 @@ them. Parts whose lock is free were left by a killed run, and the next network r
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import os
 import random
 import re
 import signal
 import socket
 import subprocess
-import tempfile
 import threading
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from jepsen_like.base import Closing
+from jepsen_like.cluster.members import lock_number
 
 NUMBERS: Final = range(512)
 """198.18.0.0/15 is reserved for benchmarks: room for this many networks of 254 hosts."""
@@ -177,7 +175,7 @@ def remove_stale() -> list[int]:
     """Remove what runs have left that no longer exist; the numbers of their networks."""
     removed = []
     for number in sorted(_present()):
-        lock = _lock_of(number)
+        lock = lock_number("networks", number)
         if lock is None:
             continue
         try:
@@ -197,23 +195,10 @@ def _take_number() -> tuple[int, int]:
     """A free number, and the open file that holds its lock."""
     used = _present()
     for number in random.SystemRandom().sample(NUMBERS, len(NUMBERS)):
-        lock = None if number in used else _lock_of(number)
+        lock = None if number in used else lock_number("networks", number)
         if lock is not None:
             return number, lock
     raise NetworkError("all networks are in use")
-
-
-def _lock_of(number: int) -> int | None:
-    """Lock a number until this process ends at the latest; None if another process has it."""
-    directory = Path(tempfile.gettempdir()) / f"kvraft-networks-{os.getuid()}"
-    directory.mkdir(mode=0o700, exist_ok=True)
-    handle = os.open(directory / str(number), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        os.close(handle)
-        return None
-    return handle
 
 
 def _present() -> set[int]:

@@ -122,7 +122,7 @@ def _keep_entries(number: int) -> None:
 
 
 def _plant(name: str) -> None:
-    """The production code with this bug, for as long as the process lives."""
+    """Patch this mutant into the production code, for the rest of the process."""
     from jepsen_like.mutants.mutant import apply_patches
     from jepsen_like.mutants.registry import by_name
 

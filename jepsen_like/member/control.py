@@ -55,9 +55,6 @@ class Control:
         """Set fields of `lossy_files.Faults`; the others stay as they are."""
         await self._call("disk", **how)
 
-    async def points(self) -> list[str]:
-        return list(await self.passed())
-
     async def passed(self) -> dict[str, int]:
         """How often this process has passed each failpoint."""
         counts: dict[str, int] = await self._call("passed")

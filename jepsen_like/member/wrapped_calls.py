@@ -40,7 +40,7 @@ class WrappedCall(NamedTuple):
 
 
 def _is_own(table: ProposalTable, request_id: int, *_: object) -> bool:
-    """Whether a client of this member waits for this answer."""
+    """True if a client of this member waits for this result."""
     return request_id in table._pending
 
 

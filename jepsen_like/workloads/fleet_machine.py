@@ -73,7 +73,7 @@ def _variables(settings: dict[str, str]) -> dict[str, str]:
 
 
 def runners(cluster: ProcessCluster) -> list[int]:
-    """The processes that look after units, on all machines without systemd."""
+    """The PIDs of the unit runners on all machines without systemd."""
     begin = f"\0{RUNNER}\0{cluster.directory.absolute()}/".encode()
     found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):

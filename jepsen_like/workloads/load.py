@@ -73,7 +73,7 @@ RATE_PER_S: Final = 300.0
 BESIDE_DAEMONS_PER_S: Final = 60.0
 """Less beside daemons: some fifteen of them share the machine with the members."""
 WITNESS: Final = "register"
-"""Tells whether the store works, where there are only daemons."""
+"""Shows that the store works in a stage that has only daemons."""
 
 
 W = TypeVar("W", bound=Workload)

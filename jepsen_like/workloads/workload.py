@@ -52,11 +52,11 @@ class Context(NamedTuple):
     timeout_s: float = 0.2
     """Of one operation; then its outcome is unknown."""
     clock_error_s: float = 0.5
-    """How much earlier than asked for a key may expire, because clocks differ."""
+    """How much earlier than its TTL a key may expire, because clocks differ."""
     resuming_streams: bool = True
     """Whether streams may begin in the past, and end when they are slow; a real etcd's may not."""
     late_s: float = 3.0
-    """After all faults: how much later than asked for a key may expire."""
+    """After all faults: how much later than its TTL a key may expire."""
 
 
 class Workload(Protocol):

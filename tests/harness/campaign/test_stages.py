@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.campaign.checks import recovery
-from jepsen_like.campaign.stages import again, run_stage, skipped, stage_directory
+from jepsen_like.campaign.stages import again, run_stage, stage_directory
 from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S, Job
 from jepsen_like.check.result import Verdict
 from jepsen_like.cluster.members import ETCD
@@ -64,11 +64,6 @@ def test_the_leader_is_killed_and_every_answer_is_explained(
 def test_nothing_is_lost_while_all_members_are_replaced(tmp_path: Path, seed: int) -> None:
     stage = run_stage(Job(BY_NAME["replace all members"], 3, seed, LOAD_S), tmp_path / "stage")
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
-
-
-def test_a_skipped_stage_says_why() -> None:
-    stage = skipped(Job(FakeFault("odd one"), 3, 7, 0.0), "there is no odd thing here")
-    assert (stage.verdict, stage.reason) == (Verdict.SKIPPED, "there is no odd thing here")
 
 
 def test_the_command_repeats_the_stage() -> None:

@@ -111,7 +111,6 @@ def test_the_harness_answers_while_the_loop_stands_still(held: Held) -> None:
         assert time.monotonic() - began_s > 0.5
         passed = await held.control.passed()
         assert passed["after log sync"] > 0
-        assert await held.control.points() == list(passed)
         with pytest.raises(ConnectionError, match="no failpoint 'nowhere'"):
             await held.control.arm("nowhere", "kill")
         with pytest.raises(ConnectionError, match="a disk has no"):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -14,11 +13,12 @@ from jepsen_like.base import Violation
 from jepsen_like.check.model import Model
 from jepsen_like.check.result import Verdict
 from jepsen_like.check.watches import check_watch
+from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.watch import WatchWorkload
 from jepsen_like.workloads.watch_client import Watcher, WatcherSettings
 from jepsen_like.workloads.workload import Context
-from tests.harness.workloads.scripted import Answering, OneMember, answer, server, stream
+from tests.harness.workloads.scripted import Answering, answer, server, stream
 
 KEY = b"/c/watch/k"
 
@@ -30,25 +30,18 @@ def event(index: int) -> dict[str, Any]:
     return {"action": "set", "node": node}
 
 
-def watcher_of(member: OneMember, settings: WatcherSettings) -> Watcher:
-    cluster = member.as_cluster()
-    context = Context(cluster, Recorder(), random.Random(1), b"/c/watch")
-    return Watcher(context, settings)
-
-
 async def follow(
     answering: Answering, settings: WatcherSettings, done: Callable[[Watcher], bool]
 ) -> Watcher:
-    """Let it watch until something has come about."""
+    """Let a watcher run until `done`."""
     async with server(answering) as member:
-        watcher = watcher_of(member, settings)
+        context = Context(member.as_cluster(), Recorder(), random.Random(1), b"/c/watch")
+        watcher = Watcher(context, settings)
         task = asyncio.create_task(watcher.run())
-        deadline_s = time.monotonic() + 20
+        deadline = Deadline(20)
         while not done(watcher):
-            assert time.monotonic() < deadline_s, [one.describe() for one in watcher.watches]
-            await asyncio.sleep(0.01)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+            await deadline.wait(lambda: str([one.describe() for one in watcher.watches]))
+        assert await end_tasks([task]) == []
         await asyncio.sleep(0)
     return watcher
 

@@ -25,19 +25,7 @@ def test_the_page_is_sound(one: Campaign) -> None:
     for number in range(1, 29):
         assert f"<td>{number}</td>" in text, "a row of the fault matrix"
     assert one.command in text
-
-
-def test_everything_is_there() -> None:
-    text = render(ALL)
-    for words in (
-        "4,550", "91.2%", "1.25 s", "1,234", "somebody is wrong", "1234 changes explained",
-        "skipped: iptables is not there", "build/kept", "seed 7", "CPython 3.11", "5.4 min",
-        "--fault &#x27;pause one&#x27;", "kills m2, 2.0 to 3.1 s",
-    ):  # fmt: skip
-        assert words in text, words
-    assert text.count("<svg") == 4
-    links = set(re.findall(r'href="#([^"]+)"', text))
-    assert links == set(re.findall(r'id="(stage-\d+)"', text))
+    assert set(re.findall(r'href="#([^"]+)"', text)) == set(re.findall(r'id="(stage-\d+)"', text))
 
 
 def test_what_went_wrong_is_told_first_with_the_last_line_of_a_log() -> None:

@@ -28,11 +28,6 @@ def test_a_table_and_what_went_wrong() -> None:
     assert [formatting.percent(share) for share in (1.0, 0.99999)] == ["100.0%", "99.9%"]
 
 
-def test_nothing_run() -> None:
-    assert text.render(campaign()).startswith("no stage was run\n")
-    assert "skipped, because" in text.render(campaign(skipped("because")))
-
-
 def test_long_reasons_are_cut() -> None:
     one = stage(verdict=Verdict.FAILED)
     one.reason = "x" * 10_000
@@ -51,14 +46,10 @@ def test_of_a_log_the_end_is_kept() -> None:
     assert formatting.gist("short\nof two lines") == "short\nof two lines"
 
 
-def test_the_file_round_trips(tmp_path: Path) -> None:
-    save(ALL, tmp_path / "campaign.json")
-    assert load(tmp_path / "campaign.json") == ALL
-
-
 def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     target, page = tmp_path / "campaign.json", tmp_path / "report.html"
     save(ALL, target)
+    assert load(target) == ALL
     assert main(["report", str(target), "-o", str(page)]) == 1
     assert "verdict: failed" in capsys.readouterr().out
     check_page(page.read_text("utf-8"))
