@@ -126,7 +126,7 @@ def evidence_of(test_run: TestRun) -> Evidence:
         finals=_final_reads(test_run),
         moments=moments,
         writes_expected=MIN_WRITES,
-        skew_ns=CLOCKS_APART_NS if job.fault.config.starts_under_them else 0,
+        skew_ns=CLOCKS_APART_NS if job.fault.config.starts_with_skew else 0,
     )
 
 

@@ -76,7 +76,7 @@ _ANYTHING: Final = -1
 _OTHER: Final = -2
 _KEEP: Final = -1
 _ABSENT: Final = 0
-_NOBODYS: Final = b"\0a value that no other call speaks of"
+_UNMENTIONED: Final = b"\0a value that no other call speaks of"
 
 
 class _Search:
@@ -109,7 +109,7 @@ class _Search:
         self.next = [0] * (self.head + 1)
         self.previous = [0] * (self.head + 1)
         self._link()
-        self.twins = self._twins()
+        self.predecessors = self._predecessors()
         self.best: list[int] = []
         self.blocked = -1
 
@@ -124,23 +124,23 @@ class _Search:
         if isinstance(call.leaves, Keep):
             return _KEEP
         spoken_of = call.leaves is None or call.leaves in met
-        return self._number(call.leaves if spoken_of else _NOBODYS)
+        return self._number(call.leaves if spoken_of else _UNMENTIONED)
 
-    def _twins(self) -> list[int]:
+    def _predecessors(self) -> list[int]:
         """For each call, the call that must precede it, as a bit; 0 for none.
 
         Of calls without a response that differ only in their start, the earlier one always
         suffices.
         """
-        twins = [0] * len(self.calls)
+        predecessors = [0] * len(self.calls)
         latest: dict[tuple[int, int, int], int] = {}
         for n, call in enumerate(self.calls):
             if call.ended_ns is None:
                 kind = self.needs[n], self.unlike[n], self.leaves[n]
                 if kind in latest:
-                    twins[n] = 1 << latest[kind]
+                    predecessors[n] = 1 << latest[kind]
                 latest[kind] = n
-        return twins
+        return predecessors
 
     def _link(self) -> None:
         """Order of time; what ends in the moment in which another begins overlaps with it."""
@@ -159,7 +159,12 @@ class _Search:
     def run(self, budget_steps: int) -> SearchResult:
         """One long loop with local names: the search spends its time here."""
         following, previous, head = self.next, self.previous, self.head
-        needs, unlike, leaves, twins = self.needs, self.unlike, self.leaves, self.twins
+        needs, unlike, leaves, predecessors = (
+            self.needs,
+            self.unlike,
+            self.leaves,
+            self.predecessors,
+        )
         lasting = [call.ended_ns is not None for call in self.calls]
         bits = [1 << n for n in range(len(self.calls))]
         shift = len(self.names).bit_length()
@@ -177,7 +182,7 @@ class _Search:
                 fits = need == state or (
                     need < 0 and (need == _ANYTHING or (state and state != unlike[n]))
                 )
-                if fits and (not twins[n] or done & twins[n]):
+                if fits and (not predecessors[n] or done & predecessors[n]):
                     after = leaves[n] if leaves[n] >= 0 else state
                     mark = (done | bits[n]) << shift | after
                     if mark not in seen:

@@ -33,7 +33,7 @@ class ClusterConfig(NamedTuple):
     """Members run under the harness: lossy files, failpoints, blocking on demand."""
     own_clocks: bool = False
     """The wall clock of each member can be set."""
-    starts_under_them: bool = False
+    starts_with_skew: bool = False
     """A member may also start, and lead at once, under a clock that has been set."""
     released: bool = False
     """Every other member begins with the program of the first release."""

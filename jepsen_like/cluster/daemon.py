@@ -39,7 +39,7 @@ class Daemon(Process):
         super().__init__(name, log_file)
         self.kind = kind
         self.command = tuple(command)
-        self.at_work = False
+        self.active = False
         """Set by its workload, as soon as there is something that a fault could break."""
         self.paused = False
         self.leaving = False
@@ -118,5 +118,5 @@ class Daemon(Process):
 async def retire(daemons: Iterable[Daemon]) -> None:
     """Kill daemons permanently: their workload is over."""
     for daemon in daemons:
-        daemon.at_work = False
+        daemon.active = False
         await asyncio.to_thread(daemon.kill)

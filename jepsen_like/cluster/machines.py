@@ -152,7 +152,7 @@ class Machine:
         enter = ["nsenter", "-t", str(self._init), *"-m -u -i -p -C --".split()]
         return [*enter, "setpriv", "--pdeathsig", "KILL", *words]
 
-    def beside(self, *words: str) -> tuple[str, ...]:
+    def command_outside(self, *words: str) -> tuple[str, ...]:
         """The command line that runs `words` with the machine's disk and bus, but outside of it."""
         return ("nsenter", "-t", str(self._init), "-m", "--", *words)
 

@@ -52,9 +52,9 @@ class MembershipChanges:
         self._cluster.leaving.add(number)
         self._cluster.present.remove(number)
         self._cluster.joining.discard(number)
-        await self.forgotten(target)
+        await self.remove_id(target)
 
-    async def forgotten(self, target: str) -> None:
+    async def remove_id(self, target: str) -> None:
         """Remove the member with this id."""
 
         def away(members: list[dict[str, Any]]) -> bool:

@@ -70,7 +70,7 @@ class ProcessCluster(Closing):
         self.config = config
         self.members: list[Member] = []
         self.paused: set[int] = set()
-        self.may_end: dict[int, str] = {}
+        self.expected_exits: dict[int, str] = {}
         """Members that a fault expects to exit, with the reason; cleared when they are started."""
         self.present: list[int] = []
         """Those that have not been removed."""
@@ -82,7 +82,7 @@ class ProcessCluster(Closing):
         """Programs that work with the store, see the workloads that start them."""
         self.joining: set[int] = set()
         """Added, and not known to count for majorities yet."""
-        self.others: dict[int, tuple[str, ...]] = {}
+        self.programs: dict[int, tuple[str, ...]] = {}
         """Command lines of the members that run another program than `kind`, such as an old
         release.
         """
@@ -168,7 +168,7 @@ class ProcessCluster(Closing):
     def client_urls(self) -> list[str]:
         return [self.members[number].client_url for number in self.present]
 
-    def afterwards(self, act: Callable[[], object]) -> None:
+    def on_close(self, act: Callable[[], object]) -> None:
         """Call this when the run is over, however it ends."""
         self._undo.callback(act)
 
@@ -188,7 +188,7 @@ class ProcessCluster(Closing):
             self.network.add(number, peer_port)
             host = self.network.host(number)
         if self._release is not None and number % 2 == 0:
-            self.others[number] = released.command(self._release)
+            self.programs[number] = released.command(self._release)
         directory = self.directory if self.disks is None else self.disks.add(number)
         ports = client_port, peer_port
         member = kind(self._command(number), f"m{number + 1}", directory, ports, host)
@@ -208,7 +208,7 @@ class ProcessCluster(Closing):
     def start(self, numbers: Iterable[int]) -> None:
         for number in numbers:
             self._starts[number] += 1
-            self.may_end.pop(number, None)
+            self.expected_exits.pop(number, None)
             self._statuses.pop(number, None)
             self.members[number].start()
             self.members[number].command = self._command(number)
@@ -216,9 +216,9 @@ class ProcessCluster(Closing):
     def install(self, number: int, program: tuple[str, ...] | None = None) -> None:
         """A member that is down will come back as this program, or as one of today."""
         if program is None:
-            del self.others[number]
+            del self.programs[number]
         else:
-            self.others[number] = program
+            self.programs[number] = program
         self.members[number].command = self._command(number)
 
     def wait_ready(self) -> None:
@@ -290,7 +290,7 @@ class ProcessCluster(Closing):
             status = member.process.poll()
             if status is None:
                 continue
-            if number in self.may_end or (number in self.leaving and status == 0):
+            if number in self.expected_exits or (number in self.leaving and status == 0):
                 self._down(number)
             elif status == 1 and any(text in member.log_tail() for text in TOO_EARLY):
                 self._down(number)
@@ -330,8 +330,8 @@ class ProcessCluster(Closing):
     # --- network, disks and clocks --------------------------------------------------------
 
     def _command(self, number: int, armed: Sequence[str] = ()) -> tuple[str, ...]:
-        if number in self.others:
-            return self.others[number]
+        if number in self.programs:
+            return self.programs[number]
         if self._sockets is None:
             return self._kind
         mutant = ("--mutant", self._mutant) if self._mutant else ()

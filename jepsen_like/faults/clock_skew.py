@@ -84,7 +84,7 @@ FAULTS: Final = (
         23,
         partial(jump, by=by_an_hour, victims=everybody, new_leader=True),
         3,
-        CONFIG._replace(starts_under_them=True),
+        CONFIG._replace(starts_with_skew=True),
     ),
     Fault("clocks drift", 23, drift, 1, CONFIG),
 )

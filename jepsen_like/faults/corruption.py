@@ -91,7 +91,7 @@ async def restore_old_copy(context: FaultContext) -> None:
     shutil.rmtree(data_dir)
     copy.rename(data_dir)
     cluster.start([number])
-    cluster.may_end[number] = "set back"
+    cluster.expected_exits[number] = "set back"
     status = await cluster.ended(number, NOTICED_S)
     if status is None and await cluster.leader() != leader:
         context.note("somebody else leads now, who cannot know what is missing")
@@ -106,7 +106,7 @@ async def try_to_start(context: FaultContext, number: int) -> bool:
     """Start a member, which may refuse; whether it came to serve."""
     cluster = context.cluster
     cluster.start([number])
-    cluster.may_end[number] = "spoiled data"
+    cluster.expected_exits[number] = "spoiled data"
     member = cluster.member(number)
     deadline = time.monotonic() + DECIDED_S
     while time.monotonic() < deadline:
@@ -114,7 +114,7 @@ async def try_to_start(context: FaultContext, number: int) -> bool:
             return False
         try:
             if await asyncio.to_thread(member.ready):
-                cluster.may_end.pop(number, None)
+                cluster.expected_exits.pop(number, None)
                 return True
         except (OSError, LookupError, TypeError, AssertionError):
             continue

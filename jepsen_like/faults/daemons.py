@@ -22,7 +22,7 @@ from jepsen_like.workloads.workload import AGENT_TTL_S, LAYERS, RECOVERY_S
 
 ROW: Final = 30
 CONFIG: Final = ClusterConfig(workloads=LAYERS)
-AT_WORK_S: Final = 120.0  # about fifteen interpreters starting on a machine with two CPUs
+ACTIVE_S: Final = 120.0  # about fifteen interpreters starting on a machine with two CPUs
 SHORT_S: Final = (0.5, AGENT_TTL_S)  # some of it just too short for a machine to count as lost
 LONG_S: Final = (AGENT_TTL_S, 2 * RECOVERY_S)
 AWAIT_RECOVERY_SHARE: Final = 0.75  # how often no fault follows until everything works again
@@ -33,7 +33,7 @@ DaemonFault = Callable[[Daemon], Awaitable[None]]
 async def one_of_each(context: FaultContext) -> list[Daemon]:
     """One daemon of each layer, once all are at work."""
     daemons = context.cluster.daemons
-    await steps.until("all daemons are at work", lambda: all(d.at_work for d in daemons), AT_WORK_S)
+    await steps.until("all daemons are at work", lambda: all(d.active for d in daemons), ACTIVE_S)
     kinds = dict.fromkeys(daemon.kind for daemon in daemons)
     return [context.rng.choice([d for d in daemons if d.kind == kind]) for kind in kinds]
 

@@ -29,7 +29,7 @@ READ_S: Final = 5.0
 async def fail_call(context: FaultContext, point: str = "") -> None:
     """A disk call returns an input/output error: at this failpoint, or else the next sync."""
     number = await steps.leader_or_any(context)
-    context.cluster.may_end[number] = "a failing disk"
+    context.cluster.expected_exits[number] = "a failing disk"
     control = context.cluster.control(number)
     if point:
         arm = partial(control.arm, point, "error", context.rng.randint(1, 3))
@@ -43,7 +43,7 @@ async def fail_system_call(context: FaultContext) -> None:
     """Fail a sync with `strace`, on a member that runs without the harness."""
     cluster = context.cluster
     number = cluster.pick(context.rng)
-    cluster.may_end[number] = "a failing sync"
+    cluster.expected_exits[number] = "a failing sync"
     strace = await asyncio.create_subprocess_exec(
         *("strace", "-f", "-qq", "-o", "/dev/null", "-p", str(cluster.member(number).pid)),
         *("-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=1"),

@@ -97,7 +97,7 @@ def in_turn(points: tuple[str, ...]) -> Inject:
 async def kill_at(context: FaultContext, point: str) -> None:
     """Kill a member at this failpoint, or anywhere if it does not get there in time."""
     number = await _armed(context, point)
-    context.cluster.may_end[number] = f"killed {point}"
+    context.cluster.expected_exits[number] = f"killed {point}"
     status = await context.cluster.ended(number, REACHED_S)
     if status is None:
         context.note(f"{point}: not reached by member {number}")
@@ -129,7 +129,7 @@ async def _armed(context: FaultContext, point: str) -> int:
 
 
 async def _arm(context: FaultContext, number: int, point: str, after: int) -> None:
-    context.cluster.may_end[number] = f"killed {point}"  # which may be at once
+    context.cluster.expected_exits[number] = f"killed {point}"  # which may be at once
     arm = context.cluster.control(number).arm
     await steps.call_harness(context, number, partial(arm, point, "kill", after))
 

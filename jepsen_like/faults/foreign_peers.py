@@ -107,7 +107,7 @@ async def call_all(
         await deadline.wait(f"calls refused with {status} by number of member: {rejected}")
 
 
-async def quiet_terms(context: FaultContext, before: int) -> None:
+async def check_term_stable(context: FaultContext, before: int) -> None:
     """Raise Violation if a foreign peer has raised the cluster's term."""
     check_no_storm(before, await highest_term(context), "strangers")
 
@@ -115,7 +115,7 @@ async def quiet_terms(context: FaultContext, before: int) -> None:
 async def _removed(context: FaultContext) -> None:
     """Start the old disk of a removed member again, and go on calling in its name."""
     operator, cluster = Operator(context), context.cluster
-    await operator.room_to_remove()
+    await operator.make_room_to_remove()
     number = operator.any_member()
     old = await identities(context)
     if context.rng.random() < 0.5:
@@ -134,7 +134,7 @@ async def _removed(context: FaultContext) -> None:
         LEAVES_S,
     )
     await call_all(context, ids, ids.cluster_id, old.members[number], REMOVED)
-    await quiet_terms(context, before)
+    await check_term_stable(context, before)
 
 
 async def _foreign_calls(context: FaultContext) -> None:
@@ -146,7 +146,7 @@ async def _foreign_calls(context: FaultContext) -> None:
     await call_all(context, ids, ids.cluster_id ^ 1, impostor, MISMATCH)
     wrong = Identities(ids.cluster_id, dict.fromkeys(ids.members, ids.cluster_id ^ 2))
     await call_all(context, wrong, ids.cluster_id, impostor, MISMATCH)
-    await quiet_terms(context, before)
+    await check_term_stable(context, before)
 
 
 async def _foreign_member(context: FaultContext) -> None:
@@ -159,13 +159,13 @@ async def _foreign_member(context: FaultContext) -> None:
     member.initial_cluster_state = "new"
     member.extra_flags = (*member.extra_flags, "--initial-cluster-token=another")
     cluster.start([number])
-    cluster.may_end[number] = "it finds that these members are not of its cluster"
+    cluster.expected_exits[number] = "it finds that these members are not of its cluster"
     context.note(f"{names([number])} of another cluster calls")
     try:
         await asyncio.sleep(context.rng.uniform(*FOREIGN_S))
     finally:
         await cluster.kill([number])
-    await quiet_terms(context, before)
+    await check_term_stable(context, before)
 
 
 FAULTS: Final = (

@@ -122,13 +122,13 @@ class Operator:
             await deadline.wait(f"{method} {rest}: no definite answer; last: {last!r}")
         return False
 
-    async def room_to_add(self) -> None:
+    async def make_room_to_add(self) -> None:
         """Remove a member if there are very many."""
         if self.cluster.size >= LARGEST:
             await self.remove(self.any_member())
             await self.wait_until_whole()
 
-    async def room_to_remove(self) -> None:
+    async def make_room_to_remove(self) -> None:
         """Add a member if there are very few."""
         if self.cluster.size <= SMALLEST:
             await self.add()
@@ -169,13 +169,13 @@ Scenario = Callable[[Operator], Awaitable[None]]
 
 
 async def _add(operator: Operator) -> None:
-    await operator.room_to_add()
+    await operator.make_room_to_add()
     await operator.add()
 
 
 async def _add_and_kill_it(operator: Operator) -> None:
     """Killed again and again while it joins, without ever losing its disk."""
-    await operator.room_to_add()
+    await operator.make_room_to_add()
     number = await operator.changes.added()
     for _ in range(operator.rng.randint(1, 4)):
         operator.cluster.start([number])
@@ -185,7 +185,7 @@ async def _add_and_kill_it(operator: Operator) -> None:
 
 
 async def _add_while_the_leader_falls(operator: Operator) -> None:
-    await operator.room_to_add()
+    await operator.make_room_to_add()
     number = operator.cluster.add()
     async with operator.meanwhile(operator.disrupt_leader):
         await operator.changes.add_to(number)
@@ -196,17 +196,17 @@ async def _add_while_the_leader_falls(operator: Operator) -> None:
 
 
 async def _remove(operator: Operator) -> None:
-    await operator.room_to_remove()
+    await operator.make_room_to_remove()
     await operator.remove(operator.any_member())
 
 
 async def _remove_the_leader(operator: Operator) -> None:
-    await operator.room_to_remove()
+    await operator.make_room_to_remove()
     await operator.remove(await a_leader(operator.context))
 
 
 async def _remove_while_the_leader_falls(operator: Operator) -> None:
-    await operator.room_to_remove()
+    await operator.make_room_to_remove()
     number = operator.any_member()
     if operator.rng.random() < 0.5:
         async with operator.meanwhile(operator.disrupt_leader):
@@ -218,7 +218,7 @@ async def _remove_while_the_leader_falls(operator: Operator) -> None:
 
 async def _remove_the_absent(operator: Operator) -> None:
     """It learns of its removal when it comes back."""
-    await operator.room_to_remove()
+    await operator.make_room_to_remove()
     number = operator.any_member()
     await operator.cluster.kill([number])
     await operator.remove(number)
@@ -228,7 +228,7 @@ async def _remove_the_absent(operator: Operator) -> None:
 
 async def _remove_and_kill_it(operator: Operator) -> None:
     """Killed in its last moments, and started again later."""
-    await operator.room_to_remove()
+    await operator.make_room_to_remove()
     number = operator.any_member()
     await operator.remove(number)
     await asyncio.sleep(operator.rng.uniform(0.0, 0.4))
@@ -239,7 +239,7 @@ async def _remove_and_kill_it(operator: Operator) -> None:
 
 
 async def _remove_the_paused(operator: Operator) -> None:
-    await operator.room_to_remove()
+    await operator.make_room_to_remove()
     number = operator.any_member()
     operator.cluster.pause(number)
     await operator.remove(number)
@@ -333,7 +333,7 @@ async def _never_started(operator: Operator) -> None:
         raise Violation("a first member that has not started yet was refused")
     for one in await operator.changes.members():
         if one["peerURLs"][0] in urls:
-            await operator.changes.forgotten(one["id"])
+            await operator.changes.remove_id(one["id"])
 
 
 async def _too_few_left(operator: Operator) -> None:

@@ -60,7 +60,7 @@ async def cut(context: FaultContext, numbers: list[int], mode: str) -> None:
     """Cut the power of these members in the same moment, and wait until they are gone."""
     calls = []
     for number in numbers:
-        context.cluster.may_end[number] = "power cut"
+        context.cluster.expected_exits[number] = "power cut"
         power_cut = context.cluster.control(number).power_cut
         calls.append(
             steps.call_harness(
@@ -85,7 +85,7 @@ async def cut_between_steps(context: FaultContext) -> None:
     """The power goes while a name or a write is not synced yet."""
     rng, cluster = context.rng, context.cluster
     number = cluster.pick(rng)
-    cluster.may_end[number] = "power cut at a failpoint"
+    cluster.expected_exits[number] = "power cut at a failpoint"
     control = cluster.control(number)
     point, mode = rng.choice(UNSYNCED), rng.choice(("nothing", "some", "torn"))
     after = rng.randint(1, 4)
@@ -116,7 +116,7 @@ async def _cut_in_starts(context: FaultContext, number: int) -> None:
         do, after = rng.choice(("power", "power", "kill")), rng.choice((1, 1, 2, 3))
         cluster.arm_start(number, f"{point}={do}:{after}")
         cluster.start([number])
-        cluster.may_end[number] = f"{do} {point}"
+        cluster.expected_exits[number] = f"{do} {point}"
         if await cluster.ended(number, 2.0) is None:
             await cut(context, [number], "some")
 

@@ -41,7 +41,7 @@ def restore_daemons(cluster: ProcessCluster) -> None:
     """Start and resume all daemons that were at work."""
     for daemon in cluster.daemons:
         daemon.resume()
-        if daemon.at_work and not daemon.running and not daemon.leaving:
+        if daemon.active and not daemon.running and not daemon.leaving:
             daemon.start()
 
 
@@ -186,7 +186,7 @@ STOPPED: Final = (0, -signal.SIGTERM)
 
 
 async def _mix_versions(context: FaultContext) -> None:
-    old = sorted(context.cluster.others)
+    old = sorted(context.cluster.programs)
     if len(old) > 1 and context.rng.random() < UPGRADE_SHARE:
         await _upgrade(context, context.rng.choice(old))
     else:
@@ -195,7 +195,7 @@ async def _mix_versions(context: FaultContext) -> None:
 
 async def stop(context: FaultContext, number: int) -> None:
     """Stop a member gracefully; a leader transfers leadership first. Raises Violation."""
-    context.cluster.may_end[number] = "it was asked to stop"
+    context.cluster.expected_exits[number] = "it was asked to stop"
     os.kill(context.cluster.member(number).pid, signal.SIGTERM)
     await steps.wait_for_end(context, number, STOPPED, steps.END_S)
 

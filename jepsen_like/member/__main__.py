@@ -57,7 +57,7 @@ class Harness:
 
     def install(self, segment_bytes: int, kept_entries: int) -> None:
         """Put disk and failpoints under the production code, and these sizes into it."""
-        _give_files(self.files)
+        _inject_files(self.files)
         _cut_segments_at(segment_bytes)
         _keep_entries(kept_entries)
         wrapped_calls.install(self.points)
@@ -98,7 +98,7 @@ def _lossy(words: list[str], seed: int) -> LossyFiles | None:
     return LossyFiles(filter(None, (settings.data_dir, settings.wal_dir)), seed)
 
 
-def _give_files(files: Files) -> None:
+def _inject_files(files: Files) -> None:
     """Where a member would take the real disk, it gets this one."""
     for module in (lifecycle, initial_state):
         if vars(module).get("PosixFiles") is not PosixFiles:
@@ -121,7 +121,7 @@ def _keep_entries(number: int) -> None:
     vars(replica_builder)["SNAPSHOT_KEEP_ENTRIES"] = number
 
 
-def _plant(name: str) -> None:
+def _apply_mutant(name: str) -> None:
     """Patch this mutant into the production code, for the rest of the process."""
     from jepsen_like.mutants.mutant import apply_patches
     from jepsen_like.mutants.registry import by_name
@@ -152,7 +152,7 @@ def run(arguments: list[str]) -> None:
     own, words = arguments[:border], arguments[border + 1 :]
     options = _parse(own)
     if options.mutant:
-        _plant(options.mutant)
+        _apply_mutant(options.mutant)
     harness = Harness(options, words)
     harness.install(options.segment_bytes, options.kept_entries)
     for text in options.arm:

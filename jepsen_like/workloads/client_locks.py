@@ -79,7 +79,7 @@ class ClientLocks:
         while len({line.who for line in self._lines()}) < len(KINDS):
             await deadline.wait("there are programs that never get the lock")
         for program in self._programs:
-            program.at_work = True
+            program.active = True
         await stopped.wait()
 
     async def finish(self) -> None:

@@ -111,7 +111,7 @@ class ConfdFiles(ClientWorkload):
             while not all(file.path.exists() for file in self._files):
                 await deadline.wait("there are files that kvraft-confd does not make")
             for daemon in self._daemons:
-                daemon.at_work = True
+                daemon.active = True
             while not writing.done():
                 self._problems += filter(None, [file.read() for file in self._files])
                 await asyncio.sleep(POLL_S)

@@ -35,7 +35,7 @@ FORGOTTEN: Final = 1500  # changes during a sleep: more than the 1000 that membe
 WAKE_EVENTS: Final = 100  # events that a sleeper takes before it sleeps again
 KEEP_UP: Final = 400  # changes that the fast consumer may lag before the writers wait for it
 SLOW_S: Final = 0.03
-LEAVES: Final = 0.01  # how often a returning consumer ends its watch
+SWITCH_SHARE: Final = 0.01  # how often a returning consumer ends its watch
 CATCH_UP_S: Final = 60.0
 POLL_S: Final = 0.05
 
@@ -52,7 +52,7 @@ class Consumer:
         self.begin = 0
         self.position = 0
         self.items: list[WatchEvent | Resync] = []
-        self.hurry = False  # the load is over
+        self.draining = False  # the load is over
         self._client = client
         self._rng = rng
 
@@ -89,7 +89,7 @@ class Slow(Consumer):
     """Falls behind again and again."""
 
     async def pace(self) -> None:
-        if not self.hurry:
+        if not self.draining:
             await asyncio.sleep(self._rng.uniform(0, SLOW_S))
 
 
@@ -107,7 +107,7 @@ class Sleeper(Consumer):
             return
         self._taken = 0
         goal = self._recorder.highest_index + FORGOTTEN
-        while self._recorder.highest_index < goal and not self.hurry:  # noqa: ASYNC110
+        while self._recorder.highest_index < goal and not self.draining:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
 
@@ -115,7 +115,7 @@ class Returning(Consumer):
     """Ends its watch now and then, and begins another one where that ended."""
 
     def leaves(self) -> bool:
-        return self._rng.random() < LEAVES
+        return self._rng.random() < SWITCH_SHARE
 
 
 class Consumers(Keys):
@@ -160,7 +160,7 @@ class Consumers(Keys):
     async def finish(self) -> None:
         """Write once more, and wait until all consumers have received everything."""
         for consumer in self._consumers:
-            consumer.hurry = True
+            consumer.draining = True
         client = self._clients[0]
         last = await client.last_write(
             lambda: Request(Op.SET, self._last.encode(), client.value()),

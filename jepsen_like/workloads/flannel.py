@@ -161,7 +161,7 @@ class FlannelPackets:
         self._traffic.listen()
         await self._connected()
         for daemon in self._daemons:
-            daemon.at_work = True
+            daemon.active = True
 
     async def run(self, stopped: asyncio.Event) -> None:
         await self.begin()

@@ -50,7 +50,7 @@ class FleetUnits:
         self._cluster = context.cluster
         self._steady = steady
         self._ports = free_ports(size)
-        self._cluster.afterwards(lambda: release_ports(self._ports))
+        self._cluster.on_close(lambda: release_ports(self._ports))
         self._processes = UnitProcesses(f"{os.getpid()}-{self._ports[0]}")
         self._machines = [
             fleet_machine.new_machine(self._cluster, number, port, agent_ttl_s)
@@ -83,7 +83,7 @@ class FleetUnits:
         while len(await asyncio.to_thread(self._processes.running)) < self._steady:
             await deadline.wait("the units do not run")
         for machine in self._machines:
-            machine.at_work = True
+            machine.active = True
 
     async def run(self, stopped: asyncio.Event) -> None:
         await self.begin()

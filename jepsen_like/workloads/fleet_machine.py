@@ -44,7 +44,7 @@ def new_machine(cluster: ProcessCluster, number: int, port: int, agent_ttl_s: in
     if number % 2 and not machines.missing():
         return _with_systemd(cluster, name, place, settings | {"unit_backend": "systemd"})
     settings |= {"unit_backend": "process", "units_directory": str(place)}
-    cluster.afterwards(partial(end_units, place))
+    cluster.on_close(partial(end_units, place))
     log_file, end = place.with_suffix(".log"), partial(end_units, place)
     return Daemon(KIND, name, FLEETD, log_file, _variables(settings), switch_off=end)
 
@@ -56,14 +56,14 @@ def _with_systemd(
     place.mkdir()
     machine = machines.Machine(place, name)
     machine.boot()
-    cluster.afterwards(machine.kill)
+    cluster.on_close(machine.kill)
 
     def reboot() -> None:
         machine.kill()
         machine.boot()
-        daemon.command = machine.beside(*FLEETD)
+        daemon.command = machine.command_outside(*FLEETD)
 
-    command, log_file = machine.beside(*FLEETD), place.with_suffix(".log")
+    command, log_file = machine.command_outside(*FLEETD), place.with_suffix(".log")
     daemon = Daemon(KIND, name, command, log_file, _variables(settings), switch_off=reboot)
     return daemon
 

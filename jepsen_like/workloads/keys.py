@@ -15,7 +15,7 @@ from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
 KEYS: Final = 10
-LEAVES: Final = 0.01  # how often a client switches to another member for no reason
+SWITCH_SHARE: Final = 0.01  # how often a client switches to another member for no reason
 
 # operation, or None for a read -> how often
 MIX: Final[dict[Op | None, int]] = {
@@ -56,7 +56,7 @@ class KeyWriter(Client):
                 self._rng.choice(self._keys), quorum=self._rng.random() < 0.5
             )
         self._learn(operation)
-        if self._rng.random() < LEAVES:
+        if self._rng.random() < SWITCH_SHARE:
             self.change_member()
 
     def _learn(self, operation: Operation) -> None:

@@ -27,7 +27,7 @@ from jepsen_like.workloads.ttl import Ttl
 from jepsen_like.workloads.watch import WatchWorkload
 from jepsen_like.workloads.workload import LAYERS, Context, Workload
 
-OF_CLIENTS: Final[dict[str, Callable[[Context], Workload]]] = {
+CLIENT_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "keys": Keys,
     "register": Register,
     "counter": Counter,
@@ -38,17 +38,17 @@ OF_CLIENTS: Final[dict[str, Callable[[Context], Workload]]] = {
     "ttl": Ttl,
     "membership": Membership,
 }
-WITH_DAEMONS: Final[dict[str, Callable[[Context], Workload]]] = {
+DAEMON_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "fleet": FleetUnits,
     "confd": ConfdFiles,
     "flannel": FlannelPackets,
     "locks": ClientLocks,
 }
-OF_SOME_FAULTS: Final[dict[str, Callable[[Context], Workload]]] = {
+FAULT_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "consumers": Consumers,
     "steady": Steady,
 }
-WORKLOADS: Final = OF_CLIENTS | OF_SOME_FAULTS | WITH_DAEMONS
+WORKLOADS: Final = CLIENT_WORKLOADS | FAULT_WORKLOADS | DAEMON_WORKLOADS
 SHARES: Final = {
     "keys": 25,
     "register": 25,
@@ -66,7 +66,7 @@ SHARES: Final = {
 CLIENTS: Final = {"keys": 8, "register": 5, "consumers": 8}
 """Of a workload; the others have `DEFAULT_CLIENTS`."""
 DEFAULT_CLIENTS: Final = 4
-DEFAULT: Final = tuple(OF_CLIENTS)
+DEFAULT: Final = tuple(CLIENT_WORKLOADS)
 
 
 RATE_PER_S: Final = 300.0

@@ -34,7 +34,7 @@ LONG_WRITE: Final = 0.15  # how often a value is long, so that slow readers fall
 LONG_BYTES: Final = 16_000
 AHEAD: Final = 30
 SLOW_S: Final = 8.0  # long enough for a hundred events and what sockets hold
-LEAVES: Final = 0.05
+SWITCH_SHARE: Final = 0.05
 NEWS_LIMIT_S: Final = 30.0
 POLL_S: Final = 0.05
 
@@ -61,7 +61,7 @@ class WatchWorkload(ClientWorkload):
     async def finish(self) -> None:
         """Write each key once more, and wait until all watchers have received that."""
         for watcher in self._watchers:
-            watcher.hurry = True
+            watcher.draining = True
         client = self._clients[0]
         for path in [*self._hot, *self._quiet]:
             operation = await client.last_write(partial(_fresh, path, client))
@@ -107,11 +107,11 @@ class WatchWorkload(ClientWorkload):
             yield WatcherSettings(root, recursive=True, stream=True, member=member)
         for number, path in enumerate(self._hot):
             yield WatcherSettings(path, member=members[number % len(members)])
-            yield WatcherSettings(path, stream=number % 2 == 0, leaves=LEAVES)
+            yield WatcherSettings(path, stream=number % 2 == 0, leaves=SWITCH_SHARE)
         for path in self._directories:
-            yield WatcherSettings(path + b"/f0", leaves=LEAVES)
-        yield WatcherSettings(root + b"/hot", recursive=True, stream=True, leaves=LEAVES)
-        yield WatcherSettings(root + b"/dirs", recursive=True, leaves=LEAVES)
+            yield WatcherSettings(path + b"/f0", leaves=SWITCH_SHARE)
+        yield WatcherSettings(root + b"/hot", recursive=True, stream=True, leaves=SWITCH_SHARE)
+        yield WatcherSettings(root + b"/dirs", recursive=True, leaves=SWITCH_SHARE)
         yield WatcherSettings(root + b"/hot", recursive=True, begins_now=True)
         yield WatcherSettings(root + b"/hot", recursive=True, ahead=AHEAD)
         yield WatcherSettings(root, recursive=True, stream=True, slow_s=SLOW_S)

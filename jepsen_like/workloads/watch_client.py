@@ -68,7 +68,7 @@ class Watcher:
         self.position = position
         """The index of the last event it received, or after which it begins."""
         self.watches: list[Watch] = []
-        self.hurry = False
+        self.draining = False
         """Set when the load is over; a slow watcher stops pausing then."""
         self._context = context
         self._rng = context.rng
@@ -145,7 +145,7 @@ class Watcher:
             if self.settings.complete:
                 session.events.append(seen)
             if self._slow:
-                if self.hurry:
+                if self.draining:
                     self._slow = False
                     return False  # what waits for it in small buffers would take too long
                 if len(watch.events) == PAUSES_AFTER:
@@ -183,7 +183,7 @@ class Watcher:
 
     async def _pause(self) -> None:
         until_s = time.monotonic() + self._rng.uniform(0.7, 1.3) * self.settings.slow_s
-        while time.monotonic() < until_s and not self.hurry:  # noqa: ASYNC110
+        while time.monotonic() < until_s and not self.draining:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
     def _rejected(self, watch: Watch, document: dict[str, Any]) -> bool:

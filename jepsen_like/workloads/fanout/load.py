@@ -28,7 +28,7 @@ REACHED: Final = (1 / 40, 1 / 20, 1 / 8, 1 / 4, 1 / 2, 1.0)
 RATE_PER_S: Final = 6.0  # a server remembers 1000 changes: more than are made during any fault
 EACH_HOLDS: Final = 10_000  # watchers of one process, which may open 20 000 files on small systems
 OPEN_LIMIT_S: Final = 120.0
-FINDINGS_BYTES: Final = 64 << 20  # of one line: the indexes of all changes, for each directory
+RESULTS_BYTES: Final = 64 << 20  # of one line: the indexes of all changes, for each directory
 SLACK_S: Final = 30.0
 
 
@@ -58,7 +58,7 @@ class Holder:
             *(sys.executable, "-m", "jepsen_like.workloads.fanout.holder", json.dumps(settings)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
-            limit=FINDINGS_BYTES,
+            limit=RESULTS_BYTES,
         )
 
     async def listen(self) -> None:

@@ -37,7 +37,7 @@ def daemon(tmp_path: Path) -> Iterator[Daemon]:
 def test_a_struck_daemon_is_brought_back(daemon: Daemon, tmp_path: Path) -> None:
     with ProcessCluster(1, tmp_path, kind=SLEEPER) as cluster:
         cluster.daemons.append(daemon)
-        daemon.at_work = True
+        daemon.active = True
         daemon.pause()
         restore(cluster)
         assert (daemon.running, daemon.paused) == (True, False)

@@ -50,18 +50,18 @@ def test_an_end_of_its_own_is_a_finding_unless_it_was_announced(cluster: Process
     process.wait()
     with pytest.raises(Violation, match="m1 ended by itself, status -15"):
         cluster.check_alive()
-    cluster.may_end[0] = "the test ended it"
+    cluster.expected_exits[0] = "the test ended it"
     cluster.check_alive()
     assert cluster.running() == [1, 2]
     assert asyncio.run(cluster.ended(0, END_S)) == -signal.SIGTERM
     cluster.start([0])
-    assert not cluster.may_end
+    assert not cluster.expected_exits
 
 
 def test_the_end_of_a_member_can_be_waited_for(tmp_path: Path) -> None:
     with ProcessCluster(1, tmp_path, kind=LEAVER) as cluster:
         cluster.start([0])
-        cluster.may_end[0] = "it always does"
+        cluster.expected_exits[0] = "it always does"
         assert asyncio.run(cluster.ended(0, END_S)) == 3
         assert cluster.member(0).log_file.read_text() == "so be it\n"
 

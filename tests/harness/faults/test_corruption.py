@@ -21,6 +21,6 @@ def test_a_flipped_bit_always_damages_a_record(tmp_path: Path, corrupt: corrupti
     for seed in range(100):
         segment.write_bytes(records + bytes(4096))
         assert corrupt(tmp_path, random.Random(seed)) == segment
-        judged = scan(segment.read_bytes(), WAL_RECORD_BYTES)
-        assert len(judged.records) < 5, seed
-        assert judged.tail is Tail.DAMAGED, seed
+        scanned = scan(segment.read_bytes(), WAL_RECORD_BYTES)
+        assert len(scanned.records) < 5, seed
+        assert scanned.tail is Tail.DAMAGED, seed

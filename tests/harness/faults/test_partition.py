@@ -14,7 +14,7 @@ from jepsen_like.faults.partition import Cuts, Topology
 SIZES = (3, 5)
 
 
-class FakeFleet:
+class FakeCluster:
     """Members of whom the first one leads."""
 
     def __init__(self, size: int) -> None:
@@ -37,7 +37,7 @@ def heard(cuts: Cuts, size: int) -> dict[int, set[int]]:
 
 
 async def drawn(shape: Topology, size: int, seed: int) -> Cuts:
-    context: Any = SimpleNamespace(cluster=FakeFleet(size), rng=random.Random(seed))
+    context: Any = SimpleNamespace(cluster=FakeCluster(size), rng=random.Random(seed))
     return await shape(context)
 
 

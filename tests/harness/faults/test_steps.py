@@ -17,7 +17,7 @@ from jepsen_like.faults.steps import heal, wait_until_all_vote
 from tests.support.scripted import Act, Scripted, answer, sends
 
 
-async def struck_after(told: dict[int, deque[str]], joining: set[int]) -> dict[int, deque[str]]:
+async def injected_after(told: dict[int, deque[str]], joining: set[int]) -> dict[int, deque[str]]:
     """What members still had to tell when the harness would strike again."""
 
     def tells(texts: deque[str]) -> Act:
@@ -45,7 +45,7 @@ async def test_nobody_is_struck_before_all_members_vote() -> None:
         0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n")),
         1: deque(("kvraft_voters 1\n", "kvraft_voters 1\n", "kvraft_voters 2\n")),
     }
-    assert await struck_after(told, {1}) == {
+    assert await injected_after(told, {1}) == {
         0: deque(["kvraft_voters 2\n"]),
         1: deque(["kvraft_voters 2\n"]),
     }
@@ -54,12 +54,12 @@ async def test_nobody_is_struck_before_all_members_vote() -> None:
 @pytest.mark.asyncio
 async def test_nobody_is_asked_while_nobody_joins() -> None:
     told = {0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n"))}
-    assert len((await struck_after(told, set()))[0]) == 2
+    assert len((await injected_after(told, set()))[0]) == 2
 
 
 @pytest.mark.asyncio
 async def test_a_program_without_this_figure_is_believed() -> None:
-    await struck_after({0: deque(["kvraft_term 7\n"])}, {0})
+    await injected_after({0: deque(["kvraft_term 7\n"])}, {0})
 
 
 @pytest.mark.asyncio

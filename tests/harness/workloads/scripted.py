@@ -12,7 +12,7 @@ from jepsen_like.cluster.members import LOCALHOST
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from tests.support import scripted
 
-Answering = Callable[[str], bytes | None]
+Responder = Callable[[str], bytes | None]
 """Method and target of a request -> what is sent back; None to hang up."""
 
 
@@ -53,6 +53,6 @@ def stream(*documents: Any, index: int = 9) -> bytes:
 
 
 @contextlib.asynccontextmanager
-async def server(answering: Answering) -> AsyncIterator[OneMember]:
-    async with scripted.Scripted(scripted.sends(lambda seen: answering(str(seen)))) as member:
+async def server(responder: Responder) -> AsyncIterator[OneMember]:
+    async with scripted.Scripted(scripted.sends(lambda seen: responder(str(seen)))) as member:
         yield OneMember(member.port)

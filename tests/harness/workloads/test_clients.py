@@ -13,7 +13,7 @@ from jepsen_like.cluster.members import free_ports, release_ports
 from jepsen_like.workloads import clients
 from jepsen_like.workloads.clients import Client, Recorder
 from kvraft.core.store.request import Op, Request
-from tests.harness.workloads.scripted import Answering, OneMember, answer, server
+from tests.harness.workloads.scripted import OneMember, Responder, answer, server
 
 KEY = b"/c/k"
 NODE = {"key": "/c/k", "value": "v", "modifiedIndex": 12, "createdIndex": 12}
@@ -26,8 +26,8 @@ def client_of(member: OneMember, timeout_s: float = 5.0) -> Client:
     return Client(member.as_cluster(), Recorder(), random.Random(1), timeout_s)
 
 
-async def told(answering: Answering, request: Request = SET, timeout_s: float = 5.0) -> Operation:
-    async with server(answering) as member:
+async def told(responder: Responder, request: Request = SET, timeout_s: float = 5.0) -> Operation:
+    async with server(responder) as member:
         client = client_of(member, timeout_s)
         try:
             return await client.write(request)
@@ -87,7 +87,7 @@ async def test_nobody_listens() -> None:
 async def test_a_member_that_was_restarted_while_connecting_is_not_asked() -> None:
     asked: list[str] = []
 
-    def answering(line: str) -> bytes | None:
+    def responder(line: str) -> bytes | None:
         asked.append(line)
         return None
 
@@ -96,7 +96,7 @@ async def test_a_member_that_was_restarted_while_connecting_is_not_asked() -> No
             self.starts += 1
             return super().address(number)
 
-    async with server(answering) as member:
+    async with server(responder) as member:
         operation = await client_of(Restarted(member.port)).write(SET)
     assert operation.outcome is Outcome.FAILED
     assert asked == []
@@ -121,11 +121,11 @@ async def test_a_member_that_was_restarted_while_connecting_is_not_asked() -> No
 async def test_how_changes_are_asked_for(request_: Request, line: str) -> None:
     lines: list[str] = []
 
-    def answering(first: str) -> bytes:
+    def responder(first: str) -> bytes:
         lines.append(first)
         return answer(404, error(100))
 
-    await told(answering, request_)
+    await told(responder, request_)
     assert lines == [line]
 
 
@@ -174,11 +174,11 @@ async def test_whoever_gets_no_answer_waits_longer_for_the_next(
 ) -> None:
     waits_s: list[float] = []
 
-    async def unanswered(_connection: object, *request: Any) -> None:
+    async def lost_response(_connection: object, *request: Any) -> None:
         waits_s.append(request[-1])
         raise clients.ConnectionLostError("no answer")
 
-    monkeypatch.setattr(clients.Connection, "request", unanswered)
+    monkeypatch.setattr(clients.Connection, "request", lost_response)
     async with server(lambda _: None) as member:
         client = client_of(member, 0.5)
         for _ in range(3):

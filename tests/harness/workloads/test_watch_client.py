@@ -18,7 +18,7 @@ from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.watch import WatchWorkload
 from jepsen_like.workloads.watch_client import Watcher, WatcherSettings
 from jepsen_like.workloads.workload import Context
-from tests.harness.workloads.scripted import Answering, answer, server, stream
+from tests.harness.workloads.scripted import Responder, answer, server, stream
 
 KEY = b"/c/watch/k"
 
@@ -31,10 +31,10 @@ def event(index: int) -> dict[str, Any]:
 
 
 async def follow(
-    answering: Answering, settings: WatcherSettings, done: Callable[[Watcher], bool]
+    responder: Responder, settings: WatcherSettings, done: Callable[[Watcher], bool]
 ) -> Watcher:
     """Let a watcher run until `done`."""
-    async with server(answering) as member:
+    async with server(responder) as member:
         context = Context(member.as_cluster(), Recorder(), random.Random(1), b"/c/watch")
         watcher = Watcher(context, settings)
         task = asyncio.create_task(watcher.run())
@@ -49,11 +49,11 @@ async def follow(
 async def test_single_events_are_chained() -> None:
     lines: list[str] = []
 
-    def answering(line: str) -> bytes:
+    def responder(line: str) -> bytes:
         lines.append(line)
         return stream(event(20 + len(lines)), index=10)
 
-    watcher = await follow(answering, WatcherSettings(KEY), lambda one: one.position >= 23)
+    watcher = await follow(responder, WatcherSettings(KEY), lambda one: one.position >= 23)
     assert lines[0] == "GET /v2/keys/c/watch/k?wait=true"
     assert lines[1] == "GET /v2/keys/c/watch/k?wait=true&waitIndex=22"
     assert [watch.first_index for watch in watcher.watches[:3]] == [11, 22, 23]
@@ -68,10 +68,10 @@ async def test_a_received_snapshot_may_tell_more_than_a_live_watch_is_owed() -> 
     gone = {"key": "/c/watch", "dir": True, "modifiedIndex": 2}
     removal = {"action": "delete", "node": gone, "prevNode": gone | {"modifiedIndex": 1}}
 
-    def answering(line: str) -> bytes:
+    def responder(line: str) -> bytes:
         return stream(removal, index=0) if "waitIndex" not in line else b""
 
-    watcher = await follow(answering, WatcherSettings(KEY), lambda one: one.position >= 2)
+    watcher = await follow(responder, WatcherSettings(KEY), lambda one: one.position >= 2)
     (watch, *_) = watcher.watches
     check_watch(watch, model)
     watch.recalled_index = watch.registered_index
@@ -83,12 +83,12 @@ async def test_a_stream_that_ends_is_resumed_behind_its_last_event() -> None:
     texts = iter([stream(event(21), event(23)), stream(event(24))])
     lines: list[str] = []
 
-    def answering(line: str) -> bytes:
+    def responder(line: str) -> bytes:
         lines.append(line)
         return next(texts, b"")
 
     settings = WatcherSettings(KEY, recursive=True, stream=True)
-    watcher = await follow(answering, settings, lambda one: one.position >= 24)
+    watcher = await follow(responder, settings, lambda one: one.position >= 24)
     assert "recursive=true&stream=true&waitIndex=24" in lines[1]
     first = watcher.watches[0]
     assert [seen.index for seen in first.events] == [21, 23]
@@ -98,14 +98,14 @@ async def test_a_stream_that_ends_is_resumed_behind_its_last_event() -> None:
 async def test_who_is_too_late_reads_and_goes_on_behind_that() -> None:
     cleared = {"errorCode": 401, "message": "x", "cause": "cleared [900/22]", "index": 1900}
 
-    def answering(line: str) -> bytes:
+    def responder(line: str) -> bytes:
         if "wait=true" not in line:
             return answer(200, {"action": "get", "node": event(1895)["node"]}, 1905)
         if "waitIndex=22" in line:
             return answer(400, cleared, 1900)
         return stream(event(21 if "waitIndex" not in line else 1950))
 
-    watcher = await follow(answering, WatcherSettings(KEY), lambda one: one.position >= 1950)
+    watcher = await follow(responder, WatcherSettings(KEY), lambda one: one.position >= 1950)
     refused = watcher.watches[1]
     assert refused.refused_cause == b"cleared [900/22]"
     assert refused.registered_index == 1900
@@ -116,12 +116,12 @@ async def test_a_broken_watch_is_noted_as_such() -> None:
     texts = iter([stream(event(21))[:-5], stream(event(22))])
     settings = WatcherSettings(KEY, stream=True)
 
-    def answering(line: str) -> bytes | None:
+    def responder(line: str) -> bytes | None:
         del line
         text = next(texts, None)
         return text if text is None or text.endswith(b"0\r\n\r\n") else text + b"not chunked\r\n"
 
-    watcher = await follow(answering, settings, lambda one: one.position >= 22)
+    watcher = await follow(responder, settings, lambda one: one.position >= 22)
     assert watcher.watches[0].ended == "crash"
     assert watcher.watches[1].first_index == 22
 
@@ -129,11 +129,11 @@ async def test_a_broken_watch_is_noted_as_such() -> None:
 async def test_a_watch_of_the_future_asks_for_it() -> None:
     lines: list[str] = []
 
-    def answering(line: str) -> bytes:
+    def responder(line: str) -> bytes:
         lines.append(line)
         return stream(event(100 * len(lines)), index=10)
 
-    await follow(answering, WatcherSettings(KEY, ahead=30), lambda one: one.position >= 200)
+    await follow(responder, WatcherSettings(KEY, ahead=30), lambda one: one.position >= 200)
     assert "waitIndex=131" in lines[1]
 
 

@@ -13,7 +13,7 @@ import pytest
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from jepsen_like.workloads.fanout import holder
 from jepsen_like.workloads.fanout.holder import Directory, HolderSettings, PoolStatus, WatcherPool
-from tests.harness.workloads.scripted import Answering, answer, server, stream
+from tests.harness.workloads.scripted import Responder, answer, server, stream
 from tests.support import scripted
 
 
@@ -41,7 +41,7 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holder, "AVOID_S", 0.0)
 
 
-def told_one_by_one(request: str) -> bytes:
+def one_by_one(request: str) -> bytes:
     """The first change from `waitIndex` on, then the end; a stream without end after the last."""
     found = re.search(r"/v2/keys/c\?wait=true&recursive=true&stream=true&waitIndex=(\d+)", request)
     assert found is not None, request
@@ -49,10 +49,10 @@ def told_one_by_one(request: str) -> bytes:
     return stream(document(following[0])) if following else scripted.head(200)
 
 
-async def watched(answering: Answering, *, until_problem: bool = False) -> PoolStatus:
+async def watched(responder: Responder, *, until_problem: bool = False) -> PoolStatus:
     """What is found when all watchers know the last change, or when something is wrong."""
     last = CHANGES[-1]
-    async with server(answering) as one:
+    async with server(responder) as one:
         pool = WatcherPool(HolderSettings([one.address(0)], [Directory("/c", WATCHERS)], 4, "seed"))
         running = asyncio.create_task(pool.run())
         deadline = Deadline(LIMIT_S, POLL_S)
@@ -64,7 +64,7 @@ async def watched(answering: Answering, *, until_problem: bool = False) -> PoolS
 
 
 async def test_they_continue_after_the_last_change() -> None:
-    findings = await watched(told_one_by_one)
+    findings = await watched(one_by_one)
     assert findings.problems == []
     assert findings.changes == {"/c": list(CHANGES)}
     assert findings.events == WATCHERS * len(CHANGES)
@@ -87,7 +87,7 @@ async def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(holder, "RESPONSE_TIMEOUT_S", 0.2)
     requests = itertools.count()
     findings = await watched(
-        lambda request: b"" if next(requests) < WATCHERS else told_one_by_one(request)
+        lambda request: b"" if next(requests) < WATCHERS else one_by_one(request)
     )
     assert findings.problems == []
     assert findings.events == WATCHERS * len(CHANGES)
@@ -95,6 +95,6 @@ async def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> N
 
 async def test_a_server_that_cannot_answer_now_is_asked_again() -> None:
     refusals = iter([answer(503, {"message": "later"})] * WATCHERS)
-    findings = await watched(lambda request: next(refusals, None) or told_one_by_one(request))
+    findings = await watched(lambda request: next(refusals, None) or one_by_one(request))
     assert findings.problems == []
     assert findings.changes == {"/c": list(CHANGES)}
