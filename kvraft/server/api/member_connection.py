@@ -171,13 +171,15 @@ class MemberConnection(ForwardingConnection):
         method = data[:4]
         if len(data) > SMALL_INPUT_BYTES:
             return False
+        target_end = data.find(b" ", 4)
         if method == _READ:
             body_at = len(data)
         elif method == _WRITE:
             body_at = data.find(b"\r\n\r\n") + 4
+            if not 0 < target_end < body_at:
+                return False  # compiled code fails on a slice that ends before it starts
         else:
             return False
-        target_end = data.find(b" ", 4)
         size = self._header_cache.get(data[target_end:body_at], -1)
         if (
             size != len(data) - body_at
