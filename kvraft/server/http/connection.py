@@ -228,8 +228,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def eof_received(self) -> bool:
         """On a half-close, complete the pending responses but drop an open-ended stream."""
         self._outbox.flush()  # the caller may close the connection
-        watches = self._stream is not None and self._stream.is_open_ended
-        if watches or not (self._active or self._waiting):
+        open_ended = self._stream is not None and self._stream.is_open_ended
+        if open_ended or not (self._active or self._waiting):
             return False  # also after the last response, when the queue is empty
         self._stage = Stage.DRAINING
         self._input_ended = True
