@@ -31,13 +31,13 @@ def test_without_being_asked_nothing_is_compiled(monkeypatch: pytest.MonkeyPatch
 def test_all_modules_to_be_compiled_are_there(monkeypatch: pytest.MonkeyPatch) -> None:
     _, names = made_with(monkeypatch, "")
     assert names
-    assert [name for name in names if not list(ROOT.glob(f"kvraft/{name}.py"))] == []
+    assert [name for name in names if not list(ROOT.glob(f"{name}.py"))] == []
 
 
 def test_no_plain_class_derives_from_a_compiled_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Python refuses to make an object of such a class, and only where it has been compiled."""
     _, names = made_with(monkeypatch, "")
-    paths = {path for name in names for path in ROOT.glob(f"kvraft/{name}.py")}
+    paths = {path for name in names for path in ROOT.glob(f"{name}.py")}
     compiled = {
         (".".join(path.relative_to(ROOT).with_suffix("").parts), made.name)
         for path in paths
@@ -64,7 +64,7 @@ def test_no_attribute_is_taken_for_what_it_was_before_a_call(
 ) -> None:
     """Compiled code refuses another type than the one that was assigned in the same function."""
     _, names = made_with(monkeypatch, "")
-    paths = [path for name in names for path in ROOT.glob(f"kvraft/{name}.py")]
+    paths = [path for name in names for path in ROOT.glob(f"{name}.py")]
     found = {
         f"{path.relative_to(ROOT)}: {made.name}.{function.name}: {attribute}"
         for path in paths
