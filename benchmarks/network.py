@@ -7,7 +7,7 @@ of a new network namespace; hosts file and name servers belong to the command al
 outside is touched or reached.
 
     ipv6-dropped      a firewall drops IPv6 packets silently, and names have both addresses
-    dead-name-server  the first of two name servers does not answer
+    dead-name-server  the first of two name servers does not respond
     kubernetes        a search list, and the SRV records of the members at the name `etcd`
 
 The name server is one of ours, within. Exit status: that of the command; 77 if this machine allows

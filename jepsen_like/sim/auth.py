@@ -1,7 +1,7 @@
-"""Users and roles of a run: they change while members fail, and writes are judged by them.
+"""Users and roles that change while members fail, and the authorization of writes against them.
 
-A write is judged by the records that the asked member has applied, however old they are. The agreed
-log then tells whether these were the records just before the entry.
+A write is authorized against the records that its member has applied, however stale. The agreed log
+then shows whether these were the records just before the write's entry.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
     from kvraft.core.replica.proposals import Done
     from kvraft.server.api.params import Params
 
-BASES: Final = (  # the records that one write may be judged by
+BASES: Final = (  # the sets of records that can authorize a write
     (SWITCH,),
     (SWITCH, role_record(GUEST)),
     (SWITCH, user_record("web"), role_record("app")),
 )
 RECORDS: Final = BASES[1] + BASES[2][1:]
-PASSWORD_MS: Final = 50  # that the check of a password may take
+PASSWORD_MS: Final = 50  # duration of a slow password check
 
 
 class WriteAuthorizer:
-    """Allows one write, and notes by which records; implements `api.service.Judge`."""
+    """An `Authorizer` for one write, which remembers the records that it used."""
 
     def __init__(self, auth: AuthWorkload, member: Member) -> None:
         self._auth = auth
@@ -66,7 +66,7 @@ class WriteAuthorizer:
             recheck()
 
     def reauthorize_read(self, path: bytes, params: Params, resume: Callable[[], None]) -> None:
-        """Reads are not judged here."""
+        """Reads are not authorized in the simulator."""
         resume()
 
 
@@ -99,11 +99,11 @@ class AuthWorkload:
             )
 
     def propose(self, member: Member, request: Request, done: Done) -> None:
-        """Have a member propose a write that it has judged."""
+        """Have a member authorize and propose a write."""
         self._authorized(member, partial(member.replica.propose, request, done))
 
     def change_members(self, member: Member, change: MemberChange, done: ChangeDone) -> None:
-        """The same for a change of the membership."""
+        """Have a member authorize and propose a membership change."""
         self._authorized(member, partial(member.replica.change_membership, change, done))
 
     def _authorized(self, member: Member, submit: Callable[[WriteAuthorizer | None], None]) -> None:
@@ -113,11 +113,11 @@ class AuthWorkload:
         authorizer, before = WriteAuthorizer(self, member), member.replica._next_request_id
         submit(authorizer)
         request = member.replica._next_request_id
-        if request != before:  # else it was refused before anything was made of it
+        if request != before:  # otherwise it was rejected before it became a proposal
             self._authorizers[request] = authorizer
 
     def check(self) -> None:
-        """Each entry was judged by the records as the log has them before it."""
+        """Check that each entry was authorized against the records as of its log position."""
         records: dict[bytes, bytes] = {}
         for applied in self._cluster.agreed.entries:
             authorizer = self._authorizers.get(_request_of(applied.entry))
@@ -135,7 +135,7 @@ class AuthWorkload:
 
 
 def _request_of(entry: Entry) -> int:
-    """The number under which a client waits for an entry; 0 if none does."""
+    """The id of the request that waits for an entry; 0 if there is none."""
     if entry.kind == EntryKind.CONFIG:
         context = decode_context(decode_conf_change(entry.data).context)
         return 0 if context is None else context.request
