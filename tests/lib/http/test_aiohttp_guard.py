@@ -116,7 +116,7 @@ async def test_a_kept_connection_rests_longer_than_one_that_has_begun(world):
     assert await client.is_closed()
 
 
-async def test_a_client_that_waits_for_an_answer_is_not_cut_off(world):
+async def test_a_client_that_waits_for_a_response_is_not_cut_off(world):
     client = await world.connect()
     client.send("GET", "/slow")
     await world.answering.wait()
@@ -141,7 +141,7 @@ async def test_silent_clients_do_not_keep_others_out(world):
     assert len(slots.connections) == PLACES
 
 
-async def test_a_mistake_is_logged_and_answered(world, caplog):
+async def test_a_mistake_is_logged_and_gets_a_500(world, caplog):
     assert (await (await world.connect()).request("GET", "/broken")).status == 500
     (record,) = caplog.records
     assert str(record.exc_info[1]) == "a mistake"

@@ -1,4 +1,4 @@
-"""Requests pass by Host and Origin, and answers get cross-origin headers."""
+"""Checks of Host and Origin, and CORS headers."""
 
 import pytest
 

@@ -87,7 +87,7 @@ def test_malformed(header):
     assert parse_basic(header) is None
 
 
-def test_refusals_on_keys(wire):
+def test_rejections_on_keys(wire):
     protect(wire.service)
     wrong = [
         b"X-Nothing: 1",
@@ -102,12 +102,12 @@ def test_refusals_on_keys(wire):
         basic("root"),
     ]
     for header in wrong:
-        refused = wire.request(b"GET", b"/v2/keys/a", None, header)
-        assert (refused.status, refused.body) == (401, UNAUTHORIZED), header
-        assert refused.headers[b"X-Etcd-Index"] == b"0"
-        assert refused.headers[b"X-Etcd-Cluster-Id"] == b"7e27652122e8b2ae"
-        assert refused.headers[b"Content-Type"] == b"application/json"
-        assert b"WWW-Authenticate" not in refused.headers
+        rejected = wire.request(b"GET", b"/v2/keys/a", None, header)
+        assert (rejected.status, rejected.body) == (401, UNAUTHORIZED), header
+        assert rejected.headers[b"X-Etcd-Index"] == b"0"
+        assert rejected.headers[b"X-Etcd-Cluster-Id"] == b"7e27652122e8b2ae"
+        assert rejected.headers[b"Content-Type"] == b"application/json"
+        assert b"WWW-Authenticate" not in rejected.headers
         head = wire.request(b"HEAD", b"/v2/keys/a", None, header)
         assert (head.status, head.headers[b"X-Etcd-Index"]) == (401, b"0")
     for header in (ROOT, ROOT + b" ", ROOT.replace(b"Basic", b"bASIC")):
@@ -139,9 +139,9 @@ def test_everything_else_is_open(wire):
         (b"DELETE", b"/v2/members/1"),
     ):
         for header in (b"X: y", basic("root:wrong"), basic("u:p"), b"Authorization: x"):
-            refused = wire.request(method, path, b"x", header, b"Content-Type: text/plain")
-            assert (refused.status, refused.body) == (401, INSUFFICIENT)
-            assert b"X-Etcd-Cluster-Id" not in refused.headers
+            rejected = wire.request(method, path, b"x", header, b"Content-Type: text/plain")
+            assert (rejected.status, rejected.body) == (401, INSUFFICIENT)
+            assert b"X-Etcd-Cluster-Id" not in rejected.headers
         allowed = wire.request(method, path, b"x", ROOT, b"Content-Type: text/plain")
         assert allowed.status in (204, 404, 405, 415)
     assert wire.request(b"PATCH", b"/v2/members").status == 405
@@ -257,7 +257,7 @@ def guest_and_user_statuses(wire, read, write, *words):
         (b"PUT", b"?prevExist=true", b"ttl=1"), (b"DELETE", b"?recursive=true"),
     ],
 )  # fmt: skip
-def test_a_file_is_judged_by_its_own_path_however_it_is_spelled(wire, spelled, words):
+def test_a_file_is_authorized_by_its_own_path_however_it_is_spelled(wire, spelled, words):
     method, query, *body = words
     statuses = guest_and_user_statuses(
         wire, ("/plain/*",), ("/plain/*",), method, FILE + spelled + query, *body
@@ -354,7 +354,7 @@ def paths_on_the_general_path(wire, monkeypatch):
     return paths
 
 
-def test_guests_with_permission_stay_on_the_quick_path(wire, client, monkeypatch):
+def test_guests_with_permission_stay_on_the_fast_path(wire, client, monkeypatch):
     protect(wire.service)
     put_role(wire.service, "guest", ("/open/*",), ("/open/w*",))
     client.round_trip(get(b"/v2/keys/open/a?quorum=true"))
@@ -452,7 +452,7 @@ def test_statistics_count_lookups_of_users_and_roles(wire, client):
 # --- the log -----------------------------------------------------------------------------------
 
 
-def test_refusals_are_logged(wire, caplog):
+def test_rejections_are_logged(wire, caplog):
     protect(wire.service)
     put_user(wire.service, "u", "r")
     for header in (
@@ -547,7 +547,7 @@ def test_requests_wait_until_the_member_knows_whether_auth_is_on(wire):
     assert wire.service.store.index == index
 
 
-def test_members_that_never_get_to_know_refuse(wire):
+def test_members_that_never_catch_up_reject(wire):
     wire.service.ready = False
     key, members, switch = wire.client(), wire.client(), wire.client()
     key.send(get(b"/v2/keys/a"))
@@ -559,8 +559,8 @@ def test_members_that_never_get_to_know_refuse(wire):
     assert b'"errorCode":300' in late.body
     assert b"etcdserver: request timed out" in late.body
     for client in (members, switch):
-        refused = client.response()
-        assert (refused.status, refused.body) == (500, b'{"message":"Internal Server Error"}')
+        rejected = client.response()
+        assert (rejected.status, rejected.body) == (500, b'{"message":"Internal Server Error"}')
 
 
 def test_auth_that_is_switched_on_counts_from_the_next_request(wire, client):
@@ -620,7 +620,7 @@ def test_a_client_that_leaves_while_its_password_is_checked(wire, client):
     assert wire.service.store.hub.count == 0
 
 
-def test_pipelined_requests_are_answered_in_order(wire, client):
+def test_pipelined_requests_are_served_in_order(wire, client):
     protect(wire.service)
     put_role(wire.service, "guest", ("/*",))
     client.send(
@@ -649,5 +649,5 @@ def test_a_flood_of_guesses_delays_no_other_client(wire, client):
     assert client.request(get(b"/v2/keys/open")).status == 404
     wire.loop.run()
     checked = [each.response().status for each in guessing]
-    refused = len(guessing) - MAX_PASSWORD_JOBS_PER_OWNER
-    assert checked == [401] * MAX_PASSWORD_JOBS_PER_OWNER + [503] * refused
+    rejected = len(guessing) - MAX_PASSWORD_JOBS_PER_OWNER
+    assert checked == [401] * MAX_PASSWORD_JOBS_PER_OWNER + [503] * rejected

@@ -42,13 +42,13 @@ def test_the_order_of_checks(wire, send):
         assert send(method, "/roles/a%2Fb", "{").body == deep.body
     for path in ("/users/a", "/roles/a", "/enable"):
         for method in ("POST", "PATCH", "HEAD"):
-            refused = send(method, path, None if method == "HEAD" else "{")
-            assert (refused.status, refused.headers[b"Allow"]) == (405, b"GET,PUT,DELETE")
-            assert b"X-Etcd-Cluster-Id" not in refused.headers
+            rejected = send(method, path, None if method == "HEAD" else "{")
+            assert (rejected.status, rejected.headers[b"Allow"]) == (405, b"GET,PUT,DELETE")
+            assert b"X-Etcd-Cluster-Id" not in rejected.headers
     for path in ("/users", "/users/", "/roles", "/roles/"):
         for method in ("PUT", "DELETE", "POST"):
-            refused = send(method, path, "{")
-            assert (refused.status, refused.headers[b"Allow"]) == (405, b"GET")
+            rejected = send(method, path, "{")
+            assert (rejected.status, rejected.headers[b"Allow"]) == (405, b"GET")
     for method, path in (
         ("GET", "/users"),
         ("GET", "/roles/"),
@@ -60,9 +60,9 @@ def test_the_order_of_checks(wire, send):
         ("DELETE", "/enable"),
     ):
         for header in (b"X: y", basic("root:x"), basic("u:p"), basic(":"), b"Authorization: x"):
-            refused = send(method, path, "{", header)
-            assert (refused.status, refused.body) == (401, INSUFFICIENT)
-            assert refused.headers.keys() == {b"Content-Type", b"Date", b"Content-Length"}
+            rejected = send(method, path, "{", header)
+            assert (rejected.status, rejected.body) == (401, INSUFFICIENT)
+            assert rejected.headers.keys() == {b"Content-Type", b"Date", b"Content-Length"}
         assert send(method, path, "{", ROOT).status not in (401, 405)
 
 
@@ -71,8 +71,8 @@ def test_a_cluster_without_a_version_is_not_capable(wire, send):
     protect(wire.service)
     for method in ("GET", "PUT", "DELETE", "PATCH"):
         for path in ("/enable", "/users", "/users/a/b", "/roles/x"):
-            refused = send(method, path)
-            assert (refused.status, refused.body) == (
+            rejected = send(method, path)
+            assert (rejected.status, rejected.body) == (
                 500,
                 b'{"message":"Not capable of accessing auth feature during rolling upgrades."}',
             )
@@ -103,8 +103,8 @@ def test_a_user_can_be_created_without_changing_one(wire, send):
     assert send("PUT", "/users/bob", body, new).status == 201
     record = wire.service.store.get_record(b"/2/users/bob")
     assert record is not None
-    refused = send("PUT", "/users/bob", '{"user":"bob","password":"y"}', new)
-    assert (refused.status, refused.body) == (
+    rejected = send("PUT", "/users/bob", '{"user":"bob","password":"y"}', new)
+    assert (rejected.status, rejected.body) == (
         409,
         b'{"message":"auth: User bob already exists."}',
     )
@@ -123,8 +123,8 @@ def test_names_are_decoded(send, name):
 
 def test_names_that_are_no_text(send):
     assert send("GET", "/users/%ff").body == (b'{"message":"auth: User \\ufffd does not exist."}')
-    refused = send("PUT", "/users/%ff", '{"user":"\ufffd","password":"x"}')
-    assert refused.status == 400
+    rejected = send("PUT", "/users/%ff", '{"user":"\ufffd","password":"x"}')
+    assert rejected.status == 400
 
 
 @pytest.mark.parametrize("content_type", [b"Content-Type: text/plain", b"Content-Type: x; ="])
@@ -135,9 +135,9 @@ def test_the_content_type_is_not_looked_at(wire, content_type):
 
 def test_bodies_are_bounded(send):
     huge = '{"role":"r","permissions":{"kv":{"read":["%s"]}}}' % ("x" * MAX_AUTH_BODY_BYTES)
-    refused = send("PUT", "/roles/r", huge)
-    assert refused.status == 413
-    assert b"bytes" in refused.body
+    rejected = send("PUT", "/roles/r", huge)
+    assert rejected.status == 413
+    assert b"bytes" in rejected.body
     assert send("PUT", "/roles/r", '{"role":"r"}').status == 201
 
 

@@ -187,10 +187,10 @@ def test_the_cluster_may_be_unavailable(member: Member) -> None:
     assert not member.auth.enabled
 
 
-def test_hashing_may_be_refused(member: Member) -> None:
+def test_hashing_may_be_rejected(member: Member) -> None:
     member.passwords.busy = True
-    ((refused, _, _),) = member.put_user(User("u", "p"))
-    assert isinstance(refused, Busy)
+    ((rejected, _, _),) = member.put_user(User("u", "p"))
+    assert isinstance(rejected, Busy)
     assert member.store.index == 0
 
 
@@ -226,7 +226,7 @@ def test_two_grants_at_the_same_time_both_stay() -> None:
     assert first.store.digest() == second.store.digest()
 
 
-def test_of_two_equal_changes_one_is_refused() -> None:
+def test_of_two_equal_changes_one_is_rejected() -> None:
     log = Log(2)
     first, second = log.members
     log.applies_at_once = False

@@ -1,4 +1,4 @@
-"""Backups over HTTP: streamed as fast as the client reads, bounded in number, let go of."""
+"""Backups over HTTP: flow control, the limit on their number, and releasing their views."""
 
 import pytest
 
@@ -48,7 +48,7 @@ def test_a_backup_pauses_while_the_client_does_not_read(wire, client):
     assert client.response().body == WHOLE
 
 
-def test_hanging_up_lets_go_of_the_view(wire, client):
+def test_hanging_up_releases_the_view(wire, client):
     client.send(get(PATH))
     wire.loop.run(2)
     client.hang_up()
@@ -62,10 +62,10 @@ def test_the_number_at_a_time_is_bounded(wire):
     for client in clients:
         client.send(get(PATH))
         client.connection.pause_writing()
-    refused = clients[-1].response()
-    assert refused.status == 503
-    assert b"2 backups are being sent already" in refused.body
-    assert refused.headers[b"Retry-After"] == b"5"
+    rejected = clients[-1].response()
+    assert rejected.status == 503
+    assert b"2 backups are being sent already" in rejected.body
+    assert rejected.headers[b"Retry-After"] == b"5"
     clients[0].hang_up()
     assert wire.request(b"GET", PATH).body == WHOLE
 
@@ -74,8 +74,8 @@ def test_head_and_methods(wire):
     head = wire.request(b"HEAD", PATH)
     assert head.headers[b"X-Raft-Index"] == b"17"
     assert [backup.closed for backup in wire.service.backups] == [1]
-    refused = wire.request(b"PUT", PATH)
-    assert (refused.status, refused.headers[b"Allow"]) == (405, b"GET,HEAD")
+    rejected = wire.request(b"PUT", PATH)
+    assert (rejected.status, rejected.headers[b"Allow"]) == (405, b"GET,HEAD")
 
 
 def test_a_quorum_backup_waits_for_the_cluster(wire, client):
@@ -87,8 +87,8 @@ def test_a_quorum_backup_waits_for_the_cluster(wire, client):
     assert client.response().body == WHOLE
     wire.service.held_barriers = None
     wire.service.unavailable = Unavailable("etcdserver: request timed out")
-    refused = wire.request(b"GET", PATH + b"?quorum=true", client=client)
-    assert (refused.status, refused.body) == (503, b'{"message":"etcdserver: request timed out"}')
+    rejected = wire.request(b"GET", PATH + b"?quorum=true", client=client)
+    assert (rejected.status, rejected.body) == (503, b'{"message":"etcdserver: request timed out"}')
 
 
 def test_a_member_that_has_not_caught_up_sends_it_later(wire, client):

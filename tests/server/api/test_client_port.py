@@ -29,7 +29,7 @@ async def test_requests_and_drain():
 
 
 @each_loop
-async def test_a_draining_port_answers_a_last_request():
+async def test_a_draining_port_serves_a_last_request():
     """Else a planned restart leaves every busy client in doubt about a write."""
     async with serving() as it:
         client = await it.connect()
@@ -70,7 +70,7 @@ async def test_a_listing_waits_for_its_reader(monkeypatch):
 
 
 @each_loop
-async def test_refusals_reach_clients_that_are_still_sending():
+async def test_rejections_reach_clients_that_are_still_sending():
     async with serving() as it:
         client = await it.connect()
         client.writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * (MAX_HEAD_BYTES + 300_000))

@@ -1,4 +1,4 @@
-"""Cross-origin answers, sentence by sentence of the reference."""
+"""CORS headers, and cross-origin writes."""
 
 import pytest
 
@@ -51,7 +51,7 @@ ANSWERS = {
 
 
 @pytest.mark.parametrize("data", ANSWERS.values(), ids=ANSWERS)
-def test_every_answer_carries_the_headers(data):
+def test_every_response_carries_the_headers(data):
     assert granted(wire_for("http://a.example").client().round_trip(data)) == PAGE
     assert granted(wire_for("*").client().round_trip(data)) == b"*"
     assert (
@@ -64,7 +64,7 @@ def test_every_answer_carries_the_headers(data):
     [get(KEY + b"?wait=true"), get(KEY + b"?wait=true&stream=true"), request(b"HEAD", KEY)],
     ids=["wait", "stream", "head"],
 )
-def test_heads_of_unfinished_answers_carry_the_headers(data):
+def test_headers_of_unfinished_responses_carry_the_headers(data):
     head = wire_for("*").client().round_trip(data).partition(b"\r\n\r\n")[0]
     assert b"Access-Control-Allow-Origin: *" in head.split(b"\r\n")
 

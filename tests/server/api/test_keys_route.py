@@ -81,7 +81,7 @@ def test_as_many_parameters_as_anybody_needs(wire, client):
     assert (status, document["cause"]) == (400, "more than 1000 parameters")
 
 
-def test_excessive_headers_paths_and_documents_are_refused(wire, client):
+def test_excessive_headers_paths_and_documents_are_rejected(wire, client):
     kind = b"Content-Type: application/x-www-form-urlencoded"
     parameters = b";a=b" * (MAX_CONTENT_TYPE_BYTES // 4)
     assert client.request(request(b"PUT", b"/v2/keys/a", b"", kind + parameters)).status == 400

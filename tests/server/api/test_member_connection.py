@@ -67,12 +67,12 @@ def responses_to(pieces, *, cached):
         [request(b"PUT", KEY, b"value=5", b"Content-Type: text/plain"), get(KEY)],
     ],
 )
-def test_remembered_heads_change_no_answer(pieces):
+def test_cached_headers_change_no_response(pieces):
     assert responses_to(pieces, cached=True) == responses_to(pieces, cached=False)
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_random_requests_get_the_same_answers_with_remembered_heads(seed):
+def test_random_requests_get_the_same_responses_with_cached_headers(seed):
     rng = random.Random(seed)
     data = bytearray((get(KEY) + put(KEY, b"value=2")) * 2 + get(KEY))
     for _ in range(rng.randint(0, 2)):
@@ -99,7 +99,7 @@ def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatc
     assert all("planted" in str(record.exc_info) for record in caplog.records)
 
 
-def test_only_so_many_heads_are_remembered(wire, client):
+def test_only_so_many_headers_are_cached(wire, client):
     for number in range(1000):
         client.round_trip(get(KEY, b"X-Number: %d" % number))
     assert 0 < len(wire.port.header_cache) <= 256

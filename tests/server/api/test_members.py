@@ -1,4 +1,4 @@
-"""Changes of the members over HTTP: order of errors, answers (etcd-2.3.8.md, section 19)."""
+"""`/v2/members`: responses, and the order of errors (etcd-2.3.8.md, section 19)."""
 
 import json
 
@@ -114,12 +114,12 @@ def test_blanks_behind_a_content_type_do_not_count(wire, client):
     ],
 )
 def test_bad_documents(wire, client, body):
-    refused = send_change(client, b"POST", b"", body)
-    assert refused.status == 400
-    assert message_of(refused)
+    rejected = send_change(client, b"POST", b"", body)
+    assert rejected.status == 400
+    assert message_of(rejected)
     assert not wire.service.changes
     if body in (b"", b"{", b'{"peerURLs":["http://a'):
-        assert message_of(refused) == "unexpected end of JSON input"
+        assert message_of(rejected) == "unexpected end of JSON input"
 
 
 @pytest.mark.parametrize(
@@ -170,10 +170,10 @@ def test_ids(text, number):
         (Unavailable("no space", definite=True), 500, "no space"),
     ],
 )
-def test_refusals(wire, client, outcome, status, text):
+def test_rejections(wire, client, outcome, status, text):
     wire.service.change_outcome = outcome
-    refused = send_change(client, b"PUT", b"/00AB")
-    assert (refused.status, message_of(refused)) == (status, text or "no valid URLs given")
+    rejected = send_change(client, b"PUT", b"/00AB")
+    assert (rejected.status, message_of(rejected)) == (status, text or "no valid URLs given")
 
 
 def test_members(wire, client, monkeypatch):

@@ -160,17 +160,17 @@ async def test_equal_checks_share_one_run(passwords: Passwords, held: Held) -> N
 
 
 async def test_queue_and_threads_are_bounded(passwords: Passwords, held: Held) -> None:
-    refused: list[bool | None] = []
+    rejected: list[bool | None] = []
     answers: list[bool | None] = []
     users = MAX_PASSWORD_JOBS // MAX_PASSWORD_JOBS_PER_OWNER
     for user in range(users):
         for number in range(MAX_PASSWORD_JOBS_PER_OWNER + 5):
-            done = answers if number < MAX_PASSWORD_JOBS_PER_OWNER else refused
+            done = answers if number < MAX_PASSWORD_JOBS_PER_OWNER else rejected
             passwords.check(f"u{user}", "h", b"guess %d" % number, f"a{user}", done.append)
-    assert (answers, refused) == ([], [None] * 5 * users), "refused at once"
+    assert (answers, rejected) == ([], [None] * 5 * users), "refused at once"
     assert passwords.jobs == MAX_PASSWORD_JOBS
-    passwords.check("another", "h", b"right", "a", refused.append)
-    assert refused.pop() is None
+    passwords.check("another", "h", b"right", "a", rejected.append)
+    assert rejected.pop() is None
     made: list[str | None] = []
     passwords.hash(b"p", made.append)
     assert made == [None]
@@ -188,19 +188,19 @@ async def test_one_name_or_address_leaves_room_for_others(
 ) -> None:
     """Existing and unknown users alike: a refusal must not tell which exist."""
     password_hash = "h" if known else None
-    refused: list[bool | None] = []
+    rejected: list[bool | None] = []
     for number in range(100):
-        passwords.check("victim", password_hash, b"%d" % number, f"a{number}", refused.append)
-        passwords.check(f"u{number}", password_hash, b"x", "attacker", refused.append)
+        passwords.check("victim", password_hash, b"%d" % number, f"a{number}", rejected.append)
+        passwords.check(f"u{number}", password_hash, b"x", "attacker", rejected.append)
     assert passwords.jobs == 2 * MAX_PASSWORD_JOBS_PER_OWNER
-    assert refused == [None] * (200 - passwords.jobs)
+    assert rejected == [None] * (200 - passwords.jobs)
     other = asyncio.ensure_future(check(passwords, "other", "h", b"right"))
     held.go.release(2 * MAX_PASSWORD_JOBS_PER_OWNER + 1)
     assert await other is True
     assert not passwords._jobs_of
 
 
-async def test_closing_answers_all_checks(held: Held) -> None:
+async def test_closing_completes_all_checks(held: Held) -> None:
     passwords = Passwords(asyncio.get_running_loop())
     answers: list[bool | None] = []
     for number in range(5):

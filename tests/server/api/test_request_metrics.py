@@ -85,7 +85,7 @@ def test_failures_are_counted_by_status(wire, client):
     assert done(wire, GET) == (2, 0)
 
 
-def test_requests_refused_before_the_keys_do_not_count(wire, client):
+def test_requests_rejected_before_the_keys_do_not_count(wire, client):
     client.round_trip(get(BASE + b"/a?wait=maybe"))
     client.round_trip(put(BASE + b"/a?ttl=x", b"value=1"))
     client.round_trip(request(b"PATCH", BASE + b"/a"))

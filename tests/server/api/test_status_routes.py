@@ -69,10 +69,10 @@ def test_log_level(wire, client, body, level):
         (b"\xff\xfe", "Invalid json body"),
     ],
 )
-def test_log_level_refusals(client, body, told):
-    refused = client.request(request(b"PUT", LOG, body))
-    assert (refused.status, json.loads(refused.body)) == (400, {"message": told})
-    assert refused.headers[b"Content-Type"] == b"application/json"
+def test_log_level_rejections(client, body, told):
+    rejected = client.request(request(b"PUT", LOG, body))
+    assert (rejected.status, json.loads(rejected.body)) == (400, {"message": told})
+    assert rejected.headers[b"Content-Type"] == b"application/json"
 
 
 def test_profiles(wire, client):

@@ -24,7 +24,7 @@ def lines(chunks):
     return [json.loads(line)["node"]["value"] for line in body.splitlines()]
 
 
-def test_head_comes_at_once_and_the_event_ends_the_answer(wire, client):
+def test_head_comes_at_once_and_the_event_ends_the_response(wire, client):
     head = client.round_trip(get(KEY + b"?wait=true"))
     assert head.endswith(b"Transfer-Encoding: chunked\r\n\r\n")
     assert b"X-Etcd-Index: 3\r\n" in head
@@ -38,7 +38,7 @@ def test_head_comes_at_once_and_the_event_ends_the_answer(wire, client):
     assert client.request(get(KEY)).status == 200, "the connection is kept"
 
 
-def test_events_of_the_history_are_answered_at_once(wire, client):
+def test_events_of_the_history_are_served_at_once(wire, client):
     write(wire, b"1")
     write(wire, b"2")
     found = client.request(get(KEY + b"?wait=true&waitIndex=4"))

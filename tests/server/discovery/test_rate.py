@@ -1,4 +1,4 @@
-"""One address may not ask for tokens without end; others are not held up by it."""
+"""The rate limit on new tokens, per address."""
 
 from kvraft.server.discovery import limits
 from kvraft.server.discovery.service import RateLimit

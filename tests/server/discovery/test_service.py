@@ -94,7 +94,7 @@ async def test_tokens_that_are_forgotten():
         assert (await world.request("GET", token)).document["node"]["ttl"] == 60
 
 
-async def test_an_address_may_not_ask_without_end():
+async def test_an_address_is_rate_limited():
     now_s = 0.0
     async with World(new_rate=RateLimit(2, lambda: now_s)) as world:
         statuses = [(await world.request("GET", "/new")).status for _ in range(3)]
@@ -156,7 +156,7 @@ async def test_methods_that_are_not_allowed(world, token, path, methods):
     assert world.value(f"{token}/_config/size") == "3"
 
 
-async def test_metrics_count_what_the_pages_answer(world, token):
+async def test_metrics_count_what_the_routes_return(world, token):
     await world.request("GET", "/new?size=x")
     await world.request("PUT", f"{token}/m", "value=a")
     await world.request("GET", f"{token}/_config/size")
@@ -240,7 +240,7 @@ async def watch(world, target):
     return client, response
 
 
-async def test_the_head_of_a_wait_comes_at_once(world, token):
+async def test_the_headers_of_a_watch_come_at_once(world, token):
     index = world.store.store.index
     client, response = await watch(world, f"{token}?recursive=true&wait=true&waitIndex={index + 1}")
     assert response.header("X-Etcd-Index") == str(index)

@@ -73,7 +73,7 @@ def test_a_member_of_its_own():
         ("--max-connections 0", 'invalid argument "0" for "--max-connections": a number from 1 on'),
     ],
 )
-def test_bad_flags_are_refused_with_the_help(words, problem):
+def test_bad_flags_are_rejected_with_the_help(words, problem):
     outcome = parse(words.split(), {})
     assert outcome.code == 2
     first, _, rest = outcome.text.partition("\n")
@@ -81,7 +81,7 @@ def test_bad_flags_are_refused_with_the_help(words, problem):
     assert "--etcd string" in rest
 
 
-def test_a_bad_variable_is_refused_too():
+def test_a_bad_variable_is_rejected_too():
     outcome = parse([], {"DISC_ETCD": "foo"})
     assert outcome.text.startswith("Expected hostname (none given)\n")
 

@@ -1,4 +1,4 @@
-"""A discovery service in this process: real front and pages, a store that agrees with itself."""
+"""A discovery service in this process, with its real listener, over a fake member."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The life of a connection: order, bounds, refusals, deadlines, the end."""
+"""One connection: the order of requests, limits, rejections, deadlines and closing."""
 
 import gc
 import logging
@@ -41,7 +41,7 @@ def values(series):
     return [each.body.partition(b'"value":"')[2].partition(b'"')[0] for each in series]
 
 
-def test_head_of_an_answer_is_gos(wire, client):
+def test_head_of_a_response_is_as_in_go(wire, client):
     client.round_trip(put(KEY, b"value=1"))
     head, _, body = client.round_trip(get(KEY)).partition(b"\r\n\r\n")
     names = [line.partition(b":")[0] for line in head.split(b"\r\n")[1:]]
@@ -70,7 +70,7 @@ def test_requests_may_come_in_pieces(client, piece):
     assert values(series) == [b"abc"] * 3
 
 
-def test_pipelined_requests_are_answered_in_order(wire, client):
+def test_pipelined_requests_are_served_in_order(wire, client):
     wire.service.held = []
     client.send(put(KEY, b"value=1") + get(KEY) + put(KEY, b"value=2") + get(KEY))
     assert client.take() == b""
@@ -144,9 +144,9 @@ def test_head_and_methods(client):
     assert head.status == 200
     assert int(head.headers[b"Content-Length"]) == len(client.request(get(KEY)).body)
     for method in (b"PATCH", b"get", b"TRACE", b"BREW"):
-        refused = client.request(request(method, KEY))
-        assert refused.status == 405
-        assert refused.headers[b"Allow"] == b"HEAD,GET,PUT,POST,DELETE"
+        rejected = client.request(request(method, KEY))
+        assert rejected.status == 405
+        assert rejected.headers[b"Allow"] == b"HEAD,GET,PUT,POST,DELETE"
 
 
 def test_versions_and_keeping_alive(wire):
@@ -166,7 +166,7 @@ def test_versions_and_keeping_alive(wire):
     assert wire.client().round_trip(b"GET / HTTP/2.0\r\n\r\n").startswith(b"HTTP/1.1 505 ")
 
 
-def test_no_request_shows_in_the_answer_to_the_next(wire):
+def test_no_request_shows_in_the_response_to_the_next(wire):
     wire.client().round_trip(put(b"/v2/keys/large", b"value=" + b"v" * 2 * SMALL_RESPONSE_BYTES))
     wire.client().round_trip(put(KEY, b"value=1"))
     requests = [
@@ -196,7 +196,7 @@ def test_no_request_shows_in_the_answer_to_the_next(wire):
                 assert client.round_trip(second) == alone[second], (first, second)
 
 
-def test_large_answers_are_chunked_for_http_1_1(wire, client):
+def test_large_responses_are_chunked_for_http_1_1(wire, client):
     for size in (SMALL_RESPONSE_BYTES, 200_000):
         client.round_trip(put(KEY, b"value=" + b"v" * size))
         chunked = client.request(get(KEY))
@@ -280,7 +280,7 @@ def test_requests_typed_by_hand(wire, client):
     assert client.closed, "as HTTP/1.0 has it"
 
 
-def test_old_clients_are_not_told_to_go_on(client):
+def test_old_clients_get_no_100_continue(client):
     head = (
         b"PUT /v2/keys/a HTTP/1.%d\r\nHost: x\r\nContent-Length: 7\r\nExpect: 100-continue\r\n\r\n"
     )
@@ -353,12 +353,12 @@ def test_too_large_a_head(wire, client, line):
         return get(b"/version", b"X: " + b"x" * size)
 
     accepted = head(MAX_HEAD_BYTES - 200)
-    refused = head(MAX_HEAD_BYTES + 200)
+    rejected = head(MAX_HEAD_BYTES + 200)
     for start in range(0, len(accepted), 100_000):
         client.send(accepted[start : start + 100_000])
     assert client.response().status == 200
-    for start in range(0, len(refused), 100_000):
-        client.send(refused[start : start + 100_000])
+    for start in range(0, len(rejected), 100_000):
+        client.send(rejected[start : start + 100_000])
     assert client.take().startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
 
 
@@ -376,9 +376,9 @@ def test_the_largest_form(client):
 
     assert send(MAX_FORM_BYTES).status == 201
     for excess in (1, 100):
-        refused = send(MAX_FORM_BYTES + excess)
-        assert (refused.status, refused.headers[b"X-Etcd-Index"]) == (400, b"0")
-        assert b'"cause":"http: POST too large"' in refused.body
+        rejected = send(MAX_FORM_BYTES + excess)
+        assert (rejected.status, rejected.headers[b"X-Etcd-Index"]) == (400, b"0")
+        assert b'"cause":"http: POST too large"' in rejected.body
         assert not client.closed
     assert send(MAX_FORM_BYTES + 2 * MAX_DISCARD_BYTES).status == 400
     assert client.closed, "the rest of the body is not waited for"
@@ -452,7 +452,7 @@ def test_a_client_that_never_reads_is_cut_off(wire, client):
     assert client.transport.aborted
 
 
-def test_a_refused_client_may_read_its_answer(wire, client):
+def test_a_rejected_client_may_read_its_response(wire, client):
     wire.port.start()
     client.send(get(b"/a b"))
     assert client.transport.eof_sent
@@ -462,7 +462,7 @@ def test_a_refused_client_may_read_its_answer(wire, client):
     assert client.transport.aborted
 
 
-def test_an_answer_on_its_way_is_not_cut(wire, client):
+def test_a_response_on_its_way_is_not_cut(wire, client):
     wire.port.start()
     client.transport.unsent = 1_000_000
     client.send(get(KEY, b"Connection: close"))
@@ -472,7 +472,7 @@ def test_an_answer_on_its_way_is_not_cut(wire, client):
     assert client.transport.aborted
 
 
-def test_the_half_closed_are_answered(wire, client):
+def test_the_half_closed_are_served(wire, client):
     assert client.connection.eof_received() is False
     other = wire.client()
     wire.service.held = []
@@ -483,7 +483,7 @@ def test_the_half_closed_are_answered(wire, client):
     assert other.transport.closed
 
 
-def test_a_half_closed_connection_gets_the_whole_answer(wire, client):
+def test_a_half_closed_connection_gets_the_whole_response(wire, client):
     for number in range(300):
         wire.service.store.apply(Request(Op.SET, b"/big/%d" % number, b"x" * 3000))
     listing = get(b"/v2/keys/big?recursive=true")
@@ -507,7 +507,7 @@ def test_a_half_closed_connection_gets_the_whole_answer(wire, client):
     assert wire.service.store.hub.count == 0
 
 
-def test_answers_for_the_departed_are_dropped(wire, client):
+def test_responses_for_lost_connections_are_dropped(wire, client):
     wire.service.held = []
     client.send(put(KEY, b"value=1"))
     client.hang_up()
@@ -552,7 +552,7 @@ def test_guarded_ports():
         b"origin: http://evil.example",
     ],
 )
-def test_a_foreign_name_is_refused_to_browsers_only(mark):
+def test_a_foreign_name_is_rejected_to_browsers_only(mark):
     wire = Wire(Guards(["kv.example"]))
     foreign = b"Host: evil.example\r\n"
     browser = wire.client().request(request(b"GET", KEY, b"", mark, host=foreign))

@@ -232,13 +232,13 @@ async def test_beyond_the_bound_the_longest_silence_ends(authority, monkeypatch)
         assert len(open_port.listener._waiting) == 2
 
 
-async def test_a_refused_client_learns_why(authority, tmp_path, caplog, monkeypatch):
+async def test_a_rejected_client_learns_why(authority, tmp_path, caplog, monkeypatch):
     monkeypatch.setattr(
         listener_module, "HANDSHAKE_LOG_S", 3600
     )  # one line for the others, at the end
     stranger = Authority(tmp_path, "stranger")
 
-    async def refused(open_port, context):
+    async def rejected(open_port, context):
         try:
             await (await open_port.connect(context)).echoed()
         except ssl.SSLError as error:
@@ -249,12 +249,12 @@ async def test_a_refused_client_learns_why(authority, tmp_path, caplog, monkeypa
 
     async with port(tls(authority, auth=True)) as open_port:
         nothing, wrong = authority.context(), authority.context(stranger.issue("wrong"))
-        assert "CERTIFICATE_REQUIRED" in await refused(open_port, nothing)
-        assert "UNKNOWN_CA" in await refused(open_port, wrong)
+        assert "CERTIFICATE_REQUIRED" in await rejected(open_port, nothing)
+        assert "UNKNOWN_CA" in await rejected(open_port, wrong)
         nothing.maximum_version = ssl.TLSVersion.TLSv1_2
-        assert "HANDSHAKE_FAILURE" in await refused(open_port, nothing)
-        assert "VERIFY_FAILED" in await refused(open_port, stranger.context())
-        assert await refused(open_port, authority.context(authority.issue("ok"))) == "served"
+        assert "HANDSHAKE_FAILURE" in await rejected(open_port, nothing)
+        assert "VERIFY_FAILED" in await rejected(open_port, stranger.context())
+        assert await rejected(open_port, authority.context(authority.issue("ok"))) == "served"
     lines = [record.getMessage() for record in caplog.records if record.name == "kvraft.tls"]
     assert lines[0].startswith("rejected connection from 127.0.0.1:")
     assert lines[0].endswith("peer did not return a certificate")

@@ -1,4 +1,4 @@
-"""A client port that stands still: connections stay open, nothing is read, and nothing is lost."""
+"""A paused port: connections stay open, nothing is read, and nothing is lost."""
 
 import asyncio
 

@@ -31,7 +31,7 @@ def tls_client(wire):
     return client
 
 
-def test_a_refused_client_may_read_its_answer_with_tls_too(wire):
+def test_a_rejected_client_may_read_its_response_with_tls_too(wire):
     wire.port.start()
     client = tls_client(wire)
     client.send(get(b"/a b"))
@@ -45,7 +45,7 @@ def test_a_refused_client_may_read_its_answer_with_tls_too(wire):
     assert client.transport.aborted, "if the client does not answer to that"
 
 
-def test_an_answered_client_is_closed_at_once_with_tls(wire):
+def test_a_served_client_is_closed_at_once_with_tls(wire):
     client = tls_client(wire)
     client.send(get(KEY, b"Connection: close"))
     assert client.transport.closed
@@ -72,7 +72,7 @@ def test_idle_and_slow_clients_go_sooner_when_there_is_hardly_room(wire):
     assert wire.port.timeouts is NORMAL_TIMEOUTS
 
 
-def test_newcomers_take_the_places_of_the_silent(wire):
+def test_new_connections_evict_idle_ones(wire):
     wire.port.start()
     wire.port.max_connections = 4
     silent, slow, watching = wire.client(), wire.client(), wire.client()
@@ -92,7 +92,7 @@ def test_newcomers_take_the_places_of_the_silent(wire):
     wire.service.release()
 
 
-def test_far_beyond_the_cap_there_is_not_even_an_answer(wire, monkeypatch):
+def test_far_beyond_the_cap_there_is_not_even_a_response(wire, monkeypatch):
     monkeypatch.setattr("kvraft.server.http.connection.MAX_REJECTED_CONNECTIONS", 2)
     wire.port.max_connections = 1
     clients = [wire.client() for _ in range(4)]
@@ -102,7 +102,7 @@ def test_far_beyond_the_cap_there_is_not_even_an_answer(wire, monkeypatch):
     assert clients[3].take() == b""
 
 
-def test_heads_count_like_bodies(wire, monkeypatch):
+def test_headers_count_like_bodies(wire, monkeypatch):
     monkeypatch.setattr("kvraft.server.http.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
     first, second = wire.client(), wire.client()
     for client in (first, second):
@@ -144,7 +144,7 @@ def test_waiting_requests_of_a_gone_client_are_dropped(wire):
     wire.service.release()
 
 
-def test_unsent_answers_are_bounded(wire, monkeypatch):
+def test_unsent_responses_are_bounded(wire, monkeypatch):
     monkeypatch.setattr("kvraft.server.http.connection.MAX_UNSENT_BYTES", 100_000)
     clients = [wire.client() for _ in range(3)]
     for client in clients[:2]:

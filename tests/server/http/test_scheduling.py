@@ -48,7 +48,7 @@ def test_a_job_that_fails_does_not_hold_up_the_others(wire):
     assert done == [2]
 
 
-def test_large_answers_are_spread_over_turns(wire):
+def test_large_responses_are_spread_over_turns(wire):
     wire.service.store.apply(Request(Op.SET, b"/large", b"v" * 1_000_000))
     clients = [wire.client() for _ in range(10)]
     for client in clients:
@@ -63,7 +63,7 @@ def test_large_answers_are_spread_over_turns(wire):
     assert all(client.transport.reading for client in clients)
 
 
-def test_a_client_may_hang_up_while_its_request_is_put_off(wire):
+def test_a_client_may_hang_up_while_its_request_is_deferred(wire):
     wire.port.budget.spend(TURN_BYTES + 1)
     client = wire.client()
     client.connection.data_received(get(KEY))
@@ -72,7 +72,7 @@ def test_a_client_may_hang_up_while_its_request_is_put_off(wire):
     assert client.take() == b""
 
 
-def test_a_watcher_that_is_put_off_gets_its_event_later(wire):
+def test_a_watcher_that_is_deferred_gets_its_event_later(wire):
     client, gone = wire.client(), wire.client()
     for each in (client, gone):
         each.round_trip(get(KEY + b"?wait=true"))

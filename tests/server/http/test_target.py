@@ -88,7 +88,7 @@ def test_decoding_inverts_escaping(data):
 
 
 @given(st.text(alphabet="%%%=\r\n _.0aFhg\x00\xff", max_size=12))
-def test_any_mixture_is_judged_and_decoded_right(text):
+def test_any_mixture_is_checked_and_decoded_right(text):
     data = text.encode("latin-1")
     well = re.search(rb"%(?![0-9A-Fa-f]{2})", data) is None
     assert is_well_escaped(data) == well

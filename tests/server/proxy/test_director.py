@@ -162,7 +162,7 @@ def test_a_refresh_keeps_silent_endpoints_behind_new_ones():
     assert director.available() == [A, C, B]
 
 
-def test_an_endpoint_that_answers_again_keeps_its_place_but_is_used():
+def test_an_endpoint_that_responds_again_keeps_its_place_but_is_used():
     director = Fixture().director
     director.refresh([A, B, C])
     assert not director.mark_responsive(C)

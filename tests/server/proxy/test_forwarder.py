@@ -49,7 +49,7 @@ def test_the_client_is_appended_to_those_it_stands_for():
     ]
 
 
-def test_a_judged_origin_stays_behind():
+def test_an_accepted_origin_stays_behind():
     fields = [(b"Origin", b"http://x")]
     assert up(fields) == [b"Origin: http://x", *LAST]
     assert up(fields, judged=b"http://x") == LAST
@@ -63,18 +63,18 @@ def test_the_mark_is_found_among_others():
     assert not has_passed([(b"Via", b",, ,")], MARK)
 
 
-def test_answers_are_sorted_by_name():
+def test_responses_are_sorted_by_name():
     fields = [(b"X-Etcd-Index", b"5"), (b"Date", b"now"), (b"vary", b"b"), (b"Vary", b"a")]
     assert down(fields) == [b"Date: now", b"vary: b", b"Vary: a", b"X-Etcd-Index: 5"]
 
 
-def test_answers_lose_headers_of_the_connection():
+def test_responses_lose_headers_of_the_connection():
     fields = [(b"X-Etcd-Index", b"5"), (b"Content-Length", b"3"), (b"Connection", b"close, Foo")]
     fields += [(b"Transfer-Encoding", b"chunked"), (b"Foo", b"1"), (b"Date", b"now")]
     assert down(fields) == [b"Content-Length: 3", b"Date: now", b"X-Etcd-Index: 5"]
 
 
-def test_answers_lose_headers_that_the_proxy_sets():
+def test_responses_lose_headers_that_the_proxy_sets():
     headers = b"access-control-allow-origin: x\r\nDate: now\r\nVary: Accept\r\n"
     ours = b"Access-Control-Allow-Origin: y\r\nVary: Origin\r\n"
     assert without(headers, ours) == b"Date: now\r\n"

@@ -1,4 +1,4 @@
-"""When an endpoint is asked whether it is there, and who gives up if it says nothing."""
+"""When an endpoint is probed, and which requests time out if it does not respond."""
 
 from kvraft.lib.clock import ManualClock
 from kvraft.server.proxy.health import (
@@ -37,7 +37,7 @@ def test_endpoints_are_checked_only_for_long_waits():
     assert fixture.waits.due() == []
 
 
-def test_many_short_requests_are_no_reason_to_ask():
+def test_many_short_requests_are_no_reason_to_probe():
     fixture = Fixture()
     for _ in range(10):
         wait = fixture.enter("a")
@@ -46,7 +46,7 @@ def test_many_short_requests_are_no_reason_to_ask():
     assert fixture.waits.due() == []
 
 
-def test_a_watch_waits_for_ever_at_a_member_that_answers():
+def test_a_watch_waits_for_ever_at_a_member_that_responds():
     fixture = Fixture()
     fixture.enter("watch", begun=True)
     for _ in range(100):
@@ -75,7 +75,7 @@ def test_movable_requests_give_up_first():
     assert fixture.gave_up == ["read", "write", "watch"]
 
 
-def test_one_answer_begins_a_new_count():
+def test_one_response_begins_a_new_count():
     fixture = Fixture()
     fixture.enter("write")
     for _ in range(3):
@@ -85,7 +85,7 @@ def test_one_answer_begins_a_new_count():
     assert fixture.gave_up == []
 
 
-def test_a_silent_member_is_asked_more_often_than_a_quiet_one():
+def test_a_silent_member_is_probed_more_often_than_a_quiet_one():
     fixture = Fixture()
     fixture.enter("watch", begun=True)
     fixture.waits.checked(A, False)

@@ -25,7 +25,7 @@ def saved(data_dir):
     return proxy_state.load(str(data_dir))
 
 
-async def test_members_are_found_through_the_first_peer_that_answers(member, tmp_path, lines):
+async def test_members_are_found_through_the_first_peer_that_responds(member, tmp_path, lines):
     async with FakeMember() as gone, FakeMember() as other:
         gone.cut()
         async with proxying(tmp_path, gone, member, other) as (_, connect):
@@ -52,14 +52,14 @@ async def test_the_list_is_refreshed_and_kept(member, tmp_path, lines):
 
 
 @pytest.mark.parametrize("text", [b"404 page not found\n", b"[" * 2_000_000])
-async def test_a_malformed_member_list_counts_as_no_answer(member, tmp_path, text):
+async def test_a_malformed_member_list_counts_as_no_response(member, tmp_path, text):
     async with FakeMember() as bad:
         bad.members_text = text
         async with proxying(tmp_path, bad, member) as (proxy, _):
             assert proxy._director.available() == [member.url]
 
 
-async def test_endpoints_stay_while_no_peer_answers(member, tmp_path, lines):
+async def test_endpoints_stay_while_no_peer_responds(member, tmp_path, lines):
     async with proxying(tmp_path, member, flags=FAST) as (proxy, _):
         member.members_text = b"nonsense"
         asked = member.list_requests
@@ -108,7 +108,7 @@ async def test_available_again_after_the_failure_wait(tmp_path, lines):
         await until(lambda: text in lines)
 
 
-async def test_silent_members_are_asked_last(member, tmp_path):
+async def test_silent_members_are_tried_last(member, tmp_path):
     async with FakeMember() as stuck:
         stuck.on_probe = breaks()
         member.client_urls = [stuck.url, member.url]
@@ -208,7 +208,7 @@ async def test_tls_on_both_sides(tmp_path, lines):
         assert f"members are asked with the one in {cert}" in warning
 
 
-async def test_a_member_without_a_trusted_certificate_is_not_asked(member, tmp_path, lines):
+async def test_a_member_without_a_trusted_certificate_is_not_used(member, tmp_path, lines):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     trustme.CA().issue_cert("127.0.0.1").configure_cert(context)
     flags = ("--peer-trusted-ca-file", str(Authority(tmp_path).file))

@@ -38,7 +38,7 @@ def test_urls_of_all_members():
         (b'[{"id":1,"peerURLs":["http://a:1"],"clientURLs":["http://a:1/path"]}]', "path"),
     ],
 )
-def test_other_documents_are_refused(text, reason):
+def test_other_documents_are_rejected(text, reason):
     with pytest.raises(ValueError, match=reason):
         read_urls(text)
 

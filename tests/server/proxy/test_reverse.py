@@ -1,4 +1,4 @@
-"""Requests through a proxy: the answers to clients, and the view of the members."""
+"""Requests through a proxy: what clients receive, and what members receive."""
 
 import asyncio
 import json
@@ -63,7 +63,7 @@ async def test_a_request_typed_by_hand(member, client):
     assert str(member.seen[0]) == "GET /version"
 
 
-async def test_unknown_methods_arrive_as_one_that_members_refuse(member, client):
+async def test_unknown_methods_arrive_as_one_that_members_reject(member, client):
     assert (await client.request("BREW", "/v2/keys/a")).status == 200
     assert str(member.seen[0]) == "PATCH /v2/keys/a"
 
@@ -108,7 +108,7 @@ async def test_the_client_may_wait_for_permission_to_send(member, client):
     assert member.seen[0].headers.get("expect") is None
 
 
-async def test_the_answer_is_passed_on_with_sorted_headers(member, client):
+async def test_the_response_is_passed_on_with_sorted_headers(member, client):
     raw = (
         b"HTTP/1.1 201 Created\r\nX-Etcd-Index: 7\r\nDate: Sat, 21 Nov 2026 15:32:23 GMT\r\n"
         b"Content-Type: application/json\r\nKeep-Alive: 5\r\nContent-Length: 3\r\n"
@@ -134,7 +134,7 @@ async def test_the_answer_is_passed_on_with_sorted_headers(member, client):
         b"HTTP/1.1 200 OK\r\nDate: x\r\nContent-Length: 0\r\n\r\n",
     ],
 )
-async def test_an_empty_answer_gets_no_type(member, client, raw):
+async def test_an_empty_response_gets_no_type(member, client, raw):
     member.act = sends(raw)
     for _ in range(2):  # and the connections stay usable
         response = await client.request("PUT", "/v2/members/1")
@@ -143,7 +143,7 @@ async def test_an_empty_answer_gets_no_type(member, client, raw):
         assert response.body == b""
 
 
-async def test_an_answer_without_a_date_gets_one(member, client):
+async def test_a_response_without_a_date_gets_one(member, client):
     assert b"Date" not in OK
     assert "GMT" in ((await client.request("GET", "/v2/keys/a")).header("date") or "")
     member.act = sends(OK.replace(b"Content-Type", b"Date: x\r\nContent-Type"))
@@ -224,7 +224,7 @@ async def test_a_stream_that_breaks_off_does_not_end_in_order(member, client, li
     assert not any("prematurely" in line for line in lines)
 
 
-async def test_an_answer_of_known_length_that_breaks_off(member, client):
+async def test_a_response_of_known_length_that_breaks_off(member, client):
     size = 2 * SMALL_RESPONSE_BYTES
     member.act = breaks(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\nabc" % size)
     client.send("GET", "/v2/keys/a")
@@ -233,7 +233,7 @@ async def test_an_answer_of_known_length_that_breaks_off(member, client):
 
 
 @pytest.mark.parametrize("sized", [True, False])
-async def test_an_answer_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
+async def test_a_response_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
     piece, pieces = bytes(1 << 20), 64  # more than all buffers on the way can hold
     written = 0
 
@@ -267,7 +267,7 @@ async def test_an_answer_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
             assert received == pieces * len(piece)
 
 
-async def test_requests_that_are_sent_at_once_are_answered_in_order(member, client):
+async def test_requests_that_are_sent_at_once_are_served_in_order(member, client):
     member.act = sends(lambda seen: answer(200, seen.target))
     for number in range(20):
         client.send(("GET", "PUT")[number % 2], f"/v2/keys/{number}")
@@ -341,7 +341,7 @@ async def endpoints(client):
     return list(json.loads(response.body)["endpoints"])
 
 
-async def test_the_next_endpoint_is_asked(tmp_path, lines):
+async def test_the_next_endpoint_is_tried(tmp_path, lines):
     async with in_order(tmp_path) as (gone, member, client):
         gone.cut()
         for method in ("PUT", "GET"):  # nothing was sent: this is for writes, too
@@ -351,7 +351,7 @@ async def test_the_next_endpoint_is_asked(tmp_path, lines):
         assert await endpoints(client) == [member.url]
 
 
-async def test_a_write_goes_on_if_tls_does_not_come_about(tmp_path):
+async def test_a_write_is_retried_if_the_tls_handshake_fails(tmp_path):
     async with (
         FakeMember() as plain,
         FakeMember() as member,
@@ -399,7 +399,7 @@ async def test_a_read_on_a_connection_that_dies_gets_a_new_one(member, client):
     assert await endpoints(client) == [member.url]
 
 
-async def test_no_endpoint_answers(member, client):
+async def test_no_endpoint_responds(member, client):
     member.cut()
     response = await client.request("PUT", "/v2/keys/a", body=b"value=1")
     assert response.status == 502
@@ -478,7 +478,7 @@ async def test_a_watch_is_cut_when_its_member_falls_silent(tmp_path):
             await client.chunk()
 
 
-async def test_late_answers_are_waited_for(tmp_path):
+async def test_late_responses_are_waited_for(tmp_path):
     """A write without a leader, say: the member is there, and will say how it went."""
 
     async def script(_seen, writer):
@@ -513,7 +513,7 @@ async def test_a_body_beyond_the_bound(tmp_path, monkeypatch):
         assert proxy._port.buffered_bytes == 0
 
 
-async def test_a_request_that_comes_back_is_refused(tmp_path, lines):
+async def test_a_request_that_comes_back_is_rejected(tmp_path, lines):
     """Two proxies that take each other for members, a thing that wrong addresses bring about."""
     async with (
         FakeMember() as member,
@@ -530,7 +530,7 @@ async def test_a_request_that_comes_back_is_refused(tmp_path, lines):
         assert member.seen == []
 
 
-async def test_a_head_that_is_too_long_is_refused_without_a_trace(member, connect, lines):
+async def test_a_head_that_is_too_long_is_rejected_without_a_trace(member, connect, lines):
     client = await connect()
     client.send("GET", "/version", "X-A: " + "x" * MAX_HEAD_BYTES)
     assert (await client.head()).status == 431
@@ -568,7 +568,7 @@ async def test_own_metrics(member, client):
 @pytest.mark.parametrize(
     "target", ["/v2/keys/a", "/nowhere", "/metrics", "/v2/config/local/proxy", "*"]
 )
-async def test_options_is_answered_here(member, client, target):
+async def test_options_is_served_here(member, client, target):
     for _ in range(2):
         response = await client.request("OPTIONS", target)
         assert (response.status, response.body) == (200, b"")
@@ -607,7 +607,7 @@ async def test_unclean_paths_are_redirected(client, target, clean):
 @pytest.mark.parametrize(
     "raw", [b"GET /version HTTP/1.1\r\n\r\n", b"GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n"]
 )
-async def test_malformed_requests_are_refused(member, client, raw):
+async def test_malformed_requests_are_rejected(member, client, raw):
     client.writer.write(raw)
     assert (await client.head()).status == 400
     assert member.seen == []
@@ -668,7 +668,7 @@ async def test_the_members_web_page_may_only_read(member, client):
     assert (await client.request("GET", "/v2/keys/a", *page)).status == 200
 
 
-async def test_foreign_names_are_refused_to_browsers(client):
+async def test_foreign_names_are_rejected_to_browsers(client):
     name = "Host: rebound.example"
     response = await client.request("GET", "/v2/keys/a", name, "User-Agent: Mozilla/5.0")
     assert response.status == 403

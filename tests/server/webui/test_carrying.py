@@ -76,7 +76,7 @@ def test_a_digest_is_that_of_the_command_line(page, seed):
     assert page.evaluate(script, texts) == wanted, f"seed {seed}"
 
 
-def test_an_exported_folder_is_read_by_the_command_line(page, cluster, tmp_path):
+def test_an_exported_directory_is_read_by_the_command_line(page, cluster, tmp_path):
     client = cluster.client()
     fill(client)
     open_key(page, "app/")
@@ -179,7 +179,7 @@ def test_a_damaged_file_changes_nothing(page, cluster, tmp_path):
     assert client.get("/app/size").value == "7"
 
 
-def test_a_folder_gets_another_name(page, cluster):
+def test_a_directory_gets_another_name(page, cluster):
     client = cluster.client()
     fill(client)
     before = all_of(client, "/app")
@@ -192,7 +192,7 @@ def test_a_folder_gets_another_name(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_renamed_folder_loses_nothing_that_was_not_carried(page, cluster):
+def test_a_renamed_directory_loses_nothing_that_was_not_carried(page, cluster):
     client = cluster.client()
     client.set("/a/b", "1")
     client.set("/a/c", "2")

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
 
 
-def test_a_new_key_that_is_refused_can_be_mended(page, cluster):
+def test_a_new_key_that_is_rejected_can_be_corrected(page, cluster):
     client = cluster.client()
     client.set("/taken", "1")
     click(page, "New key")
@@ -35,7 +35,7 @@ def test_a_new_key_that_is_refused_can_be_mended(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_name_with_a_slash_at_its_end_makes_an_empty_folder(page, cluster):
+def test_a_name_with_a_slash_at_its_end_makes_an_empty_directory(page, cluster):
     click(page, "New key")
     page.get_by_label("Name in /").fill("a//b/")
     page.get_by_label("Seconds to live").fill("100")
@@ -70,7 +70,7 @@ def test_a_lifetime_is_changed_and_taken_away(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_path_that_is_refused_can_be_mended(page, cluster):
+def test_a_path_that_is_rejected_can_be_corrected(page, cluster):
     client = cluster.client()
     client.set("/a/b", "1")
     client.set("/value", "2")
@@ -121,7 +121,7 @@ def test_who_may_not_do_it_logs_in_and_loses_nothing(page, cluster):
     expect(page.locator("#value")).to_have_text("3")
 
 
-def test_an_edit_that_is_refused_stays_with_the_reason(page, cluster):
+def test_an_edit_that_is_rejected_stays_with_the_reason(page, cluster):
     cluster.client().set("/a", "1")
     open_key(page, "a")
     click(page, "Edit")

@@ -26,7 +26,7 @@ HOSTILE = "<img src=x onerror=document.title='owned'>"
 
 
 @three_members
-def test_folders_are_opened_and_a_value_is_shown(page, cluster):
+def test_directories_are_opened_and_a_value_is_shown(page, cluster):
     cluster.client().set("/config/app/limits", '{"a":12345678901234567890,"b":[]}')
     expect(page.locator("#cluster")).to_contain_text("3 members, m1 leads")
     expect(page.locator("#cluster")).to_contain_text(re.compile(r"elected .*\d\d:\d\d"))
@@ -99,7 +99,7 @@ def test_a_search_is_used_without_a_mouse(page, cluster):
 
 
 @pytest.mark.slow
-def test_a_long_folder_says_how_long_it_is(page, cluster):
+def test_a_long_directory_says_how_long_it_is(page, cluster):
     client = cluster.client()
     for number in range(100):
         client.set(f"/many/{number:03}", "")
@@ -226,7 +226,7 @@ def test_a_key_is_made_with_a_time_to_live_that_runs_out(page, cluster):
     expect(page.locator("#changes li").first).to_contain_text("expired/lease")
 
 
-def test_a_folder_is_deleted_with_all_that_is_in_it(page, cluster):
+def test_a_directory_is_deleted_with_all_that_is_in_it(page, cluster):
     client = cluster.client()
     client.set("/a/b/c", "1")
     client.set("/a/_hidden", "1")
@@ -267,7 +267,7 @@ def test_names_and_values_stay_text(page, cluster):
 
 
 @pytest.mark.slow
-def test_text_with_line_ends_of_its_own_is_kept_or_refused(page, cluster):
+def test_text_with_line_ends_of_its_own_is_kept_or_rejected(page, cluster):
     client = cluster.client()
     client.set("/dos", "a\r\nb\r\n")
     client.set("/mixed", "a\r\nb\nc\r")
@@ -323,7 +323,7 @@ def test_a_password_is_asked_for(page, cluster):
 
 
 @pytest.mark.slow
-def test_who_may_read_one_folder_only_sees_that(page, cluster):
+def test_who_may_read_one_directory_only_sees_that(page, cluster):
     client = cluster.client()
     client.set("/app/colour", "blue")
     client.set("/secret", "1")
@@ -419,7 +419,7 @@ def test_what_is_copied_for_a_shell_reads_a_key_and_runs_nothing_else(page, clus
     assert page.evaluate("copied").endswith("/v2/keys/odd/a%03%0Aecho%20ran%0A")
 
 
-def test_a_page_that_may_only_read_is_refused_changes(context):
+def test_a_page_that_may_only_read_is_rejected_changes(context):
     with Cluster(1, ui="read") as cluster:
         cluster.client().set("/a", "1")
         page = context.new_page()

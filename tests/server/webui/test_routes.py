@@ -94,11 +94,11 @@ def test_a_password_is_checked_whatever_the_user_may_do() -> None:
         (b"/ui/names/?text=" + b"a" * (MAX_TEXT_BYTES + 1), 400, 210),
     ],
 )
-def test_what_has_no_names_is_refused(target: bytes, status: int, code: int) -> None:
+def test_what_has_no_names_is_rejected(target: bytes, status: int, code: int) -> None:
     read = wire("read")
     read.client().round_trip(put(b"/v2/keys/a", b"value=1"))
-    refused = read.request(b"GET", target)
-    assert (refused.status, json.loads(refused.body)["errorCode"]) == (status, code)
+    rejected = read.request(b"GET", target)
+    assert (rejected.status, json.loads(rejected.body)["errorCode"]) == (status, code)
 
 
 @pytest.mark.parametrize(

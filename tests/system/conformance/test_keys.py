@@ -85,16 +85,16 @@ def replay_on_clusters(
         pytest.fail(complaints, pytrace=False)
 
 
-def test_one_member_answers_as_recorded(tmp_path: Path) -> None:
+def test_one_member_responds_as_recorded(tmp_path: Path) -> None:
     replay_on_clusters(8, 1, lambda cluster: cluster.members[0], tmp_path)
 
 
 @pytest.mark.slow
-def test_follower_of_three_answers_as_recorded(tmp_path: Path) -> None:
+def test_follower_of_three_responds_as_recorded(tmp_path: Path) -> None:
     replay_on_clusters(4, 3, lambda cluster: cluster.followers()[0], tmp_path)
 
 
-def test_new_member_answers_as_recorded(tmp_path: Path) -> None:
+def test_new_member_responds_as_recorded(tmp_path: Path) -> None:
     complaints = run_fresh_replay(cases(fresh=True), tmp_path)
     if complaints:
         pytest.fail(complaints, pytrace=False)

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 @pytest.mark.parametrize(("kind", "but"), [("on", ()), ("observe", COUNT_READS)])
-def test_it_answers_as_recorded(kind: str, but: tuple[str, ...], tmp_path: Path) -> None:
+def test_it_responds_as_recorded(kind: str, but: tuple[str, ...], tmp_path: Path) -> None:
     proxies: list[Proxy] = []
 
     def in_front(cluster: Cluster) -> Proxy:
