@@ -96,12 +96,12 @@ def read_machine(text: str) -> Machine:
     """Decode a machine, without the metadata changes made at run time."""
     fields = _object(text)
     return Machine(
-        _text(fields, "ID"),
-        _text(fields, "PublicIP"),
+        text_field(fields, "ID"),
+        text_field(fields, "PublicIP"),
         {key: value for key, value in _fields(fields, "Metadata") if isinstance(value, str)},
         {key: value for key, value in _fields(fields, "Capabilities") if isinstance(value, bool)},
-        _text(fields, "Version"),
-        _text(fields, "API"),
+        text_field(fields, "Version"),
+        text_field(fields, "API"),
     )
 
 
@@ -126,7 +126,7 @@ def write_content(file: UnitFile) -> str:
 
 def read_content(text: str) -> UnitFile:
     """The content of a unit. Raises UnitFileError, too."""
-    return parse(_text(_object(text), "Raw"))
+    return parse(text_field(_object(text), "Raw"))
 
 
 def write_state(state: UnitState) -> str:
@@ -152,11 +152,11 @@ def read_state(unit: str, text: str) -> UnitState:
     """Raises InvalidRecord for a state that names no machine."""
     fields = _object(text)
     machine = fields.get("machineState")
-    machine_id = _text(machine, "ID") if isinstance(machine, dict) else ""
+    machine_id = text_field(machine, "ID") if isinstance(machine, dict) else ""
     if not machine_id:
         raise InvalidRecord("it names no machine")
     names = ("loadState", "activeState", "subState", "unitHash")
-    load, active, sub, file_hash = (_text(fields, name) for name in names)
+    load, active, sub, file_hash = (text_field(fields, name) for name in names)
     return UnitState(unit, machine_id, load, active, sub, file_hash)
 
 
@@ -171,7 +171,7 @@ def read_lease(text: str) -> tuple[str, int]:
     except InvalidRecord:
         return text, 0
     version = fields.get("Version")
-    return _text(fields, "MachineID"), version if isinstance(version, int) else 0
+    return text_field(fields, "MachineID"), version if isinstance(version, int) else 0
 
 
 def _object(text: str) -> dict[str, Any]:
@@ -184,7 +184,8 @@ def _object(text: str) -> dict[str, Any]:
     return value
 
 
-def _text(fields: Mapping[str, Any], name: str) -> str:
+def text_field(fields: Mapping[str, Any], name: str) -> str:
+    """Return a string field; "" if it is missing or has another type."""
     value = fields.get(name)
     return value if isinstance(value, str) else ""
 

@@ -90,8 +90,8 @@ def start_units() -> None:
     else:
         programs.run(*read)
     if os.path.isdir(systemctl.WANTED):
-        words = ("systemctl", "start", *sorted(os.listdir(systemctl.WANTED)))
-        subprocess.run(words, stdout=sys.stderr, check=False)  # failures are noticed later
+        argv = ("systemctl", "start", *sorted(os.listdir(systemctl.WANTED)))
+        subprocess.run(argv, stdout=sys.stderr, check=False)  # failures are noticed later
 
 
 def wait_for_units() -> list[str]:
@@ -137,14 +137,14 @@ async def _last_lines(name: str) -> str:
 
 
 def main() -> None:
-    given = json.load(sys.stdin)
-    host = Host(*given["host"])
-    is_new = not os.listdir(given["disk"])
+    config = json.load(sys.stdin)
+    host = Host(*config["host"])
+    is_new = not os.listdir(config["disk"])
     try:
         if ROOT:
             programs.install(ROOT, environment_of(host))
         else:
-            disk.enter(given["disk"])
+            disk.enter(config["disk"])
         if is_new:  # later changes of these files count from the next boot on
             write_first_files(host)
         if not ROOT:

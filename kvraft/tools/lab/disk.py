@@ -14,6 +14,7 @@ from typing import Final
 from urllib.parse import quote
 
 import kvraft
+from kvraft.layers.fleet.process.mount_namespace import mount_points
 from kvraft.tools.lab import programs
 
 _DEVICES: Final = "null zero full random urandom tty net/tun".split()
@@ -33,7 +34,7 @@ def enter(host_dir: str) -> None:
         for source in ("/", *_program_mounts()):
             _cover(source, host_dir)
     else:
-        _cover_each("/", host_dir, _mounts())
+        _cover_each("/", host_dir, list(mount_points()))
     os.makedirs(f"{host_dir}/units", exist_ok=True)  # the real machine's are not this host's
     os.makedirs(root + _UNITS, exist_ok=True)
     programs.run("mount", "--bind", f"{host_dir}/units", root + _UNITS)
@@ -98,13 +99,6 @@ def _cover_each(directory: str, host_dir: str, mounts: list[str]) -> None:
                 _cover_each(entry.path, host_dir, mounts)
             else:
                 _cover(entry.path, host_dir, ",userxattr")
-
-
-def _mounts() -> list[str]:
-    with open("/proc/self/mountinfo", "rb") as file:
-        return [
-            os.fsdecode(line.split()[4].decode("unicode_escape").encode("latin-1")) for line in file
-        ]
 
 
 def _make_writable(upper: str, source: str) -> None:

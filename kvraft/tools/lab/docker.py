@@ -148,7 +148,7 @@ def _bridge() -> tuple[Bridge, IPv4Network]:
     return Bridge(_NAME, str(own.ip), own.network.prefixlen, mtu), own.network
 
 
-def run(words: Sequence[str]) -> int:
+def run(argv: Sequence[str]) -> int:
     """`docker run`: returns when the container has ended, or with `-d` at once."""
     parser = argparse.ArgumentParser(prog="docker run", add_help=False, allow_abbrev=False)
     parser.add_argument("--name", default="")
@@ -161,28 +161,28 @@ def run(words: Sequence[str]) -> int:
         parser.add_argument(flag, dest="ignored", action="append")
     parser.add_argument("image")
     parser.add_argument("command", nargs=argparse.REMAINDER)
-    given = parser.parse_args(words)
+    args = parser.parse_args(argv)
     own_id = secrets.token_hex(32)
-    ports = tuple(_published(text) for text in given.publish)
+    ports = tuple(_published(text) for text in args.publish)
     container = connect_container(
         Container(
-            given.name or f"container_{own_id[:6]}",
+            args.name or f"container_{own_id[:6]}",
             own_id,
-            given.image,
-            given.command,
+            args.image,
+            args.command,
             time.time(),
             ports=ports,
             pid=os.getpid(),
         )
     )
-    if given.detach:
+    if args.detach:
         print(own_id, flush=True)
         if os.fork():
             return 0
         os.setsid()
-    environ = dict(each.partition("=")[::2] for each in given.env)
+    environ = dict(each.partition("=")[::2] for each in args.env)
     code = asyncio.run(_supervise(container, environ))
-    if given.rm:
+    if args.rm:
         remove_container(container)
     return code
 
@@ -218,9 +218,9 @@ async def _supervise(container: Container, environ: dict[str, str]) -> int:
     return code
 
 
-def pull(words: Sequence[str]) -> int:
+def pull(argv: Sequence[str]) -> int:
     """Do nothing: containers need no image."""
-    image = words[-1]
+    image = argv[-1]
     if ":" not in image:
         print(f"Using default tag: {_TAG}")
         image = f"{image}:{_TAG}"
@@ -228,10 +228,10 @@ def pull(words: Sequence[str]) -> int:
     return 0
 
 
-def ps(words: Sequence[str]) -> int:
+def ps(argv: Sequence[str]) -> int:
     rows = [_COLUMNS]
     for each in list_containers():
-        if each.is_running() or "-a" in words:
+        if each.is_running() or "-a" in argv:
             ports = ", ".join(f"0.0.0.0:{outside}->{own}/tcp" for outside, own in each.ports)
             state = "Up" if each.is_running() else f"Exited ({each.exit_code or 0})"
             rows.append((each.id[:12], each.image, _quoted(each.command), state, ports, each.name))
@@ -244,10 +244,10 @@ def _quoted(command: Sequence[str]) -> str:
     return f'"{text[:19]}…"' if len(text) > 20 else f'"{text}"'
 
 
-def _named(words: Sequence[str], verb: str) -> list[Container]:
+def _named(argv: Sequence[str], verb: str) -> list[Container]:
     """The containers that are named. Raises CallerError."""
     found = []
-    for word in words:
+    for word in argv:
         container = find_container(word)
         if container is None:
             raise CallerError(f"{verb}: No such container: {word}")
@@ -255,17 +255,17 @@ def _named(words: Sequence[str], verb: str) -> list[Container]:
     return found
 
 
-def kill(words: Sequence[str]) -> int:
-    for container in _named(words, "Cannot kill container"):
+def kill(argv: Sequence[str]) -> int:
+    for container in _named(argv, "Cannot kill container"):
         _end(container, signal.SIGKILL)
         print(container.name)
     return 0
 
 
-def stop(words: Sequence[str]) -> int:
-    if words[:1] == ["-t"]:
-        words = words[2:]
-    for container in _named(words, "Cannot stop container"):
+def stop(argv: Sequence[str]) -> int:
+    if argv[:1] == ["-t"]:
+        argv = argv[2:]
+    for container in _named(argv, "Cannot stop container"):
         _end(container, signal.SIGTERM)
         print(container.name)
     return 0
@@ -279,11 +279,11 @@ def _end(container: Container, number: int) -> None:
         time.sleep(0.05)
 
 
-def rm(words: Sequence[str]) -> int:
+def rm(argv: Sequence[str]) -> int:
     """Remove containers that have ended, with `-f` also running ones."""
-    for container in _named([word for word in words if word != "-f"], "Cannot remove container"):
+    for container in _named([word for word in argv if word != "-f"], "Cannot remove container"):
         if container.is_running():
-            if "-f" not in words:
+            if "-f" not in argv:
                 raise CallerError(f"Cannot remove {container.name}: it runs; stop it before")
             _end(container, signal.SIGKILL)
         remove_container(container)
@@ -291,16 +291,16 @@ def rm(words: Sequence[str]) -> int:
     return 0
 
 
-def inspect(words: Sequence[str]) -> int:
+def inspect(argv: Sequence[str]) -> int:
     """Print containers as JSON, or the fields in `--format`."""
     parser = argparse.ArgumentParser(prog="docker inspect", add_help=False)
     parser.add_argument("-f", "--format", default="")
     parser.add_argument("names", nargs="+")
-    given = parser.parse_args(words)
-    found = [_about(container) for container in _named(given.names, "Error")]
-    if given.format:
+    args = parser.parse_args(argv)
+    found = [_about(container) for container in _named(args.names, "Error")]
+    if args.format:
         for about in found:
-            print(_FIELD.sub(partial(_value, about), given.format))
+            print(_FIELD.sub(partial(_value, about), args.format))
     else:
         print(json.dumps(found, indent=4))
     return 0
@@ -326,8 +326,8 @@ def _value(about: Any, field: re.Match[str]) -> str:
     return str(about).lower() if isinstance(about, bool) else str(about)
 
 
-def execute(words: Sequence[str]) -> int:
-    _, (name, *command) = getopt.getopt(words, "dite:u:w:")
+def execute(argv: Sequence[str]) -> int:
+    _, (name, *command) = getopt.getopt(argv, "dite:u:w:")
     (container,) = _named([name], "Error")
     if not container.is_running():
         raise CallerError(f"Container {container.name} is not running")
@@ -340,12 +340,12 @@ _COMMANDS: Final = {each.__name__: each for each in (run, pull, ps, kill, stop, 
 
 
 def main() -> None:
-    verb, words = sys.argv[1:2], sys.argv[2:]
+    verb, argv = sys.argv[1:2], sys.argv[2:]
     command = _COMMANDS.get(verb[0]) if verb else None
     if command is None:
         sys.exit(f"docker: this one knows {', '.join(sorted(_COMMANDS))}")
     try:
-        sys.exit(command(words))
+        sys.exit(command(argv))
     except CallerError as error:
         print(f"Error response from daemon: {error}", file=sys.stderr)
         sys.exit(1)

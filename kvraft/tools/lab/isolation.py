@@ -63,16 +63,16 @@ class Bridge(NamedTuple):
 
 
 def inside(namespace: str) -> list[str]:
-    """The words that run a command in a namespace."""
+    """The argv prefix that runs a command in a namespace."""
     return ["nsenter", f"--net=/run/netns/{namespace}"]
 
 
 def ip(*lines: str, namespace: str = "") -> None:
     """Run commands of `ip`. Raises IpCommandError."""
     # not `ip -n`: it mounts a /sys of its own, for which hosts of ordinary users lack the right
-    words = [*(inside(namespace) if namespace else ()), "ip", "-batch", "-"]
+    argv = [*(inside(namespace) if namespace else ()), "ip", "-batch", "-"]
     text = "".join(f"{line}\n" for line in lines)
-    done = subprocess.run(words, input=text, capture_output=True, text=True, check=False)
+    done = subprocess.run(argv, input=text, capture_output=True, text=True, check=False)
     if done.returncode:
         raise IpCommandError(f"ip: {done.stderr.strip()}")
 
@@ -90,7 +90,7 @@ class Isolation(ABC):
 
     @abstractmethod
     def connect(self, host: Host) -> list[str]:
-        """Make a host's network; returns the words that start its first process there."""
+        """Make a host's network; returns the argv prefix that starts its first process there."""
 
     @abstractmethod
     def clear(self, host: Host) -> None:
@@ -150,13 +150,13 @@ class Loopback(Isolation):
 
 
 def supervisor_command() -> list[str]:
-    """The words that start the supervisor in new namespaces; [] where those are not allowed."""
-    words = [*_SUPERVISOR, *(_AS_ROOT if os.geteuid() else ())]
+    """The argv prefix that starts the supervisor in new namespaces; [] if those are not allowed."""
+    argv = [*_SUPERVISOR, *(_AS_ROOT if os.geteuid() else ())]
     try:
-        tried = subprocess.run((*words, "ip", "link"), capture_output=True, check=False)
+        tried = subprocess.run((*argv, "ip", "link"), capture_output=True, check=False)
     except OSError:
         return []
-    return [] if tried.returncode else words
+    return [] if tried.returncode else argv
 
 
 def free_network() -> str:

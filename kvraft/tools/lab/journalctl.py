@@ -46,16 +46,16 @@ def _known() -> list[str]:
     return [path.name for directory in (UNITS, FLEET_UNITS) for path in Path(directory).glob("*")]
 
 
-def _show(given: argparse.Namespace) -> None:
-    count = given.lines or (10 if given.follow else _ALL)
-    journals = Journals(map(names.complete, given.unit) if given.unit else _known(), given.output)
+def _show(args: argparse.Namespace) -> None:
+    count = args.lines or (10 if args.follow else _ALL)
+    journals = Journals(map(names.complete, args.unit) if args.unit else _known(), args.output)
     lines = journals.lines(lambda reader: reader.last(count))[-count:]
-    if not lines and not given.follow and given.output.startswith("short"):
+    if not lines and not args.follow and args.output.startswith("short"):
         lines = [NO_ENTRIES]
     while True:
         for line in lines:
             print(line, flush=True)
-        if not given.follow:
+        if not args.follow:
             return
         time.sleep(FOLLOW_S)
         lines = journals.lines(JournalReader.new)
@@ -69,11 +69,11 @@ def main() -> None:
     parser.add_argument("-o", "--output", default="short")
     parser.add_argument("--no-pager", action="store_true")
     parser.add_argument(*_IGNORED, dest="ignored", action="store_true", help="changes nothing here")
-    given = parser.parse_args()
+    args = parser.parse_args()
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
     try:
         with suppress(KeyboardInterrupt):
-            _show(given)
+            _show(args)
     except BackendError as error:
         parser.error(str(error))
 

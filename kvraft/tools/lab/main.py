@@ -45,7 +45,7 @@ _INHERITED: Final = ("PATH", "HOME", "LANG", "TMPDIR")  # not the settings of se
 _INTERRUPTED: Final = 128 + signal.SIGINT
 
 
-def parse(words: Sequence[str]) -> argparse.Namespace:
+def parse(argv: Sequence[str]) -> argparse.Namespace:
     """Parse the arguments; exits as argparse does: 0 after help, 2 for bad usage."""
     parser = argparse.ArgumentParser(
         prog="kvraft lab",
@@ -74,32 +74,32 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         commands.add_parser(command, parents=[named], help=about).add_argument("host")
     enter = commands.add_parser("enter", parents=[named], help="a shell on a host, or a command")
     enter.add_argument("host")
-    enter.add_argument("words", nargs=argparse.REMAINDER, metavar="COMMAND ...")
+    enter.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND ...")
     # `kvraft lab --workers 1` starts one, too, and so does `kvraft lab cloud-config.yml`.
-    first = words[0] if words else ""
+    first = argv[0] if argv else ""
     means_up = first not in commands.choices and (first[:1] in ("", "-") or os.path.exists(first))
     is_up = means_up and first not in ("-h", "--help")
-    given = parser.parse_args(["up", *words] if is_up else words)
-    if given.command == "up":
-        if given.central < 1 or given.workers < 0 or given.central + given.workers > MAX_HOSTS:
+    args = parser.parse_args(["up", *argv] if is_up else argv)
+    if args.command == "up":
+        if args.central < 1 or args.workers < 0 or args.central + args.workers > MAX_HOSTS:
             parser.error(f"--central is 1 at least, and there are {MAX_HOSTS} hosts at most")
-    return given
+    return args
 
 
-def main(words: Sequence[str]) -> NoReturn:
-    given = parse(words)
+def main(argv: Sequence[str]) -> NoReturn:
+    args = parse(argv)
     try:
-        if given.command == "up":
-            up(given)
-        elif given.command == "enter":
-            enter(given)
-        elif given.command == "logs":
-            show_log(given.name)
-        elif given.command == control.DOWN:
-            control.end(given.name)
+        if args.command == "up":
+            up(args)
+        elif args.command == "enter":
+            enter(args)
+        elif args.command == "logs":
+            show_log(args.name)
+        elif args.command == control.DOWN:
+            control.end(args.name)
         else:
-            response = control.request(given.name, given.command, getattr(given, "host", ""))
-            if given.command == "status":
+            response = control.request(args.name, args.command, getattr(args, "host", ""))
+            if args.command == "status":
                 show(response["hosts"])
             _print_warnings(response.get("broken", ()))
     except CallerError as error:
@@ -109,28 +109,28 @@ def main(words: Sequence[str]) -> NoReturn:
     sys.exit(0)
 
 
-def up(given: argparse.Namespace) -> None:
+def up(args: argparse.Namespace) -> None:
     """Start a lab. Raises CallerError, after removing everything."""
     for library in ("yaml", "pyroute2"):  # else each host would fail by itself
         need(library, "a lab")
-    documents = [_read(path) for path in (given.document, given.for_workers)]
+    documents = [_read(path) for path in (args.document, args.for_workers)]
     namespaces = isolation.supervisor_command()
     network = isolation.Namespaces.network if namespaces else isolation.free_network()
-    hosts = plan.hosts(network, given.central, given.workers, *documents)
+    hosts = plan.hosts(network, args.central, args.workers, *documents)
     try:
-        listening = control.listener(given.name)
+        listening = control.listener(args.name)
     except OSError:
         with suppress(control.NoLab):  # the other lab is still starting
-            control.request(given.name, "status")  # raises for another user's
+            control.request(args.name, "status")  # raises for another user's
         raise CallerError(
-            f"there is a lab of the name {given.name}: end it with `kvraft lab down`, or give this "
+            f"there is a lab of the name {args.name}: end it with `kvraft lab down`, or give this "
             "one another --name"
         ) from None
     kernel = (
         user_gate.open_netlink()
     )  # the supervisor may be in another network and see other users
     ports = [socket.create_server(("127.0.0.1", 0)) for _ in hosts]
-    directory = "" if namespaces else _new_directory(given.name)
+    directory = "" if namespaces else _new_directory(args.name)
     request = {
         "folder": directory,
         "network": network,
@@ -216,12 +216,12 @@ def _read(path: str | None) -> str:
 def show_log(name: str) -> NoReturn:
     """Print the log of the hosts' boots. Raises CallerError."""
     response = control.request(name, "status")
-    words = [*_to_supervisor(response), "cat", response["log"]]
-    os.execvp(words[0], words)
+    argv = [*_to_supervisor(response), "cat", response["log"]]
+    os.execvp(argv[0], argv)
 
 
 def _to_supervisor(response: Mapping[str, Any]) -> list[str]:
-    """The words that run a command in the namespaces of the supervisor."""
+    """The argv prefix that runs a command in the namespaces of the supervisor."""
     if response["shared"]:
         return []
     user = ("--user", "--preserve-credentials") if os.geteuid() else ()
@@ -236,16 +236,16 @@ def _to_supervisor(response: Mapping[str, Any]) -> list[str]:
     ]
 
 
-def enter(given: argparse.Namespace) -> NoReturn:
+def enter(args: argparse.Namespace) -> NoReturn:
     """Become a process of a host. Raises CallerError."""
-    response = control.request(given.name, "enter", given.host)
+    response = control.request(args.name, "enter", args.host)
     if not response["init"]:
-        raise CallerError(f"{given.host} is off")
+        raise CallerError(f"{args.host} is off")
     root = response["root"]
-    about = programs.environment(given.host, root, os.environ.get("TERM", "dumb"))
+    about = programs.environment(args.host, root, os.environ.get("TERM", "dumb"))
     nsenter = programs.nsenter_command(response["init"], root)
-    words = [*_to_supervisor(response), *nsenter, *(given.words or programs.SHELL)]
-    os.execvpe(words[0], words, about)
+    argv = [*_to_supervisor(response), *nsenter, *(args.argv or programs.SHELL)]
+    os.execvpe(argv[0], argv, about)
 
 
 def show(hosts: Sequence[Sequence[str]]) -> None:

@@ -65,13 +65,13 @@ class ProgramFailed(CallerError):
     """A program has failed; the text has its name and its output."""
 
 
-def run(*words: str) -> str:
+def run(*argv: str) -> str:
     """Run a program; returns its output. Raises ProgramFailed."""
-    done = subprocess.run(words, capture_output=True, text=True, errors="replace", check=False)
+    done = subprocess.run(argv, capture_output=True, text=True, errors="replace", check=False)
     sys.stderr.write(done.stdout + done.stderr)
     if done.returncode:
         output = (done.stderr or done.stdout).strip()
-        raise ProgramFailed(f"{words[0]}: {output or f'status {done.returncode}'}")
+        raise ProgramFailed(f"{argv[0]}: {output or f'status {done.returncode}'}")
     return done.stdout
 
 
@@ -85,7 +85,7 @@ def write(path: str, text: str) -> None:
 
 
 def python(module: str) -> list[str]:
-    """The words that run a module of this kvraft, from any directory."""
+    """The argv prefix that runs a module of this kvraft, from any directory."""
     directory = os.path.dirname(os.path.dirname(os.path.abspath(kvraft.__file__)))
     return ["env", f"PYTHONPATH={directory}", sys.executable, "-P", "-m", module]
 
@@ -101,7 +101,7 @@ def install(root: str, environ: Mapping[str, str]) -> None:
 
 
 def nsenter_command(init: int, root: str) -> list[str]:
-    """The words that run a command in the namespaces of a host's first process.
+    """The argv prefix that runs a command in the namespaces of a host's first process.
 
     `root` is that of a host without a disk of its own, which has no namespaces either.
     """

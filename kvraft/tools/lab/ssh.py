@@ -24,9 +24,9 @@ _FAILED: Final = 255
 _STREAMS: Final = (0, 1, 2)
 
 
-def parse(words: Sequence[str]) -> tuple[str, Sequence[str]]:
+def parse(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
     """The host and the command; the options of ssh(1) are ignored."""
-    _, named = getopt.getopt(words, _OPTIONS)
+    _, named = getopt.getopt(argv, _OPTIONS)
     if not named:
         raise getopt.GetoptError("usage: ssh [user@]host [command]")
     _, command = getopt.getopt(named[1:], _OPTIONS)

@@ -102,14 +102,14 @@ class SshServer:
         if found is None:
             return None
         if command:
-            words = ["sh", "-c", f"cd; {command}"]
+            argv = ["sh", "-c", f"cd; {command}"]
         elif os.isatty(in_):
-            words = [sys.executable, "-c", _TERMINAL]
+            argv = [sys.executable, "-c", _TERMINAL]
         else:
-            words = list(programs.SHELL)
+            argv = list(programs.SHELL)
         return await asyncio.create_subprocess_exec(
             *programs.nsenter_command(found.init, found.root),
-            *words,
+            *argv,
             stdin=in_,
             stdout=out,
             stderr=errors,
@@ -291,30 +291,30 @@ class ProgressPrinter:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-async def run(given: dict[str, Any], isolation: Isolation) -> None:
+async def run(config: dict[str, Any], isolation: Isolation) -> None:
     progress = ProgressPrinter()
     isolation.prepare()
     _log_to(_log_path(isolation))
     discovery = f"{isolation.network}.1:{DISCOVERY_PORT}"
-    words = ("--embedded", f"{isolation.directory}/discovery", "--addr", discovery)
+    argv = ("--embedded", f"{isolation.directory}/discovery", "--addr", discovery)
     await asyncio.create_subprocess_exec(
         *programs.python("kvraft.server.discovery"),
-        *(*words, "--host", f"http://{discovery}"),
+        *(*argv, "--host", f"http://{discovery}"),
         stdout=subprocess.DEVNULL,
     )
-    hosts = [Host(*each) for each in given["hosts"]]
+    hosts = [Host(*each) for each in config["hosts"]]
     size = sum(host.is_central for host in hosts)
     token = await asyncio.to_thread(_get, f"http://{discovery}/new?size={size}")
     outside = ExternalAccess(
-        UserGate(given["user"], socket.socket(fileno=given["kernel"])),
+        UserGate(config["user"], socket.socket(fileno=config["kernel"])),
         {
             f"http://{host.address}:{port}".encode(): url.encode()
-            for host, (_, url) in zip(hosts, given["ports"], strict=True)
+            for host, (_, url) in zip(hosts, config["ports"], strict=True)
             for port in CLIENT_PORTS
         },
     )
     machines = []
-    for host, (descriptor, url) in zip(hosts, given["ports"], strict=True):
+    for host, (descriptor, url) in zip(hosts, config["ports"], strict=True):
         document = with_token(host.document, token.strip())
         if isolation.is_shared:  # all hosts share the ports of one machine
             document = document.replace("0.0.0.0", host.address)
@@ -326,7 +326,7 @@ async def run(given: dict[str, Any], isolation: Isolation) -> None:
     progress.report(problem=problem, hosts=supervisor.host_rows(), broken=supervisor.warnings())
     await progress.close()
     if not problem:
-        listening = socket.socket(fileno=given["control"])
+        listening = socket.socket(fileno=config["control"])
         async with await asyncio.start_unix_server(supervisor.serve, sock=listening):
             await supervisor.ended.wait()
     ssh.cancel()
@@ -358,10 +358,10 @@ def _get(url: str) -> str:
 
 
 def main() -> None:
-    given = json.load(sys.stdin)
-    directory = given["folder"]
+    config = json.load(sys.stdin)
+    directory = config["folder"]
     if not directory:
-        asyncio.run(run(given, Namespaces()))
+        asyncio.run(run(config, Namespaces()))
         os._exit(0)  # the kernel ends the rest
     os.environ[ROOT_VARIABLE] = f"{directory}/"  # marks all processes of the lab
     os.environ[ONLY_USER] = str(os.getuid())  # other users of the machine share its network
@@ -370,7 +370,7 @@ def main() -> None:
         os.waitpid(child, 0)
     else:
         threading.Thread(target=_watch, args=(guard, directory), daemon=True).start()
-        asyncio.run(run(given, Loopback(directory, given["network"])))
+        asyncio.run(run(config, Loopback(directory, config["network"])))
     remove(directory)
     os._exit(0)
 

@@ -222,23 +222,23 @@ async def list_units() -> None:
     print_table(rows, 1)
 
 
-async def run(words: list[str]) -> int:
+async def run(argv: list[str]) -> int:
     """Execute a command line without its options; return the exit status."""
     manager = Manager(open_backend(), UNITS)
-    if words == ["daemon-reload"]:
+    if argv == ["daemon-reload"]:
         await manager.reload()
         return 0
-    if words in ([], ["list-units"]):
+    if argv in ([], ["list-units"]):
         await list_units()
         return 0
-    if len(words) < 2 or words[0] not in manager.commands:
+    if len(argv) < 2 or argv[0] not in manager.commands:
         raise SystemctlError(_USAGE)
     codes = []
-    for name in map(names.complete, words[1:]):
+    for name in map(names.complete, argv[1:]):
         directory = directory_of(name)
         manager = Manager(open_backend(directory), directory)
         try:
-            codes.append(await manager.commands[words[0]](name))
+            codes.append(await manager.commands[argv[0]](name))
         except SystemctlError as error:
             print(error, file=sys.stderr)
             codes.append(error.code)

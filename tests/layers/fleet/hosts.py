@@ -20,7 +20,7 @@ from kvraft.lib.cli.url import parse_url
 
 AGENT_TTL_S = 60  # no machine of a busy host is taken for lost; see `Machines.expire_key`
 WAIT_S = 60.0  # three interpreters that start together on one may need half of it
-ANSWER_S = 20.0
+RESPONSE_TIMEOUT_S = 20.0
 
 
 class Machine(Daemon):
@@ -99,8 +99,8 @@ class Machines:
     def driver(self):
         """A driver as fleetctl has it, for the first machine."""
         url = self.all[0].url
-        transport = Transport(ssl.create_default_context, ANSWER_S)
-        return ApiDriver(transport, parse_url(url), url, ANSWER_S)
+        transport = Transport(ssl.create_default_context, RESPONSE_TIMEOUT_S)
+        return ApiDriver(transport, parse_url(url), url, RESPONSE_TIMEOUT_S)
 
     def expire_key(self, machine):
         """Let a machine that was killed be missed in a second rather than after its TTL."""

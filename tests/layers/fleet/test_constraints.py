@@ -103,7 +103,7 @@ from tests.layers.fleet.fleets import read_fleet
         ),
     ],
 )
-def test_objections(fleet, reasons):
+def test_rejection_reasons(fleet, reasons):
     found = read_fleet(fleet)
     assert rejection_reasons(found, found.units["x.service"]) == reasons
 

@@ -136,8 +136,8 @@ async def test_a_bad_unit_does_not_affect_others(world, one, caplog):
     one.backend.refused.clear()
     await until(lambda: len(one.backend.running) == 3)
     assert one.backend.calls.count("start good.service") == 1
-    told = [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
-    assert sorted(told) == [
+    messages = [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
+    assert sorted(messages) == [
         "could not load bad.service: no ExecStart",
         "could not start worse.service: no",
     ]
@@ -187,7 +187,7 @@ async def test_a_daemon_that_was_killed_finds_its_units_again(world, one):
     assert world.started_by("a.service") == "m1"
 
 
-async def test_changes_while_a_daemon_was_away_are_made_up_for(world, one, two):
+async def test_changes_while_a_daemon_was_down_are_made_up_for(world, one, two):
     for name in ("destroyed.service", "moved.service", "stopped.service", "kept.service"):
         await world.give(one, name)
     await until(lambda: len(one.backend.running) == 4)
@@ -227,7 +227,7 @@ async def test_a_machine_that_was_cut_off_keeps_its_units_until_it_knows_better(
     assert world.active("a.service", one) == ""
 
 
-async def test_a_store_that_is_away_changes_nothing(world, one, two):
+async def test_a_store_that_is_unreachable_changes_nothing(world, one, two):
     await world.give(one, "a.service")
     await world.give(two, "b.service")
     await until(lambda: one.backend.running and two.backend.running)
@@ -350,7 +350,7 @@ async def test_a_machine_still_has_a_unit_that_was_ending_when_fleetd_was_killed
     await until(lambda: two.backend.running == ["a.service"], within_s=3)
 
 
-async def test_a_machine_that_leaves_does_not_wait_for_a_store_that_is_away(world, one):
+async def test_a_machine_that_leaves_does_not_wait_for_a_store_that_is_unreachable(world, one):
     await world.run(one, "a.service")
     one.link.cut = True
     began_s = now()
@@ -498,7 +498,7 @@ async def test_a_crash_while_the_states_are_asked_for_is_noticed(world, one):
     await until(lambda: crashed and len(one.backend.running) == 2, within_s=6)
 
 
-async def test_a_crash_while_fleetd_was_away_is_made_up_for(world, one):
+async def test_a_crash_while_fleetd_was_down_is_made_up_for(world, one):
     await world.give(one, "web.service")
     await world.give(one, "side.service", BOUND)
     await world.give(one, "ended.service", BOUND)
@@ -589,14 +589,16 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
     hosts[0].start()
     await asyncio.sleep(60)
     assert [host.backend.calls for host in hosts] == [[], []]
-    told = {record.getMessage() for record in caplog.records if "runs on" in record.getMessage()}
-    assert len(told) == 2
+    messages = {
+        record.getMessage() for record in caplog.records if "runs on" in record.getMessage()
+    }
+    assert len(messages) == 2
     # Submitted again, they run where they are.
     for name in names[:2]:
         await registry.submit(name, unit(), DesiredState.LAUNCHED)
     await asyncio.sleep(60)
     assert [host.backend.calls for host in hosts] == [[], []]
-    _, key, value = told.pop().rsplit(" ", 2)
+    _, key, value = messages.pop().rsplit(" ", 2)
     await store.set(key, value)
     await until(lambda: sorted(sum((host.backend.running for host in hosts), [])) == names[:2])
 

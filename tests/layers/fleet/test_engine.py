@@ -168,7 +168,7 @@ async def test_in_a_fleet_of_newer_engines_this_one_is_idle(site):
     assert KEYS.lease not in site.store.nodes
 
 
-async def test_a_store_that_is_away_changes_nothing(site):
+async def test_a_store_that_is_unreachable_changes_nothing(site):
     site.add_machines("a", "b", ttl=30)
     engines = [site.start("a"), site.start("b")]
     await site.place_two_units("ab")
@@ -192,14 +192,14 @@ async def test_an_engine_that_was_not_heard_itself_waits_for_the_others(site):
     """An outage that ended before the store was asked looks like a lost machine."""
     site.add_machines("a")
     site.add_machines("b", ttl=30)
-    heard_since_s = now()
-    site.start("x", LostMachines(ttl_s=30), lambda: now() - heard_since_s)
+    reachable_since_s = now()
+    site.start("x", LostMachines(ttl_s=30), lambda: now() - reachable_since_s)
     await site.place_two_units("ab")
-    heard_since_s = now() + 28
+    reachable_since_s = now() + 28
     await asyncio.sleep(42)
     assert set(site.targets().values()) == {"a", "b"}
     await site.placed(("1.service", "2.service"), "a")
-    assert now() - heard_since_s < 18
+    assert now() - reachable_since_s < 18
 
 
 async def test_contents_go_when_no_unit_has_them_any_more(site):
@@ -215,15 +215,15 @@ async def test_contents_go_when_no_unit_has_them_any_more(site):
     assert site.store.keys(f"{KEYS.root}/unit") == [KEYS.content(NOTHING.hash)]
 
 
-async def test_one_refused_task_does_not_stop_the_others(site, caplog):
+async def test_one_rejected_task_does_not_stop_the_others(site, caplog):
     create = site.store.create
 
-    async def refuse(key, value, **options):
+    async def reject(key, value, **options):
         if key == KEYS.job("2.service", "target"):
             raise Unauthorized(110, "The request requires user authentication")
         return await create(key, value, **options)
 
-    site.store.create = refuse
+    site.store.create = reject
     site.add_machines("a")
     engine = site.start("a")
     await site.submit("1.service", "2.service", "3.service")
@@ -246,9 +246,9 @@ async def test_units_of_a_silent_machine_wait_also_for_a_new_leader(site, caplog
     await site.kill(leader)
     moved_s = await site.placed(("1.service", "2.service"), "a") - began_s
     assert 115 < moved_s < 125
-    told = [record.getMessage() for record in caplog.records if "silent" in record.message]
-    assert told[0] == "b silent for 30s, 1 unit moves in 90s"
-    assert len(told) == 2, "once by each leader"
+    lines = [record.getMessage() for record in caplog.records if "silent" in record.message]
+    assert lines[0] == "b silent for 30s, 1 unit moves in 90s"
+    assert len(lines) == 2, "once by each leader"
 
 
 async def test_units_of_a_machine_that_has_left_move_at_once(site):
@@ -278,7 +278,7 @@ async def test_a_unit_that_never_starts_holds_up_a_drained_machine_for_a_while_o
 MACHINES = 12
 UNITS = 170
 REQUESTS_PER_S = 5
-LOOK_S = 300  # longer than any entry goes without a refresh
+OBSERVE_S = 300  # longer than any entry goes without a refresh
 
 
 async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatch):
@@ -292,8 +292,8 @@ async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatc
     await asyncio.sleep(20)
     assert sum(len(host.backend.running) for host in hosts) == UNITS
     before, events = len(store.calls), len(store.events)
-    await asyncio.sleep(LOOK_S)
-    assert len(store.calls) - before <= REQUESTS_PER_S * LOOK_S
+    await asyncio.sleep(OBSERVE_S)
+    assert len(store.calls) - before <= REQUESTS_PER_S * OBSERVE_S
     assert len(store.events) == events, "refreshes wake no watcher"
     for host in hosts:
         await host.kill()

@@ -57,13 +57,13 @@ async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
     assert store.keys() == ["/shared"]
 
 
-async def test_a_refresh_whose_answer_was_lost_is_known_again(store, heartbeats):
+async def test_a_refresh_whose_response_was_lost_is_known_again(store, heartbeats):
     store.faults = {1: Fault.UNANSWERED}
     await keep_for(heartbeats, {"/a": Heartbeat("1", shared=True)}, 60)
     assert store.calls == ["set /a", "refresh /a", "refresh /a", "swap /a", "refresh /a"]
 
 
-async def test_a_store_that_is_away_is_asked_once_a_round(store, heartbeats):
+async def test_a_store_that_is_unreachable_is_asked_once_a_round(store, heartbeats):
     store.down = True
     desired = {f"/{number}": Heartbeat("1") for number in range(100)}
     before = now()
@@ -83,7 +83,7 @@ async def test_a_key_that_was_found_is_removed_unless_it_is_wanted(store, heartb
     assert store.keys() == ["/theirs", "/wanted"]
 
 
-async def test_an_unanswered_write_is_made_again():
+async def test_an_unacknowledged_write_is_made_again():
     for fault in Fault:
         store = FakeKeys({0: fault})
         heartbeats = Heartbeats(store, TTL, clock=now)

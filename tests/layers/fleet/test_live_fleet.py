@@ -54,7 +54,7 @@ async def test_refreshes_are_no_changes(store, live):
     assert not live.fleet().machines
 
 
-async def test_a_store_that_is_away_changes_nothing(store, live):
+async def test_a_store_that_is_unreachable_changes_nothing(store, live):
     await store.set(KEYS.machine("m1"), records.write_machine(Machine("m1")))
     await live.wait_for_index(0)
     await asyncio.sleep(60)

@@ -113,7 +113,7 @@ async def test_the_time_since_the_last_refresh_does_not_count(store):
         assert registration.uptime_s() < 1
 
 
-async def test_a_new_address_is_told(store):
+async def test_a_new_address_is_reported(store):
     addresses = ["10.0.0.1"]
     async with registered(store, lambda: Machine("m1", addresses[-1])):
         addresses.append("10.0.0.2")
@@ -124,7 +124,7 @@ async def test_two_machines_with_one_id_are_told_apart(store, caplog):
     async with registered(store):
         store.put("set", KEY, "the other one", 30)
         await until(lambda: "the other one" not in store.nodes[KEY].value)
-    (told,) = [record for record in caplog.records if record.levelno == logging.ERROR]
-    assert told.getMessage().startswith(
+    (lines,) = [record for record in caplog.records if record.levelno == logging.ERROR]
+    assert lines.getMessage().startswith(
         "another machine has this one's id, and says the other one; each machine needs its own"
     )

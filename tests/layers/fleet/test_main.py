@@ -108,10 +108,10 @@ async def test_bad_settings_leave_the_old_ones(world, caplog):
     assert world.metadata == {"a": "1"}
     assert world.host.ready()
     await world.host.stop()
-    told = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+    messages = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
     kept = "the settings stay as they were"
     reason = 'agent_ttl: invalid value "soon": time: invalid duration "soon"'
-    assert told == [f"{kept}: {world.file}:4: {reason}", f"{kept}: no systemd"]
+    assert messages == [f"{kept}: {world.file}:4: {reason}", f"{kept}: no systemd"]
 
 
 async def test_a_daemon_that_is_stopped_while_settings_change_leaves_in_order(world):
@@ -145,7 +145,7 @@ async def test_an_address_that_cannot_be_served_ends_the_process(world):
     await world.host.stop()
 
 
-async def test_a_machine_that_cannot_run_units_is_refused(world):
+async def test_a_machine_that_cannot_run_units_is_rejected(world):
     world.error = NoBackend("no systemd")
     with pytest.raises(StartRefused) as error:
         await world.start()
@@ -155,7 +155,7 @@ async def test_a_machine_that_cannot_run_units_is_refused(world):
 # --- The choice of a backend, and errors where none can work --------------------------------------
 
 
-async def test_systemd_is_refused_where_it_does_not_run(tmp_path):
+async def test_systemd_is_rejected_where_it_does_not_run(tmp_path):
     with pytest.raises(NoBackend, match="systemd does not run this machine: .*=process"):
         open_backend(BackendKind.SYSTEMD, str(tmp_path), "a1", booted=str(tmp_path / "none"))
 

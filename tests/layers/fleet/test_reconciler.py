@@ -54,7 +54,7 @@ def test_files_come_first_and_names_in_order():
     assert [task.file for task in tasks] == [None, NEW, None, None, None]
 
 
-def test_a_unit_with_an_unknown_wanted_state_is_left_alone():
+def test_a_unit_with_an_unknown_desired_state_is_left_alone():
     assert steps([desired(WEB, None)], {WEB: OLD.hash}, {WEB}) == []
     assert steps([desired(WEB, None)], {}, set()) == []
 

@@ -92,7 +92,7 @@ async def test_of_two_units_submitted_at_once_all_of_one_stays():
 
 
 @pytest.mark.parametrize(("number", "fault"), each_fault(5))
-async def test_a_failure_is_mended_by_another_try(number, fault):
+async def test_a_failure_is_repaired_by_another_try(number, fault):
     store = FakeKeys({number: fault})
     registry = Registry(store, KEYS)
     for desired in (DesiredState.INACTIVE, DesiredState.LAUNCHED):

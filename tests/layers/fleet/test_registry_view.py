@@ -1,5 +1,7 @@
 """The fleet that the keys of a registry make."""
 
+from dataclasses import replace
+
 from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState, Machine, UnitState
@@ -17,10 +19,13 @@ class Registry:
     def __init__(self):
         self.view = RegistryView(KEYS)
         self.index = 0
+        self.nodes = {}
 
     def put(self, key, value):
         self.index += 1
-        node = KeyNode(key, value, modified_index=self.index, created_index=self.index)
+        node = self.nodes[key] = KeyNode(
+            key, value, modified_index=self.index, created_index=self.index
+        )
         return self.view.apply(WatchEvent("set", node, None, self.index))
 
     def remove(self, key):
@@ -108,16 +113,7 @@ def test_a_lost_watch_changes_nothing():
     registry.put(KEYS.machine("m1"), records.write_machine(Machine("m1")))
     before = registry.view.fleet()
     nodes = tuple(
-        KeyNode(key, value, modified_index=number)
-        for number, (key, value) in enumerate(
-            [
-                (KEYS.content(SLEEP.hash), records.write_content(SLEEP)),
-                (KEYS.job("a.service", "object"), records.write_job("a.service", SLEEP.hash)),
-                (KEYS.job("b.service", "object"), records.write_job("b.service", SLEEP.hash)),
-                (KEYS.machine("m1"), records.write_machine(Machine("m1"))),
-            ],
-            100,
-        )
+        replace(node, modified_index=100 + node.modified_index) for node in registry.nodes.values()
     )
     registry.view.apply(Resync(KeyNode(KEYS.root, dir=True, nodes=nodes), 200, "lost"))
     assert registry.view.fleet() == before

@@ -20,7 +20,7 @@ def options(*args, **more):
     return found
 
 
-def refusal(*args, **more):
+def rejection(*args, **more):
     found = read(*args, **more)
     assert isinstance(found, Exit)
     assert found.code == 1
@@ -110,22 +110,22 @@ def test_a_flag_counts_before_a_variable_and_that_before_the_file():
         (FILE.encode("utf-16"), "it is no UTF-8 text (at byte 0); save it as such"),
     ],
 )
-def test_a_bad_file_is_refused_by_name(text, reason):
-    assert reason in refusal(text)
+def test_a_bad_file_is_rejected_by_name(text, reason):
+    assert reason in rejection(text)
 
 
 def test_a_file_that_was_asked_for_has_to_be_there():
     path = ["--config", "/nosuch"]
     missing = "Unable to use config file /nosuch: stat /nosuch: no such file or directory\n"
-    assert refusal(FileNotFoundError(), path) == missing
+    assert rejection(FileNotFoundError(), path) == missing
     directory = "Provided config /nosuch is a directory, not a file\n"
-    assert refusal(IsADirectoryError(), path) == directory
-    denied = refusal(PermissionError(13, "Permission denied"))
+    assert rejection(IsADirectoryError(), path) == directory
+    denied = rejection(PermissionError(13, "Permission denied"))
     assert denied == f"Unable to use config file {DEFAULT_FILE}: Permission denied\n"
 
 
 def test_other_words_are_meant_for_fleetctl():
-    assert refusal("", ["list-units"]).startswith("fleetd takes no arguments. Did you mean")
+    assert rejection("", ["list-units"]).startswith("fleetd takes no arguments. Did you mean")
     for word in ("version", "--version", "--help"):
         found = read("", [word])
         assert isinstance(found, Exit)

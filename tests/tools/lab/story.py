@@ -120,13 +120,13 @@ STORY: Final = (
 
 def run(host, command, text=""):
     """Run a command on a host; returns its output."""
-    words = (*LAB, "enter", host, "sh", "-c", command)
+    argv = (*LAB, "enter", host, "sh", "-c", command)
     return subprocess.run(
-        words, input=text, capture_output=True, text=True, check=False
+        argv, input=text, capture_output=True, text=True, check=False
     ).stdout.strip()
 
 
-def tell(what, begun_s, *, passed):
+def report(what, begun_s, *, passed):
     print(
         f"{'pass' if passed else 'FAIL'}  {time.monotonic() - begun_s:6.1f} s  {what}", flush=True
     )
@@ -141,7 +141,7 @@ def take(step, host):
         if time.monotonic() - begun_s > LIMIT_S:
             break
         time.sleep(PAUSE_S)
-    tell(f"{step.what} ({host})", begun_s, passed=passed)
+    report(f"{step.what} ({host})", begun_s, passed=passed)
     if not passed:
         print(f"    $ {step.command}\n    {output!r}\n    is not {step.expected!r}")
     return passed
@@ -164,7 +164,7 @@ def failover(message):
             break
         time.sleep(PAUSE_S)
     passed = now not in ("", lost)
-    tell(f"{lost} dies, and {now or 'nobody'} runs its unit", begun_s, passed=passed)
+    report(f"{lost} dies, and {now or 'nobody'} runs its unit", begun_s, passed=passed)
     return passed
 
 
@@ -182,9 +182,9 @@ def traces(own):
     found = [f"file {path}" for path in Path("/tmp").glob("kvraft-lab*")]
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            words = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
-            if "kvraft.tools.lab" in words or not spaces([int(process.name)]).isdisjoint(own):
-                found.append(f"process {words}")
+            argv = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
+            if "kvraft.tools.lab" in argv or not spaces([int(process.name)]).isdisjoint(own):
+                found.append(f"process {argv}")
     return found
 
 
@@ -194,7 +194,7 @@ def story(killed, before):
     started = subprocess.run((*LAB, "up", "--central", "3", "--workers", "2"), check=False)
     passed = started.returncode == 0
     own = set()
-    tell("five hosts start from a cloud-config", begun_s, passed=passed)
+    report("five hosts start from a cloud-config", begun_s, passed=passed)
     if passed:
         alive = next(name for name in CENTRAL if name != killed)
         for number, step in enumerate(STORY):
@@ -213,7 +213,7 @@ def story(killed, before):
     ended_s = time.monotonic()
     subprocess.run((*LAB, "down"), check=not started.returncode)
     left = traces(own)
-    tell(f"nothing is left {left or ''}", ended_s, passed=not left)
+    report(f"nothing is left {left or ''}", ended_s, passed=not left)
     print(f"{'passed' if passed and not left else 'FAILED'} in {time.monotonic() - begun_s:.0f} s")
     return passed and not left
 

@@ -74,11 +74,11 @@ def test_options_end_before_the_command(monkeypatch):
         seen.append(container)
         return container
 
-    async def look_after(_container, _environ):
+    async def supervise(_container, _environ):
         return 0
 
     monkeypatch.setattr(docker, "connect_container", connect)
-    monkeypatch.setattr(docker, "_supervise", look_after)
+    monkeypatch.setattr(docker, "_supervise", supervise)
     options = "--privileged -it -h name -v /a:/b:ro --name a -p 80:80"
     assert docker.run([*options.split(), "busybox", "ls", "-it", "--rm"]) == 0
     assert (seen[0].name, seen[0].command) == ("a", ["ls", "-it", "--rm"])

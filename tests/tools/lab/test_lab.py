@@ -32,12 +32,12 @@ class Lab:
         self.environ = environ
         self.python = (*user, sys.executable)
 
-    def words(self, command, *words):
-        return [*self.python, "-m", "kvraft", "lab", command, "--name", self.name, *words]
+    def argv(self, command, *argv):
+        return [*self.python, "-m", "kvraft", "lab", command, "--name", self.name, *argv]
 
-    def run(self, command, *words):
+    def run(self, command, *argv):
         done = subprocess.run(
-            self.words(command, *words),
+            self.argv(command, *argv),
             env=self.environ,
             capture_output=True,
             text=True,
@@ -143,7 +143,7 @@ def test_nothing_is_left_if_it_is_killed(lab):
 
 
 def test_nothing_is_left_if_the_start_is_interrupted(lab, tmp_path):
-    with subprocess.Popen(lab.words("up"), env=lab.environ, stderr=subprocess.PIPE) as starting:
+    with subprocess.Popen(lab.argv("up"), env=lab.environ, stderr=subprocess.PIPE) as starting:
         while not any("kvraft.tools.lab.supervisor" in trace for trace in traces_of(tmp_path)):
             time.sleep(0.05)
         starting.send_signal(signal.SIGINT)

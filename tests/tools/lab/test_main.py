@@ -22,7 +22,7 @@ def test_a_first_word_that_is_no_command(tmp_path, capsys):
     assert "invalid choice: 'log'" in capsys.readouterr().err
 
 
-def test_what_is_passed_over_in_a_document_is_said(tmp_path, capsys):
+def test_what_is_ignored_in_a_document_is_reported(tmp_path, capsys):
     document = tmp_path / "cloud-config.yml"
     document.write_text("#cloud-config\ncoreos:\n  etcd2:\n    nam: a\n")
     assert main._read(str(document)).startswith("#cloud-config")
@@ -66,9 +66,9 @@ def test_the_public_discovery_is_replaced():
 def test_sudo_runs_its_arguments(tmp_path):
     programs.install(str(tmp_path), {})
     sudo = f"{tmp_path}{programs.BIN_DIR}/sudo"
-    for words in (
+    for argv in (
         ["printf", "%s|", "-u", "a b"],
         ["-E", "-u", "core", "--", "printf", "%s|", "-u", "a b"],
         ["-n", "--user", "root", "A=a b", "sh", "-c", 'printf "%s|" -u "$A"'],
     ):
-        assert subprocess.check_output((sudo, *words), text=True) == "-u|a b|"
+        assert subprocess.check_output((sudo, *argv), text=True) == "-u|a b|"

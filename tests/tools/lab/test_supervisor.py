@@ -23,13 +23,13 @@ class _Plain(Isolation):
 
     def __init__(self, directory, problem):
         self.directory = directory
-        self._answer = f'{{"problem": "{problem}", "broken": []}}'
+        self._response = f'{{"problem": "{problem}", "broken": []}}'
 
     def prepare(self):
         pass
 
     def connect(self, host):
-        return ["sh", "-c", 'echo "$0"', self._answer]
+        return ["sh", "-c", 'echo "$0"', self._response]
 
     def clear(self, host):
         pass
@@ -60,7 +60,7 @@ async def test_a_cable_leaves_the_state_of_the_boot(tmp_path, problem, state):
 
 def test_a_unit_of_the_users_may_fail(monkeypatch):
     """A well-known cloud-config starts a container that does not exist."""
-    looks = iter(
+    polls = iter(
         [
             {"a.service": "activating", "b.service": "failed", "once.service": "activating"},
             {"a.service": "activating", "b.service": "failed", "once.service": "inactive"},
@@ -69,12 +69,12 @@ def test_a_unit_of_the_users_may_fail(monkeypatch):
     )
 
     async def states():
-        return {name: RunState("loaded", active, "") for name, active in next(looks).items()}
+        return {name: RunState("loaded", active, "") for name, active in next(polls).items()}
 
     monkeypatch.setattr(boot, "_states", states)
     monkeypatch.setattr(boot, "POLL_S", 0)
     assert boot.wait_for_units() == ["b.service"]
-    assert not list(looks)
+    assert not list(polls)
 
 
 # --- The members of a lab, as clients outside see them --------------------------------------------

@@ -108,7 +108,7 @@ def test_what_is_masked_or_missing(tmp_path):
 # --- `journalctl` of a lab's host -----------------------------------------------------------------
 
 
-WORDS = (sys.executable, "-m", "kvraft.tools.lab.journalctl", "-o", "cat")
+ARGV = (sys.executable, "-m", "kvraft.tools.lab.journalctl", "-o", "cat")
 
 
 @pytest.fixture
@@ -133,12 +133,12 @@ def test_one_unit_or_all(environ):
         (["-n", "1", "-u", "a", "-u", "b"], b"two\n"),
         (["-u", "b"], b"zero\n"),
     ):
-        assert subprocess.check_output((*WORDS, *options), env=environ) == output
+        assert subprocess.check_output((*ARGV, *options), env=environ) == output
 
 
 def test_a_reader_that_has_seen_enough(environ):
     reading, writing = os.pipe()
     os.close(reading)
-    ran = subprocess.run(WORDS, env=environ, stdout=writing, stderr=subprocess.PIPE, check=False)
+    ran = subprocess.run(ARGV, env=environ, stdout=writing, stderr=subprocess.PIPE, check=False)
     os.close(writing)
     assert (ran.returncode, ran.stderr) == (-signal.SIGPIPE, b"")

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Write
 from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
+from kvraft.layers.fleet.records import text_field
 from kvraft.layers.fleet.unit_file import Option, UnitFile
 from kvraft.lib.cli.errors import RequestError, TransportError
 from kvraft.lib.cli.url import Url, encode_form
@@ -68,7 +69,7 @@ class ApiDriver:
             {unit.name: unit for unit in map(_unit, found.get("units", ()))},
             {machine.id: machine for machine in map(_machine, found.get("machines", ()))},
             {state[:2]: state for state in map(_state, found.get("states", ()))},
-            _text(found, "leader"),
+            text_field(found, "leader"),
         )
 
     def create(self, name: str, file: UnitFile, desired: DesiredState) -> None:
@@ -76,10 +77,14 @@ class ApiDriver:
             {"section": option.section, "name": option.name, "value": option.value}
             for option in file.options
         ]
-        self._put(name, {"name": name, "desiredState": desired, "options": options})
+        self._request(
+            "PUT",
+            _unit_path(name),
+            body={"name": name, "desiredState": desired, "options": options},
+        )
 
     def set_desired_state(self, name: str, desired: DesiredState) -> None:
-        self._put(name, {"name": name, "desiredState": desired})
+        self._request("PUT", _unit_path(name), body={"name": name, "desiredState": desired})
 
     def destroy(self, name: str) -> None:
         self._request("DELETE", _unit_path(name))
@@ -147,9 +152,6 @@ class ApiDriver:
             yield from page.get(field) or ()
             if not (token := page.get("nextPageToken", "")):
                 return
-
-    def _put(self, name: str, body: object) -> None:
-        self._request("PUT", _unit_path(name), body=body)
 
     def _request(
         self, method: str, path: str, *query: tuple[str, str], body: object = None
@@ -221,33 +223,30 @@ def _unit_path(name: str) -> str:
     return f"/units/{name}"
 
 
-def _text(document: Mapping[str, Any], name: str) -> str:
-    value = document.get(name)  # empty fields are left out
-    return value if isinstance(value, str) else ""
-
-
 def _machine(document: Mapping[str, Any]) -> Machine:
     return Machine(
-        _text(document, "id"),
-        _text(document, "primaryIP"),
+        text_field(document, "id"),
+        text_field(document, "primaryIP"),
         document.get("metadata") or {},
         document.get("capabilities") or {},
-        api_url=_text(document, "apiURL"),
+        api_url=text_field(document, "apiURL"),
     )
 
 
 def _unit(document: Mapping[str, Any]) -> Unit:
-    name, target = _text(document, "name"), _text(document, "machineID")
+    name, target = text_field(document, "name"), text_field(document, "machineID")
     options = document.get("options") or ()
     file = UnitFile.of(
-        tuple(Option(*(_text(option, field) for field in Option._fields)) for option in options)
+        tuple(
+            Option(*(text_field(option, field) for field in Option._fields)) for option in options
+        )
     )
-    launched = _text(document, "currentState") == DesiredState.LAUNCHED
+    launched = text_field(document, "currentState") == DesiredState.LAUNCHED
     return Unit(
         name,
         file,
         requirements.read(file, name),
-        DESIRED_STATES.get(_text(document, "desiredState")),
+        DESIRED_STATES.get(text_field(document, "desiredState")),
         target,
         target if launched else "",
     )
@@ -255,10 +254,10 @@ def _unit(document: Mapping[str, Any]) -> Unit:
 
 def _state(document: Mapping[str, Any]) -> UnitState:
     return UnitState(
-        _text(document, "name"),
-        _text(document, "machineID"),
-        _text(document, "systemdLoadState"),
-        _text(document, "systemdActiveState"),
-        _text(document, "systemdSubState"),
-        _text(document, "hash"),
+        text_field(document, "name"),
+        text_field(document, "machineID"),
+        text_field(document, "systemdLoadState"),
+        text_field(document, "systemdActiveState"),
+        text_field(document, "systemdSubState"),
+        text_field(document, "hash"),
     )

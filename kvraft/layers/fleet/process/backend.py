@@ -13,13 +13,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import json
 import os
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Final, ParamSpec, TypeVar
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from typing import Any, Final, ParamSpec, TypeVar
 
 from kvraft.layers.fleet import unit_file
 from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
@@ -53,6 +52,18 @@ PRESENT: Final = tuple(
 _INHERITED: Final = ("PATH", "LANG", "HOME")  # what programs need, and systemd gives them
 
 
+def _in_thread(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Make a blocking function run in a thread. An error, such as a full disk, affects one unit."""
+
+    async def call(*arguments: P.args, **named: P.kwargs) -> T:
+        try:
+            return await asyncio.to_thread(function, *arguments, **named)
+        except (OSError, subprocess.SubprocessError) as error:
+            raise BackendError(str(error)) from error
+
+    return call
+
+
 class ProcessBackend:
     """A `UnitBackend` that keeps its units under a directory."""
 
@@ -66,37 +77,76 @@ class ProcessBackend:
         self._supervised: set[str] = set()  # units that have had a runner since this backend began
         self._plans_refreshed = False
 
-    async def units(self) -> dict[str, str]:
-        return await _in_thread(self._units)
+    @_in_thread
+    def units(self) -> dict[str, str]:
+        self._refresh_plans()
+        found = {}
+        for name in self._names():
+            unit = self._unit(name)
+            with contextlib.suppress(FileNotFoundError):  # removed since
+                if not unit.is_loaded():
+                    jobs.remove_forgotten(unit)
+                elif self._is_intact(unit):
+                    found[name] = _hash(unit.read(UNIT) or "")
+        return found
 
-    async def load(self, name: str, file: UnitFile) -> None:
-        await _in_thread(self._load, name, file)
+    @_in_thread
+    def load(self, name: str, file: UnitFile) -> None:
+        """Load even a unit that can never run, as systemd does; its journal has the reason."""
+        unit = self._unit(name)
+        lines = list(directives.without_effect(file))
+        with unit.locked(create=True):
+            rejection = self._plan(unit, file)
+            if unit.read(UNIT) != file.text:
+                _warn(unit, [rejection] if rejection else lines)
+            unit.write(UNIT, file.text)
 
-    async def unload(self, name: str) -> None:
+    @_in_thread
+    def unload(self, name: str) -> None:
         """See `UnitBackend.unload`; the runner stops the unit asynchronously."""
-        await _in_thread(functools.partial(jobs.stop, self._directory, name, forget=True))
+        jobs.stop(self._directory, name, forget=True)
 
     async def reload(self) -> None:
         """Plans are made when units are loaded."""
 
-    async def start(self, name: str) -> None:
-        """See `UnitBackend.start`; what the unit depends on is started before."""
-        await _in_thread(self._start, name)
+    @_in_thread
+    def start(self, name: str) -> None:
+        """See `UnitBackend.start`; the unit's dependencies are started first."""
+        self._refresh_plans()
+        jobs.start(self._directory, name)
+        self._supervised.add(name)
 
-    async def stop(self, name: str) -> None:
-        await _in_thread(jobs.stop, self._directory, name)
+    @_in_thread
+    def stop(self, name: str) -> None:
+        jobs.stop(self._directory, name)
 
-    async def states(self, names: Iterable[str]) -> dict[str, RunState]:
-        return await _in_thread(self._states, names)
+    @_in_thread
+    def states(self, names: Iterable[str]) -> dict[str, RunState]:
+        return {name: self._state(name) for name in names}
 
-    async def unchanged_for_s(self, name: str) -> float:
-        return time.time() - (await _in_thread(self._unit(name).status)).since
+    @_in_thread
+    def unchanged_for_s(self, name: str) -> float:
+        return time.time() - self._unit(name).status().since
 
     async def close(self) -> None:
         """Nothing is open."""
 
-    async def status(self, name: str) -> tuple[str, int]:
-        return await _in_thread(self._status, name)
+    @_in_thread
+    def status(self, name: str) -> tuple[str, int]:
+        unit = self._unit(name)
+        text = unit.read(UNIT)
+        if text is None:
+            return f"Unit {name} could not be found.\n", status_text.NOT_FOUND_CODE
+        rejection = unit.rejection()
+        description = "" if rejection else unit.plan().description
+        title = f"{name} - {description}" if description else name
+        path = f"{unit.path}/{UNIT}"
+        about, code = status_text.describe(title, path, unit.status(), time.time(), rejection)
+        write = status_text.formatter("short", status_text.Source(self._host.name, name))
+        reader = JournalReader(unit.journal)
+        last = "".join(f"{write(entry)}\n" for entry in reader.last(STATUS_LINES))
+        reader.close()
+        return f"{about}\n{last}" if last else about, code
 
     async def journal(
         self, name: str, lines: int, *, follow: bool = False, output: str = "short"
@@ -104,7 +154,7 @@ class ProcessBackend:
         write = status_text.formatter(output, status_text.Source(self._host.name, name))
         reader = JournalReader(self._unit(name).journal)
         try:
-            found = await _in_thread(reader.last, lines)
+            found = await _in_thread(reader.last)(lines)
             if not found and not follow and output.startswith("short"):
                 yield status_text.NO_ENTRIES
             for entry in found:
@@ -116,22 +166,8 @@ class ProcessBackend:
         finally:
             reader.close()
 
-    # --- the blocking implementations
-
     def _unit(self, name: str) -> UnitDirectory:
         return UnitDirectory(self._directory, name)
-
-    def _units(self) -> dict[str, str]:
-        self._refresh_plans()
-        found = {}
-        for name in self._names():
-            unit = self._unit(name)
-            with contextlib.suppress(FileNotFoundError):  # removed since
-                if not unit.is_loaded():
-                    jobs.remove_forgotten(unit)
-                elif self._is_intact(unit):
-                    found[name] = _hash(unit.read(UNIT) or "")
-        return found
 
     def _names(self) -> list[str]:
         """All directories; `.registry` and the like belong to the daemon."""
@@ -162,16 +198,6 @@ class ProcessBackend:
             return True
         return unit.is_of_this_boot() and jobs.new_runner(unit, again=unit.name in self._supervised)
 
-    def _load(self, name: str, file: UnitFile) -> None:
-        """Load even a unit that can never run, as systemd does; its journal has the reason."""
-        unit = self._unit(name)
-        lines = list(directives.without_effect(file))
-        with unit.locked(create=True):
-            rejection = self._plan(unit, file)
-            if unit.read(UNIT) != file.text:
-                _warn(unit, [rejection] if rejection else lines)
-            unit.write(UNIT, file.text)
-
     def _plan(self, unit: UnitDirectory, file: UnitFile) -> str:
         """Write the plan; if the unit is rejected, write and return the reason."""
         try:
@@ -189,11 +215,6 @@ class ProcessBackend:
     def _is_present(self, name: str) -> bool:
         return any(glob.matches(name) for glob in self._present)
 
-    def _start(self, name: str) -> None:
-        self._refresh_plans()
-        jobs.start(self._directory, name)
-        self._supervised.add(name)
-
     def _refresh_plans(self) -> None:
         """Rebuild other releases' plans, which may ignore what this one supports or rejects."""
         if self._plans_refreshed:
@@ -207,9 +228,6 @@ class ProcessBackend:
                             _warn(unit, [rejection])
         self._plans_refreshed = True
 
-    def _states(self, names: Iterable[str]) -> dict[str, RunState]:
-        return {name: self._state(name) for name in names}
-
     def _state(self, name: str) -> RunState:
         unit = self._unit(name)
         if not unit.is_loaded() and not unit.has_runner():
@@ -219,33 +237,6 @@ class ProcessBackend:
         if state in AT_REST and not unit.can_run():
             return BAD
         return RunState("loaded", lifecycle.ACTIVE[state], status_text.shown_state(state))
-
-    def _status(self, name: str) -> tuple[str, int]:
-        unit = self._unit(name)
-        text = unit.read(UNIT)
-        if text is None:
-            return f"Unit {name} could not be found.\n", status_text.NOT_FOUND_CODE
-        rejection = unit.rejection()
-        description = "" if rejection else unit.plan().description
-        title = f"{name} - {description}" if description else name
-        path = f"{unit.path}/{UNIT}"
-        about, code = status_text.describe(title, path, unit.status(), time.time(), rejection)
-        write = status_text.formatter("short", status_text.Source(self._host.name, name))
-        reader = JournalReader(unit.journal)
-        last = "".join(f"{write(entry)}\n" for entry in reader.last(STATUS_LINES))
-        reader.close()
-        return f"{about}\n{last}" if last else about, code
-
-
-async def _in_thread(function: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
-    """Run a blocking function in a thread.
-
-    An error, such as a full disk, affects only one unit.
-    """
-    try:
-        return await asyncio.to_thread(function, *arguments, **named)
-    except (OSError, subprocess.SubprocessError) as error:
-        raise BackendError(str(error)) from error
 
 
 def _hash(text: str) -> str:

@@ -334,15 +334,6 @@ _KNOWN: Final = dict(_by_name())
 SECTIONS: Final = tuple(dict.fromkeys(group.section for group in GROUPS))
 
 
-def names(support: Support, section: str) -> set[str]:
-    """Return the directives of a section that have this level of support."""
-    return {
-        name
-        for (place, name), known in _KNOWN.items()
-        if place == section and known.group.support is support
-    }
-
-
 def is_known(option: Option) -> bool:
     """Whether systemd has such a directive in this section."""
     return option[:2] in _KNOWN

@@ -64,7 +64,7 @@ def apply(mounts: Iterable[Mount], private: Mapping[str, str]) -> None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), mount.path)
         _cover(mount, path, private)
         read_only[path] = mount.kind == MountKind.READ_ONLY or "ro" in mount.options.split(",")
-    for path, flags in _mounted().items():
+    for path, flags in mount_points().items():
         nearest = max((each for each in read_only if _is_below(path, each)), key=len, default=None)
         if nearest is not None and read_only[nearest]:
             _restrict(path, flags | _READ_ONLY)
@@ -128,7 +128,7 @@ def _make_devices(path: str) -> None:
         os.symlink(target, f"{path}/{name}")
 
 
-def _mounted() -> dict[str, int]:
+def mount_points() -> dict[str, int]:
     """All mounted paths, with the flags of the topmost mount."""
     with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
         fields = [line.split() for line in file]

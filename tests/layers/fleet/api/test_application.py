@@ -95,7 +95,7 @@ async def test_a_submitted_unit_is_found_at_once(world):
     assert await world.send("GET", "/fleet/v1/units") == (200, "{}")
 
 
-async def test_answers_look_like_those_of_fleetd(world):
+async def test_responses_look_like_those_of_fleetd(world):
     async with world.client.get("/fleet/v1/machines") as response:
         assert response.headers["Server"] == "fleetd/1.0.0"
         assert response.headers["Content-Type"] == "application/json"
@@ -103,9 +103,9 @@ async def test_answers_look_like_those_of_fleetd(world):
     async with world.client.put(UNIT, json={"options": OPTIONS}) as response:
         assert response.headers["Content-Length"] == "0"
         assert "Content-Type" not in response.headers
-    refused = '{"error":{"code":404,"message":""}}'
-    assert await world.send("GET", "/else") == (404, refused)
-    assert await world.send("POST", "/metrics") == (404, refused)
+    rejected = '{"error":{"code":404,"message":""}}'
+    assert await world.send("GET", "/else") == (404, rejected)
+    assert await world.send("POST", "/metrics") == (404, rejected)
 
 
 async def test_metadata_is_changed_in_the_order_given(world):
@@ -152,10 +152,10 @@ async def test_a_change_that_fails_says_whether_it_may_have_happened(
 
 async def test_a_change_is_made_to_its_end_for_a_client_that_leaves(world):
     await world.live.wait_for_index(0)
-    asking = asyncio.create_task(world.submit(desiredState="launched"))
+    pending = asyncio.create_task(world.submit(desiredState="launched"))
     while KEYS.content(NOTHING.hash) not in world.store.nodes:
         await world.live.wait_for_change()
-    asking.cancel()
+    pending.cancel()
     while "a.service" not in (units := world.live.fleet().units) or (
         units["a.service"].desired != "launched"
     ):
@@ -188,7 +188,7 @@ async def test_a_unit_that_another_client_destroys_first(world):
     assert found == (404, '{"error":{"code":404,"message":"unit does not exist"}}')
 
 
-async def test_a_body_has_a_bound(world):
+async def test_a_body_is_limited(world):
     body = io.BytesIO(b" " * (MAX_BODY_BYTES + 1))
     status, text = await world.send("PUT", UNIT, data=body)
     assert status == 413

@@ -145,7 +145,7 @@ def test_a_full_page_leads_to_the_next():
         ("GET /units?nextPageToken=!", 400, "illegal base64 data at input byte 0"),
     ],
 )
-def test_refusals(line, status, message):
+def test_rejections(line, status, message):
     assert send(line) == rejection(status, message)
 
 
@@ -255,7 +255,7 @@ def options(*lines):
         ),
     ],
 )
-def test_units_that_are_refused(name, body, status, message):
+def test_units_that_are_rejected(name, body, status, message):
     assert send(f"PUT /units/{name}", body) == rejection(status, message)
 
 
@@ -317,7 +317,7 @@ def test_a_unit_is_destroyed():
     assert send("DELETE /units/web.service") == ApiResponse(204, "", (Destroy("web.service"),))
 
 
-def test_a_unit_with_an_unknown_wanted_state_can_be_seen_and_mended():
+def test_a_unit_with_an_unknown_desired_state_can_be_seen_and_repaired():
     fleet = a_fleet(a_unit("odd.service", desired=None))
     assert "desiredState" not in json.loads(send("GET /units/odd.service", fleet=fleet).body)
     found = send("PUT /units/odd.service", '{"desiredState":"loaded"}', fleet=fleet)
@@ -385,7 +385,7 @@ DOCUMENTS = st.recursive(
     DOCUMENTS,
     st.sampled_from(["PUT /units/web.service", "PUT /units/x.service", "PATCH /machines"]),
 )
-def test_any_document_is_answered_and_refused_ones_change_nothing(document, line):
+def test_any_document_gets_a_response_and_rejected_ones_change_nothing(document, line):
     api_response = send(line, json.dumps(document))
     assert api_response.status in (201, 204, 400, 409)
     if api_response.status >= 400:

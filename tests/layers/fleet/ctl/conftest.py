@@ -6,12 +6,12 @@ import pytest
 
 from tests.layers.fleet.fleets import write_script
 
-REFUSING = '#!/bin/sh\necho "a test would have run $0 $*" >&2\nexit 97\n'
+FAILING_SCRIPT = '#!/bin/sh\necho "a test would have run $0 $*" >&2\nexit 97\n'
 
 
 @pytest.fixture(autouse=True)
 def _no_real_tools(tmp_path_factory, monkeypatch):
     directory = tmp_path_factory.mktemp("refusing")
     for name in ("ssh", "systemctl", "journalctl"):
-        write_script(directory / name, REFUSING)
+        write_script(directory / name, FAILING_SCRIPT)
     monkeypatch.setenv("PATH", str(directory), prepend=os.pathsep)

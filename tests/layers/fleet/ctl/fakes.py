@@ -179,8 +179,8 @@ def serving_once(path, reply):
         def serve():
             connection, _ = listening.accept()
             with connection:
-                asked = connection.recv(1000)
+                request = connection.recv(1000)
                 connection.sendall(reply)
-            return asked
+            return request
 
         yield pool.submit(serve)

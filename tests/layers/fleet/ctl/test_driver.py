@@ -39,9 +39,9 @@ def at(endpoint):
 
 
 def test_all_pages_of_a_list():
-    def page(asked):
-        assert asked.target.startswith("/base/fleet/v1/units?alt=json")
-        if "nextPageToken=more" in asked.target:
+    def page(request):
+        assert request.target.startswith("/base/fleet/v1/units?alt=json")
+        if "nextPageToken=more" in request.target:
             return answer(200, {"units": [{**UNIT, "name": "a.service"}]})
         return answer(200, {"units": [UNIT], "nextPageToken": "more"})
 
@@ -54,11 +54,11 @@ def test_all_pages_of_a_list():
 
 
 def test_one_unit_and_one_that_does_not_exist():
-    refusal = {"error": {"code": 404, "message": "unit does not exist"}}
+    rejection = {"error": {"code": 404, "message": "unit does not exist"}}
 
-    def found(asked):
-        there = "/units/web.service?" in asked.target
-        return answer(200, UNIT) if there else answer(404, refusal)
+    def found(request):
+        there = "/units/web.service?" in request.target
+        return answer(200, UNIT) if there else answer(404, rejection)
 
     with Stub(found) as stub, at(stub.url) as driver:
         assert list(driver.fleet("units", names=["no.service", "web.service"]).units) == [
@@ -69,13 +69,13 @@ def test_one_unit_and_one_that_does_not_exist():
 
 
 def test_requests_that_change_units():
-    with Stub(lambda _asked: answer(204)) as stub, at(stub.url) as driver:
+    with Stub(lambda _request: answer(204)) as stub, at(stub.url) as driver:
         driver.create(
             "web.service", parse("[Service]\nExecStart=/bin/true\n"), DesiredState.INACTIVE
         )
         driver.set_metadata("m1", "role", "web")
         driver.set_metadata("m1", "role", None)
-    created, given, taken = (json.loads(asked.body) for asked in stub.seen)
+    created, given, taken = (json.loads(request.body) for request in stub.seen)
     assert created == {
         "name": "web.service",
         "desiredState": "inactive",
@@ -87,7 +87,7 @@ def test_requests_that_change_units():
 
 
 @pytest.mark.parametrize(
-    ("status", "body", "said"),
+    ("status", "body", "output"),
     [
         (404, "404 page not found\n", "googleapi: got HTTP response code 404 with body: 404 page"),
         (200, "<html>", "the answer is not that of a fleetd"),
@@ -95,19 +95,19 @@ def test_requests_that_change_units():
         (503, '{"error":{"code":503,"message":"no etcd"}}', "googleapi: Error 503: no etcd"),
     ],
 )
-def test_an_answer_that_is_none(status, body, said):
+def test_a_response_that_is_none(status, body, output):
     with (
-        Stub(lambda _asked: answer(status, body)) as stub,
+        Stub(lambda _request: answer(status, body)) as stub,
         at(stub.url) as driver,
         pytest.raises(DriverError) as failed,
     ):
         driver.fleet("machines")
-    assert str(failed.value).startswith(said)
+    assert str(failed.value).startswith(output)
 
 
 def test_a_socket_that_is_not_there(tmp_path):
     path = f"{tmp_path}/fleet.sock"
-    said = (
+    output = (
         f"no kvraft-fleetd answers: dial unix {path}: connect: no such file or directory; "
         "start one there with --api-listen, or say with --endpoint where one is\n"
     )
@@ -119,14 +119,14 @@ def test_a_socket_that_is_not_there(tmp_path):
             "Error creating units: error retrieving Unit(s1.service) from Registry: ",
         ),
     ):
-        assert run(f"--endpoint=unix://{path}", *words) == (1, "", doing + said)
+        assert run(f"--endpoint=unix://{path}", *words) == (1, "", doing + output)
 
 
 def test_a_socket_of_another_user():
-    def refused(_timeout_s):
+    def rejected(_timeout_s):
         raise TransportError("dial unix /x: connect: permission denied", dialing=True)
 
-    transport = Transport(ssl.create_default_context, 1.0, refused)
+    transport = Transport(ssl.create_default_context, 1.0, rejected)
     driver = ApiDriver(transport, parse_url("http://x"), "unix:///x", 1.0)
     with pytest.raises(NoFleetd, match="permission denied; it may be there for root"):
         driver.fleet("machines")
@@ -136,12 +136,12 @@ def test_a_fleetd_that_hangs_up(tmp_path):
     endpoint = f"unix://{tmp_path}/fleet.sock"
     with serving_once(f"{tmp_path}/fleet.sock", b""):
         ran = run(f"--endpoint={endpoint}", "list-units")
-    said = f"no answer from the kvraft-fleetd at {endpoint}: EOF\n"
-    assert ran.err == "Error retrieving list of units from repository: " + said
+    output = f"no answer from the kvraft-fleetd at {endpoint}: EOF\n"
+    assert ran.err == "Error retrieving list of units from repository: " + output
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "output"),
     [
         (["--endpoint=foo"], "URL scheme undefined"),
         (["--endpoint=unix://var/run/x"], 'unable to connect to host "var" with scheme "unix"'),
@@ -149,11 +149,11 @@ def test_a_fleetd_that_hangs_up(tmp_path):
         (["--driver=etcd", "--endpoint=http://127.0.0.1:0", "--ca-file=/none"], "/none"),
     ],
 )
-def test_options_that_name_no_fleet(words, said):
+def test_options_that_name_no_fleet(words, output):
     ran = run(*words, "list-units")
     assert (ran.code, ran.out) == (1, "")
     assert ran.err.startswith("Unable to initialize client: ")
-    assert said in ran.err
+    assert output in ran.err
 
 
 # --- fleetctl on a store in this process, without any fleetd --------------------------------------
@@ -183,8 +183,8 @@ def test_a_unit_in_the_registry(kvraft_server, tmp_path):
     assert client.get(KEYS.job("web.service", "target-state")).value == "launched"
     assert on_store(url, "cat", "web").out == "[Service]\nExecStart=/bin/sleep 9\n"
     assert on_store(url, "submit", f"{tmp_path}/web@").code == 0
-    refused = on_store(url, "start", "web@")
-    assert refused == (1, "", 'Error starting units: cannot activate template "web@.service"\n')
+    rejected = on_store(url, "start", "web@")
+    assert rejected == (1, "", 'Error starting units: cannot activate template "web@.service"\n')
     assert on_store(url, "destroy", "web", "web@").out.count("Destroyed") == 2
 
 

@@ -29,20 +29,20 @@ def test_flags_are_read_as_the_original_reads_them(line):
 
 
 def test_variables_count_unless_a_flag_is_given():
-    asked = []
+    request = []
     environ = {"FLEETCTL_ENDPOINT": "http://one", "FLEETCTL_REQUEST_TIMEOUT": "7", "X": "y"}
 
     def connect(options, _warn):
-        asked.append((options.text("endpoint"), options.seconds("request-timeout")))
+        request.append((options.text("endpoint"), options.seconds("request-timeout")))
         return FakeFleet()
 
     for words in (["list-units"], ["list-units", "--endpoint", "http://two"]):
         assert run(*words, environ=environ, connect=connect).code == 0
-    assert asked == [("http://one", 7.0), ("http://two", 7.0)]
+    assert request == [("http://one", 7.0), ("http://two", 7.0)]
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "output"),
     [
         ("bogus", 'unknown subcommand: "bogus"'),
         ("list-un", 'unknown subcommand: "list-un"; did you mean list-unit-files or list-units?'),
@@ -52,9 +52,9 @@ def test_variables_count_unless_a_flag_is_given():
         ("list-units --request-timeout=soon", "invalid value for flag -request-timeout"),
     ],
 )
-def test_bad_usage_is_status_2(line, said):
+def test_bad_usage_is_status_2(line, output):
     ran = fleetctl(FakeFleet(), *line.split())
-    assert ran == (2, "", f"kvraft-fleetctl: {said}\nRun 'kvraft-fleetctl help' for usage.\n")
+    assert ran == (2, "", f"kvraft-fleetctl: {output}\nRun 'kvraft-fleetctl help' for usage.\n")
 
 
 @pytest.mark.parametrize(
@@ -75,9 +75,9 @@ def test_help():
     assert whole == fleetctl(fleet, "help") == fleetctl(fleet, "--help") == fleetctl(fleet, "-h")
     for command in COMMANDS:
         assert f"\t{command.name}\t" in whole.out
-        told = fleetctl(fleet, "help", command.name)
-        assert told.out == fleetctl(fleet, command.name, "--help").out
-        assert all(f"--{flag.names[0]}" in told.out for flag in command.flags)
+        lines = fleetctl(fleet, "help", command.name)
+        assert lines.out == fleetctl(fleet, command.name, "--help").out
+        assert all(f"--{flag.names[0]}" in lines.out for flag in command.flags)
 
 
 def test_no_command_has_a_flag_of_the_program():
@@ -118,11 +118,11 @@ def test_json_has_all_that_is_known():
     (machine,) = json.loads(fleetctl(fleet, "list-machines", "--output=json").out)
     assert machine == {"machine": "a" * 32, "ip": "10.0.0.1", "metadata": {"role": "web"}}
     assert fleetctl(FakeFleet(), "list-units", "--output=json").out == "[]\n"
-    refused = fleetctl(fleet, "list-units", "--output=yaml")
-    assert refused == (1, "", 'Unknown output "yaml": it is table or json\n')
+    rejected = fleetctl(fleet, "list-units", "--output=yaml")
+    assert rejected == (1, "", 'Unknown output "yaml": it is table or json\n')
 
 
-def test_a_fleet_that_does_not_answer():
+def test_a_fleet_that_does_not_respond():
     fleet = FakeFleet()
     fleet.down = "nobody there"
     assert fleetctl(fleet, "list-units") == (

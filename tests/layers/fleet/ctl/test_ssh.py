@@ -165,5 +165,5 @@ def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
 def test_no_tunnel(fake_ssh):
     fake_ssh.write_text("#!/bin/sh\nexit 255\n")
     reason = "failed initializing SSH client: no connection to gate"
-    said = f"Unable to initialize client: {reason}\n"
-    assert run("--tunnel=gate", "list-machines") == (1, "", said)
+    output = f"Unable to initialize client: {reason}\n"
+    assert run("--tunnel=gate", "list-machines") == (1, "", output)

@@ -138,7 +138,7 @@ ON_MACHINES = {
         "fleetctl list-units --fields=unit,load,active,sub,machine; fleetctl list-unit-files",
     ): "without systemd no timer or socket can run: their settings are bad",
 }
-LOOK = re.compile(r"sleep .*|(?:\S+=\S+ )?fleetctl .*\blist-\S+.*")
+READ_ONLY_COMMAND = re.compile(r"sleep .*|(?:\S+=\S+ )?fleetctl .*\blist-\S+.*")
 SETTLE_S = 10.0  # for machines to be as far as they were then
 FIXED_S = 2.0  # the same where something differs anyway
 # As long as the recorded addresses, so that columns have their widths. Nobody connects to them.
@@ -209,15 +209,15 @@ class Replay:
     def _type(self, shell, entry, *, differs):
         """Change what is to be changed, then look until it is as it was."""
         commands = [command.strip() for command in self._here(entry.line).split(";")]
-        looks = []
-        while commands and LOOK.fullmatch(commands[-1]):
-            looks.insert(0, commands.pop())
+        polls = []
+        while commands and READ_ONLY_COMMAND.fullmatch(commands[-1]):
+            polls.insert(0, commands.pop())
         done = shell.run("; ".join(commands)) if commands else Ran(0, "", "")
         deadline_s = time.monotonic() + (FIXED_S if differs else SETTLE_S)
         while True:
-            seen = shell.run("; ".join(looks)) if looks else Ran(done.code, "", "")
+            seen = shell.run("; ".join(polls)) if polls else Ran(done.code, "", "")
             ran = Ran(seen.code, done.out + seen.out, done.err + seen.err)
-            if not looks or masked(ran) == masked(entry.ran) or time.monotonic() > deadline_s:
+            if not polls or masked(ran) == masked(entry.ran) or time.monotonic() > deadline_s:
                 return ran
             time.sleep(0.1)
 
@@ -282,9 +282,9 @@ def scenes():
 
 
 def _entry(found):
-    said = found["said"].splitlines(keepends=True)
-    out = "".join(line for line in said if not line.startswith("2> "))
-    err = "".join(line[3:] for line in said if line.startswith("2> "))
+    output = found["said"].splitlines(keepends=True)
+    out = "".join(line for line in output if not line.startswith("2> "))
+    err = "".join(line[3:] for line in output if line.startswith("2> "))
     ran = Ran(int(found["status"]), out, err)
     return Entry(found["line"], ran, float(found["seconds"]), found["differs"] or "")
 

@@ -81,7 +81,7 @@ async def test_an_error_of_the_disk_concerns_one_unit(tmp_path):
         await backend.load("a.service", SLEEPER)
 
 
-async def test_directives_without_effect_are_told_once(backend):
+async def test_directives_without_effect_are_logged_once(backend):
     for _ in range(2):
         await backend.load("a.service", service("ExecStart=/bin/true", "CPUShares=9"))
     [line] = await logged(backend, "a.service")
@@ -90,7 +90,7 @@ async def test_directives_without_effect_are_told_once(backend):
     assert [line async for line in backend.journal("b.service", 9)] == ["-- No entries --"]
 
 
-async def test_plans_of_earlier_releases_are_made_anew(tmp_path):
+async def test_plans_of_earlier_releases_are_rebuilt(tmp_path):
     """Those did not know what is refused now."""
     async with backend_in(tmp_path) as before:
         await before.load("a.service", service("ExecStart=/bin/true", "DynamicUser=yes"))
@@ -114,7 +114,7 @@ def unit(tmp_path):
     return found
 
 
-async def test_a_run_goes_on_as_long_as_its_runner(unit):
+async def test_a_run_continues_as_long_as_its_runner(unit):
     running = Status(State.RUNNING, boot_id=start_id(), runner=7)
     with unit.locked():
         runner = unit.listen()

@@ -68,7 +68,7 @@ def test_prefixes(line, command):
         ("/bin/a 'b", "quotation mark"),
     ],
 )
-def test_bad_command_lines_are_refused(line, reason):
+def test_bad_command_lines_are_rejected(line, reason):
     with pytest.raises(CommandLineError, match=reason):
         parse(line, {})
 

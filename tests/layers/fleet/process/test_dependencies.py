@@ -29,21 +29,21 @@ LEADER, FOLLOWER = "web@1.service", "announce@1.service"
 
 
 async def test_a_bound_unit_starts_after_the_other_and_ends_with_it(backend, tmp_path):
-    go_on = tmp_path / "pulled"
-    os.mkfifo(go_on)
+    gate = tmp_path / "pulled"
+    os.mkfifo(gate)
     bound = "BindsTo=web@%i.service\nAfter=web@%i.service docker.service\nRequires=docker.service"
-    await backend.load(LEADER, service(f"ExecStartPre=/bin/sh {go_on}", SLEEP))
+    await backend.load(LEADER, service(f"ExecStartPre=/bin/sh {gate}", SLEEP))
     await start(backend, FOLLOWER, SLEEP, unit=bound)
     states = await backend.states([LEADER, FOLLOWER])
     assert [state.sub for state in states.values()] == ["start-pre", "dead"]
-    go_on.write_text("true")
+    gate.write_text("true")
     await wait_for_state(backend, FOLLOWER, "running")
     assert (await backend.states([LEADER]))[LEADER].sub == "running"
 
     os.kill(unit_in(tmp_path, LEADER).status().main.pid, 9)
     assert await at_rest(unit_in(tmp_path, FOLLOWER)) == "dead"
-    told = await logged(backend, FOLLOWER)
-    assert f"{FOLLOWER}: Bound to unit {LEADER}, but unit isn't active." in told
+    lines = await logged(backend, FOLLOWER)
+    assert f"{FOLLOWER}: Bound to unit {LEADER}, but unit isn't active." in lines
 
 
 async def test_a_unit_that_requires_another_ends_when_that_is_stopped(backend, tmp_path):
@@ -186,5 +186,5 @@ async def test_a_web_server_and_its_sidekick(backend, tmp_path, programs):
     assert await at_rest(unit_in(tmp_path, web)) == "dead"
     assert (await backend.states([sidekick]))[sidekick].sub == "dead"
     assert not (programs / "apache1").exists()
-    told = await logged(backend, sidekick)
-    assert "rm /services/website/apache@1" in told
+    lines = await logged(backend, sidekick)
+    assert "rm /services/website/apache@1" in lines

@@ -13,13 +13,13 @@ from kvraft.layers.fleet.process.directives import (
     GROUPS,
     SECTIONS,
     Support,
-    names,
+    is_known,
     rejections,
     without_effect,
 )
 from kvraft.layers.fleet.process.service import Host, translate
 from kvraft.layers.fleet.process.values import Values
-from kvraft.layers.fleet.unit_file import parse
+from kvraft.layers.fleet.unit_file import Option, parse
 from tests.layers.fleet.process.units import service
 
 SLOWER = (
@@ -36,22 +36,27 @@ def test_each_directive_is_in_one_group():
 
 
 def test_all_obeyed_directives_are_read(monkeypatch):
-    asked = {"Description"}
+    request = {"Description"}
     raw = Values.raw
 
     def note(values, name):
-        asked.add(name)
+        request.add(name)
         return raw(values, name)
 
     monkeypatch.setattr(Values, "raw", note)
     translate("a.service", service("ExecStart=/bin/true"), Host(), {})
-    obeyed = {name for section in SECTIONS for name in names(Support.SUPPORTED, section)}
+    obeyed = {
+        name
+        for group in GROUPS
+        if group.support is Support.SUPPORTED
+        for name in group.names.split()
+    }
     conditions = {f"{prefix}{test}" for prefix in ("Condition", "Assert") for test in TESTS}
-    assert obeyed == (asked | conditions) - {"BusName"}
-    assert "BusName" in asked, "it stands for a Type="
+    assert obeyed == (request | conditions) - {"BusName"}
+    assert "BusName" in request, "it stands for a Type="
 
 
-def test_refusals_name_the_directive_and_give_advice():
+def test_rejections_name_the_directive_and_give_advice():
     for group in GROUPS:
         for word in group.names.split():
             name, _, harmless = word.partition("=")
@@ -93,9 +98,8 @@ def test_no_directive_of_systemd_is_missing():
         name = line.partition("=")[0]
         if line.startswith("["):
             section = line.strip("[]")
-        elif section in SECTIONS and name:
-            if not any(name in names(support, section) for support in Support):
-                missing.append(f"[{section}] {name}")
+        elif section in SECTIONS and name and not is_known(Option(section, name, "")):
+            missing.append(f"[{section}] {name}")
     assert missing == []
 
 

@@ -66,7 +66,7 @@ def test_a_new_file_begins_and_nothing_is_missed(path, monkeypatch):
     other.close()
 
 
-def test_damaged_lines_are_left_out(path):
+def test_corrupt_lines_are_left_out(path):
     Path(path).write_bytes(b"half a li\n1 x 2 whole\n1 x y z\n\n")
     reader = JournalReader(path)
     assert texts(reader.last(9)) == ["whole"]

@@ -17,7 +17,7 @@ from kvraft.layers.fleet.process.lifecycle import (
 )
 
 
-def test_every_event_has_an_answer_in_every_state():
+def test_every_event_has_a_response_in_every_state():
     assert set(NEXT) == set(product(State, Event))
     assert set(ACTIVE) == set(State)
 

@@ -53,8 +53,8 @@ async def test_commands_run_in_order(backend, tmp_path):
     await wait_for_line(backend, NAME, "main")
     await backend.stop(NAME)
     assert await at_rest(unit_in(tmp_path, NAME)) == "dead"
-    told = await logged(backend, NAME)
-    assert sorted(told) == sorted(
+    messages = await logged(backend, NAME)
+    assert sorted(messages) == sorted(
         [
             f"Starting {NAME}...",
             "before",
@@ -68,7 +68,9 @@ async def test_commands_run_in_order(backend, tmp_path):
             f"Stopped {NAME}.",
         ]
     )
-    own = [line for line in told if line not in ("main", "stopping")]  # others write to them, too
+    own = [
+        line for line in messages if line not in ("main", "stopping")
+    ]  # others write to them, too
     assert own[:2] == [f"Starting {NAME}...", "before"]
     assert own[-3:] == ["stopped", f"{NAME}: Deactivated successfully.", f"Stopped {NAME}."]
 
@@ -115,8 +117,8 @@ async def test_how_units_end(backend, tmp_path):
         name = f"{number}.service"
         await start(backend, name, *lines)
         assert await at_rest(unit_in(tmp_path, name)) == state, lines
-        told = "\n".join(await logged(backend, name))
-        assert [word for word in words if word not in told] == [], f"{lines}\n{told}"
+        messages = "\n".join(await logged(backend, name))
+        assert [word for word in words if word not in messages] == [], f"{lines}\n{messages}"
 
     async with asyncio.TaskGroup() as group:
         for number, case in enumerate(ENDS):
@@ -149,16 +151,16 @@ async def test_a_unit_may_stay_active_without_a_process(backend, tmp_path):
 
 async def test_a_start_while_a_unit_ends_follows_the_end(backend, tmp_path):
     """With the content that it has then."""
-    go_on = tmp_path / "go on"
-    os.mkfifo(go_on)
-    await start(backend, NAME, "ExecStart=/bin/sleep 1000", f"ExecStop=/bin/sh -c '. \"{go_on}\"'")
+    gate = tmp_path / "go on"
+    os.mkfifo(gate)
+    await start(backend, NAME, "ExecStart=/bin/sleep 1000", f"ExecStop=/bin/sh -c '. \"{gate}\"'")
     await backend.stop(NAME)
     await wait_for_state(backend, NAME, "stop")
     await backend.unload(NAME)
     assert await backend.units() == {}
     await start(backend, NAME, "ExecStart=/bin/sh -c 'echo second; sleep 1000'")
     assert (await backend.states([NAME]))[NAME].active == "deactivating"
-    await asyncio.to_thread(go_on.write_text, "true")
+    await asyncio.to_thread(gate.write_text, "true")
     await wait_for_state(backend, NAME, "running")
     await wait_for_line(backend, NAME, "second")
 
@@ -224,8 +226,8 @@ async def test_a_unit_is_found_again_with_its_output_and_ends_in_order(backend, 
     await backend.stop(NAME)
     assert await at_rest(unit_in(tmp_path, NAME)) == "dead"
     assert not is_alive(main)
-    told = await logged(backend, NAME)
-    assert [line for line in told if line in ("begun", "while nobody looked", "stopping")] == [
+    messages = await logged(backend, NAME)
+    assert [line for line in messages if line in ("begun", "while nobody looked", "stopping")] == [
         "begun",
         "while nobody looked",
         "stopping",
@@ -248,7 +250,7 @@ async def test_an_unseen_end_is_a_failure(backend, tmp_path, restarted):
         assert f"{NAME}: Failed with result 'lost'." in await logged(backend, NAME)
 
 
-async def test_a_unit_that_ended_with_its_runner_starts_again_but_not_for_ever(backend, tmp_path):
+async def test_a_unit_that_ended_with_its_runner_starts_again_but_not_forever(backend, tmp_path):
     await run(backend, SLEEP, "StartLimitBurst=2", "StartLimitInterval=1h")
     kill_all(tmp_path)
     assert await wait_for_state(backend, NAME, "running", "failed") == "running"
@@ -303,14 +305,14 @@ async def test_a_unit_that_is_active_without_a_process_is_found_again(backend, t
     assert unit_in(tmp_path, NAME).has_runner()
 
 
-async def test_a_job_goes_on_with_its_next_command(backend, tmp_path):
-    go_on = tmp_path / "go on"
-    os.mkfifo(go_on)
-    commands = ("Type=oneshot", f"ExecStart=-/bin/sh '{go_on}'", "ExecStart=/bin/echo second")
+async def test_a_job_continues_with_its_next_command(backend, tmp_path):
+    gate = tmp_path / "go on"
+    os.mkfifo(gate)
+    commands = ("Type=oneshot", f"ExecStart=-/bin/sh '{gate}'", "ExecStart=/bin/echo second")
     await start(backend, NAME, *commands)
     kill_runner(tmp_path)
     await wait_for_state(backend, NAME, "start")
-    go_on.write_text("true")
+    gate.write_text("true")
     await at_rest(unit_in(tmp_path, NAME))
     assert (await logged(backend, NAME)).count("second") == 1
 

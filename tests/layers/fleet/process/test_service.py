@@ -123,7 +123,7 @@ REJECTED = [
 
 
 @pytest.mark.parametrize(("name", "lines", "reason"), REJECTED)
-def test_what_cannot_be_done_is_refused(name, lines, reason):
+def test_what_cannot_be_done_is_rejected(name, lines, reason):
     with pytest.raises(BackendError, match=reason):
         translate(name, service(*lines), HOST, {})
 
@@ -230,8 +230,8 @@ def test_without_the_right_to_mount_the_error_names_it():
     )
     powerless = ["setpriv", "--bounding-set=-sys_admin", "--inh-caps=-sys_admin"]
     command = [*(powerless if os.geteuid() == 0 else []), sys.executable, "-c", code]
-    said = subprocess.run(command, capture_output=True, text=True, check=False).stderr
-    assert "PrivateTmp=, RootDirectory= and the like need CAP_SYS_ADMIN: Operation not" in said
+    output = subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    assert "PrivateTmp=, RootDirectory= and the like need CAP_SYS_ADMIN: Operation not" in output
 
 
 # --- Values of directives -------------------------------------------------------------------------

@@ -116,7 +116,7 @@ def test_a_journal_as_json():
     }
 
 
-def test_an_unknown_output_is_refused():
+def test_an_unknown_output_is_rejected():
     with pytest.raises(BackendError, match="Unknown output format 'odd': choose short,"):
         formatter("odd", Source("", ""))
 
@@ -126,7 +126,7 @@ def test_a_status_survives_its_file():
     assert status_from_json(found.to_json()) == found
 
 
-def test_a_unit_that_is_refused_says_why():
+def test_a_unit_that_is_rejected_says_why():
     text, code = describe("a.service", "/run/x", Status(), NOW_S, "DynamicUser=yes needs systemd")
     assert "Loaded: bad-setting (Reason: DynamicUser=yes needs systemd)\n" in text
     assert code == 3

@@ -100,8 +100,8 @@ def _unit(text):
     head, *lines = text.splitlines()
     name, _, state = head.rpartition(": ")
     file = "\n".join(line for line in lines if not line.startswith("> "))
-    said = [line.removeprefix("> ") for line in lines if line.startswith("> ")]
-    return name, Unit(f"{file}\n", state, said)
+    message = [line.removeprefix("> ") for line in lines if line.startswith("> ")]
+    return name, Unit(f"{file}\n", state, message)
 
 
 @pytest.fixture

@@ -96,7 +96,7 @@ async def test_a_unit_is_loaded_started_stopped_and_unloaded(machine):
     assert list((machine.directory / "units").iterdir()) == []
 
 
-async def test_units_go_on_without_a_fleetd_and_the_next_one_finds_them(machine):
+async def test_units_continue_without_a_fleetd_and_the_next_one_finds_them(machine):
     async with opened(machine) as later:
         earlier = SystemdBackend(str(machine.directory / "units"))
         await load(earlier, HELLO, SLEEPER)
@@ -116,7 +116,7 @@ async def test_a_unit_with_an_install_section_is_enabled(machine):
     assert not (wanted / HELLO).is_symlink()
 
 
-async def test_a_unit_that_systemd_refuses_can_be_unloaded(backend):
+async def test_a_unit_that_systemd_rejects_can_be_unloaded(backend):
     await load(backend, "bad.service", parse("[Service]\nRestart=no\n"))
     bad = RunState("bad-setting", "inactive", "dead")
     assert await backend.states(["bad.service"]) == {"bad.service": bad}

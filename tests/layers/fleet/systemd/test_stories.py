@@ -35,7 +35,7 @@ ExecStart={python} -m kvraft.layers.fleet
 Restart=always
 RestartSec=100ms
 """
-PATIENT = "FLEETCTL_REQUEST_TIMEOUT=60"
+LONG_TIMEOUT = "FLEETCTL_REQUEST_TIMEOUT=60"
 SOCKET = "[Socket]\nListenStream=/run/fleet.sock\n"
 WEB = """
 [Unit]
@@ -67,7 +67,7 @@ class Fleet:
     def ctl(self, *words, on=IDS[0]):
         """Run fleetctl, which has to succeed."""
         module = [sys.executable, "-m", "kvraft.layers.fleet.ctl", *words]
-        command = self.machines[on].command("env", f"PYTHONPATH={ROOT}", PATIENT, *module)
+        command = self.machines[on].command("env", f"PYTHONPATH={ROOT}", LONG_TIMEOUT, *module)
         ended = subprocess.run(command, capture_output=True, text=True, check=False)
         assert ended.returncode == 0, (words, ended)
         return ended.stdout
@@ -168,7 +168,7 @@ def test_a_bound_unit_runs_again_after_the_other_one(fleet, web, measured):
     wait_until("it is gone", lambda: machine.systemctl("show", "-P", "LoadState", unit) == gone)
 
 
-def test_units_go_on_when_fleetd_is_killed_and_belong_to_the_next_one(fleet, web, measured):
+def test_units_continue_when_fleetd_is_killed_and_belong_to_the_next_one(fleet, web, measured):
     places = fleet.places()
     unit = next(name for name in web if places[name] == [IDS[0]])
     machine = fleet.machines[IDS[0]]

@@ -53,7 +53,7 @@ async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
     assert await read(user=True, follow=True) == ["--user-unit=a.service", *rest, "--follow"]
 
 
-async def test_a_line_without_an_end_is_refused(programs, monkeypatch):
+async def test_a_line_without_an_end_is_rejected(programs, monkeypatch):
     monkeypatch.setattr(backend, "MAX_LINE_BYTES", 100)
     programs("journalctl", "while :; do printf 0123456789; done")
     with pytest.raises(BackendError, match=r"a\.service has put out a line of more than 100 bytes"):
@@ -96,7 +96,7 @@ async def test_a_bus_that_is_not_there_is_named(tmp_path, monkeypatch):
         await Manager(False).call("Reload")
 
 
-async def test_a_bus_that_says_nothing_is_not_waited_for_for_ever(tmp_path, monkeypatch):
+async def test_a_bus_that_says_nothing_is_not_waited_for_forever(tmp_path, monkeypatch):
     path = str(tmp_path / "bus")
     monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", f"unix:path={path}")
     monkeypatch.setattr(manager, "CONNECT_TIMEOUT_S", 0.01)

@@ -42,7 +42,7 @@ _UNLOAD: Final = _Verb("unload", "unloading", (DesiredState.INACTIVE,))
 
 def _activate(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     if not arguments:
-        return _nothing_given(context)
+        return _warn_no_units(context)
     try:
         created = _create(verb, context, flags, arguments)
     except (SubmissionRejected, names.UnitNameError, DriverError) as error:
@@ -81,7 +81,7 @@ def _deactivate(
     verb: _Verb, done: str, context: Context, flags: Flags, arguments: Sequence[str]
 ) -> int:
     if not arguments:
-        return _nothing_given(context)
+        return _warn_no_units(context)
     units = _read(verb, context, arguments)
     if verb is _STOP:
         _check_active(verb, units)
@@ -96,7 +96,7 @@ unload = partial(_deactivate, _UNLOAD, "unloaded")
 
 def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     if not arguments:
-        return _nothing_given(context)
+        return _warn_no_units(context)
     verb = _Verb("restart", "restarting", _START.goals)
     units = _read(verb, context, arguments)
     _check_active(verb, units)
@@ -122,7 +122,7 @@ def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 def destroy(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     """Remove units; unknown ones are skipped."""
     if not arguments:
-        return _nothing_given(context)
+        return _warn_no_units(context)
     verb = _Verb("destroy", "destroying", ())
     with on_driver_error(f"Error {verb.participle} units"):
         known = context.driver.fleet("units", names=_completed(arguments)).units
@@ -150,7 +150,7 @@ def cat(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
 # --- helpers ----------------------------------------------------------------------------
 
 
-def _nothing_given(context: Context) -> int:
+def _warn_no_units(context: Context) -> int:
     context.warn("No units given")
     return SUCCESS
 

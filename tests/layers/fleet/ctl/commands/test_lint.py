@@ -102,12 +102,12 @@ def test_the_service_of_an_instance_may_be_a_template():
 
 
 def test_findings_of_systemd_about_this_machine_do_not_count():
-    said = [
+    output = [
         "/tmp/web.service:6: Unknown key 'ExecStrat' in section [Service], ignoring.",
         "web.service: Command /usr/bin/docker is not executable: No such file or directory",
     ]
     finding = Finding(6, "Unknown key 'ExecStrat' in section [Service], ignoring.")
-    assert from_systemd("/tmp/web.service", said) == [finding]
+    assert from_systemd("/tmp/web.service", output) == [finding]
 
 
 PIECES = ("[X-Fleet]", "[x-fleet]", "[Timer]", "Unit=a", "Conflicts=", "MachineOf=", "Global=1")

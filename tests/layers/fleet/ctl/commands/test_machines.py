@@ -78,10 +78,10 @@ def test_the_machine_that_is_asked_tells_itself(fleet):
 def test_the_fleetd_of_the_machine_tells(fleet, tmp_path, capfd):
     there = fleet.machines[THERE]
     fleet.machines[THERE] = replace(there, api_url=f"unix://{tmp_path}/fleet.sock")
-    told = "far@1.service - fine\n"
-    with serving_once(f"{tmp_path}/fleet.sock", answer(200, told, X_Exit_Status=3)) as asked:
-        assert run(fleet, "status", "far@1") == (3, told, "")
-        assert asked.result().startswith(b"GET /kvraft/v1/units/far@1.service/status")
+    lines = "far@1.service - fine\n"
+    with serving_once(f"{tmp_path}/fleet.sock", answer(200, lines, X_Exit_Status=3)) as request:
+        assert run(fleet, "status", "far@1") == (3, lines, "")
+        assert request.result().startswith(b"GET /kvraft/v1/units/far@1.service/status")
 
 
 def test_a_machine_of_a_lab_is_called_from_there_only(tools, fleet, capfd):
@@ -148,7 +148,7 @@ def test_journal_there(tools, fleet, capfd):
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("words", "lines"),
     [
         (["far@1", "docker", "ps", "-a"], ["10.0.0.2", "docker", "ps", "-a"]),
         (["90c1", "--", "ls", "-d", "/etc"], ["10.0.0.2", "ls", "-d", "/etc"]),
@@ -157,15 +157,15 @@ def test_journal_there(tools, fleet, capfd):
         (["far@1"], ["10.0.0.2"]),
     ],
 )
-def test_ssh(tools, fleet, capfd, words, told):
+def test_ssh(tools, fleet, capfd, words, lines):
     assert run(fleet, "ssh", "-A", *words).code == 0
     printed = capfd.readouterr().out
     assert " -A " in printed
-    assert last_words(printed) == told
+    assert last_words(printed) == lines
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "output"),
     [
         (["status", "nosuch"], "Unit nosuch.service does not exist."),
         (["status", "idle"], "Unit idle.service does not appear to be loaded."),
@@ -185,8 +185,8 @@ def test_ssh(tools, fleet, capfd, words, told):
         (["fd-forward"], "Provide a single argument"),
     ],
 )
-def test_bad_questions(fleet, words, said):
-    assert run(fleet, *words) == (1, "", said + "\n")
+def test_invalid_arguments(fleet, words, output):
+    assert run(fleet, *words) == (1, "", output + "\n")
 
 
 def test_no_units_no_status(fleet):
@@ -241,7 +241,7 @@ class Impatient(asyncio.Protocol):
 
 
 @pytest.mark.asyncio
-async def test_input_that_ends_with_the_request_gets_its_answer(tmp_path):
+async def test_input_that_ends_with_the_request_gets_its_response(tmp_path):
     path = str(tmp_path / "fleet.sock")
     words = [sys.executable, "-m", "kvraft.layers.fleet.ctl", "fd-forward", path]
     async with await asyncio.get_running_loop().create_unix_server(Impatient, path):
@@ -251,7 +251,7 @@ async def test_input_that_ends_with_the_request_gets_its_answer(tmp_path):
     assert forward.returncode == 0
 
 
-def test_input_that_ends_after_the_answer(joined):
+def test_input_that_ends_after_the_response(joined):
     forward, connection = joined
     forward.send_signal(signal.SIGSTOP)  # so that both ends are there when it looks
     connection.sendall(b"answer")

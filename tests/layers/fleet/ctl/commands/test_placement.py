@@ -44,12 +44,12 @@ def test_why_a_unit_is_where_it_is(fleet):
 def test_why_no_machine_runs_a_unit(fleet):
     fleet.run("web.service")
     fleet.set_desired_state("web.service", DesiredState.INACTIVE)
-    said = "nobody has asked for it: fleetctl start web.service\n"
-    assert fleetctl(fleet, "why", "web").out == said
+    output = "nobody has asked for it: fleetctl start web.service\n"
+    assert fleetctl(fleet, "why", "web").out == output
 
 
 @pytest.mark.parametrize(
-    ("words", "said", "code"),
+    ("words", "output", "code"),
     [
         (["why", "nosuch"], "Unit nosuch.service does not exist.\n", 1),
         (["why"], "Give one unit\n", 2),
@@ -57,8 +57,8 @@ def test_why_no_machine_runs_a_unit(fleet):
         (["drain", "x"], "x: machine does not exist\n", 1),
     ],
 )
-def test_bad_arguments(fleet, words, said, code):
-    assert fleetctl(fleet, *words) == (code, "", said)
+def test_bad_arguments(fleet, words, output, code):
+    assert fleetctl(fleet, *words) == (code, "", output)
 
 
 def test_a_machine_is_emptied(fleet):

@@ -26,7 +26,7 @@ def _units(tmp_path, monkeypatch):
     Path("bad.service").write_text("[Service]\nExecStart\n")
 
 
-def test_nothing_is_submitted_if_one_argument_is_refused(fleet):
+def test_nothing_is_submitted_if_one_argument_is_rejected(fleet):
     for last in ("bad", "nosuch", "web@", "no name"):
         assert fleetctl(fleet, "start", "web", last).code == 1
         assert not fleet.units
@@ -38,8 +38,8 @@ def test_a_unit_of_the_fleet_is_replaced_only_on_demand(fleet):
     Path("web.service").write_text(f"{SLEEP}Nice=1\n")
     kept = fleetctl(fleet, "start", "web")
     assert "Add --replace to override" in kept.err
-    refused = fleetctl(fleet, "submit", "--replace", "web")
-    assert refused.err == (
+    rejected = fleetctl(fleet, "submit", "--replace", "web")
+    assert rejected.err == (
         "Warning: can not replace Unit(web.service) in state 'launched', "
         "use the appropriate command\n"
     )
@@ -51,7 +51,7 @@ def test_a_unit_of_the_fleet_is_replaced_only_on_demand(fleet):
     assert "on filesystem" in fleetctl(fleet, "start", "--replace", "web").err
 
 
-def test_one_that_its_machine_refuses(fleet):
+def test_one_that_its_machine_rejects(fleet):
     fleet.ends["web.service"] = ("bad-setting", "inactive", "dead")
     ran = fleetctl(fleet, "start", "web")
     assert "web.service launched on aaaaaaaa" in ran.out
@@ -111,12 +111,12 @@ def test_an_interrupted_restart_leaves_no_unit_stopped(fleet, monkeypatch):
 
 
 def test_a_fleetd_that_is_started_again_meanwhile(fleet, monkeypatch):
-    asked = fleet.fleet
+    request = fleet.fleet
 
     def answer(*parts, names=None):
         if 0 < fleet.now_s < 4:
             raise DriverError("connection refused")
-        return asked(*parts, names=names)
+        return request(*parts, names=names)
 
     monkeypatch.setattr(fleet, "fleet", answer)
     assert fleetctl(fleet, "start", "web").code == 0
@@ -157,10 +157,10 @@ def test_one_unit_however_it_was_saved(data):
         (b"[Service] x\n", "found garbage", "web.service:1: [Service] x"),
     ],
 )
-def test_bad_files_are_refused_with_the_line(data, reason, place):
-    with pytest.raises(submission.UnitSourceError, match=reason) as refused:
+def test_bad_files_are_rejected_with_the_line(data, reason, place):
+    with pytest.raises(submission.UnitSourceError, match=reason) as rejected:
         submission.parse_content(data, "web.service")
-    assert refused.value.place == place
+    assert rejected.value.place == place
 
 
 def test_files_of_arguments(tmp_path):
