@@ -28,7 +28,7 @@ from typing import Final, Protocol
 
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, StorageError
 
-TEMPORARY: Final = ".tmp"  # a file being made; a start removes all of this name
+TEMPORARY: Final = ".tmp"  # suffix of unfinished files, which startup removes
 SET_ASIDE: Final = ".broken"  # a corrupt file, kept for inspection and never read again
 
 DIRECTORY_MODE: Final = 0o700
@@ -57,21 +57,22 @@ class Files(FileReader, Protocol):
     """The disk calls. Handles are small integers; paths are absolute and use "/"."""
 
     def create(self, path: str) -> int:
-        """Open a new empty file (mode 0600) for writing; an old one of that name is emptied."""
+        """Create a file (mode 0600) for writing; an existing one is truncated."""
 
     def write(self, handle: int, data: bytes) -> int:
-        """Write after what this handle wrote last; returns how many bytes were taken, which may be
-        fewer than given."""
+        """Write at the handle's position; returns the bytes written, which may be fewer."""
 
     def sync(self, handle: int) -> None:
         """Return when all bytes of the file, and its length, are on stable storage."""
 
     def truncate(self, handle: int, size: int) -> None:
-        """End the file there; that is where the next write goes."""
+        """Truncate the file, and move the write position to its new end."""
 
     def lengthen(self, handle: int, size: int) -> None:
-        """End the file there, with zeros after what was written; the next write goes where it
-        would have gone before. This takes no space, and a file may stay as it is."""
+        """Extend the file with zeros, without moving the write position.
+
+        This allocates no space, and an implementation may do nothing.
+        """
 
     def read(self, path: str) -> bytes:
         """The whole file."""
@@ -87,8 +88,11 @@ class Files(FileReader, Protocol):
         """Create one directory, mode 0700."""
 
     def sync_dir(self, path: str) -> bool:
-        """Return when the names in this directory are on stable storage; False, and at once, where
-        the file system cannot do that: a power cut may then take new names."""
+        """Make the directory's entries durable.
+
+        Returns False at once if the file system cannot do that; a power loss may then lose new
+        entries.
+        """
 
     def list_dir(self, path: str) -> list[str]: ...
 
@@ -116,7 +120,7 @@ class Files(FileReader, Protocol):
 if sys.platform == "darwin":
 
     def _sync(handle: int) -> None:
-        # Its fsync leaves the data in the cache of the drive.
+        # On macOS, fsync leaves the data in the drive's cache.
         fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
 
 else:
@@ -124,7 +128,7 @@ else:
 
 
 class PosixFiles:
-    """The real disk."""
+    """The real file system."""
 
     def create(self, path: str) -> int:
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
@@ -231,7 +235,7 @@ class PosixFiles:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
     def is_gone(self, path: str, handle: int) -> bool:
-        # An open file keeps its number on every file system, also where the system makes them up.
+        # An open file keeps its inode number, even on file systems that synthesize them.
         try:
             return not os.path.samestat(os.stat(path), os.fstat(handle))
         except (FileNotFoundError, NotADirectoryError):
@@ -315,14 +319,14 @@ def missing_dirs(files: Files, path: str) -> list[str]:
 
 
 def make_dirs(files: Files, path: str) -> None:
-    """Create a directory and what is missing above it, each name durable before the next."""
+    """Create a directory and its missing parents, each one durable before the next."""
     missing = missing_dirs(files, path)
-    # A process that was killed may have made the last one, and not synced its name: a power cut
-    # would then take all that is put into it. A user who may not look above it has not made it.
+    # A killed process may have created the last one without syncing its parent; a power loss would
+    # then lose everything in it. A user who cannot read the parent did not create it.
     with contextlib.suppress(PermissionError):
         files.sync_dir(parent(parent(missing[-1]) if missing else path))
     for directory in reversed(missing):
-        # Members that begin at the same time may share what is above their directories.
+        # Members that start concurrently may share parent directories.
         with contextlib.suppress(FileExistsError):
             files.make_dir(directory)
         files.sync_dir(parent(directory))
@@ -364,11 +368,11 @@ def write_all(files: Files, handle: int, data: bytes) -> None:
 def write_atomically(
     files: Files, directory: str, name: str, data: bytes, *, sync_directory: bool = True
 ) -> int:
-    """Make a file appear whole or not at all, durably; returns it open for appending.
+    """Write a file atomically and durably; returns it open for appending.
 
-    A crash at any point leaves the old file of that name or the new one, besides a temporary
-    file that the next start removes. Raises DiskFailed, or DiskFull: then, too, either may be left.
-    Without `sync_directory` a power cut may bring the old file back until the directory is synced.
+    A crash at any point leaves the old file or the new one, plus a temporary file that the next
+    start removes. Raises DiskFailed or DiskFull, which may also leave either file. Without
+    `sync_directory`, a power loss may restore the old file until the directory is synced.
     """
     path = f"{directory}/{name}"
     temporary = path + TEMPORARY
@@ -392,8 +396,10 @@ def write_file(
     parts: Iterable[bytes],
     check: Callable[[str], object] = lambda temporary: None,
 ) -> None:
-    """Write a file under a temporary name; it gets its own once it is durable and `check`, which
-    is given the temporary path, has not raised. Raises DiskFull or DiskFailed."""
+    """Write a temporary file, and rename it once it is durable and `check` accepts its path.
+
+    Raises DiskFull or DiskFailed.
+    """
     directory = parent(path)
     temporary = path + TEMPORARY
     handle = -1

@@ -50,18 +50,18 @@ def test_names_that_could_be_commands_are_refused(name):
         file_of(f"/sites/{name}", "/etc/{{.name}}.conf")
 
 
-def sites(folder, **settings):
+def sites(directory, **settings):
     """One file for each site, with its port; the log gets a line for each reload."""
-    (folder / "out").mkdir(exist_ok=True)
+    (directory / "out").mkdir(exist_ok=True)
     defaults = {
         "template": '{{.name}} {{getv (print .key "/port")}}',
         "keys": (),
         "each": "/sites/*",
-        "dest": str(folder / "out" / "{{.name}}.conf"),
-        "reload_cmd": f"echo reload >> {folder}/log",
+        "dest": str(directory / "out" / "{{.name}}.conf"),
+        "reload_cmd": f"echo reload >> {directory}/log",
         "prune": True,
     }
-    return resource(folder, **defaults | settings)
+    return resource(directory, **defaults | settings)
 
 
 def make(wanted, values, settings=DEFAULT_SETTINGS, others=()):
@@ -70,13 +70,13 @@ def make(wanted, values, settings=DEFAULT_SETTINGS, others=()):
     updater_for(store, settings).make(group, read(store, group)[0])
 
 
-def files(folder):
+def files(directory):
     """The files in the folder, except hidden ones."""
-    return {path.name: path.read_text() for path in (folder / "out").glob("[!.]*")}
+    return {path.name: path.read_text() for path in (directory / "out").glob("[!.]*")}
 
 
-def reloads(folder):
-    log = folder / "log"
+def reloads(directory):
+    log = directory / "log"
     return log.read_text().count("reload") if log.exists() else 0
 
 

@@ -64,14 +64,14 @@ def test_without_a_signal_it_ends_in_time(pause):
 @pytest.mark.parametrize("same", ["{{.name}}", "./{{.name}}", "../out//{{.name}}"])
 def test_two_resources_do_not_share_the_files_of_keys(tmp_path, same):
     """Each would remove the files of the other, for ever."""
-    folder = tmp_path / "conf.d"
-    folder.mkdir()
+    directory = tmp_path / "conf.d"
+    directory.mkdir()
     for name, dest in (("a", "{{.name}}"), ("b", same), ("c", "c-{{.name}}")):
         text = f'[template]\nsrc = "a"\neach = "/{name}/*"\ndest = "/out/{dest}"'
-        (folder / f"{name}.toml").write_text(text)
+        (directory / f"{name}.toml").write_text(text)
     groups, error = main._groups(parse("-confdir", str(tmp_path)))
     assert [group[0].each for group in groups] == ["/a/*", "/c/*"]
-    assert str(error) == f"{folder}/b.toml and {folder}/a.toml have the same dest: change one"
+    assert str(error) == f"{directory}/b.toml and {directory}/a.toml have the same dest: change one"
 
 
 @pytest.mark.parametrize("values", [{}, {"/sites/*.org": "1"}])

@@ -54,7 +54,7 @@ def second_octet(backend):
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("flannel")
+    directory = tmp_path_factory.mktemp("flannel")
     with (
         Namespaces() as hosts,
         SyncNode(client_url=f"http://{hosts.client_host}:0") as store,
@@ -64,13 +64,13 @@ def network(tmp_path_factory):
             config = {"Network": f"10.{second_octet(backend)}.0.0/16", "Backend": {"Type": backend}}
             store.set(f"/{backend}/config", json.dumps(config))
         for number in HOSTS:
-            daemons = start_host(hosts, number, str(store.client_url), folder)
+            daemons = start_host(hosts, number, str(store.client_url), directory)
             ending.enter_context(daemons)  # waits
             ending.callback(daemons.kill)
         subnet_files = {}
         for backend in BACKENDS:
             for number in HOSTS:
-                path = str(folder / f"{backend}-{number}")
+                path = str(directory / f"{backend}-{number}")
                 found = wait_until(path, lambda path=path: read_subnet_file(path), START_S)
                 subnet_files[backend, number] = found
                 add_container(hosts, backend, number, found)
@@ -85,20 +85,20 @@ def network(tmp_path_factory):
             each.close()
 
 
-def start_host(hosts, number, url, folder):
+def start_host(hosts, number, url, directory):
     """Start a host with a daemon for each backend, and a container without a network."""
     for member in (number, CONTAINERS + number):
         hosts.add(member, 1)
     ip(hosts.namespace(CONTAINERS + number), "link del eth0")
     lines = [
         f"-etcd-endpoints {url} -etcd-prefix /{backend} -iface eth0 "
-        f"-subnet-file {folder}/{backend}-{number}\n"
+        f"-subnet-file {directory}/{backend}-{number}\n"
         for backend in BACKENDS
     ]
     command = [*hosts.prefix(number), sys.executable, "-m", "tests.layers.flannel.daemons"]
     forward = "echo 1 > /proc/sys/net/ipv4/ip_forward"
     subprocess.run([*hosts.prefix(number), "sh", "-c", forward], check=True)
-    with (folder / f"log-{number}").open("wb") as log:
+    with (directory / f"log-{number}").open("wb") as log:
         daemons = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
     daemons.stdin.write("".join(lines).encode())
     daemons.stdin.close()
@@ -269,9 +269,9 @@ def test_one_host_from_its_start_to_the_cleanup(network, tmp_path):
     finally:
         daemon.kill()
         daemon.wait()
-    said = shown(sys.executable, "-c", ORDERS, *words)
-    assert [line.endswith("  ok") for line in said[1:5]].count(True) == 3
-    assert "removed flannel.1" in said
+    output = shown(sys.executable, "-c", ORDERS, *words)
+    assert [line.endswith("  ok") for line in output[1:5]].count(True) == 3
+    assert "removed flannel.1" in output
     assert len(rules()) == 1
     assert not file.exists()
     assert "flannel" not in "".join(shown("ip", "link"))
