@@ -248,20 +248,6 @@ async def run(argv: list[str]) -> int:
     return max(codes)
 
 
-def main() -> None:
-    """The command; ends the process. Options are ignored, as scripts give some."""
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
-    try:
-        sys.exit(asyncio.run(run([word for word in sys.argv[1:] if not word.startswith("-")])))
-    except SystemctlError as error:
-        print(error, file=sys.stderr)
-        sys.exit(error.code)
-
-
-if __name__ == "__main__":
-    main()
-
-
 def known_units() -> set[str]:
     found = set(BUILT_IN)
     for directory in filter(os.path.isdir, UNIT_DIRS):
@@ -317,3 +303,17 @@ def _drop_ins(name: str) -> list[str]:
 def _read(path: str) -> str:
     with open(path, encoding="utf-8", errors="surrogateescape") as file:
         return file.read()
+
+
+def main() -> None:
+    """The command; ends the process. Options are ignored, as scripts give some."""
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
+    try:
+        sys.exit(asyncio.run(run([word for word in sys.argv[1:] if not word.startswith("-")])))
+    except SystemctlError as error:
+        print(error, file=sys.stderr)
+        sys.exit(error.code)
+
+
+if __name__ == "__main__":
+    main()

@@ -142,3 +142,9 @@ def test_a_reader_that_has_seen_enough(environ):
     ran = subprocess.run(ARGV, env=environ, stdout=writing, stderr=subprocess.PIPE, check=False)
     os.close(writing)
     assert (ran.returncode, ran.stderr) == (-signal.SIGPIPE, b"")
+
+
+def test_systemctl_runs_as_a_command(tmp_path, environ):
+    (tmp_path / "etc" / "machine-id").write_text("0682a8f2\n")
+    command = (sys.executable, "-m", "kvraft.tools.lab.systemctl", "cat", "etcd2")
+    assert b"ExecStart=/usr/bin/etcd2" in subprocess.check_output(command, env=environ)
