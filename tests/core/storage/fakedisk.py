@@ -51,7 +51,7 @@ class FakeDisk(DiskFiles):
 
     def copy(self) -> FakeDisk:
         """This disk after a clean stop."""
-        return FakeDisk(self.device.copied())
+        return FakeDisk(self.device.copy())
 
     def used_bytes(self) -> int:
         return sum(len(inode.cached) for inode in self.device.names.values())

@@ -119,7 +119,7 @@ def test_power_cuts_during_recovery_change_nothing(name: str) -> None:
     rng = random.Random(7)
     for _, disk, author in ended_at_each_call(HISTORIES[name], SEGMENT_BYTES):
         for left in disk.crash_states(6, rng) if author.states else ():
-            expected = check(left.copied(), author)
+            expected = check(left.copy(), author)
             assert expected is not None
             seen: set[object] = set()
             for call in itertools.count(1):
