@@ -84,7 +84,7 @@ class AtomicFile:
                 os.unlink(self.path)
 
     def fill(self, data: bytes, mode: int | None, uid: int | None, gid: int | None) -> None:
-        """Write the content; without a mode that of the destination holds. Raises FileError."""
+        """Write the content; the default mode is the destination's. Raises FileError."""
         if mode is None:
             mode = _mode_of(self.dest)
         try:
@@ -108,7 +108,7 @@ class AtomicFile:
         os.close(self._handle)
 
     def replace(self) -> None:
-        """Rename it to its destination, safe from power cuts. Raises FileError."""
+        """Rename it to its destination, durably. Raises FileError."""
         try:
             if not self._closed:
                 os.fsync(self._handle)
@@ -132,7 +132,7 @@ class AtomicFile:
 
 
 def _sweep(directory: str, name: str, suffix: str) -> None:
-    """Remove the temporary files of processes that were killed, or lost their power."""
+    """Remove temporary files left by a killed process or a power loss."""
     left = re.compile(rf"(\.{re.escape(name)}{_REMOVABLE}\d+{re.escape(suffix)})(?:-\d+)?")
     files = PosixFiles()
     try:
@@ -140,7 +140,7 @@ def _sweep(directory: str, name: str, suffix: str) -> None:
     except OSError:
         return  # creating the file will report the cause
     for match in found:
-        # A file without a guard is its own.
+        # A file without a guard is its own guard.
         path, guard = (os.path.join(directory, each) for each in match.group(0, 1))
         with contextlib.suppress(OSError):
             if not os.path.islink(guard) and time.time() - files.modified_s(path) > STALE_S:

@@ -14,7 +14,7 @@ class Clock(Protocol):
     """The clocks of the driver and the replica."""
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds since some fixed moment; never jumps."""
+        """Nanoseconds since an arbitrary point; never jumps."""
         ...
 
     def wall_ns(self) -> int:
@@ -83,5 +83,5 @@ _MONTHS: Final = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split()
 def http_date(moment_s: float | None = None) -> str:
     """A time, by default now, in HTTP's date format. Importing `email.utils` would take 4 ms."""
     now = time.gmtime(moment_s)
-    day, month = _DAYS[now.tm_wday], _MONTHS[now.tm_mon - 1]  # `strftime` knows those of a locale
+    day, month = _DAYS[now.tm_wday], _MONTHS[now.tm_mon - 1]  # `strftime` depends on the locale
     return time.strftime(f"{day}, %d {month} %Y %H:%M:%S GMT", now)

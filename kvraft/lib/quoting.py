@@ -21,8 +21,8 @@ _NAMED: Final = {
     "\\": "\\\\",
 }
 _LINE_ENDS: Final = str.maketrans({"\n": "\\n", "\r": "\\r"})
-# Controls but for the tab and the end of a line, marks that change the direction of writing, line
-# separators, invisible characters, and single bytes, which old terminals take for controls.
+# Control characters except tab and newline, bidirectional marks, line separators, invisible
+# characters, and single bytes, which old terminals treat as controls.
 _UNSAFE: Final = re.compile(
     "\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f"
     "\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb\U000e0000-\U000e007f\ud800-\udfff]"

@@ -20,7 +20,7 @@ FLEET_VERSION: Final = "1.0.0"
 """The version that a fleet machine reports; fleetctl warns if it is newer than its own."""
 
 BUILD: Final = "plain" if str(limits.__file__).endswith(".py") else "compiled"
-"""Which of the two builds of kvraft this is: they differ in speed alone."""
+"""The build of kvraft, plain or compiled; they differ only in speed."""
 
 # Display names; importing `platform` for them would add 3 ms to every start.
 _PYTHONS: Final = {"cpython": "CPython", "pypy": "PyPy"}
@@ -31,7 +31,7 @@ class Downgrade(StorageError):
 
 
 def check_version(cluster_version: str) -> None:
-    """Raise Downgrade if the cluster has agreed on more than this version can do."""
+    """Raise Downgrade if the cluster version is newer than this version supports."""
     if release(cluster_version) > release(SERVER_VERSION):
         raise Downgrade(
             f"cluster cannot be downgraded (current version: {SERVER_VERSION} is lower than "
@@ -45,7 +45,7 @@ def release(version: str) -> tuple[int, ...]:
 
 
 def major_minor(version: str) -> str:
-    """A version without its patch, as texts for people name it."""
+    """A version without its patch number, for messages."""
     return ".".join(version.split(".")[:2])
 
 

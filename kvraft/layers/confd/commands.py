@@ -51,21 +51,22 @@ class Commands:
     def check(
         self, text: str, src: str, dest: str, timeout_s: float | None, name: str = ""
     ) -> None:
-        """Run a command that changes nothing. Raises CommandError, TemplateError.
+        """Run a command without side effects. Raises CommandError, TemplateError.
 
-        `name` is that of a key of `each`. The whole key is not offered, as it is not shell-safe.
+        `name` is the last part of a key of `each`. The whole key is not offered, as it is not
+        shell-safe.
         """
         fields = {"src": src, "dest": dest} | ({"name": name} if name else {})
         self._run(Template.parse("checkcmd", text, {}).render(fields), timeout_s, is_check=True)
 
     def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
-        """Run a command that changes something; the end of the program leaves it alone."""
+        """Run a command with side effects; it is not killed when the program exits."""
         self._run(FILE_FIELD.sub(lambda _: dest, text), timeout_s, is_check=False)
 
     def end(self) -> None:
-        """Kill the checks that run, and start no more.
+        """Kill running checks, and start no more.
 
-        Reloads still start: the file is in place, so the next run of kvraft-confd would bring none.
+        Reloads still start: the file is in place, so the next run of kvraft-confd would not reload.
         """
         with self._lock:
             self._ended = True
@@ -74,7 +75,7 @@ class Commands:
                     _kill(process)
 
     def collect_orphans(self) -> None:
-        """Read the status of orphans that have ended, so that the system forgets them."""
+        """Reap orphans that have exited."""
         self._is_init = True
         how = os.WEXITED | os.WNOHANG | os.WNOWAIT
         with self._lock, contextlib.suppress(ChildProcessError):
@@ -83,7 +84,7 @@ class Commands:
                 os.waitpid(ended.si_pid, 0)
 
     def _run(self, command: str, timeout_s: float | None, is_check: bool) -> None:
-        import tempfile  # here, since most runs change nothing, and so need no command
+        import tempfile  # imported late: most runs change nothing and run no command
 
         log.debug("Running %s", command)
         with tempfile.TemporaryFile() as output:

@@ -75,7 +75,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
 
 
 def _exit_at_once(status: int) -> NoReturn:
-    """End at once: threads that look up a name cannot be ended, and have nothing to lose."""
+    """Exit immediately: resolver threads cannot be stopped, and hold no state."""
     sys.stdout.flush()
     os._exit(status)
 
@@ -241,7 +241,7 @@ def open_backend(given: ConfdSettings, environ: Mapping[str, str]) -> tuple[Back
 
 
 def _members(given: ConfdSettings) -> tuple[str, ...]:
-    """The URLs that the DNS has for the store's members."""
+    """The members' URLs from DNS SRV records."""
     from kvraft.lib.net.srv import ServicesUnknown, look_up
 
     try:

@@ -26,14 +26,14 @@ from kvraft.lib.go.template import TemplateError
 LOCK_TTL_S: Final = 30  # how long others may have to wait for a machine that has died
 
 
-class Held(Protocol):
+class HeldLock(Protocol):
     """A lock that is held, and may get lost."""
 
     def check(self) -> None:
         """Raises LockLost."""
 
 
-Lock = Callable[[str, int], AbstractContextManager[Held]]
+Lock = Callable[[str, int], AbstractContextManager[HeldLock]]
 """Makes a context manager that holds a key of the store, with this TTL."""
 
 
@@ -80,7 +80,7 @@ def _listing(read_keys: Read, resource: Resource) -> Listing:
 
 
 class Updater:
-    """Makes the files of groups; each thread may call for a group of its own."""
+    """Updates the files of groups; thread-safe for different groups."""
 
     def __init__(
         self, backend: Backend, lock: Lock | None, commands: Commands, settings: RunSettings

@@ -29,7 +29,7 @@ from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group
 from kvraft.layers.confd.update import Updater, read
 
-FINISH_S: Final = 2.0  # for runs under way when the program is to end; most take milliseconds
+FINISH_S: Final = 2.0  # for runs in progress at shutdown; most take milliseconds
 
 Clock = Callable[[], float]
 
@@ -45,7 +45,7 @@ class Progress(NamedTuple):
     """When to run next; None: when there is a change."""
 
     def wait_s(self, now_s: float) -> float | None:
-        """For how long to wait for changes before the next run."""
+        """How long to wait for changes before the next run."""
         return None if self.due_s is None else max(0.0, self.due_s - now_s)
 
 
@@ -63,7 +63,7 @@ def after_change(
 def after_run(
     progress: Progress, index: int | None, retry_s: float | None, now_s: float
 ) -> Progress:
-    """A run has ended. It read the keys at this index, or could not read them."""
+    """Record the end of a run, and the index at which it read the keys, if it could."""
     due_s = None if retry_s is None else now_s + retry_s
     return Progress(progress.store_index if index is None else index, due_s)
 
@@ -136,7 +136,7 @@ class GroupWatcher:
                     log.error("%s", error, exc_info=None if known else error)
 
     def _begin(self) -> tuple[list[Listing] | None, int]:
-        """The keys, or None if some are missing; and the index from which on to watch them."""
+        """The keys (None if some are missing), and the index to watch from."""
         while True:
             try:
                 return read(self._backend, self._group)
@@ -174,7 +174,7 @@ class GroupWatcher:
 
 
 class _ErrorLog:
-    """Logs the errors of one group; one that repeats itself only once."""
+    """Logs the errors of one group; a repeated error is logged once."""
 
     def __init__(self) -> None:
         self._last = ""

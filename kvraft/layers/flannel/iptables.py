@@ -19,7 +19,7 @@ from kvraft.errors import KvraftError
 from kvraft.lib.program.logs import DedupLogger, logger
 
 IPTABLES_TIMEOUT_S: Final = 30.0  # it waits while other programs change rules, which takes seconds
-RULES_INTERVAL_S: Final = 5.0  # the same for rules of iptables
+RULES_INTERVAL_S: Final = 5.0  # between checks that restore deleted rules
 
 _log = logger("flannel")
 _PROGRAM: Final = "iptables"
@@ -55,7 +55,7 @@ def rule_sets(network: IPv4Network, subnet: IPv4Network, masquerade: bool) -> li
 
 
 def changes(rules: RuleSet, present: Sequence[str]) -> list[str]:
-    """The commands that put a set in place, in a chain with the rules `present`."""
+    """The commands that install a set in a chain that has the rules `present`."""
     source_nat = (at for at, rule in enumerate(present) if _rewrites_source(rule, rules))
     before = present[: next(source_nat, len(present))]
     ours = tuple(rule for rule in present if rule in rules.rules)
@@ -93,7 +93,7 @@ def _is_outside(words: Sequence[str], network: IPv4Network) -> bool:
 
 
 async def keep(wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet] = ()) -> None:
-    """Put these sets in place again and again; the same error is logged once."""
+    """Restore these sets periodically; a repeated error is logged once."""
     wanted, old, errors = tuple(wanted), tuple(instead_of), DedupLogger(_log, logging.ERROR)
     while True:
         try:
@@ -110,7 +110,7 @@ async def keep(wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet] = ()) ->
 
 
 async def ensure(rules: RuleSet) -> bool:
-    """Put a set in place; False if it was there. Raises RuleError."""
+    """Install a set; False if it was already installed. Raises RuleError."""
     needed = changes(rules, await _read(rules))
     await _change(rules, needed)
     return bool(needed)

@@ -21,7 +21,7 @@ from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.routes import Attachment, Entry, Forwarding, Neighbour, Route, Tunnel
 from kvraft.lib.program.optional_deps import missing
 
-LIST_TRIES: Final = 100  # containers that start and end interrupt some, each of a few milliseconds
+LIST_TRIES: Final = 100  # starting and stopping containers interrupts dumps (a few ms each)
 
 # The kernel's constants for routes, neighbours and devices, and the right to change them.
 _MAIN_TABLE: Final = 254
@@ -180,7 +180,7 @@ class Kernel:
                 await self._ip.link("del", index=index)
 
     async def set_up(self, device: str, address: IPv4Interface, mtu: int) -> None:
-        """Give a device this address only, and its MTU, and switch it on."""
+        """Set a device's only address and its MTU, and bring it up."""
         index = _index(device)
         with self._translating_errors(f"Error setting up {device}"):
             link = (await self._dump("get_links", index))[0]
@@ -188,8 +188,9 @@ class Kernel:
             present = [_address(message) for message in listed]
             if present != [address]:
                 ours = {"index": index, "address": str(address.ip), "prefixlen": _length(address)}
-                # Before the others go, since a device loses its routes with its last address; and
-                # again, since a removed address may take others of its network along.
+                # Add it before removing the others, since a device loses its routes with its last
+                # address; and again afterwards, since removing an address may remove others in its
+                # network.
                 await self._ip.addr("replace", **ours)
                 for old in present:
                     if old != address:
@@ -269,7 +270,7 @@ class Kernel:
                 )
 
     async def _dump(self, what: str, *which: object, **filters: object) -> list[Any]:
-        """Read one of the kernel's lists; again if it has changed meanwhile."""
+        """Dump a kernel table; retries if it changed during the dump."""
         for _ in range(LIST_TRIES):
             try:
                 return [found async for found in await getattr(self._ip, what)(*which, **filters)]
@@ -313,7 +314,7 @@ def _address(message: Any) -> IPv4Interface:
 
 
 def _index(device: str) -> int:
-    """The number of a device; 0 if it does not exist."""
+    """The interface index of a device; 0 if it does not exist."""
     try:
         return socket.if_nametoindex(device) if device else 0
     except OSError:

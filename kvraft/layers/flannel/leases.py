@@ -23,7 +23,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.flannel.network_config import ALLOC, UDP, NetworkConfig, lower_names
 
 LEASE_TTL_S: Final = 86_400  # a host that is gone frees its subnet after a day, as with flanneld
-MAX_CANDIDATES: Final = 100  # free subnets to choose from: enough for few to meet at the same one
+MAX_CANDIDATES: Final = 100  # free subnets to choose from: enough to make collisions rare
 MAX_ATTEMPTS: Final = 10  # lost races for a subnet before the start is given up, as flanneld does
 
 _KEY_NAME: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3}){3})-([0-9]{1,2})")
@@ -137,14 +137,14 @@ def read_lease(node: KeyNode, subnet: IPv4Network) -> Lease:
 
 
 class Take(NamedTuple):
-    """Write my attributes over this lease of mine."""
+    """Overwrite this host's lease with its attributes."""
 
     lease: Lease
     reason: str
 
 
 class Discard(NamedTuple):
-    """Delete this lease of mine, and look again."""
+    """Delete this host's lease, and list the leases again."""
 
     lease: Lease
     reason: str
@@ -279,7 +279,7 @@ class LostLeases:
     def __init__(self, hold_s: float) -> None:
         self._hold_s = hold_s
         self._present: dict[IPv4Network, Lease] = {}
-        self._lost: dict[IPv4Network, tuple[Lease, float]] = {}  # with the end of its time
+        self._lost: dict[IPv4Network, tuple[Lease, float]] = {}  # with its expiry time
 
     def counted(self, leases: Sequence[Lease], now_s: float) -> list[Lease]:
         """The present leases, and the ended ones that still count."""

@@ -35,7 +35,7 @@ def main(argv: list[str] | None = None) -> None:
     level = logging.DEBUG if given.v else logging.INFO
     logs.configure(level, formatter=process.log_formatter("text", os.environ))
     process.prepare()
-    # Not by uvloop, which knows nothing of netlink.
+    # Not uvloop, which does not support netlink.
     if given.status or given.check or given.cleanup:
         sys.exit(asyncio.run(run_action(given)))
     logs.emit(given.lines)

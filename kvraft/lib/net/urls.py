@@ -1,8 +1,8 @@
-"""The rules for URLs of members: `scheme://host:port` and nothing after it.
+"""Validates and compares member URLs, which are `scheme://host:port` without a path.
 
-The flags and the members API share them, and with them the texts of the errors, which are
-those of etcd 2.3. Pure but for `resolve_host`. A list of URLs is always kept sorted: the order
-is input of the member ids.
+The flags and the members API share these rules and their error messages, which are etcd 2.3's.
+Pure, except for `resolve_host`. Lists of URLs are always sorted, because member IDs depend on the
+order.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ MAX_PORT: Final = 65535
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):")
 _BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
-# An escape in a host name may only stand for a byte outside ASCII, or for the percent sign.
+# An escape in a host name may only encode a non-ASCII byte or the percent sign.
 _BAD_HOST_ESCAPE: Final = re.compile(r"%(?:25|[89A-Fa-f][0-9A-Fa-f])|(%.{0,2})", re.DOTALL)
 _BAD_IN_HOST: Final = re.compile(r"[ \\^`{|}]")
 _USER: Final = re.compile(r"[A-Za-z0-9\-._:~!$&'()*+,;=%@]*")
@@ -68,7 +68,7 @@ def check_url(text: str) -> None:
 
 
 def address(url: str) -> Address:
-    """The parts of a URL that `parse_url` has let pass; a missing port is 0."""
+    """The host and port of a URL that `parse_url` has accepted; a missing port is 0."""
     scheme, host, _path = _split(url)
     name, port = split_host_port(host)
     return Address(scheme, _unquote(name), int(port or "0"))
@@ -112,7 +112,7 @@ def same_urls(left: Sequence[str], right: Sequence[str], resolve: Callable[[str]
 
 def resolve_host(host: str) -> str:
     """The first address of a host name, IPv4 preferred. Blocks; raises OSError."""
-    import socket  # only who looks up names needs it
+    import socket  # only needed to resolve names
 
     found = socket.getaddrinfo(host or None, None, type=socket.SOCK_STREAM)
     addresses = sorted(found, key=lambda item: item[0] != socket.AF_INET)
@@ -180,7 +180,7 @@ def _checked_host(authority: str, before_at: bool) -> str:
 
 
 def _unquote(text: str) -> str:
-    """The text that the escapes stand for; most URLs have none, so most programs save a module."""
+    """Decode percent escapes. Most URLs have none, so `urllib.parse` is imported late."""
     if "%" not in text:
         return text
     from urllib.parse import unquote

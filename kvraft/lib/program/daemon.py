@@ -24,7 +24,7 @@ from kvraft.lib.program import logs, process
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
 
-HANGUP_S: Final = 2  # after SIGHUP, for the terminal or the shell to go: they end just after it
+HANGUP_S: Final = 2  # wait after SIGHUP: the terminal or shell exits just after it
 HANGUP_POLL_S: Final = 0.05  # how often that is checked
 
 _SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
@@ -83,7 +83,7 @@ class Shutdown:
         _log.critical("%s", error, exc_info=None if isinstance(error, StorageError) else error)
         logging.shutdown()
         if isinstance(error, StorageError):
-            # The state of the disk is unknown now: no orderly stop may write to it again.
+            # The disk's state is unknown, so a graceful shutdown must not write to it.
             os._exit(1)
         self.begin(1)
 
@@ -109,7 +109,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
             timeout=_EXTEND_EVERY_S,
             return_when=asyncio.FIRST_COMPLETED,
         )
-    if not starting.done():  # a signal while it waits for others
+    if not starting.done():  # a signal while it waits for peers
         starting.cancel()
         await asyncio.wait((starting,))
     if starting.cancelled():
@@ -118,7 +118,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
         server = starting.result()
     except StartRefused as refusal:
         logs.emit(refusal.lines)
-        # Until the next try `systemctl status` shows this, and nothing of the log.
+        # Until the next attempt, `systemctl status` shows this instead of the log.
         notifier.status(" ".join(line.text for line in refusal.lines))
         notifier.close()
         return refusal.code
@@ -178,7 +178,7 @@ class Hangup:
         reload()
 
     def _die_with_terminal(self, parent: int, deadline_s: float) -> None:
-        """Die if the terminal is gone, or the shell goes; both may come just after the signal."""
+        """Exit if the terminal or the shell is gone; either may happen just after the signal."""
         if not has_terminal() or os.getppid() != parent:
             process.die_by(signal.SIGHUP)
         loop = asyncio.get_running_loop()

@@ -52,7 +52,7 @@ _LETTERS: Final = {level: name[0] for name, level in _NAMED_LEVELS.items()}
 _LEVEL_WORDS: Final = {level: name.lower() for name, level in _NAMED_LEVELS.items()}
 # The levels in the order of their numbers 0, 1, ...; CRITICAL has no number.
 _NUMBERED_LEVELS: Final = list(_NAMED_LEVELS.values())[1:]
-# A client that fails fails again at once: these packages may repeat a line thousands of times.
+# Failing clients retry at once, so these packages may repeat a line thousands of times.
 MERGED_PACKAGES: Final = frozenset(("etcdhttp", "rafthttp"))
 MERGE_SECONDS: Final = 1.0
 # Libraries whose messages also go to this log.
@@ -73,7 +73,7 @@ def logger(package: str) -> logging.Logger:
 
 
 def emit(lines: Iterable[LogLine]) -> None:
-    """Log lines that were noticed before logging was set up."""
+    """Log the lines collected before logging was set up."""
     for line in lines:
         logger(line.package).log(line.level, "%s", line.text)
 
@@ -145,7 +145,7 @@ def set_levels(level: int, package_levels: Iterable[tuple[str, int]] = ()) -> No
 
 
 class LineFormatter(logging.Formatter):
-    """Makes the line; the date is computed once a second."""
+    """The default format; the date is computed once per second."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -242,7 +242,7 @@ class RepeatFilter(logging.Filter):
         return count < 0
 
     def flush(self) -> list[LogLine]:
-        """The summaries that are due: of lines first seen a second ago and repeated since."""
+        """Return a summary for each line that was first seen a second ago and repeated since."""
         now, due = self._now(), []
         for key, (first, count) in list(self._seen.items()):
             if now - first < MERGE_SECONDS:

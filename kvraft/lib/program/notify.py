@@ -87,7 +87,7 @@ class Notifier:
             self._socket = None
 
     def _send(self, text: str) -> None:
-        """Send it as soon as there is room, after the messages that wait already."""
+        """Queue a message, and send it as soon as the socket has room."""
         kind = text.partition("=")[0]
         self._unsent.pop(kind, None)
         self._unsent[kind] = text

@@ -100,7 +100,7 @@ def _dump(_number: int, _frame: FrameType | None) -> None:
 
 
 OPEN_DESCRIPTORS = ("/proc/self/fd", "/dev/fd")
-"""Where the system lists them: Linux, others."""
+"""The directories of open descriptors: on Linux, on other systems."""
 
 
 def count_descriptors() -> int:
@@ -113,7 +113,7 @@ def count_descriptors() -> int:
 
 
 def raise_descriptor_limit() -> None:
-    """Allow as many descriptors as all clients need, as far as the system lets this process.
+    """Raise the soft descriptor limit to what all clients need, up to the hard limit.
 
     The soft limit is low only for programs that cannot handle numbers above 1023. Go raises it too.
     """

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.lib.net.urls import MAX_PORT, Address, address
 from kvraft.server.http.listener import bind_error
 
-FREE_PORT_ATTEMPTS: Final = 20  # at a name: one is rarely free at one address and taken at another
+FREE_PORT_ATTEMPTS: Final = 20  # per host name; a port is rarely free on only some addresses
 
 Sockets = tuple[socket.socket, ...]
 SocketsByUrl = Mapping[str, Sequence[socket.socket]]
@@ -127,14 +127,14 @@ def close(*taken: SocketsByUrl) -> None:
 
 
 async def _look_up(where: Address) -> _UrlAddresses | OSError:
-    if where.port > MAX_PORT:  # the system would cut it to 16 bits
+    if where.port > MAX_PORT:  # the system would truncate it to 16 bits
         return OSError(errno.EINVAL, f"listen tcp: address {where.port}: invalid port")
     kind, flags = socket.SOCK_STREAM, socket.AI_PASSIVE
     host = where.host or None
     try:
-        try:  # those written as numbers need no thread to look them up
+        try:  # numeric addresses need no resolver thread
             numeric = flags | socket.AI_NUMERICHOST
-            # as bytes: for text Python loads all of Unicode's rules for names, which takes 4 ms
+            # as bytes: for a str Python loads the IDNA codec, which takes 4 ms
             number = host and host.encode()
             found: list[Any] = socket.getaddrinfo(number, where.port, type=kind, flags=numeric)
         except socket.gaierror:
@@ -182,7 +182,7 @@ def _bind_url(
 
 
 def _bind_existing(targets: Sequence[_BindAddress], backlog: int, *, needed: bool) -> Sockets:
-    """Sockets at one port of those addresses that exist; if one is `needed`, none is an error."""
+    """Bind one port on the addresses that exist; if one is `needed`, finding none is an error."""
     sockets: list[socket.socket] = []
     missing: OSError | None = None
     try:
@@ -227,7 +227,7 @@ def _bind(target: _BindAddress, backlog: int) -> socket.socket:
 
 
 def _keep_alive(sock: socket.socket) -> None:
-    """For all connections that this socket accepts: they inherit it."""
+    """Enable TCP keep-alive, which accepted connections inherit."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
         if hasattr(socket, option):

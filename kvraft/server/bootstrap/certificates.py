@@ -118,9 +118,9 @@ def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iter
 def open_proxy_warning(settings: ServerSettings) -> str:
     """A warning if unauthenticated clients can act with the proxy's certificate; else empty."""
     certificate = settings.peer_tls.cert_file
-    asks = settings.client_tls.client_cert_auth
+    verifies = settings.client_tls.client_cert_auth
     open_to_all = [
-        url for url in settings.listen_client_urls if not (asks and url.startswith("https:"))
+        url for url in settings.listen_client_urls if not (verifies and url.startswith("https:"))
     ]
     if not certificate or not open_to_all:
         return ""

@@ -50,7 +50,7 @@ class _Full(RequestFailed):
 
 
 class Timing(NamedTuple):
-    """`sleep` takes seconds; a request other than a wait has a limit."""
+    """The sleep function (seconds), and the timeout of requests other than watches."""
 
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     request_timeout_s: float = limits.DISCOVERY_REQUEST_S
@@ -233,7 +233,7 @@ class _Discovery:
             await self._sleep(DISCOVERY_EMPTY_WAIT_PAUSE_S)
 
     def _count(self, event: Event, directory: str, known: dict[str, Registration]) -> None:
-        """Add or drop the member that an event is about; other events mean nothing."""
+        """Add or remove the member that an event names; other events are ignored."""
         parent, _, id_hex = event.key.rpartition("/")
         if parent != directory or event.is_directory:
             return
@@ -254,7 +254,7 @@ class _Discovery:
 
 
 def _cluster(members: Sequence[Registration]) -> dict[str, tuple[str, ...]] | None:
-    """The members by name; None if a name comes twice. Raises RequestFailed for a bad value."""
+    """The members by name; None for a duplicate name. Raises RequestFailed for a bad value."""
     try:
         cluster = parse_cluster(",".join(member.value for member in members))
     except UrlError:

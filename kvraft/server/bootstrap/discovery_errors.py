@@ -55,11 +55,11 @@ class DuplicateId(DiscoveryError):
 
 
 class DiscoveryFailed(DiscoveryError):
-    """The service could not be used, or what it holds makes no cluster."""
+    """The service is unusable, or its data does not describe a cluster."""
 
 
 class SrvFailed(DiscoveryError):
-    """DNS holds no cluster that this member belongs to."""
+    """The SRV records describe no cluster that includes this member."""
 
     def __init__(self, text: str, before: Iterable[LogLine] = ()) -> None:
         last = LogLine(logging.CRITICAL, "etcdmain", f"error setting up initial cluster: {text}")

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from kvraft.core.store.store import Store
     from kvraft.server.transport.tls import ContextSource
 
-FORCE_PROBE_TIMEOUT_MS: Final = 2000  # a member that takes longer leads no cluster
+FORCE_PROBE_TIMEOUT_MS: Final = 2000  # a slower member cannot be a leader
 
 _log: Final = logs.logger("etcdserver")
 
@@ -70,10 +70,10 @@ async def force_new_cluster(
     peer_urls: Sequence[str],
     probe: Probe,
 ) -> Recovered:
-    """Make the member that owns this data directory the only one; durable on return.
+    """Make the owner of this data directory the only member; durable on return.
 
-    `store` is that of the snapshot and stays as it is; `peer_urls` count only if none are stored.
-    Raises ForcingRefused while other members have a leader, StorageError for a failing disk.
+    `store` is the snapshot's and is not modified; `peer_urls` are used only if none are stored.
+    Raises ClusterNotLost while other members have a leader, StorageError if the disk fails.
     """
     own_id = recovered.identity.member_id
     members = members_at(recovered, store, last_index(recovered)).members
@@ -98,10 +98,10 @@ async def force_new_cluster(
 
 
 def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> Recovered:
-    """The log with what makes its owner the only member, all of it committed.
+    """The log plus the entries that make its owner the only member, all committed.
 
-    The entries have a term of their own, so that none is taken for one that another member wrote
-    at the same place.
+    The entries get a new term, so that none is mistaken for an entry that another member wrote at
+    the same index.
     """
     own_id = recovered.identity.member_id
     index = last_index(recovered)
@@ -123,8 +123,9 @@ def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> 
 
 
 def _changes(before: Replica, own_id: int, peer_urls: Sequence[str]) -> list[ConfChange | Request]:
-    """The changes to write, in an order in which each is possible: the cluster never loses its last
-    voter, and no two members have an address in common."""
+    """The membership changes in a valid order: the cluster never loses its last voter, and no two
+    members share an address.
+    """
     changes: list[ConfChange | Request] = []
     voters = before.core.membership.voters
     others = sorted(set(before.members) - {own_id})

@@ -51,10 +51,10 @@ _log = logs.logger("etcdserver")
 
 
 class OpenedMember(NamedTuple):
-    """The state that a member begins with.
+    """The initial state of a member.
 
-    `founders` are named if this start creates the cluster, `known_members` if it joins one.
-    `follow_up` is the part of the start that has to wait until the member runs.
+    `founders` is set if this start creates the cluster, `known_members` if it joins one.
+    `follow_up` is the part of startup that must wait until the member runs.
     """
 
     storage: Storage
@@ -129,7 +129,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
             from kvraft.server.bootstrap.running_cluster import update_record
 
             urls = settings.initial_advertise_peer_urls
-            # The member announces the URLs that it knows for itself to all that it connects to.
+            # The member announces its recorded URLs to every peer that it connects to.
             known_members += (MemberInfo(recovered.identity.member_id, settings.name, urls, ()),)
             if settings.join:
                 follow_up = partial(update_record, recovered.identity, urls, context)
@@ -154,7 +154,7 @@ async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
     if settings.discovery_srv:
         _log.warning('DNS SRV discovery %s "%s"', ignored, wal_dir)
     logs.emit(server_settings.describe(settings, bootstrapping=False))
-    storage, recovered = await _open_when_there_is_space(files, settings)
+    storage, recovered = await _open_storage_with_retry(files, settings)
     for note in recovered.repaired:
         _log.warning("%s", note)
     if settings.force_new_cluster:
@@ -165,7 +165,7 @@ async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
     return _OpenedStorage(storage, recovered)
 
 
-async def _open_when_there_is_space(
+async def _open_storage_with_retry(
     files: Files, settings: ServerSettings
 ) -> tuple[Storage, Recovered]:
     """Wait while the disk is full: a start first copies the end of the log."""
@@ -202,7 +202,7 @@ async def _has_moved(
 
 
 def restore(storage: Storage, recovered: Recovered) -> Store:
-    """The store out of the newest snapshot. Raises Corrupt."""
+    """Restore the store from the newest snapshot. Raises Corrupt."""
     meta = recovered.snapshot
     if meta is None:
         return Store()
@@ -219,7 +219,7 @@ async def _force(
     store: Store,
     context: ContextSource,
 ) -> Recovered:
-    """Make this member the only one of its cluster, unless the others are still one."""
+    """Make this the only member, unless the others still form a working cluster."""
     from kvraft.server.bootstrap import force_new_cluster  # for emergencies
 
     probe = partial(force_new_cluster.probe_members, context=context)
@@ -268,12 +268,10 @@ async def _create_cluster(
     own_id = cluster.identity.member_id
     others = [url for one in cluster.members if one.id != own_id for url in one.peer_urls]
     if settings.discovery:
-        others = []  # the service knows who has registered before, and they do not serve yet
+        others = []  # the service tracks earlier registrations; peers are not up yet
     probe_s = limits.BOOTSTRAP_PROBE_S
-    if others:
-        from kvraft.server.bootstrap import (
-            running_cluster,  # not needed by a lone member
-        )
+    if others:  # a single member does not need this import
+        from kvraft.server.bootstrap import running_cluster
 
         if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
             raise refused(str(seen.data_lost(own_id)))
@@ -284,7 +282,7 @@ async def _create_cluster(
 
 
 async def _join(files: Files, settings: ServerSettings, context: ContextSource) -> _OpenedStorage:
-    """A member of a running cluster: its log is empty, the leader fills it."""
+    """Join a running cluster with an empty log, which the leader fills."""
     from kvraft.server.bootstrap import running_cluster
 
     follow_up = None
@@ -308,7 +306,7 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
 
 
 async def _with_members(settings: ServerSettings) -> ServerSettings:
-    """The settings of a member that was added before it was started, checked."""
+    """The validated settings of a member that was added before it was started."""
     if settings.discovery:
         raise refused("discovery URL should not be set when joining existing initial cluster")
     settings = await with_initial_members(settings)

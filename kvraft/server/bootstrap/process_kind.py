@@ -35,7 +35,7 @@ class ProcessKind(Enum):
 
 
 def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]]:
-    """The kind of process, and what there is to log about it. Raises StartRefused."""
+    """The kind of process, and lines to log about it. Raises StartRefused."""
     try:
         names = sorted(files.list_dir(data_dir)) if files.exists(data_dir) else []
     except OSError:
@@ -108,7 +108,7 @@ def check_writable(files: Files, data_dir: str, wal_dir: str | None) -> None:
 
 
 def lock_held(files: Files, data_dir: str, wal_dir: str | None) -> str:
-    """The lock by which another process holds these directories; empty if none does."""
+    """The path of another process's lock on these directories; empty if there is none."""
     paths = Paths.of(data_dir, wal_dir)
     for path in (paths.lock, f"{paths.wal}/lock"):
         try:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.storage import Recovered
 
-_ELECTION_TICKS: Final = 10  # any: no tick is ever counted
+_ELECTION_TICKS: Final = 10  # arbitrary: replay never ticks
 _CONFIG: Final = ReplicaSettings(
     name="",
     client_urls=(),
@@ -74,7 +74,7 @@ def replay(recovered: Recovered, store: Store, commit: int) -> Replica:
 
 
 def members_at(recovered: Recovered, store: Store, commit: int) -> Replica:
-    """As `replay`, but only of changes of the members: quick, and `store` is left alone."""
+    """Like `replay`, but for membership changes only: fast, and `store` is not modified."""
     records = Store()
     for name, value in store.records().items():
         if name.startswith(membership.SERVER_RECORDS):
@@ -93,10 +93,10 @@ def last_index(recovered: Recovered) -> int:
 
 
 def committed_index(recovered: Recovered, store: Store) -> int:
-    """The last entry that is certain to be committed.
+    """The index of the last entry that is known to be committed.
 
-    The commit index on the disk lags behind. The only voter of a cluster has committed all that
-    is durable, as no other vote is needed; if that includes a change of the members, up to there.
+    The commit index on disk lags behind. A sole voter needs no other vote, so every durable entry
+    is committed, up to and including the first membership change.
     """
     commit = recovered.hard_state.commit
     members = members_at(recovered, store, commit)

@@ -102,12 +102,12 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
 
 
 def restore_store(chunks: Iterable[bytes]) -> Store:
-    """The store out of a snapshot's content. Raises CorruptSnapshot."""
+    """Restore the store from a snapshot's content. Raises CorruptSnapshot."""
     return Store.restore(chunks)
 
 
 def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:
-    """The records that the data directory has of this member, whether committed or not."""
+    """This member's records in the data directory, whether committed or not."""
     own_id = recovered.identity.member_id
     records = dict(store.records())
     for entry in recovered.entries:

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource
 
-MEMBERS_RESPONSE_S: Final = 5  # for one that was reached to list the members: it may be busy
+MEMBERS_RESPONSE_S: Final = 5  # for a connected peer to list the members: it may be busy
 
 _log = logger("etcdserver")
 
@@ -55,7 +55,7 @@ OLDEST_VERSION = "2.2.0"
 
 
 class JoinError(KvraftError):
-    """This member cannot take part; the text is for the operator."""
+    """This member cannot join; the message is for the operator."""
 
 
 class RemovedError(JoinError):
@@ -84,7 +84,7 @@ class RemoteCluster(NamedTuple):
         return [url for one in self.members if one.id != without for url in one.client_urls]
 
     def data_lost(self, member_id: int) -> JoinError:
-        """The error of a member that has taken part before, but has no data."""
+        """The error for a member that has run before, but has no data."""
         own, urls = format_id(member_id), ",".join(self.client_urls(member_id)) or "CLIENT-URL"
         return JoinError(
             f"member {own} has already been bootstrapped, but its data directory is empty; correct"
@@ -122,7 +122,7 @@ async def already_bootstrapped(
 
 
 class JoinedCluster(NamedTuple):
-    """The ids of this member, and the others that it knows before it has read the log."""
+    """This member's IDs, and the peers that it knows before it has read the log."""
 
     identity: Identity
     members: tuple[MemberInfo, ...]
@@ -135,10 +135,10 @@ def other_urls(initial_cluster: Mapping[str, Sequence[str]], own_name: str) -> l
 async def join(
     initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
 ) -> JoinedCluster:
-    """Find out who this member is to the cluster that it was added to. Raises JoinError."""
+    """Get this member's identity from the cluster that it was added to. Raises JoinError."""
     remote, own = await _find_own(initial_cluster, own_name, context)
     if own.client_urls:
-        # It has taken part before: votes and entries that others count on went with its disk.
+        # It has run before: votes and entries that others rely on were lost with its disk.
         raise remote.data_lost(own.id)
     require_compatible(remote)
     await _require_not_removed(remote, own.id, context)
@@ -171,7 +171,7 @@ async def _find_own(
         if remote is None:
             continue
         try:
-            # Host names may have to be looked up, which takes as long as it likes.
+            # Resolving host names can block for an unbounded time.
             own = await asyncio.to_thread(_match, initial_cluster, own_name, remote, resolve_host)
         except JoinError as error:
             rejection = rejection or error
@@ -265,7 +265,7 @@ async def _listens(url: str, timeout_s: float) -> bool:
 
 
 async def _documents(url: str, context: ContextSource | None) -> RemoteCluster:
-    """Raises what `fetch` does, and ValueError for documents that make no sense."""
+    """Raises the errors of `fetch`, and ValueError for malformed documents."""
     listed = await fetch(url, "/members", context, limits.MAX_MEMBERS_BYTES)
     version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
     try:

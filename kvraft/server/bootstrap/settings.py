@@ -105,7 +105,7 @@ class ServerSettings(NamedTuple):
 
     @property
     def request_timeout_ms(self) -> int:
-        """The limit of a proposal: room for two elections on top of 5 s for the disk."""
+        """The timeout of a proposal: two elections plus 5 s for the disk."""
         return 5000 + 2 * self.election_ms
 
     @property
@@ -115,7 +115,7 @@ class ServerSettings(NamedTuple):
 
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | Exit:
-    """Read the words after the program name, and the environment."""
+    """Parse the arguments after the program name, and the environment."""
     flags = server_flags.new_flag_set()
     try:
         left = flags.parse(argv)
@@ -366,7 +366,7 @@ def _snapshot_count(flags: FlagSet) -> int:
 
 
 def _package_levels(flags: FlagSet) -> tuple[tuple[str, int], ...]:
-    """The levels of packages; a mistake costs a warning and all of them, not the start."""
+    """The log level per package. If the flag is invalid, it is ignored with a warning."""
     levels: list[tuple[str, int]] = []
     for part in filter(None, flags.text("log-package-levels").split(",")):
         package, equals, word = part.strip().partition("=")

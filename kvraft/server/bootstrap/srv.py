@@ -22,7 +22,7 @@ from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote
 from kvraft.server.bootstrap.discovery_errors import SrvFailed
 
-DNS_MAX_RECORDS: Final = 1000  # SRV records of one name: each costs a look-up of an address
+DNS_MAX_RECORDS: Final = 1000  # SRV records per name: each needs an address lookup
 
 _log = logs.logger("discovery")
 _SERVICES: Final = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
@@ -100,7 +100,7 @@ async def srv_cluster(
             if resolved in own:
                 label, found_self = name, True
             else:
-                others += str(others) == name  # which is taken
+                others += str(others) == name  # skip this member's own name
                 label, others = str(others), others + 1
             url = f"{scheme}://{join_host_port(*target)}"
             parts.append(f"{label}={url}")

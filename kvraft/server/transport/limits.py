@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 # --- peers -------------------------------------------------------------------------------
-MAX_FRAME_FIELDS: Final = 1 << 20  # of one array in it: an append of the smallest entries has fewer
+MAX_FRAME_FIELDS: Final = 1 << 20  # per array; an append of the smallest entries has fewer
 MAX_PEER_HEADER_BYTES: Final = 16 << 10  # of a request on the peer port; ours have 300 bytes
 MAX_PEER_CONNECTIONS: Final = 256  # on the peer port: members, joiners and proxies are few
 PEER_REQUEST_TIMEOUT_S: Final = 5  # idle time before each request; as in etcd 2.3

@@ -73,15 +73,15 @@ class PeerPort(Protocol):
     def member_id(self) -> int: ...
 
     def receive_frames(self, frames: list[Frame]) -> None:
-        """Frames from a member, in order."""
+        """Deliver a member's frames, in order."""
 
     def count_received(self, member_id: int, size: int) -> None:
-        """So many bytes of frames have come from a member."""
+        """Count bytes of frames received from a member."""
 
     def receive_snapshot(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> Coroutine[Any, Any, None]:
-        """Take a snapshot from the rest of this connection."""
+        """Receive a snapshot from the rest of this connection."""
 
     def document(self, path: str) -> Document | None:
         """The document at this path."""
@@ -162,7 +162,7 @@ class PeerConnection(asyncio.Protocol):
         return True
 
     def _start_timeout(self) -> None:
-        """Close the connection if no request comes in time: members need the room."""
+        """Close the connection if no request arrives in time, to free its slot for members."""
         loop = asyncio.get_running_loop()
         self._cancel_timeout()
         self._waiting_since_s = loop.time()

@@ -31,16 +31,16 @@ class MemoryPort(Protocol):
     member_id: int
 
     def receive_frames(self, frames: list[Frame]) -> None:
-        """Frames from a member, in order."""
+        """Deliver a member's frames, in order."""
 
     def count_received(self, member_id: int, size: int) -> None:
-        """So many bytes of frames have come from a member."""
+        """Count bytes of frames received from a member."""
 
     def is_removed(self, member_id: int) -> bool:
         """Whether this member was permanently removed from the cluster, and may be notified."""
 
     async def take_snapshot(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
-        """The message and then the chunks of a snapshot; whether it was taken."""
+        """Receive a snapshot's message and chunks; returns whether it was accepted."""
 
 
 class MemoryNetwork:
@@ -70,7 +70,7 @@ class MemoryNetwork:
         return MemoryLinks(self, loop, port, on_unreachable, on_removed)
 
     def leave(self, port: MemoryPort) -> None:
-        """Make a member unreachable; harmless if it is."""
+        """Make a member unreachable; idempotent."""
         if self._ports.get(port.member_id) is port:
             del self._ports[port.member_id], self._on_removed[port.member_id]
 
@@ -86,7 +86,7 @@ class MemoryNetwork:
         self._blocked.add((sender, to))
 
     def unblock(self, sender: int, to: int) -> None:
-        """Deliver it again; harmless if it is not blocked."""
+        """Undo `block`; idempotent."""
         self._blocked.discard((sender, to))
 
     def heal(self) -> None:
@@ -161,7 +161,7 @@ class MemoryLinks:
         port = self._network.reach(self._own_id, message.to)
         if port is None:
             return False
-        # A task of its own: the receiver may give it up without the sender being cancelled.
+        # A separate task, so that the receiver can cancel it without cancelling the sender.
         parts = self._parts(port, message, chunks)
         taking = asyncio.ensure_future(port.take_snapshot(parts))
         try:

@@ -128,7 +128,7 @@ class Peer:
         transport.write(data)
 
     async def close(self) -> None:
-        """Stop trying, and close the connection once all frames have left."""
+        """Stop reconnecting, and close the connection once all frames are sent."""
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
 
@@ -142,9 +142,8 @@ class Peer:
             except (OSError, TimeoutError, HandshakeError) as error:
                 self._report_failure(f"{url}: {describe_failure(error)}")
                 if isinstance(error, HandshakeError):
-                    DNS_CACHE.mark_stale(
-                        server_address(url).host
-                    )  # it may be another machine's by now
+                    # The cached address may belong to another machine by now.
+                    DNS_CACHE.mark_stale(server_address(url).host)
                     if error.status == REMOVED:
                         self._on_removed(self.member_id)
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)
@@ -187,7 +186,7 @@ def context_for(url: str, source: ContextSource | None) -> ssl.SSLContext | None
 
 
 def describe_failure(error: BaseException) -> str:
-    """Why a connection failed, in words that stay the same from one attempt to the next."""
+    """Describe a connection failure, in words that are stable across attempts."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the member's certificate does not verify: {error.verify_message}"
     if text := remote_alert(error):

@@ -147,7 +147,7 @@ class Validity(NamedTuple):
 
 
 class _Loaded(NamedTuple):
-    """Everything made from one state of the files."""
+    """The contexts and dates built from one version of the files."""
 
     server: ssl.SSLContext | None
     client: ssl.SSLContext
@@ -159,10 +159,10 @@ class Tls:
     """The current TLS contexts of the client side or the peer side of a member."""
 
     def __init__(self, files: TlsFiles, *, peer: bool) -> None:
-        """Nothing is read yet: see `load`."""
+        """Reads no files; see `load`."""
         self.files = files
         self.side = "peer" if peer else "client"
-        self._fingerprints: object = None  # of the files that were read last: they show a change
+        self._fingerprints: object = None  # of the loaded files, to detect changes
         self._loaded: _Loaded | None = None
 
     @classmethod
@@ -179,7 +179,7 @@ class Tls:
         return None if self._loaded is None else self._loaded.server
 
     def client_context(self) -> ssl.SSLContext:
-        """For a connection dialled now; with our certificate if there is one."""
+        """The context for a new outgoing connection, with our certificate if there is one."""
         if self._loaded is None:
             # Reading the system's roots takes 20 ms, and few members without files need them.
             self._loaded = _load(self.files, self.side == "peer")
@@ -262,10 +262,10 @@ class Tls:
 
 
 def prepare(files: TlsFiles, urls: Sequence[str], *, peer: bool) -> tuple[Tls, list[str]]:
-    """The TLS of a side that listens at these URLs, and warnings. Raises TlsError.
+    """The TLS state for a side that listens on these URLs, and warnings. Raises TlsError.
 
-    The files of a client side without https are not read at all; those of the peer side are, as
-    a member dials others with them.
+    Client-side files are not read without an https URL. Peer-side files always are, because a
+    member also needs them to dial its peers.
     """
     side = "peer" if peer else "client"
     plain = [url for url in urls if not url.startswith("https:")]
@@ -346,11 +346,11 @@ def _key_remarks(path: str) -> list[str]:
 
 
 def _decoded(files: TlsFiles, both_roles: bool, host: str = "") -> dict[str, Any]:
-    """Our own certificate, as a client decodes it that trusts it at any date.
+    """Decode our certificate, as seen by a client that trusts it and ignores its dates.
 
-    With a host, as a client that has called us by that name or address.
-    The standard library decodes a certificate only as part of a connection, so one is made in
-    memory. Raises ssl.SSLError if the certificate does not allow the use that is made of it.
+    With a host, the client also verifies that name or address. The standard library decodes
+    certificates only during a handshake, so one is run in memory. Raises ssl.SSLError if the
+    certificate does not allow its intended use.
     """
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

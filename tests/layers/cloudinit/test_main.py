@@ -294,7 +294,7 @@ def test_a_script(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "message"),
     [
         ("coreos:\n  units:\n  - name: a\n    command: launch\n", "line 5: coreos.units.command: "),
         (
@@ -309,9 +309,9 @@ def test_a_script(tmp_path, capsys):
         ),
     ],
 )
-def test_a_mistake_changes_nothing(tmp_path, capsys, text, complaint):
+def test_a_mistake_changes_nothing(tmp_path, capsys, text, message):
     root = render(tmp_path, f"#cloud-config\n{text}", status=1)
-    assert complaint in capsys.readouterr().err
+    assert message in capsys.readouterr().err
     assert not root.exists()
 
 
@@ -419,7 +419,7 @@ def test_an_ignition_configuration(tmp_path, capsys):
     ]
 
 
-def test_ignition_says_that_it_fetches_nothing(tmp_path, capsys):
+def test_ignition_reports_that_it_fetches_nothing(tmp_path, capsys):
     config = {"append": [{"source": "http://a/"}], "replace": {"source": "http://b/"}}
     document = {"ignition": {"version": "2.0.0", "config": config}}
     render(tmp_path, json.dumps(document))
@@ -443,7 +443,7 @@ def test_hashes_of_ignition(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(
-    ("part", "complaint"),
+    ("part", "message"),
     [
         ({"ignition": {"version": "3.0.0"}}, 'ignition.version is "3.0.0", not 2.0.0'),
         ({"systemd": {"units": [{"name": "a/b"}]}}, "line 1: systemd.units.name: invalid value"),
@@ -454,12 +454,12 @@ def test_hashes_of_ignition(tmp_path, capsys):
         ),
     ],
 )
-def test_a_mistake_in_ignition(tmp_path, capsys, part, complaint):
+def test_a_mistake_in_ignition(tmp_path, capsys, part, message):
     root = render(tmp_path, json.dumps({"ignition": {"version": "2.0.0"}} | part), status=1)
     assert not root.exists()
-    said = capsys.readouterr().err
-    assert complaint in said
-    assert said.endswith("; nothing was changed\n")
+    stderr = capsys.readouterr().err
+    assert message in stderr
+    assert stderr.endswith("; nothing was changed\n")
 
 
 def test_wrong_use():
@@ -469,7 +469,7 @@ def test_wrong_use():
     assert run("--from-file", "/no/such/file") == 1
 
 
-def test_the_work_goes_on_if_its_output_is_closed(tmp_path):
+def test_the_work_continues_if_its_output_is_closed(tmp_path):
     document = tmp_path / "cloud-config.yml"
     document.write_text(
         "#cloud-config\nwrite_files:\n"

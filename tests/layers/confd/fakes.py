@@ -60,7 +60,7 @@ class FakeStore:
         self.held.append("free")
 
     def check(self):
-        """See `kvraft.layers.confd.update.Held`."""
+        """See `kvraft.layers.confd.update.HeldLock`."""
         if self.lost:
             raise LockLost("too late")
 

@@ -64,11 +64,11 @@ def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path)
     (tmp_path / "keys.yml").write_text("b: 1")
     process = start("sh program", "-exec-signal", "HUP")
 
-    def says(*words):
+    def prints(*words):
         wait_until(f"{words}", lambda: log.exists() and log.read_text().split() == list(words))
 
     set_key(tmp_path, "one")
-    says("one", "one")
+    prints("one", "one")
     set_key(tmp_path, "two")
     wait_until("the reload", lambda: "reload" in log.read_text())
     wait_until("the signal", lambda: "HUP" in log.read_text())

@@ -25,7 +25,7 @@ def test_both_may_name_the_file(tmp_path):
 @pytest.mark.parametrize(
     ("command", "message"), [("exit 3", "exit status 3"), ("kill -9 $$", "signal: killed")]
 )
-def test_failures_are_told_as_go_does(command, message):
+def test_failures_are_reported_as_in_go(command, message):
     with pytest.raises(CommandError, match=f"^{message}$"):
         Commands().reload(command, "", None)
 

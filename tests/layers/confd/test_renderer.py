@@ -80,7 +80,7 @@ def test_jinja_refuses(template, message):
     assert message in str(caught.value)
 
 
-def test_jinja_includes_come_from_the_same_folder(tmp_path):
+def test_jinja_includes_come_from_the_same_directory(tmp_path):
     part, path = tmp_path / "part.j2", str(tmp_path / "a.j2")
     for encoding in ("utf-8", "utf-8-sig"):
         part.write_text('{{ getv("/app/name") }}', encoding)
@@ -129,7 +129,7 @@ def test_every_function_is_there(table):
         ("lookupSRV", ["db", "tcp", "example.com"], "[{a. 8 1 2} {a. 90 1 2} {b. 80 1 2}]"),
     ],
 )
-def test_answers(table, name, arguments, text):
+def test_results(table, name, arguments, text):
     assert text_of(table[name].call(*arguments)) == text
 
 

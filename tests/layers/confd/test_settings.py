@@ -68,7 +68,7 @@ def test_nodes_may_share_a_flag_as_they_share_a_variable():
     assert read(file='nodes = ["http://a:1,http://b:2"]').node == both
 
 
-def test_names_in_the_file_that_mean_nothing_are_told():
+def test_unknown_names_in_the_file_are_reported():
     (remark,) = read(file='prefix = "/a"\nnode = "http://a:1"').remarks
     assert remark.startswith("/etc/confd/confd.toml: line 2: node: ignored")
     assert remark.endswith("; did you mean nodes?")
@@ -86,7 +86,7 @@ def test_the_program_of_a_container(name):
     assert (found.exec, found.exec_signal) == ("nginx -g 'daemon off;'", signal.SIGHUP)
 
 
-def test_where_the_dns_is_asked():
+def test_which_dns_name_is_queried():
     assert read("-srv-domain=example.com").srv_record == "_etcd._tcp.example.com."
     assert read("-srv-domain=example.com", "-srv-record=_x._tcp.y").srv_record == "_x._tcp.y"
     assert read().srv_record == ""

@@ -42,7 +42,7 @@ def test_differences_are_reported_as_in_confd(tmp_path):
     assert dest.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_stage_file_is_kept_when_asked_for(tmp_path):
+def test_a_stage_file_is_kept_on_request(tmp_path):
     dest = tmp_path / "out"
     put(dest, b"new", keep=True)
     (name,) = os.listdir(tmp_path)

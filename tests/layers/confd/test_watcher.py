@@ -100,16 +100,16 @@ def test_variables_are_written_once_at_the_start(tmp_path):
 
 
 def test_a_slow_command_holds_up_no_other_resource(tmp_path):
-    folders = [tmp_path / "slow", tmp_path / "quick"]
-    for folder in folders:
-        folder.mkdir()
-    slow = resource(folders[0], check_cmd="sleep 100")
+    directories = [tmp_path / "slow", tmp_path / "quick"]
+    for directory in directories:
+        directory.mkdir()
+    slow = resource(directories[0], check_cmd="sleep 100")
     store = FakeStore({"/a": "1"})
-    with watched(store, slow, resource(folders[1])):
-        becomes(folders[1] / "out", "1")
+    with watched(store, slow, resource(directories[1])):
+        becomes(directories[1] / "out", "1")
         store.set("/a", "2")
-        becomes(folders[1] / "out", "2")
-        assert not (folders[0] / "out").exists()
+        becomes(directories[1] / "out", "2")
+        assert not (directories[0] / "out").exists()
 
 
 def test_a_lock_is_released_at_the_end(tmp_path, monkeypatch):
@@ -166,14 +166,14 @@ def test_how_long_to_wait():
 def test_the_last_state_is_rendered_in_the_end(steps):
     """In any order of changes, news and failures, after a last successful run."""
     store = rendered = 0
-    told = 0  # the last index that the watch has reported
+    reported = 0  # the last index that the watch has reported
     now_s = 0.0
     progress = Progress(0, 0.0)
 
     def hear():
-        nonlocal told, progress
-        if store > told:
-            told = store
+        nonlocal reported, progress
+        if store > reported:
+            reported = store
             progress = after_change(progress, Change(store), now_s)
 
     def run(how):

@@ -113,8 +113,8 @@ async def test_changes_by_others_are_repaired(store, kernel, tmp_path, caplog):
 
 
 async def test_routes_stay_while_the_store_is_away(tmp_path):
-    folder = tmp_path / "store"
-    store = Node(folder, client_url="http://127.0.0.1:0")
+    directory = tmp_path / "store"
+    store = Node(directory, client_url="http://127.0.0.1:0")
     await store.start()
     await store.set(CONFIG, HOST_GW)
     await store.set(SECOND, OTHERS)
@@ -268,9 +268,9 @@ async def test_a_wrong_setup_ends_the_start(store, tmp_path, config, words, erro
     assert len((await store.get(SUBNETS)).node.nodes) == 1
 
 
-def written_in(folder):
+def written_in(directory):
     """The subnet files of all daemons."""
-    return {path.read_text() for path in folder.glob("*.env")}
+    return {path.read_text() for path in directory.glob("*.env")}
 
 
 async def test_twenty_hosts_with_little_rights(store, tmp_path, monkeypatch):
@@ -330,13 +330,13 @@ async def test_a_lasting_refusal_of_the_store_is_logged_once(
     ]
 
 
-async def test_the_daemon_says_that_it_runs():
+async def test_the_health_endpoint_reports_that_the_daemon_runs():
     (port,) = free_ports(1)
     runner = await health.serve(LOCALHOST, port)
     try:
         url = f"http://{LOCALHOST}:{port}"
-        answer = await asyncio.to_thread(call, url, "GET", "/healthz")
-        assert (answer.status, answer.body) == (200, b"flanneld is running")
+        response = await asyncio.to_thread(call, url, "GET", "/healthz")
+        assert (response.status, response.body) == (200, b"flanneld is running")
         assert (await asyncio.to_thread(call, url, "GET", "/")).status == 404
         with pytest.raises(CallerError, match="^-healthz-ip, -healthz-port: "):
             await health.serve(LOCALHOST, port)

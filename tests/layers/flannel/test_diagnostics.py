@@ -109,15 +109,15 @@ async def test_orders_on_a_host(store, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")  # no iptables
     options = given(tmp_path, "-status", "-json")
     kernel = FakeKernel()
-    said = []
+    output = []
     with pytest.raises(CallerError, match="has not joined a network on this host"):
-        await diagnostics.show(options, store, kernel, said.append)
+        await diagnostics.show(options, store, kernel, output.append)
     write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
     await store.set("/coreos.com/network/config", CONFIG)
     await store.set(f"{SUBNETS}/10.5.2.0-24", WELL.listing.leases[1].attributes.to_json())
-    assert await diagnostics.show(options, store, kernel, said.append) == 0
-    assert await diagnostics.check(options, store, kernel, said.append) == 1
-    assert json.loads(said[0]) == [
+    assert await diagnostics.show(options, store, kernel, output.append) == 0
+    assert await diagnostics.check(options, store, kernel, output.append) == 1
+    assert json.loads(output[0]) == [
         {
             "subnet": "10.5.2.0/24",
             "host": "192.168.77.2",
@@ -126,8 +126,8 @@ async def test_orders_on_a_host(store, tmp_path, monkeypatch):
             "path": "missing: 10.5.2.0/24 via 192.168.77.2 dev eth0",
         }
     ]
-    assert "has no lease" in said[1]
+    assert "has no lease" in output[1]
     kernel.installed = set(WELL.entries)
-    assert await diagnostics.clean_up(options, kernel, said.append) == 0
+    assert await diagnostics.clean_up(options, kernel, output.append) == 0
     assert not kernel.installed
-    assert said[-1] == f"removed {options.subnet_file}\n"
+    assert output[-1] == f"removed {options.subnet_file}\n"

@@ -106,13 +106,13 @@ async def test_nothing_is_changed_while_iptables_is_busy(tables):
     assert tables.changes == len(MASQUERADE.rules)
 
 
-def test_refusals_are_told(tmp_path, monkeypatch):
+def test_failures_are_reported(tmp_path, monkeypatch):
     program = tmp_path / "iptables"
     program.write_text("#!/bin/sh\necho Resource temporarily unavailable\nexit 4\n")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    said = "^iptables -t nat -S POSTROUTING: Resource temporarily unavailable$"
-    with pytest.raises(RuleError, match=said):
+    message = "^iptables -t nat -S POSTROUTING: Resource temporarily unavailable$"
+    with pytest.raises(RuleError, match=message):
         asyncio.run(ensure(MASQUERADE))
     program.unlink()
     with pytest.raises(RuleError, match="iptables binary was not found"):

@@ -92,7 +92,7 @@ def use(monkeypatch, make):
         (errno.ENETUNREACH, "network is unreachable"),
     ],
 )
-async def test_a_refusal_says_what_would_help(monkeypatch, code, text):
+async def test_a_kernel_error_names_the_remedy(monkeypatch, code, text):
     use(monkeypatch, lambda: Failing(code))
     async with Kernel() as kernel:
         with pytest.raises(KernelError) as refusal:

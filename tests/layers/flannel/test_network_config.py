@@ -138,7 +138,7 @@ DECODING = "Error registering network: error decoding"
         ('{"Type": "vxlan", "GBP": 1}', f"{DECODING} VXLAN backend config: GBP must be"),
     ],
 )
-def test_a_wrong_backend_is_told_apart(text, message):
+def test_a_wrong_backend_has_its_own_error(text, message):
     with pytest.raises(BackendError) as refusal:
         beside_network(f'"Backend": {text}')
     assert str(refusal.value).startswith(message)

@@ -30,7 +30,7 @@ def test_flags_may_be_repeated_and_beat_variables():
     assert (given.ip_masq, given.etcd_prefix) == (False, "/blue")
 
 
-def test_what_is_logged_tells_no_password():
+def test_the_log_contains_no_password():
     given = parse([], {"FLANNELD_ETCD_PASSWORD": "secret", "FLANNELD_IFACE": "eth1"})
     assert given.access.password == "secret"
     texts = [line.text for line in given.lines]

@@ -66,15 +66,15 @@ def test_only_hosts_of_the_network_are_let_in():
     assert not switch.admits(packet(destination=IPv4Address("10.5.3.1")), "192.168.77.1")
 
 
-def test_a_packet_without_a_host_is_answered():
+def test_an_unroutable_packet_gets_an_icmp_reply():
     sent = packet()
-    answer = unreachable(sent, TUN)
-    assert answer[8:10] == bytes((8, 1))  # TTL and ICMP
-    assert answer[12:20] == TUN.packed + SOURCE.packed
-    assert answer[20:22] == bytes((3, 0))  # the network is unreachable
-    assert answer[28:] == sent[:28]
-    assert len(answer) == int.from_bytes(answer[2:4], "big")
-    assert total(answer[:20]) == total(answer[20:]) == 0xFFFF
+    reply = unreachable(sent, TUN)
+    assert reply[8:10] == bytes((8, 1))  # TTL and ICMP
+    assert reply[12:20] == TUN.packed + SOURCE.packed
+    assert reply[20:22] == bytes((3, 0))  # the network is unreachable
+    assert reply[28:] == sent[:28]
+    assert len(reply) == int.from_bytes(reply[2:4], "big")
+    assert total(reply[:20]) == total(reply[20:]) == 0xFFFF
 
 
 @pytest.mark.parametrize(
@@ -87,5 +87,5 @@ def test_a_packet_without_a_host_is_answered():
         b"",
     ],
 )
-def test_some_packets_are_not_answered(data):
+def test_some_packets_get_no_reply(data):
     assert unreachable(data, TUN) == b""

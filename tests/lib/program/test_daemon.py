@@ -20,7 +20,7 @@ class Manager(Notifier):
 
     def __init__(self, connected=True):
         super().__init__({})
-        self.heard = []
+        self.received = []
         self._there = connected
 
     @property
@@ -28,7 +28,7 @@ class Manager(Notifier):
         return self._there
 
     def _send(self, text):
-        self.heard.append(text)
+        self.received.append(text)
 
 
 class Server:
@@ -54,24 +54,24 @@ async def test_ready_when_the_member_can_serve():
     manager, server = Manager(), Server()
     watched = StatusReporter(server, manager)
     watched.start()
-    await until(lambda: "STATUS=waiting" in manager.heard)
-    assert manager.heard == ["EXTEND_TIMEOUT_USEC=120000000", "STATUS=waiting"]
+    await until(lambda: "STATUS=waiting" in manager.received)
+    assert manager.received == ["EXTEND_TIMEOUT_USEC=120000000", "STATUS=waiting"]
     server.is_ready = True
-    await until(lambda: "STATUS=serving" in manager.heard)
-    assert manager.heard[2:] == ["READY=1", "STATUS=serving"]
+    await until(lambda: "STATUS=serving" in manager.received)
+    assert manager.received[2:] == ["READY=1", "STATUS=serving"]
     await asyncio.sleep(0.01)
-    assert manager.heard.count("READY=1") == 1
+    assert manager.received.count("READY=1") == 1
     await watched.stop()
 
 
 @pytest.mark.asyncio
-async def test_without_systemd_the_server_is_not_asked():
+async def test_without_systemd_the_server_is_not_polled():
     manager = Manager(connected=False)
     watched = StatusReporter(Server(), manager)
     watched.start()
     await asyncio.sleep(0.01)
     await watched.stop()
-    assert manager.heard == []
+    assert manager.received == []
 
 
 @pytest.mark.asyncio

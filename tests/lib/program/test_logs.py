@@ -214,7 +214,7 @@ def test_the_journal_gets_priorities_instead_of_dates(stream):
     assert all(line.startswith("<3>") for line in stream.getvalue().strip("\0").splitlines())
 
 
-def test_complaints_of_libraries_have_the_form_too(stream):
+def test_library_messages_have_the_same_format(stream):
     logging.getLogger("asyncio").error("a task failed")
     assert _lines(stream) == [("E", "asyncio", "a task failed")]
 

@@ -119,14 +119,14 @@ async def test_messages_wait_while_the_socket_is_full(manager, tmp_path):
     notifier.stopping()
     for _ in range(flood):
         assert manager.hears() == "of another service"
-    heard = [await asyncio.to_thread(manager.hears) for _ in range(4)]
-    assert [text.partition("=")[0] for text in heard] == [
+    received = [await asyncio.to_thread(manager.hears) for _ in range(4)]
+    assert [text.partition("=")[0] for text in received] == [
         "STATUS",
         "RELOADING",
         "READY",
         "STOPPING",
     ]
-    assert heard[0] == "STATUS=serving"
+    assert received[0] == "STATUS=serving"
     notifier.close()
     assert manager.hears_nothing()
 

@@ -67,11 +67,11 @@ class FakeCluster(Scripted):
             return self.reserve(seen)
         if (refusal := self.intercept(seen.method)) is not None:
             return refusal
-        said = self.change(seen)
+        reply = self.change(seen)
         if self.cut_off:
             self.cut_off -= 1
             return None
-        return said
+        return reply
 
     def reserve(self, seen):
         given = parse_qs(f"{seen.target.partition('?')[2]}&{seen.body.decode()}")
@@ -123,7 +123,7 @@ async def test_a_member_replaces_its_former_self(before):
 
 
 @pytest.mark.parametrize("lost", [1, 2, 3])
-async def test_without_an_answer_there_is_still_one_entry_for_one_member(lost):
+async def test_a_lost_response_does_not_add_a_member_twice(lost):
     async with FakeCluster(LOST) as cluster:
         cluster.cut_off = lost
         joined = await _admit(cluster.url)
@@ -138,8 +138,8 @@ async def test_it_waits_while_others_join(caplog):
         cluster.intercept = lambda _: refusals.pop() if refusals else None
         await _admit(cluster.url)
         assert cluster.changes() == ["POST"] * (count + 1)
-    (said,) = [text for text in caplog.messages if "waiting to be added" in text]
-    assert "Internal Server Error" in said
+    (line,) = [text for text in caplog.messages if "waiting to be added" in text]
+    assert "Internal Server Error" in line
 
 
 @pytest.fixture
@@ -215,7 +215,7 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
             assert (await _admit(url, flags=flags)).identity.cluster_id == CLUSTER
 
 
-async def test_the_own_port_is_not_asked():
+async def test_the_own_port_is_not_contacted():
     """The same list may be given to all members."""
     async with FakeCluster() as cluster:
         await _admit("http://localhost:2379", cluster.url)
@@ -278,10 +278,10 @@ async def test_a_name_that_another_process_has_reserved_is_not_added():
     async with FakeCluster() as cluster:
 
         def other_starts(seen):
-            said = cluster.answer(seen)
+            reply = cluster.answer(seen)
             if "prevValue" in f"{seen.target}{seen.body}":
                 cluster.members[0]["name"], cluster.reserved_by = "own", None
-            return said
+            return reply
 
         cluster.reserved_by, cluster.act = "http://elsewhere:2380", sends(other_starts)
         with pytest.raises(JoinError, match="give this one another --name"):

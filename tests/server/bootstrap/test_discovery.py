@@ -56,7 +56,7 @@ class Sleeps:
 
 @contextlib.asynccontextmanager
 async def scripted(script):
-    """A service that answers what a function says; None hangs up."""
+    """A service that responds with what `script` returns; None closes the connection."""
 
     async def act(seen, writer):
         await sends(await script(seen))(seen, writer)
@@ -65,14 +65,14 @@ async def scripted(script):
         yield server.url
 
 
-def http_answer(status, body=b"", index=7):
+def http_response(status, body=b"", index=7):
     return answer(status, body, X_Etcd_Index=index)
 
 
 async def forwarded(world, request):
-    """The answer of the service to a request."""
+    """The response of the service to a request."""
     reply = await world.request(request.method, request.target, request.body.decode() or None)
-    return http_answer(reply.status, reply.body, int(reply.headers["X-Etcd-Index"]))
+    return http_response(reply.status, reply.body, int(reply.header("X-Etcd-Index")))
 
 
 def intercepting(world, fault):
@@ -377,24 +377,24 @@ async def test_no_discovery_service(world, path):
         b'{"node":{"value":"1","nodes":[]}}',
     ],
 )
-async def test_answers_of_no_use(body):
-    async with Scripted(sends(http_answer(200, body))) as server:
+async def test_unusable_responses(body):
+    async with Scripted(sends(http_response(200, body))) as server:
         url = server.url
         lines = shown(await error_of(join(url, 0)))
     bad_size = "discovery: size key is bad"
     assert lines in (failed(url, "discovery: bad discovery endpoint"), failed(url, bad_size))
 
 
-async def test_an_answer_without_end():
+async def test_an_oversized_response():
     async with Scripted(
-        sends(http_answer(200, b"x" * (start_limits.DISCOVERY_MAX_RESPONSE_BYTES + 1)))
+        sends(http_response(200, b"x" * (start_limits.DISCOVERY_MAX_RESPONSE_BYTES + 1)))
     ) as server:
         url = server.url
         error = await error_of(join(url, 0))
     assert error.text == "discovery: bad discovery endpoint"
 
 
-async def test_no_answer_in_time():
+async def test_a_request_times_out():
     async def script(request):
         await asyncio.sleep(60)
         return None
@@ -407,8 +407,8 @@ async def test_no_answer_in_time():
 @pytest.mark.parametrize(
     "answer",
     [
-        http_answer(500, {"errorCode": 300, "message": "Raft Internal Error"}),
-        http_answer(503),
+        http_response(500, {"errorCode": 300, "message": "Raft Internal Error"}),
+        http_response(503),
         b"HTTP/1.1 307 X\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n",
         b"HTTP/1.1 301 X\r\nLocation: /elsewhere\r\nContent-Length: 0\r\n\r\n",
         None,
@@ -458,9 +458,9 @@ async def test_urls_of_no_use(url, text):
 # --- trouble on the way ----------------------------------------------------------------
 
 
-async def test_a_service_that_is_down_is_asked_again(world, logged):
+async def test_a_service_that_is_down_is_retried(world, logged):
     path = await world.new(1)
-    failures = iter([None, http_answer(502), http_answer(500), http_answer(503)] * 2)
+    failures = iter([None, http_response(502), http_response(500), http_response(503)] * 2)
     sleeps = Sleeps()
     async with intercepting(world, lambda _: next(failures, FORWARD)) as base:
         assert await join(base + path, 0, timing=sleeps.timing) == f"m0={peer(0)}"
@@ -668,7 +668,7 @@ async def test_proxies_of_no_use(proxy):
         proxy_url(proxy)
 
 
-# --- random answers of servers ---------------------------------------------------------
+# --- random responses ------------------------------------------------------------------
 
 _JSON = st.recursive(
     st.none() | st.booleans() | st.integers(-5, 1 << 70) | st.text(max_size=5),
@@ -688,14 +688,14 @@ _JSON = st.recursive(
 
 @settings(max_examples=60)
 @given(st.lists(_JSON, min_size=1, max_size=4), st.sampled_from([200, 201, 404]))
-async def test_no_answer_is_worse_than_a_failure(answers, status):
-    turns = itertools.cycle(answers)
+async def test_random_responses_cause_only_expected_errors(bodies, status):
+    turns = itertools.cycle(bodies)
 
     async def script(request):
-        return http_answer(status, next(turns))
+        return http_response(status, next(turns))
 
     async with scripted(script) as url, DiscoveryClient(url) as client:
-        for ask in (
+        for operation in (
             client.size,
             client.listing,
             lambda: client.register("a", "b"),
@@ -703,4 +703,4 @@ async def test_no_answer_is_worse_than_a_failure(answers, status):
             lambda: client.wait_for_own("a", 1),
         ):
             with contextlib.suppress(RequestFailed):
-                await ask()
+                await operation()

@@ -36,7 +36,7 @@ class FakeCall:
         return self.outcome
 
 
-async def test_the_flags_say_it_all():
+async def test_the_flags_list_all_members():
     given = _settings("--initial-cluster", "a=http://a:1,b=http://b:1")
     assert await with_initial_members(given) is given
     assert await initial_peer_urls(given) == ("http://a:1", "http://b:1")

@@ -69,7 +69,7 @@ async def test_discovery_is_over_once_there_is_a_log(tmp_path, caplog):
     ) in caplog.messages
 
 
-async def test_mistakes_are_told_before_anything_is_created(tmp_path):
+async def test_mistakes_are_reported_before_anything_is_created(tmp_path):
     given = _settings(tmp_path, "--name", "x")
     (text,) = await _refusal(given)
     assert text == 'couldn\'t find local name "x" in the initial cluster configuration'

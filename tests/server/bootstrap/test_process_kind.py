@@ -109,14 +109,14 @@ def test_a_file_in_the_place_of_a_directory(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("missing", "complaint"),
+    ("missing", "message"),
     [
         ("member", "cannot write to member directory: open {}/member/.touch: no such file"),
         ("wal", "cannot write to WAL directory: open {}/member/wal/.touch: no such file"),
         ("", ""),
     ],
 )
-def test_the_directories_of_a_member(tmp_path, missing, complaint):
+def test_the_directories_of_a_member(tmp_path, missing, message):
     if missing != "member":
         _make(tmp_path, "member")
     if not missing:
@@ -125,4 +125,4 @@ def test_the_directories_of_a_member(tmp_path, missing, complaint):
         check_writable(PosixFiles(), str(tmp_path), str(tmp_path))
         return
     (line,) = refusal(check_writable, PosixFiles(), str(tmp_path), None).lines
-    assert line.text.startswith(complaint.format(tmp_path))
+    assert line.text.startswith(message.format(tmp_path))

@@ -120,7 +120,7 @@ def test_the_tail_is_there_once_a_leader_has_committed_it():
     assert replica.readiness.accepting()
 
 
-def test_a_member_goes_on_behind_its_snapshot():
+def test_a_member_resumes_after_its_snapshot():
     cluster = Cluster(1)
     leader = cluster.elect(1)
     for number in range(5):
@@ -160,7 +160,7 @@ def test_peer_urls_are_found_in_the_log_and_in_the_records():
     assert replica_builder.stored_peer_urls(empty, Store()) == ()
 
 
-def test_a_damaged_snapshot_is_told_as_such():
+def test_a_damaged_snapshot_is_reported_as_corrupt():
     for chunks in ([b"\xc1"], [], [b"not a chunk", b""]):
         with pytest.raises(CorruptSnapshot):
             replica_builder.restore_store(chunks)

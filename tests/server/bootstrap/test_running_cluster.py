@@ -119,7 +119,7 @@ async def test_why_not(peer, change, text):
         await running_cluster.join(flags(peer.url), "own", None)
 
 
-async def test_a_removed_member_is_told_so(peer):
+async def test_a_removed_member_learns_of_its_removal(peer):
     peer.stream = b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n"
     with pytest.raises(RemovedError):
         await running_cluster.join(flags(peer.url), "own", None)
@@ -136,7 +136,7 @@ async def test_of_two_peers_the_one_that_knows_of_it_counts():
             assert (await running_cluster.join(cluster, "own", None)).identity == (7, CLUSTER)
 
 
-async def test_a_member_without_a_log_asks_for_the_others_again(peer):
+async def test_a_member_without_a_log_fetches_the_members_again(peer):
     del peer.members[1]  # it has been removed, and can only be told if it calls
     found = await members_to_dial(flags(peer.url), "own", CLUSTER, None)
     assert found == (MemberInfo(5, "a", (peer.url,), ("http://a:2",)),)

@@ -236,7 +236,7 @@ def test_the_initial_cluster_is_found_by_others(flag):
 
 
 @pytest.mark.parametrize("prefix", ["", "peer-"])
-def test_the_old_flag_for_a_ca_asks_for_certificates_too(prefix):
+def test_the_old_flag_for_a_ca_requires_certificates_too(prefix):
     found = _good([f"--{prefix}ca-file", "/ca"])
     assert (found.peer_tls if prefix else found.client_tls) == TlsFiles("", "", True, "/ca")
     both = [f"--{prefix}ca-file", "/a", f"--{prefix}trusted-ca-file"]

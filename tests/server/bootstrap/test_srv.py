@@ -27,10 +27,10 @@ class Names:
     def __init__(self, services, hosts):
         self._services = services
         self._hosts = hosts
-        self.asked = []
+        self.queried = []
 
     async def services(self, name):
-        self.asked.append(name)
+        self.queried.append(name)
         if name not in self._services:
             raise LookupFailed(f"lookup {name} on 127.0.0.1:53: no such host")
         return self._services[name]
@@ -54,7 +54,7 @@ async def test_three_members(logged):
         "0=http://infra1.example.com:2380,1=http://infra2.example.com:2380,"
         "infra0=http://infra0.example.com:2380"
     )
-    assert names.asked == [SSL, PLAIN]
+    assert names.queried == [SSL, PLAIN]
     got = "N | discovery: got bootstrap from DNS for etcd-server at"
     assert logged() == [
         (
@@ -77,7 +77,7 @@ async def test_names_differ_and_ids_do_not():
     assert clusters[0] == clusters[1] == clusters[2]
 
 
-async def test_the_address_counts_not_the_name_and_dns_has_the_say():
+async def test_members_match_by_address_and_dns_takes_precedence():
     cluster = await srv_cluster("example.com", "x", ["http://me.local:2380"], three())
     assert "x=http://infra2.example.com:2380" in cluster
     cluster = await srv_cluster("example.com", "x", ["http://10.0.0.0:2380"], three(SSL))

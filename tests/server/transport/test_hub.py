@@ -77,7 +77,7 @@ async def test_a_member_that_moved_is_dialled_at_its_new_address(hub: PeerHub) -
         await hub.close()
 
 
-async def test_of_several_addresses_the_one_that_answers_is_used(hub: PeerHub) -> None:
+async def test_of_several_addresses_the_reachable_one_is_used(hub: PeerHub) -> None:
     async with listening(FakeMember(1)) as one:
         dead = "http://127.0.0.1:1"
         hub.update({1: [dead, one.url]})

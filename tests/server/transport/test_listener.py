@@ -129,7 +129,7 @@ async def test_half_a_frame_is_nothing(port: Port) -> None:
     assert port.member.warnings == []
 
 
-async def test_documents_are_answered_and_the_connection_goes_on(port: Port) -> None:
+async def test_documents_are_served_and_the_connection_stays_open(port: Port) -> None:
     async with calling(port) as caller:
         for _ in range(3):
             caller.send(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -167,7 +167,7 @@ async def test_a_document_is_found_by_its_decoded_path(port: Port, target: str) 
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "HEAD", "PATCH"])
-async def test_other_methods_are_told_which_one_is_allowed(port: Port, method: str) -> None:
+async def test_other_methods_get_an_allow_header(port: Port, method: str) -> None:
     head, body = await plain(port, f"{method} /members HTTP/1.1")
     assert head.startswith("HTTP/1.1 405 Method Not Allowed\r\nAllow: GET\r\n")
     assert "X-Content-Type-Options: nosniff\r\n" in head
@@ -194,7 +194,7 @@ async def test_a_malformed_target_is_refused(port: Port, target: str) -> None:
     assert head.startswith("HTTP/1.1 400 ")
 
 
-async def test_the_connection_of_an_old_client_ends_with_the_answer(port: Port) -> None:
+async def test_the_connection_of_an_old_client_ends_with_the_response(port: Port) -> None:
     async with calling(port) as caller:
         caller.send(b"GET /members HTTP/1.0\r\n\r\n")
         await caller.head()
@@ -256,15 +256,17 @@ async def test_a_silent_connection_makes_room(port: Port, monkeypatch: pytest.Mo
     assert port.member.warnings == []
 
 
-@pytest.mark.parametrize("said", [b"", b"GET /vers", b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"])
+@pytest.mark.parametrize(
+    "request_bytes", [b"", b"GET /vers", b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"]
+)
 async def test_connections_without_a_request_end(
-    port: Port, monkeypatch: pytest.MonkeyPatch, said: bytes
+    port: Port, monkeypatch: pytest.MonkeyPatch, request_bytes: bytes
 ) -> None:
     async with calling(port) as member:
         await member.upgrade()
         monkeypatch.setattr(transport_limits, "PEER_REQUEST_TIMEOUT_S", 0.05)
         async with calling(port) as other:
-            other.send(said)
+            other.send(request_bytes)
             await other.rest()
         member.send(encode(BEAT))
         await port.member.arrived.wait()

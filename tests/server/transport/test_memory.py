@@ -98,7 +98,7 @@ async def test_frames_that_cannot_arrive_are_reported() -> None:
     assert two.frames == []
 
 
-async def test_a_removed_member_is_told_when_it_sends() -> None:
+async def test_a_removed_member_is_notified_when_it_sends() -> None:
     _, (one, two) = await members()
     two.removed.add(1)
     one.links.send([beat(2, 1)])

@@ -79,7 +79,7 @@ async def test_a_connection_that_is_cut_is_opened_again(port: Port) -> None:
             await until(lambda: not dialler.peer.connected)
 
 
-async def test_a_refused_member_tries_on_and_says_why() -> None:
+async def test_a_rejected_member_retries_and_reports_why() -> None:
     member = FakeMember(member_id=9)
     async with listening(member) as port, dialling(port.url) as dialler:
         await until(lambda: bool(dialler.states))
@@ -98,7 +98,7 @@ async def test_other_urls_of_the_member_are_tried_in_turn() -> None:
         assert dialler.states[-1] == (True, port.url)
 
 
-async def test_a_member_that_accepts_and_says_nothing_is_given_up(
+async def test_a_silent_member_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "PEER_CONNECT_TIMEOUT_MS", 20)
@@ -115,10 +115,10 @@ async def test_a_member_that_accepts_and_says_nothing_is_given_up(
 
 
 @pytest.mark.parametrize("member_id", [SELF, 9], ids=["given up", "refused"])
-async def test_a_connection_that_ends_early_leaves_no_complaint_behind(member_id: int) -> None:
-    complained: list[str] = []
+async def test_a_connection_that_ends_early_causes_no_loop_error(member_id: int) -> None:
+    loop_errors: list[str] = []
     loop = asyncio.get_running_loop()  # that of this test: others may leave something behind
-    loop.set_exception_handler(lambda _, context: complained.append(context["message"]))
+    loop.set_exception_handler(lambda _, context: loop_errors.append(context["message"]))
     async with listening(FakeMember(member_id)) as port:
         protocol = await dial(port.url, STREAM_PATH, HELLO, _StreamProtocol)
         if member_id == SELF:
@@ -126,7 +126,7 @@ async def test_a_connection_that_ends_early_leaves_no_complaint_behind(member_id
         await protocol.closed
     del protocol
     gc.collect()
-    assert complained == []
+    assert loop_errors == []
 
 
 async def test_beyond_the_backlog_frames_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -165,7 +165,7 @@ async def test_a_removed_member_learns_which_member_refused_it(port: Port) -> No
         assert set(dialler.removals) == {SELF}
 
 
-async def test_a_caller_says_where_it_can_be_called(port: Port) -> None:
+async def test_a_dialer_announces_its_peer_urls(port: Port) -> None:
     async with dialling(port.url) as dialler:
         await until(lambda: len(port.member.callers) == 1)
         dialler.peer.hello = HELLO._replace(peer_urls=("http://a:1", "https://b:2"))

@@ -60,18 +60,18 @@ async def test_all_chunks_arrive_as_they_were(port: Port) -> None:
 
 async def test_the_sender_holds_no_more_than_the_connection_takes() -> None:
     """The receiver reads nothing: the sender stops asking for chunks."""
-    asked = 0
+    chunks_read = 0
 
     async def endless() -> AsyncIterator[bytes]:
-        nonlocal asked
+        nonlocal chunks_read
         while True:
-            asked += 1
+            chunks_read += 1
             yield bytes(1 << 20)
 
     async with listening(taking(lambda *_: asyncio.sleep(0.2))) as port:
         with pytest.raises((OSError, HandshakeError)):
             await send(port, endless())
-    assert asked < 64
+    assert chunks_read < 64
 
 
 @pytest.mark.parametrize("hello", [HELLO._replace(cluster_id=1), HELLO._replace(to=5)])
@@ -111,7 +111,7 @@ async def test_a_receiver_that_is_killed_meanwhile_shows() -> None:
             await send(port, endless())
 
 
-async def test_a_receiver_that_says_nothing_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_receiver_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "_TIMEOUT", 0.02)
     released = asyncio.Event()
 

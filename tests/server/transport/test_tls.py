@@ -141,7 +141,7 @@ def test_an_authority_without_a_certificate(authority: Authority, tmp_path: Path
 # --- what is ignored, with a warning --------------------------------------------------------
 
 
-def test_http_ignores_the_files_and_says_so(authority: Authority) -> None:
+def test_http_ignores_the_files_with_a_warning(authority: Authority) -> None:
     _, warnings = prepare(authority.issue("a"), ["http://127.0.0.1:1", URL], peer=True)
     (warning,) = warnings
     assert warning == (
@@ -160,7 +160,7 @@ def test_unused_client_files_are_not_read_but_unused_peer_files_are() -> None:
         prepare(files, ["http://127.0.0.1:1"], peer=True)
 
 
-def test_asking_for_certificates_on_http_is_warned_of() -> None:
+def test_client_cert_auth_on_http_causes_a_warning() -> None:
     _, warnings = prepare(TlsFiles(client_cert_auth=True), ["http://127.0.0.1:1"], peer=False)
     assert "no certificate is asked for there" in warnings[0]
 
@@ -275,12 +275,12 @@ def test_client_certificates(authority: Authority, tmp_path: Path) -> None:
         assert handshake(server, authority.context(files)).refusal == refusal
 
 
-def test_a_ca_without_client_cert_auth_asks_for_nothing(authority: Authority) -> None:
+def test_a_ca_without_client_cert_auth_requires_no_certificate(authority: Authority) -> None:
     server = load(authority.issue("server", auth=False)).server_context()
     assert not handshake(server, authority.context()).refusal
 
 
-def test_client_cert_auth_without_a_ca_asks_the_systems_roots(authority: Authority) -> None:
+def test_client_cert_auth_without_a_ca_uses_the_system_roots(authority: Authority) -> None:
     files = authority.issue("server")._replace(trusted_ca_file="")
     server = load(files).server_context()
     assert handshake(server, authority.context()).refusal == "PEER_DID_NOT_RETURN_A_CERTIFICATE"

@@ -137,7 +137,7 @@ UNKNOWN = "http://no.such.host.invalid:1"
 
 
 @pytest.mark.parametrize(
-    ("flags", "mark", "said"),
+    ("flags", "mark", "pattern"),
     [
         ("--listen-peer-urls http://192.0.2.7:1", ERROR, "192.0.2.7.*machine does not have"),
         (f"--listen-client-urls {UNKNOWN}", ERROR, f"{UNKNOWN}.*correct --listen-client-urls"),
@@ -158,9 +158,9 @@ UNKNOWN = "http://no.such.host.invalid:1"
         (f"--discovery {UNKNOWN}", ERROR, f"--discovery {UNKNOWN} cannot be looked up"),
     ],
 )
-def test_what_flags_say(place, flags, mark, said):
+def test_findings_about_flags(place, flags, mark, pattern):
     found = _of(mark, _examine(place, *flags.replace("PEER", place.peer).split()))
-    assert len(re.findall(said.replace("PEER", place.peer), "\n".join(found))) == 1, found
+    assert len(re.findall(pattern.replace("PEER", place.peer), "\n".join(found))) == 1, found
 
 
 def test_an_address_that_is_taken(place):
@@ -235,7 +235,7 @@ def test_one_authority_for_clients_and_members(place):
     _the(WARNING, _examine(place, *words, "--trusted-ca-file", str(bundle)), text)
 
 
-def test_members_that_ask_for_no_certificates(place):
+def test_members_that_require_no_certificates(place):
     clients = Authority(place.directory, "clients")
     members = Authority(place.directory, "members")
     words = _secure(place, clients, members)
@@ -276,7 +276,7 @@ def test_an_even_cluster(place):
     _the(WARNING, found, "A cluster of 2 survives no more failures than one of 1")
 
 
-def test_a_cluster_to_join_that_does_not_answer(place):
+def test_a_cluster_to_join_that_does_not_respond(place):
     (port,) = free_ports(1)
     cluster = f"default={place.peer},b=http://127.0.0.1:{port}"
     words = ["--initial-cluster", cluster, "--initial-cluster-state", "existing"]

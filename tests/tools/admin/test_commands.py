@@ -107,7 +107,7 @@ def test_bad_command_lines(run, words):
     assert f"see kvraft {words[0]} --help" in refused.err
 
 
-def test_a_backup_asks_the_cluster_that_kvraftctl_asks(run, monkeypatch):
+def test_a_backup_uses_the_same_endpoints_as_kvraftctl(run, monkeypatch):
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", "http://")
     refused = run("backup", "--out", "x")
     assert refused.code == 2
@@ -155,7 +155,7 @@ def test_verify_finds_every_kind_of_damage(run, tmp_path):
     assert run("verify", tmp_path / "d").code == 0
 
 
-def test_verify_tells_of_uncertain_entries(run, tmp_path):
+def test_verify_reports_uncertain_entries(run, tmp_path):
     directories.make(tmp_path / "d", founders=3, keys=10, commit=12)
     shown = run("verify", tmp_path / "d")
     assert shown.code == 0
@@ -593,13 +593,13 @@ def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
 
 
 def test_without_a_quorum_the_hint_saves_what_the_member_has(run, tmp_path, saved, monkeypatch):
-    def answering(seen):
+    def respond(seen):
         if "quorum" in seen.target:
             return answer(503, {"message": TIMED_OUT})
         return sent(saved.read_bytes())
 
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
-    with Stub(answering) as stub:
+    with Stub(respond) as stub:
         failed = run("backup", "-C", stub.url, "-u", "root:secret", "--out", tmp_path / "y z")
         assert "secret" not in failed.err
         assert run(*hinted(failed)).code == 0

@@ -176,10 +176,13 @@ class Store:
         """A linearizable read. Raises ClientError."""
         if self._connected is None and self._plain:
             target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
-            answer = get_once(self._node, target)
-            if answer and responses.classify(answer.status, answer.body)[0] is Disposition.FINAL:
-                with responses.parsing(answer):
-                    return responses.result_of(answer)
+            response = get_once(self._node, target)
+            if (
+                response
+                and responses.classify(response.status, response.body)[0] is Disposition.FINAL
+            ):
+                with responses.parsing(response):
+                    return responses.result_of(response)
         return self._open().blocking.get(key, recursive=True, sorted=True, quorum=True)
 
 
@@ -204,8 +207,8 @@ def get_once(url: str, target: str) -> ApiResponse | None:
     try:
         with closing(blocking.get(url, target, QUICK_READ_S)) as connection:
             body = connection.read_all(QUICK_READ_S, MAX_RESPONSE_BYTES)
-            answer = connection.response
-            return ApiResponse(answer.status, Headers(end_to_end(answer.fields)), body, url)
+            head = connection.response
+            return ApiResponse(head.status, Headers(end_to_end(head.fields)), body, url)
     except (ConnectError, ConnectionLost):
         return None
 

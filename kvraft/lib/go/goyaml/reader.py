@@ -17,7 +17,7 @@ from kvraft.errors import CallerError
 from kvraft.lib.go.goyaml.scalars import TAG, BadScalar, Value, resolve, tagged
 from kvraft.lib.quoting import quote
 
-MAX_DEPTH: Final = 100  # of lists and maps within each other, aliases included; people use ten
+MAX_DEPTH: Final = 100  # of nested lists and maps, aliases included; ten is usual
 CHARS_PER_VALUE: Final = 1024  # longer text counts as several values: an alias repeats it for free
 
 _MERGE: Final = "<<"

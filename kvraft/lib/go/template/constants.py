@@ -20,7 +20,7 @@ _LEADING_ZERO: Final = re.compile("0[0-9_]+")
 _BYTE_END: Final = 0x100
 _ASCII_END: Final = 0x80
 _LONE_BYTES: Final = 0xDC00  # added to a byte: how a `str` holds one that is no UTF-8
-_HALVES: Final = range(0xD800, 0xE000)  # of characters in UTF-16: none by themselves
+_SURROGATES: Final = range(0xD800, 0xE000)  # UTF-16 surrogates, which are not characters
 _CODE_END: Final = 0x110000
 _INT_END: Final = 1 << 63
 
@@ -81,7 +81,7 @@ def _escaped(escape: str, mark: str) -> str:
         raise ValueError("invalid syntax")
     if kind in "uU":
         code = int(escape[2:], 16)
-        if code >= _CODE_END or code in _HALVES:
+        if code >= _CODE_END or code in _SURROGATES:
             raise ValueError("invalid syntax")
         return chr(code)
     code = int(escape[2:], 16) if kind == "x" else int(escape[1:], 8)

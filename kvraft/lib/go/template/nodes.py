@@ -72,7 +72,7 @@ class Variable:
 
 @dataclass(frozen=True, slots=True)
 class Name:
-    """A function's."""
+    """The name of a function."""
 
     position: int
     name: str

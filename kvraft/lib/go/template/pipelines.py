@@ -25,7 +25,7 @@ from kvraft.lib.go.template.nodes import (
 )
 from kvraft.lib.quoting import quote
 
-MAX_PARENTHESES: Final = 50  # within each other: people use 5; each costs some frames of Python
+MAX_PARENTHESES: Final = 50  # nesting depth; 5 is usual, and each level uses Python frames
 
 _OPERANDS: Final = frozenset(
     (

@@ -49,13 +49,13 @@ class Style:
     as_source: bool = False
 
     def pad(self, text: str) -> str:
-        """Fill `text` up to the width."""
+        """Pad `text` to the width."""
         if self.left:
             return text.ljust(self.width)
         return text.rjust(self.width, "0" if self.zero else " ")
 
     def pad_blank(self, text: str) -> str:
-        """The same without zeros, where they would change the value."""
+        """Like `pad`, but never with zeros, which would change the value."""
         return text.ljust(self.width) if self.left else text.rjust(self.width)
 
 
@@ -63,7 +63,7 @@ PLAIN: Final = Style()
 
 
 def text_of(value: object) -> str:
-    """`%v`: how a value appears in the text that a template makes."""
+    """`%v`: a value as it appears in a template's output."""
     return value if isinstance(value, str) else written(value, "v", PLAIN)
 
 

@@ -74,15 +74,15 @@ def test_a_file_does_not_fill_the_memory(monkeypatch):
         parse("a.yaml", f"{'k' * 1000}: [1, 1, 1, 1, 1, 1]".encode())
 
 
-def test_later_files_win_and_folders_are_searched(tmp_path):
-    folder = tmp_path / "folder"
-    (folder / "sub").mkdir(parents=True)
-    (folder / "a.yaml").write_text("app: {a: 1, b: 1}")
-    (folder / "sub" / "b.yaml").write_text("app: {b: 2}")
-    (folder / "c.txt").write_text("[")
+def test_later_files_win_and_directories_are_searched(tmp_path):
+    directory = tmp_path / "folder"
+    (directory / "sub").mkdir(parents=True)
+    (directory / "a.yaml").write_text("app: {a: 1, b: 1}")
+    (directory / "sub" / "b.yaml").write_text("app: {b: 2}")
+    (directory / "c.txt").write_text("[")
     last = tmp_path / "last.yaml"
     last.write_text("app: {c: 3}\nother: 1")
-    backend = Documents([str(folder), str(last)], "*.yaml")
+    backend = Documents([str(directory), str(last)], "*.yaml")
     assert backend.read(["/app"]).values == {"/app/a": "1", "/app/b": "2", "/app/c": "3"}
     assert Documents([], "*").read(["/app"]).values == {}
     with pytest.raises(BackendError, match="none.yaml: No such file"):

@@ -14,7 +14,7 @@ from kvraft.layers.confd.backends.listing import (
 )
 
 
-def test_of_many_changes_the_newest_is_told_once():
+def test_only_the_newest_of_many_changes_is_reported():
     changes = MergedChanges()
     assert changes.wait(0) is None
     for index in (3, 7, 5):  # several watches report in any order
@@ -31,7 +31,7 @@ def test_another_store_may_have_a_smaller_index():
     assert changes.wait(None) == Change(4, is_resync=True)
 
 
-def test_what_was_heard_counts_before_the_end():
+def test_pending_changes_are_reported_before_the_end():
     changes = MergedChanges()
     changes.put(Change(3))
     changes.fail(Closed())

@@ -51,7 +51,7 @@ def test_a_member_that_is_away_is_left_to_the_client(kvraft_server):
     release_ports([port])
 
 
-def test_changes_behind_the_index_are_told(store, kvraft_server):
+def test_changes_after_the_index_are_reported(store, kvraft_server):
     index = store.read(["/a"]).store_index
     with kvraft_server.client() as client:
         missed = client.set("/a/b", "changed before anybody listens")
@@ -141,10 +141,12 @@ def test_what_is_watched(keys, watched):
     assert outermost(keys) == watched
 
 
-@pytest.mark.parametrize("said", [b"", b"no HTTP\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9"])
-def test_half_an_answer_is_none(said):
+@pytest.mark.parametrize(
+    "partial_response", [b"", b"no HTTP\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9"]
+)
+def test_a_truncated_response_counts_as_none(partial_response):
     with Stub(lambda _: None) as server:
-        server.act = breaks(said)
+        server.act = breaks(partial_response)
         assert get_once(server.url, "/v2/keys/") is None
 
 

@@ -23,7 +23,7 @@ SHOP = {
 }
 
 
-def answer(name, *arguments, values=SHOP):
+def result_text(name, *arguments, values=SHOP):
     return text_of(functions(Keys(values))[name].call(*arguments))
 
 
@@ -44,26 +44,26 @@ def answer(name, *arguments, values=SHOP):
         ("lsdir", ["/"], "[]"),
     ],
 )
-def test_answers(name, arguments, text):
-    assert answer(name, *arguments) == text
+def test_results(name, arguments, text):
+    assert result_text(name, *arguments) == text
 
 
 def test_a_key_that_is_a_directory_as_well():
     values = {"/a": "1", "/a/b": "2", "/a/b/c": "3"}
-    assert answer("ls", "/a", values=values) == "[a b]"
-    assert answer("lsdir", "/a", values=values) == "[b]"
+    assert result_text("ls", "/a", values=values) == "[a b]"
+    assert result_text("lsdir", "/a", values=values) == "[b]"
 
 
 @pytest.mark.parametrize("name", ["get", "getv"])
 def test_missing_keys(name):
     with pytest.raises(FunctionError, match=r"^key does not exist: /nope$"):
-        answer(name, "/nope")
+        result_text(name, "/nope")
 
 
 def test_a_bad_pattern_is_refused_whatever_keys_there_are():
     for values in (SHOP, {}):
         with pytest.raises(FunctionError, match="syntax error in pattern"):
-            answer("gets", "/zzz/[", values=values)
+            result_text("gets", "/zzz/[", values=values)
 
 
 NAMES = st.lists(st.sampled_from(["a", "a-", "a0", "b", "é"]), min_size=1, max_size=4)

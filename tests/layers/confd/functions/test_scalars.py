@@ -23,7 +23,7 @@ def call(name, *arguments):
 
 
 @pytest.mark.parametrize(
-    ("name", "arguments", "answer"),
+    ("name", "arguments", "expected"),
     [
         ("dir", ["//a"], "/"),
         ("split", ["aé", ""], ["a", "é"]),
@@ -41,8 +41,8 @@ def call(name, *arguments):
         ("map", ["z", 1, "a", None, "z", 2], {"z": 2, "a": None}),
     ],
 )
-def test_answers(name, arguments, answer):
-    assert call(name, *arguments) == answer
+def test_results(name, arguments, expected):
+    assert call(name, *arguments) == expected
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ def call(name, *arguments):
 
 
 @pytest.mark.parametrize(
-    ("name", "arguments", "answer"),
+    ("name", "arguments", "expected"),
     [
         ("eq", [98, BYTE], True),
         ("eq", [None, None], True),
@@ -49,8 +49,8 @@ def call(name, *arguments):
         ("printf", ["%03d", 7], "007"),
     ],
 )
-def test_answers(name, arguments, answer):
-    assert call(name, *arguments) == answer
+def test_results(name, arguments, expected):
+    assert call(name, *arguments) == expected
 
 
 @pytest.mark.parametrize(

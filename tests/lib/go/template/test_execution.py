@@ -122,7 +122,7 @@ def test_functions_replace_those_of_the_language():
         ("{{(fail | join).a}}", '1:3: executing "t" at <fail>'),
     ],
 )
-def test_errors_say_where(text, place):
+def test_errors_include_the_position(text, place):
     assert refusal(text).startswith(f"template: t:{place}")
 
 

@@ -59,7 +59,7 @@ def test_comments_leave_nothing(template, expected):
     st.lists(st.tuples(st.booleans(), st.booleans(), st.text("a \t\r\n", max_size=6)), max_size=4),
     st.text("a \t\r\n", max_size=6),
 )
-def test_blanks_go_where_an_action_says_so(actions, first):
+def test_trim_markers_remove_whitespace(actions, first):
     template, expected = first, [first]
     for before, after, text in actions:
         template += ("{{- " if before else "{{") + "1" + (" -}}" if after else "}}") + text
