@@ -15,7 +15,7 @@ from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.storage.datadir import Storage
 from kvraft.core.storage.wal import Identity
 from kvraft.core.store.store import Store
-from kvraft.server.bootstrap.replica_builder import build_replica, initial_entries, restore_store
+from kvraft.server.bootstrap.replica_builder import build_replica, initial_entries
 
 if TYPE_CHECKING:
     from jepsen_like.sim.member import Member
@@ -62,7 +62,7 @@ def recover(member: Member) -> None:
     member.storage, recovered = Storage.open(files, DATA_DIR, segment_bytes=config.segment_bytes)
     store = Store()
     if recovered.snapshot is not None:
-        store = restore_store(member.storage.read_snapshot(recovered.snapshot))
+        store = Store.restore(member.storage.read_snapshot(recovered.snapshot))
     cluster.ledger.recovered(member, recovered)
     member.cluster_id = recovered.identity.cluster_id
     member.recovered_commit = recovered.hard_state.commit

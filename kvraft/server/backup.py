@@ -26,7 +26,6 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt, ForeignData
 from kvraft.lib.files import PosixFiles, disk_errors, make_dirs, missing_dirs, parent
-from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.replay import committed_index, last_index, replay
 
 if TYPE_CHECKING:
@@ -186,7 +185,7 @@ def _open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDir
         chunks = datadir_status.read_snapshot(
             files, data_dir, recovered.identity, recovered.snapshot
         )
-        store = replica_builder.restore_store(chunks)
+        store = Store.restore(chunks)
     commit = committed_index(recovered, store)
     replica = replay(recovered, store, commit)
     return DataDirState(recovered, replica, last_index(recovered) - commit)

@@ -207,7 +207,7 @@ def restore(storage: Storage, recovered: Recovered) -> Store:
     if meta is None:
         return Store()
     try:
-        return replica_builder.restore_store(storage.read_snapshot(meta))
+        return Store.restore(storage.read_snapshot(meta))
     except CorruptSnapshot as error:
         raise storage.unreadable(meta, str(error)) from error
 

@@ -101,11 +101,6 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
     )
 
 
-def restore_store(chunks: Iterable[bytes]) -> Store:
-    """Restore the store from a snapshot's content. Raises CorruptSnapshot."""
-    return Store.restore(chunks)
-
-
 def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:
     """This member's records in the data directory, whether committed or not."""
     own_id = recovered.identity.member_id

@@ -127,7 +127,7 @@ def test_a_member_resumes_after_its_snapshot():
         cluster.put(1, b"/%d" % number)
         cluster.settle()
     job = leader.begin_snapshot()
-    store = replica_builder.restore_store(job.chunks)
+    store = Store.restore(job.chunks)
     assert store.digest() == leader.store.digest()
     after = Entry(9, job.meta.index + 1, EntryKind.NORMAL, b"")
     state = HardState(9, 1, job.meta.index)
@@ -163,4 +163,4 @@ def test_peer_urls_are_found_in_the_log_and_in_the_records():
 def test_a_damaged_snapshot_is_reported_as_corrupt():
     for chunks in ([b"\xc1"], [], [b"not a chunk", b""]):
         with pytest.raises(CorruptSnapshot):
-            replica_builder.restore_store(chunks)
+            Store.restore(chunks)
