@@ -16,6 +16,7 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster import released
+from kvraft.layers.fleet.unit_file import UnitFile
 from tests.layers.fleet.process.test_unit_cases import FILES, may_change_rights
 from tests.layers.fleet.process.units import (
     MACHINE,
@@ -59,15 +60,14 @@ def upgrade(site: Path) -> None:
     subprocess.run(command, cwd=released.ROOT, env=environ, check=True, capture_output=True)
 
 
-@pytest.mark.asyncio
-async def test_units_survive_an_upgrade(tmp_path: Path) -> None:
-    site, gate, flag = tmp_path / "site", tmp_path / "gate", tmp_path / "flag"
-    released.unpack(site, COMMIT)
+def unit_files(tmp_path: Path, site: Path, gate: Path) -> dict[str, UnitFile]:
+    """Units whose runners need their late imports only once the file `gate` exists."""
+    flag = tmp_path / "flag"
     (tmp_path / "ready.py").write_text(FILES["ready.py"])
     # A runner waits for `gate.service` before it tests conditions, so it has not loaded them yet.
     after = "After=gate.service"
     wait = f"/bin/sh -c 'until test -e {gate}; do sleep 0.02; done'"
-    units = {
+    return {
         "gate": service("Type=oneshot", f"ExecStart={wait}"),
         "failing": service(
             f"ExecStart={wait}",
@@ -91,6 +91,13 @@ async def test_units_survive_an_upgrade(tmp_path: Path) -> None:
         "late": service(SLEEP),
         "handler": service("ExecStart=/bin/sh -c 'echo $$MONITOR_UNIT has failed'"),
     }
+
+
+@pytest.mark.asyncio
+async def test_units_survive_an_upgrade(tmp_path: Path) -> None:
+    site, gate = tmp_path / "site", tmp_path / "gate"
+    released.unpack(site, COMMIT)
+    units = unit_files(tmp_path, site, gate)
     texts = [word for name, file in units.items() for word in (f"{name}.service", file.text)]
     command = (sys.executable, "-P", "-c", OLD_FLEETD, str(tmp_path / "units"), MACHINE, *texts)
     environ = {**os.environ, "PYTHONPATH": str(site)}
@@ -107,7 +114,7 @@ async def test_units_survive_an_upgrade(tmp_path: Path) -> None:
                 print(f"{name}.service", file=old.stdin, flush=True)
                 assert old.stdout.readline() == "started\n"
 
-            for name in list(units)[:-2]:
+            for name in ("gate", "failing", "conditional", "notifying", "isolated", "steady"):
                 start_with_old_fleetd(name)
             upgrade(site)
             start_with_old_fleetd("late")  # runs `python -m` with the runner's old path

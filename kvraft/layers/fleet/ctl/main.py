@@ -37,7 +37,7 @@ def run(
     connect: Connect | None = None,
     clock: Clock = REAL_TIME,
 ) -> int:
-    """Run one command; prints what it has to say and returns the exit status."""
+    """Run one command, and return its exit status."""
     if stdout.isatty() or stderr.isatty():
         from kvraft.lib.cli.sanitize import sanitized
 
@@ -99,7 +99,7 @@ def _usage(text: str) -> Failure:
 def find(name: str) -> Command:
     """The command that a word means: its name, or the beginning of one. Raises Failure.
 
-    fleet's own commands come first, so that `re` goes on to mean what it did there.
+    fleet's own commands come first, so that `re` keeps the meaning it has there.
     """
     for fitting in (
         [command for command in COMMANDS if command.name == name],

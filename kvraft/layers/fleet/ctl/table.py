@@ -1,7 +1,7 @@
 """All commands of fleetctl: names, summaries, flags, and where the code of each is.
 
 Pure data. The code of a command is imported when it is run, so that a list does not pay for what
-starts units. Flags may stand anywhere on the line, those of the program, too.
+starts units. Flags, also global ones, may appear anywhere on the line.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class Run:
         self._queue: list[tuple[str, Command]] = []  # still to be run in this state
         self._control = 0  # the process that this state waits for
         self._notify_socket: NotifySocket | None = None
-        self._loading = -1  # a pipe that tells whether the main program could be loaded
+        self._loading = -1  # the pipe that reports whether the main program's exec succeeded
         self._begun = False  # nothing has prevented the run
         self._started = False  # the unit has been active
         self._hit_start_limit = False

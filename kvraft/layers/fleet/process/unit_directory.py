@@ -203,7 +203,7 @@ class UnitDirectory:
         return os.path.exists(f"{self.path}/{UNIT}")
 
     def can_run(self) -> bool:
-        """Whether there is a plan; a unit that asks for the impossible has none."""
+        """True if there is a plan; a rejected unit has none."""
         try:
             return os.path.getsize(f"{self.path}/{PLAN}") > 0
         except (FileNotFoundError, NotADirectoryError):

@@ -220,7 +220,7 @@ def _limit(read: Callable[[str], int], text: str) -> tuple[int, int]:
 
 
 def _capabilities(values: Iterable[str], default: frozenset[int]) -> frozenset[int]:
-    """The first list counts as it stands, later ones are added; `~` takes away."""
+    """The first list replaces the default, later ones are added; `~` subtracts."""
     found = default
     for value in values:
         named = frozenset(map(_capability, value.removeprefix("~").split()))
