@@ -214,7 +214,7 @@ def requested_user(body: bytes, name: str) -> User:
 def requested_role(body: bytes, name: str) -> Role:
     """Read a request about the role of that name. Raises AuthError.
 
-    An empty pattern has no meaning; in the original it makes later requests crash.
+    An empty pattern has no meaning; in etcd it makes later requests crash.
     """
     request = parse_role(body)
     if not request.name or request.name != name:

@@ -24,7 +24,7 @@ class VoteResult(IntEnum):
 
 
 def majority(voters: int) -> int:
-    """The size of a majority of so many voters."""
+    """The size of a majority of this many voters."""
     return voters // 2 + 1
 
 

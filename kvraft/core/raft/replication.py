@@ -151,7 +151,7 @@ def tick_leader(core: RaftCore) -> None:
 
 
 def advance_commit(core: RaftCore) -> None:
-    """Commit the entries of a majority, if they reach one of the own term (Paper 5.4.2)."""
+    """Commit the entries of a majority, if they reach one of this term (Paper 5.4.2)."""
     peers = core.voter_peers
     index = core.log.durable
     if peers:

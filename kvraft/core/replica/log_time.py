@@ -99,7 +99,7 @@ class LogTime:
             self._set(stamp_ns)
 
     def follow(self, reported_ns: int, term: int) -> None:
-        """Take in the time under the leader of `term`, reported by it or by a follower.
+        """Adopt the time under the leader of `term`, reported by it or by a follower.
 
         Every message is delayed by the network, so normally only a time ahead of the local estimate
         moves it. The first report of a term also replaces an estimate from an earlier leader or the
@@ -114,7 +114,7 @@ class LogTime:
         self._term = term
 
     def note_follower_time(self, reported_ns: int) -> None:
-        """Note the time of a follower of this leader: if it is ahead, the own clock is slow."""
+        """Note a follower's time: if it is ahead, this leader's clock is slow."""
         self._behind_ns = max(self._behind_ns, reported_ns - self.now_ns())
 
     def _watch_wall(self) -> None:

@@ -279,7 +279,7 @@ class Removals:
         self.rejected: frozenset[int] = frozenset()
         """Members whose removal this one has saved since its start; their frames are rejected."""
         self.own_ns: int | None = None
-        """When this member learnt that it has been removed itself."""
+        """When this member learned of its own removal."""
         self._own_is_applied = False
         self._own_id = own_id
         self._election_ns = election_ns

@@ -142,7 +142,7 @@ class Replica:
         machine: Machine | None = None,
         log_clock: Clock | None = None,
     ) -> None:
-        """`machine`: the program's own state machine. Raises MachineMissing or MachineFailed if the
+        """`machine`: the application's state machine. Raises MachineMissing or MachineFailed if the
         store comes from a snapshot that needs one, or another one.
 
         `log_clock`: the clock for log time, if not `clock`. It may be set forward, which
@@ -452,7 +452,7 @@ class Replica:
         return Work(send, ready.persist, ready.committed)
 
     def persisted(self, persist: Persist) -> list[Message]:
-        """`persist` is durable: returns the frames that may leave only now."""
+        """`persist` is durable: returns the frames that were held back for it."""
         if persist.snapshot is not None:
             self._install(persist.snapshot)
         self.core.persisted(persist)

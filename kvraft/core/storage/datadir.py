@@ -153,7 +153,7 @@ class SnapshotWriter:
         self._file.write(chunk)
 
     def commit(self) -> None:
-        """End an own snapshot: durable and recorded in the log on return."""
+        """Finish a local snapshot: durable and recorded in the log on return."""
         self._storage._commit_snapshot(self._file)
 
     def seal(self) -> None:

@@ -110,7 +110,7 @@ class SnapshotView(FrozenTree):
         self._records = list(edit(dict(self._records)).items())
 
     def chunks(self, max_nodes: int) -> Iterator[bytes]:
-        """The snapshot in chunks of at most so many nodes; closes the view at its end."""
+        """The snapshot in chunks of at most `max_nodes` nodes; closes the view at its end."""
         try:
             yield _pack(self._header)
             yield from _record_chunks(self._records, max_nodes)

@@ -85,7 +85,7 @@ def state_of(machine: Machine) -> Iterator[bytes]:
     method = f"{type(machine).__name__}.snapshot()"
     try:
         parts = iter(machine.snapshot())
-    except Exception as error:  # the program's own code may raise anything
+    except Exception as error:  # application code may raise anything
         raise MachineNotSaved(f"{method} of the state machine failed: {error!r}") from error
     return _checked(parts, method)
 

@@ -37,7 +37,7 @@ class Op(IntEnum):
     CHECK = 11
     """Changes nothing: marks where all members compare their data."""
     COMMAND = 12
-    """For the machine of the program that embeds this member; the key space does not change."""
+    """For the state machine of the embedding application; the key space does not change."""
 
 
 class Request(NamedTuple):

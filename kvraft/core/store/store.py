@@ -136,7 +136,7 @@ class Store:
             raise MachineMissing("the snapshot")
         try:
             machine.restore(parts)
-        except Exception as error:  # the program's own code may raise anything
+        except Exception as error:  # application code may raise anything
             raise MachineFailed(
                 f"the state machine cannot restore a snapshot's {sum(map(len, parts))} bytes: "
                 f"{error!r}; start the version of the program that wrote it"
@@ -362,7 +362,7 @@ class Store:
         return self.nodes - self._reclaimer.freed
 
     def reclaim(self, budget: int) -> bool:
-        """Free at most so many removed nodes; True if there are more that can be freed."""
+        """Free at most `budget` removed nodes; True if there are more that can be freed."""
         return self._reclaimer.step(budget)
 
     # --- set and create ------------------------------------------------------------------
@@ -390,7 +390,7 @@ class Store:
         except StoreError as error:
             self.stats.create_fail += 1
             if error.kind is ErrorKind.NOT_A_DIRECTORY:
-                self.stats.sets_fail += 1  # the original counts a create below a file twice
+                self.stats.sets_fail += 1  # etcd counts a create below a file twice
             raise
         self.stats.create_success += 1
         return event
@@ -485,7 +485,7 @@ class Store:
             parent, path, name, node = self._find(request.path)
         except StoreError as error:
             if error.kind is ErrorKind.ROOT_READ_ONLY:
-                self.stats.update_success += 1  # so the original counts it
+                self.stats.update_success += 1  # as etcd counts it
             else:
                 self.stats.update_fail += 1
             raise
@@ -525,7 +525,7 @@ class Store:
             self._compare(node, request)
         except StoreError as error:
             if error.kind is ErrorKind.ROOT_READ_ONLY:
-                stats.compare_and_swap_success += 1  # so the original counts it
+                stats.compare_and_swap_success += 1  # as etcd counts it
             else:
                 stats.compare_and_swap_fail += 1
             raise
@@ -582,7 +582,7 @@ class Store:
                     raise StoreError(ErrorKind.DIRECTORY_NOT_EMPTY, path, self.index)
         except StoreError as error:
             if error.kind is ErrorKind.ROOT_READ_ONLY:
-                stats.delete_success += 1  # so the original counts it
+                stats.delete_success += 1  # as etcd counts it
             else:
                 stats.delete_fail += 1
             raise
@@ -704,7 +704,7 @@ class Store:
         return path
 
     def _not_found(self, path: bytes) -> StoreError:
-        """Name the first component of a clean path that is missing or is no directory."""
+        """Name the first component of a clean path that is missing or is not a directory."""
         if depth(path) > MAX_PATH_DEPTH:
             return StoreError(ErrorKind.PATH_TOO_DEEP, _TOO_DEEP, self.index)
         node: Node = self._root

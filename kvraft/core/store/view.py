@@ -198,7 +198,7 @@ class DirectoryView(FrozenTree):
         return None
 
     def json_chunks(self, max_nodes: int) -> Iterator[bytes]:
-        """The document in slices of at most so many nodes; closes the view at its end.
+        """The document in slices of at most `max_nodes` nodes; closes the view at its end.
 
         A slice may be empty: sorting a long directory takes several of them before there is
         anything to say.
@@ -326,7 +326,7 @@ class Reclaimer:
             self.step(RECLAIM_BACKLOG)
 
     def step(self, budget: int) -> bool:
-        """Free at most so many nodes; True if more could be freed at once."""
+        """Free at most `max_nodes` nodes; True if more could be freed at once."""
         budget = self._free_lists(budget)
         while budget > 0 and (self._stack or self._next_directory()):
             path, directory = self._stack[-1]

@@ -130,21 +130,17 @@ def test_a_leader_is_not_set_back_by_its_own_term() -> None:
     assert log_time.now_ns() == BOOT + SECOND
 
 
-def test_the_time_of_a_later_leader_replaces_that_of_an_earlier_one() -> None:
-    """It would end the TTLs early that the later one has counted."""
+@pytest.mark.parametrize(("behind_ns", "back_ns"), [(2 * SECOND, 2 * SECOND), (SECOND // 5, 0)])
+def test_a_later_leader_sets_it_back_unless_a_delay_explains_the_difference(
+    behind_ns: int, back_ns: int
+) -> None:
+    """The earlier leader's time would end TTLs early that the later one has counted."""
     log_time = LogTime(ManualClock(BOOT), 0)
     log_time.follow(BOOT, 1)
-    log_time.follow(BOOT - 2 * SECOND, 2)
-    assert log_time.now_ns() == BOOT - 2 * SECOND
+    log_time.follow(BOOT - behind_ns, 2)
+    assert log_time.now_ns() == BOOT - back_ns
     log_time.follow(BOOT, 1)
-    assert log_time.now_ns() == BOOT - 2 * SECOND
-
-
-def test_a_later_leader_that_is_behind_by_no_more_than_a_message_is_late_changes_nothing() -> None:
-    log_time = LogTime(ManualClock(BOOT), 0)
-    log_time.follow(BOOT, 1)
-    log_time.follow(BOOT - SECOND // 5, 2)
-    assert log_time.now_ns() == BOOT
+    assert log_time.now_ns() == BOOT - back_ns
 
 
 def test_a_stamp_moves_it_forward_only() -> None:

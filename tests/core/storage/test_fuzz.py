@@ -11,7 +11,6 @@ from jepsen_like.sim.disk import DiskFiles
 from jepsen_like.sim.storage import command, corruption, cuts
 from jepsen_like.sim.storage.history import HISTORIES, RecoveryOutcome
 from kvraft.core.storage import record
-from kvraft.core.storage.record import Tail
 
 DAMAGES = {"untouched", "bit flipped", "file cut off", "file gone"}
 POWER_CUTS = {
@@ -60,16 +59,12 @@ def test_a_damaged_snapshot_is_done_without_where_there_is_another() -> None:
                 assert outcome is RecoveryOutcome.WHOLE, f"{stored.history}, {case.name}: {reason}"
 
 
-def _cut_at_the_first_bad_record(*_: object) -> tuple[Tail, str, None]:
-    return Tail.TORN, "bad record", None
-
-
 def _no_sync(files: DiskFiles, what: int | str) -> None:
     files._disk.call()
 
 
 def test_cutting_at_the_first_bad_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(record, "_classify_tail", _cut_at_the_first_bad_record)
+    monkeypatch.setattr(record, "_classify_tail", lambda *_: (record.Tail.TORN, "bad", None))
     found = (case.result.outcome for case in command.corruptions(bits=1, seed=1))
     assert RecoveryOutcome.WRONG in found  # and looks no further
 
