@@ -16,7 +16,7 @@ ROOT: Final = Path(__file__).parents[2]
 MIRRORS: Final = {
     "kvraft": Path("tests"),
     "kvraft_cli": Path("tests/cli"),
-    "jepsen_like": Path("tests"),
+    "jepsen_like": Path("tests/harness"),
     "benchmarks": Path("tests/benchmarks"),
 }
 ALWAYS: Final = ("tests/test_layering.py", "tests/test_tidy.py")
