@@ -1,8 +1,8 @@
-"""The client of a discovery service, for `discovery.py`: one method for each request about a token.
+"""The client of a discovery service, for `discovery.py`: one method per request about a token.
 
-The wire form is fixed: services know exactly these headers, and the
-parameters in alphabetical order. Answers come from outside and are checked. What to do about a
-failure is the caller's business, so each is put into one of three classes.
+The wire format is fixed: services expect exactly these headers, and the parameters in alphabetical
+order. Responses are untrusted, and checked. The caller decides what to do about a failure, by its
+class: `ServiceUnreachable`, `RequestRejected`, or any other `RequestFailed`.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ _GO_SIZE: Final = re.compile(r"[+-]?[0-9]{1,20}").fullmatch
 
 
 class RequestFailed(Exception):
-    """A request had no usable outcome; the text is what etcd 2.3 says about it."""
+    """A request failed; the message is that of etcd 2.3."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -71,11 +71,11 @@ class RequestFailed(Exception):
 
 
 class ServiceUnreachable(RequestFailed):
-    """No answer, or one that says that the service is in trouble: it may be better later."""
+    """No response, or a server error: a retry may succeed."""
 
 
 class RequestRejected(RequestFailed):
-    """The store behind the service answered with a numbered error."""
+    """The store behind the service responded with an error code."""
 
     def __init__(self, error: ErrorBody) -> None:
         super().__init__(f"{error.code}: {error.message} ({error.cause}) [{error.index}]")
@@ -166,7 +166,7 @@ class DiscoveryClient:
         return Listing(index, node.key, tuple(found))
 
     async def register(self, id_hex: str, value: str) -> int:
-        """Take a place; the index of that change. Raises RequestRefused if the id has one."""
+        """Take a place; the index of that change. Raises RequestRejected if the id has one."""
         body = urlencode(write_form(value))
         try:
             result = await self._request("PUT", f"/{id_hex}", [("prevExist", "false")], body)
@@ -176,7 +176,7 @@ class DiscoveryClient:
         return _checked(result.node).created_index
 
     async def wait_for_own(self, id_hex: str, index: int) -> None:
-        """Return once the member that answers reads has seen the registration at `index`."""
+        """Wait until the member that serves reads has applied the registration at `index`."""
         await self._request("GET", f"/{id_hex}", wait_query(index, recursive=False))
 
     async def wait(self, index: int) -> Event | None:
@@ -212,7 +212,7 @@ class DiscoveryClient:
     async def _send(
         self, method: str, path: str, query: Pairs, body: str | None, limit_s: float
     ) -> tuple[int, str, bytes]:
-        """Status, index and body of an answer that is no server's error. Raises TimeoutError."""
+        """Status, index and body of a response that is not a 5xx. Raises TimeoutError."""
         prefix = escape(self._prefix, safe="/%~:@!$&()*+,;=")
         url = f"{self.base}{prefix}{path}?{urlencode(query)}"
         await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
@@ -291,7 +291,7 @@ class DiscoveryClient:
 
 
 class _ConnectResponse(asyncio.Protocol):
-    """Reads the answer of a proxy to CONNECT."""
+    """Reads the response of a proxy to CONNECT."""
 
     def __init__(self) -> None:
         self.status_line: asyncio.Future[str] = asyncio.get_running_loop().create_future()
