@@ -498,7 +498,7 @@ async def test_nobody_listens(logged, unused_tcp_port):
 
 async def test_a_service_that_is_cut_off_while_waiting(world, logged):
     path = await world.new(2)
-    cuts = iter([None])
+    cuts = iter([None, None])  # the pool itself repeats a read once on a reused connection
 
     def cut_once(request):
         return next(cuts, FORWARD) if "recursive=true&wait=true" in request.target else FORWARD
