@@ -26,7 +26,7 @@ def test_each_file_leads_to_its_tests() -> None:
         "CHANGELOG.md",
         "docs/gone.md",
         "tests/test_gone.py",
-        "tests/support/loops.py",
+        "tests/conftest.py",
     ):
         assert touched([file]) == [*ALWAYS], file
 
