@@ -25,6 +25,7 @@ from benchmarks.runner import (
     in_rounds,
     machine,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import Member
@@ -104,3 +105,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     ]
     text = f"{describe_machine(machine(servers))}\n\n{table(('', 'request', *members), rows)}"
     return Report(text, {", ".join(case): by_server for case, by_server in samples.items()})
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

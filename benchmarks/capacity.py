@@ -26,6 +26,7 @@ from benchmarks.runner import (
     machine,
     progress,
     require,
+    run_as_command,
     table,
 )
 from benchmarks.watchers import KEY, changes_per_s
@@ -135,3 +136,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         f"{describe_machine(facts)}.\n\nOne member of {options.server}:\n\n{shown}",
         {"machine": facts, "server": options.server, "steps": [step._asdict() for step in steps]},
     )
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -24,6 +24,7 @@ from benchmarks.runner import (
     Report,
     Servers,
     medians,
+    run_as_command,
     table,
 )
 
@@ -81,3 +82,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     failures = [f"above the budget of {options.budget_ms:g} ms"] * (slowest_ms > options.budget_ms)
     header = ("program", "command", "median", "fastest", "processor")
     return Report(table(header, rows), found, failures)
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -25,6 +25,7 @@ from benchmarks.runner import (
     medians,
     progress,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import Cluster
@@ -233,3 +234,7 @@ def missed_bars(result: Mapping[str, Any]) -> list[str]:
         and case["connections"] in BAR_CONNECTIONS
         and case["ratio"] < least
     ]
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -27,6 +27,7 @@ from benchmarks.runner import (
     Report,
     Servers,
     progress,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import (
@@ -176,3 +177,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         figures["start_s"] = seconds = start_s(servers, options.keys)
         text += f"\n\nan observer holds {options.keys} keys after {seconds:.1f} s"
     return Report(text, figures)
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

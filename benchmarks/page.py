@@ -25,6 +25,7 @@ from benchmarks.runner import (
     Servers,
     percentile,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import FORM, LOCALHOST
@@ -157,3 +158,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     rows = [(what, unit, ", ".join(f"{x:.1f}" for x in values)) for what, unit, values in found]
     figures = {what: values for what, _, values in found}
     return Report(table(("measured", "unit", "result"), rows), figures)
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -36,6 +36,7 @@ from benchmarks.runner import (
     medians,
     progress,
     require,
+    run_as_command,
     write_json,
 )
 
@@ -235,3 +236,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         write_json(files[0], result)  # before drawing, which could fail
     files += draw_all(result, options.out)
     return Report("\n".join(map(str, files)), result)
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -24,6 +24,7 @@ from benchmarks.runner import (
     in_rounds,
     medians,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import Member, Proxy
@@ -84,3 +85,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
             failures.append(f"kvraft's proxy is slower than etcd's: {method}")
     figures = {"python": platform.python_version(), "kernel": platform.release(), **found}
     return Report(table(("", OURS, THEIRS, DIRECT), rows), figures, failures)
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -27,6 +27,7 @@ from benchmarks.runner import (
     percentile,
     progress,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import Cluster, Member, wait_until
@@ -153,3 +154,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         {"seed": options.seed, "seconds": times, "summary": found, "machine": facts},
         [f"the {name} is worse than etcd's" for name in worse],
     )
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -28,6 +28,7 @@ from benchmarks.runner import (
     in_rounds,
     progress,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import LOCALHOST, free_ports, release_ports, wait_until
@@ -128,3 +129,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         f"Three processes each, PySyncObj {version}.\n\n{shown}",
         {"pysyncobj": version, "writes_per_s": rates},
     )
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

@@ -9,6 +9,7 @@ import contextlib
 import json
 import math
 import os
+import runpy
 import shutil
 import statistics
 import subprocess
@@ -211,3 +212,9 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]], left: int = 2) -
 
 def write_json(file: Path, figures: Mapping[str, Any]) -> None:
     file.write_text(json.dumps(figures, indent=1, ensure_ascii=False) + "\n", "utf-8")
+
+
+def run_as_command(file: str) -> None:
+    """Keep `python -m benchmarks.NAME` working, as `python -m benchmarks NAME`."""
+    sys.argv.insert(1, Path(file).stem)
+    runpy.run_module("benchmarks", run_name="__main__")

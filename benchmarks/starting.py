@@ -29,6 +29,7 @@ from benchmarks.runner import (
     machine,
     progress,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import Member, wait_until
@@ -88,3 +89,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     facts = machine(servers)
     shown = table(("from the start to", "kvraft", "etcd", "ratio"), rows, 1)
     return Report(f"{describe_machine(facts)}.\n\n{shown}", {"machine": facts, "seconds": times})
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)

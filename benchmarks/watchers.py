@@ -29,6 +29,7 @@ from benchmarks.runner import (
     machine,
     progress,
     require,
+    run_as_command,
     table,
 )
 from jepsen_like.cluster.members import Member, Proxy, raise_file_limit
@@ -185,3 +186,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     facts, shown = machine(servers), table((*header, "member MiB", "KiB each"), rows, 1)
     text = f"{describe_machine(facts)}.\n\n{shown}"
     return Report(text, {"machine": facts, "ways": figures}, failures)
+
+
+if __name__ == "__main__":
+    run_as_command(__file__)
