@@ -1,6 +1,6 @@
 """Connections leave nothing behind that only the garbage collector could free.
 
-A member's own collector looks at young objects only (`server/collector.py`): a connection that has
+A member's own collector looks at young objects only (`server/lifecycle.py`): a connection that has
 lived for long, and then belongs to a cycle of references, stays for ever. So these tests open and
 end connections with the collector switched off, in all the ways that clients know, and count
 what there is of each type of object.

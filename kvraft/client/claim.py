@@ -78,7 +78,7 @@ class Claim(Exclusive):
 
 
 class _ClaimedKey:
-    """The key, from `reach_front()` to `leave()`; both protocols of `heldlock.py` in one."""
+    """The key, from `reach_front()` to `leave()`; both protocols of `held_lock.py` in one."""
 
     def __init__(
         self,
