@@ -24,7 +24,7 @@ JOBS ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) * 2 )))
 EDITABLE := --config-settings editable_mode=compat -e
 # The tests of what differs most between versions of Python also run on these, where they are installed.
 PYTHONS ?= 3.12 3.13 3.14
-BY_PYTHON := tests/server/transport tests/server/api tests/client tests/embedded
+BY_PYTHON := tests/server/transport tests/server/http tests/server/api tests/client tests/embedded
 # The compiled build: the whole package with its library. PYTHONSAFEPATH keeps the source out of its way.
 COMPILED := build/compiled
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(COMPILED) $(BIN)/python
@@ -33,6 +33,7 @@ CORE := build/core
 # These tests also run on the compiled build, and so many runs of the simulator.
 COMPILED_RUNS := 20
 ON_BOTH := tests/core/raft tests/core/store tests/core/replica tests/embedded/test_odd_values.py \
+           tests/server/http tests/server/api \
            tests/system/conformance/test_keys.py tests/system/conformance/test_admin.py
 # The percentage of the core's lines and branches that its own tests must reach.
 CORE_COVERAGE := 90
