@@ -19,10 +19,10 @@ from kvraft.errors import CallerError
 from kvraft.lib.files import PosixFiles
 
 DEFAULT_MODE: Final = 0o644
-# A temporary file that is not locked by then was left behind: locking it takes microseconds.
+# An unlocked temporary file of this age was abandoned: locking a new one takes microseconds.
 STALE_S: Final = 60.0
 _MAX_STEM_BYTES: Final = 200  # of a name's 255 bytes; the rest is for numbers and a suffix
-_REMOVABLE: Final = "0"  # begins the number of a temporary file, unless that is to be kept
+_REMOVABLE: Final = "0"  # starts the number in a temporary file's name, unless `keep`
 
 
 class FileError(CallerError):
@@ -41,7 +41,7 @@ class AtomicFile:
     def __init__(
         self, dest: str, keep: bool = False, guard: AtomicFile | None = None, suffix: str = ""
     ) -> None:
-        """Makes an empty file. Raises FileError."""
+        """Create the empty temporary file. Raises FileError."""
         directory, name = os.path.split(guard.dest if guard else dest)
         name = os.fsencode(name)[:_MAX_STEM_BYTES].decode(errors="ignore")
         self.dest: str = dest
@@ -108,7 +108,7 @@ class AtomicFile:
         os.close(self._handle)
 
     def replace(self) -> None:
-        """Rename it to its destination, durably. Raises FileError."""
+        """Sync the temporary file, and rename it to its destination. Raises FileError."""
         try:
             if not self._closed:
                 os.fsync(self._handle)
@@ -116,7 +116,7 @@ class AtomicFile:
         except OSError as error:
             if error.errno != errno.EBUSY:
                 raise failed("rename", f"{self.path} {self.dest}", error) from None
-            self._write_into()  # something is mounted there, as container runtimes do with files
+            self._write_into()  # the destination is a bind mount, as is common in containers
         else:
             self.replaced = True
 
@@ -144,7 +144,7 @@ def _sweep(directory: str, name: str, suffix: str) -> None:
         path, guard = (os.path.join(directory, each) for each in match.group(0, 1))
         with contextlib.suppress(OSError):
             if not os.path.islink(guard) and time.time() - files.modified_s(path) > STALE_S:
-                os.close(files.lock(guard))  # raises as long as its process lives
+                os.close(files.lock(guard))  # raises while the file's owner is running
                 for each in {path, guard}:
                     os.unlink(each)
 

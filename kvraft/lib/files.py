@@ -108,7 +108,7 @@ class Files(FileReader, Protocol):
         """Bytes an unprivileged process may still write to the file system of `path`."""
 
     def hold(self, path: str) -> int:
-        """Open a directory, only to see later whether it `is_gone`."""
+        """Open a directory and return its handle, for later calls of `is_gone`."""
 
     def is_gone(self, path: str, handle: int) -> bool:
         """Whether the path definitely no longer refers to the file that `handle` has open.
@@ -297,7 +297,7 @@ def has_terminal() -> bool:
 
 
 def absolute(path: str) -> str:
-    """The same path for any working directory, without `.` and `..`."""
+    """Return the absolute, normalized form of a path."""
     try:
         return posixpath.abspath(path)
     except FileNotFoundError:  # there is no working directory any more
@@ -333,7 +333,7 @@ def make_dirs(files: Files, path: str) -> None:
 
 
 def disk_error(path: str, error: OSError) -> StorageError:
-    """The error class of a failed disk call: a member survives a full disk, but nothing else."""
+    """Convert an OSError to DiskFull, which a member survives, or DiskFailed, which is fatal."""
     if error.errno in _NO_SPACE:
         return DiskFull(f"{path}: {error.strerror}")
     return DiskFailed(f"{path}: {error.strerror or error}")

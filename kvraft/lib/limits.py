@@ -18,7 +18,7 @@ MAX_SNAPSHOT_CHUNK_BYTES: Final = 64 << 20  # a chunk of 1000 nodes may hold lar
 MAX_PEM_BYTES: Final = 16 << 20  # read from a PEM file; a system's CA bundle has 250 KB
 
 # --- storage -----------------------------------------------------------------------------
-PACKER_BYTES: Final = 1 << 20  # a packer that has made more keeps its buffer, and is replaced
+PACKER_BYTES: Final = 1 << 20  # a packer keeps its buffer, so it is replaced after this much
 
 # --- consensus, bookkeeping --------------------------------------------------------------
 ENTRY_OVERHEAD_BYTES: Final = 64  # what an entry costs beside its data: tuple, ints, framing
@@ -26,7 +26,7 @@ ENTRY_OVERHEAD_BYTES: Final = 64  # what an entry costs beside its data: tuple, 
 # --- clients -----------------------------------------------------------------------------
 MAX_CLIENT_CONNECTIONS: Final = 16384  # unless the limit of file descriptors is lower
 RESERVED_DESCRIPTORS: Final = 150  # kept for peers, log and snapshots; what etcd 2.3 keeps
-ACCEPT_SLACK: Final = 3072  # accepted but not counted yet: a backlog, and TLS before its end
+ACCEPT_SLACK: Final = 3072  # accepted but not yet counted: the backlog and TLS handshakes
 
 # --- supervised commands -----------------------------------------------------------------
 GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL for a supervised command, as `docker stop`

@@ -37,7 +37,7 @@ class OutputFile:
     """A destination that has been examined, but not opened."""
 
     def __init__(self, name: str, stdout: TextIO) -> None:
-        """Raises OutputError."""
+        """Examine the destination `name`. Raises OutputError."""
         if not os.path.basename(name) or (name != "-" and os.path.isdir(name)):
             raise OutputError(f"{name!r} is a directory or empty; name a file")
         self.name = name

@@ -42,17 +42,17 @@ _CREDENTIALS: Final = re.compile(
 
 
 def quote(text: str, mark: str = '"', *, ascii_only: bool = False) -> str:
-    """`text` between two `mark`s, with everything unprintable escaped, or all beyond ASCII."""
+    """Quote `text` with `mark`, escaping unprintable and, with `ascii_only`, non-ASCII text."""
     return mark + "".join(_quote_character(each, mark, ascii_only) for each in text) + mark
 
 
 def visible(text: str) -> str:
-    """`text` with terminal control characters escaped; newlines and tabs are kept."""
+    """Escape the terminal control characters in `text`; newlines and tabs are kept."""
     return text if text.isprintable() else _UNSAFE.sub(lambda found: _escape(found[0]), text)
 
 
 def one_line(text: str) -> str:
-    """As `visible`, on one line."""
+    """Escape as `visible` does, and escape line ends too."""
     return text if text.isprintable() else visible(text.translate(_LINE_ENDS))
 
 
@@ -72,7 +72,7 @@ def _quote_character(character: str, mark: str, ascii_only: bool) -> str:
 
 
 def _escape(character: str, byte_end: int = _BYTE_END) -> str:
-    """The code of a character; Go writes those from 0x80 on with four digits."""
+    """Return the escape sequence of a character; from `byte_end` on it has at least four digits."""
     code = ord(character)
     if code in _LONE_BYTES:
         return f"\\x{code & 0xFF:02x}"

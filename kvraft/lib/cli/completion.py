@@ -9,7 +9,7 @@ from kvraft.lib.cli.flags import BOOL, Flag
 
 
 class CompletedFlag(NamedTuple):
-    """`name` has its two dashes. The rest is about the value, if the flag takes one."""
+    """A flag to complete. `name` includes its dashes; `files` and `choices` describe its value."""
 
     name: str
     summary: str
@@ -84,7 +84,7 @@ def bash(
 
 
 def _bash_case(pattern: str, command: CompletedCommand) -> Iterator[str]:
-    """Complete the value of the flag before, or else a flag, a word or a file."""
+    """Yield a command's `case` branch: it completes a flag's value, a flag, a word or a file."""
     yield f"        {pattern})"
     if taking_values := [flag for flag in command.flags if flag.takes_value]:
         yield '            case "$previous" in'

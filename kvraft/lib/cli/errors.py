@@ -24,7 +24,7 @@ from typing import Final
 
 SUCCESS: Final = 0  # usage errors too
 BAD_ARGUMENTS: Final = 1
-BAD_CONNECTION: Final = 2  # the synchronisation could not connect anywhere
+BAD_CONNECTION: Final = 2  # the cluster sync could not connect to any endpoint
 OWN_USAGE: Final = 2  # bad arguments of a command that etcdctl does not have
 SERVER_ERROR: Final = 4
 UNHEALTHY: Final = 5
@@ -39,7 +39,7 @@ EMPTY_BODY = "client: response body is empty"
 class RequestError(Exception):
     @property
     def text(self) -> str:
-        """One line without its end."""
+        """The reason as one line, without a newline."""
         return str(self)
 
     @property
@@ -68,7 +68,11 @@ class DeadlineExceeded(RequestError):
 
 
 class TransportError(RequestError):
-    """`dialing`: no connection came about. `unsent`: so, or because its time was up before."""
+    """One attempt at one endpoint failed.
+
+    `dialing`: connecting failed. `unsent`: the request was not sent, because connecting failed or a
+    timeout expired first.
+    """
 
     def __init__(self, text: str, *, dialing: bool = False, unsent: bool = False) -> None:
         super().__init__(text)
@@ -81,11 +85,11 @@ class ServerError(TransportError):
 
 
 class MemberUnavailable(ServerError):
-    """A member cannot do it, for a reason that etcd does not have."""
+    """A member cannot serve the request, for a reason that only kvraft reports."""
 
 
 class HeaderTimeout(TransportError):
-    """The session, which knows the endpoint, adds its URL to the text."""
+    """The headers did not arrive in time. The session adds the endpoint's URL to the text."""
 
 
 class ClusterUnavailable(RequestError):
@@ -95,7 +99,7 @@ class ClusterUnavailable(RequestError):
 
     @property
     def detail(self) -> str:
-        """The reason, then a line for each attempt and an empty one (less its end)."""
+        """The reason, then one line per attempt; printed, it ends with an empty line."""
         lines = [f"error #{number}: {error.text}\n" for number, error in enumerate(self.attempts)]
         return self.text + "\n" + "".join(lines)
 
@@ -105,12 +109,12 @@ class ClusterUnavailable(RequestError):
 
     @property
     def all_unreachable(self) -> bool:
-        """No endpoint even accepted a connection."""
+        """Whether connecting failed at every endpoint."""
         return all(error.dialing for error in self.attempts)
 
 
 class Failure(Exception):
-    """`text` goes to stderr as it is; `reason` helps to find a hint."""
+    """A command failed: `text` goes to stderr verbatim, and `reason` selects a hint."""
 
     def __init__(self, text: str, code: int, reason: RequestError | None = None) -> None:
         super().__init__(text)
@@ -120,7 +124,7 @@ class Failure(Exception):
 
 
 class ConfigError(Failure):
-    """`message` is the bare text."""
+    """The flags, variables or files are invalid; `message` is the text without its newline."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message + "\n", BAD_ARGUMENTS)
@@ -128,12 +132,12 @@ class ConfigError(Failure):
 
 
 def command_failure(error: RequestError, code: int = SERVER_ERROR) -> Failure:
-    """`Error:` and two spaces, as key commands, watches and the synchronisation end."""
+    """Format an error as key commands, watches and the cluster sync do: `Error:  <detail>`."""
     return Failure(f"Error:  {error.detail}\n", code, error)
 
 
 def bare_failure(error: RequestError, code: int = BAD_ARGUMENTS) -> Failure:
-    """The bare text, as member, user, role and auth end; and what etcd has no words for."""
+    """Format an error as member, user, role and auth do: no prefix; kvraft's reasons follow."""
     unavailable_reasons = error.unavailable_reasons if isinstance(error, ClusterUnavailable) else []
     return Failure("\n".join([error.text, *unavailable_reasons, ""]), code, error)
 

@@ -13,14 +13,14 @@ from kvraft.lib.go.flag import Flags as Flags
 from kvraft.lib.go.flag import FlagScanner, FlagSyntaxError, is_flag, read_boolean
 
 Kind = Callable[[str], object]
-"""Reads a value. Raises ValueError."""
+"""Parses the text of a flag's value. Raises ValueError."""
 
 _INT: Final = r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)"
 _INT64: Final = 1 << 63
 
 
 class Flag(NamedTuple):
-    """`names` begin with the long one; `default` is as written."""
+    """A flag of a command. The first of `names` is the long name; `default` is unparsed text."""
 
     names: tuple[str, ...]
     kind: Kind
@@ -64,7 +64,7 @@ class Parsed(NamedTuple):
 
 
 def parse_int(text: str) -> int:
-    """Decimal, 0x or octal with a leading 0. Raises ValueError."""
+    """Parse an integer: decimal, hex with 0x, or octal with a leading 0. Raises ValueError."""
     if not re.fullmatch(_INT, text):
         raise ValueError(f"no integer: {text}")
     digits = text.lstrip("+-")
@@ -78,18 +78,18 @@ def parse_int(text: str) -> int:
 
 
 def parse_duration(text: str) -> float:
-    """The seconds of `1m5s`, `-300ms` or `0`. Raises ValueError."""
+    """Parse a duration such as `1m5s`, `-300ms` or `0` into seconds. Raises ValueError."""
     try:
         total = read_duration(text[1:] if text[:1] in ("+", "-") else text)
     except ValueError:
-        total = float("inf")  # `math` takes longer to load than all this
+        total = float("inf")  # not `math.inf`: importing `math` is slower than this function
     if total > MAX_DURATION_S:
         raise ValueError(f"no duration: {text}")
     return -total if text[0] == "-" else total
 
 
 def parse_ttl(text: str) -> int:
-    """An integer as etcdctl reads it, or a duration in whole seconds. Raises ValueError."""
+    """Parse a TTL in seconds: an integer as in etcdctl, or a duration. Raises ValueError."""
     return parse_whole(text) if re.fullmatch(r"[0-9.][^xX]*[smhd]", text) else parse_int(text)
 
 

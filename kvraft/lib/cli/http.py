@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 
 
 Dial = Callable[[float | None], socket.socket]
-"""Makes a connection within so many seconds. Raises ConnectError."""
+"""Opens a connection within the given timeout in seconds. Raises ConnectError."""
 
 
 class Transport:
-    """Exchanges with servers; keeps a connection to each for the next request.
+    """Sends requests to servers, and keeps one connection to each for the next request.
 
-    With `dial`, that makes all connections, wherever a URL points.
+    `dial`, if given, opens all connections, whatever the URL's host.
     """
 
     def __init__(
@@ -59,14 +59,14 @@ class Transport:
         self._looked_up_s = 0.0
 
     def clone(self) -> Transport:
-        """Another one with the same settings, and connections of its own."""
+        """Return a transport with the same settings and DNS cache, but its own connections."""
         other = Transport(self._tls, self._connect_timeout_s, self._dial_instead)
         other._found = dict(self._found)
         other._looked_up_s = self._looked_up_s
         return other
 
     def now_s(self) -> float:
-        """The clock of deadlines. It rests while a name is looked up."""
+        """Return the time for deadlines: monotonic time, minus the time spent in DNS lookups."""
         return time.monotonic() - self._looked_up_s
 
     def close(self) -> None:
@@ -146,7 +146,7 @@ class Transport:
         return connection
 
     def _look_up(self, address: tuple[str, int]) -> None:
-        """Renew old addresses; they outlast an outage of the resolver, but not their name."""
+        """Refresh expired addresses; the old ones are kept if DNS is down, but not on NXDOMAIN."""
         began_s = time.monotonic()
         found, found_s = self._found.get(address, ((), 0.0))
         if found and began_s - found_s < NAME_FRESH_S:
@@ -172,7 +172,7 @@ class Transport:
             try:
                 sock = connect(self._found[url.address][0], limit_s)
             except ConnectError:
-                del self._found[url.address]  # it may have moved
+                del self._found[url.address]  # the host may have moved
                 raise
         if url.scheme == "https":
             sock = start_tls(sock, url.address[0], self._tls(), self._left_s(end))

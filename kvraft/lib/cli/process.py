@@ -16,11 +16,11 @@ from typing import NoReturn, TextIO
 from kvraft.lib.cli.errors import BAD_ARGUMENTS
 
 Run = Callable[[Sequence[str], TextIO, TextIO, TextIO], int]
-"""Takes the words behind the program's name and the three streams; returns the exit code."""
+"""Takes the arguments, stdin, stdout and stderr; returns the exit code."""
 
 
 def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> NoReturn:
-    """Run a program on this process's words and streams, and end the process."""
+    """Call `run` with this process's arguments and standard streams, and exit with its code."""
     gc.set_threshold(50_000)  # loaded modules are never garbage: skip scanning them
     words = [_as_utf8(word) for word in (sys.argv[1:] if argv is None else argv)]
     stdin, stdout, stderr = _stream(sys.stdin, 0), _stream(sys.stdout, 1), _stream(sys.stderr, 2)
@@ -35,7 +35,7 @@ def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> N
     except OSError as error:  # the output cannot be written: programs catch all others
         os.write(2, f"{program}: cannot write: {os.strerror(error.errno or 0)}\n".encode())
         code = BAD_ARGUMENTS
-    # The interpreter's own end costs milliseconds and has nothing left to do.
+    # Skip the interpreter's finalization, which costs milliseconds and has nothing to do.
     os._exit(code)
 
 
@@ -45,7 +45,7 @@ def _as_utf8(word: str) -> str:
 
 
 def _stream(stream: TextIO | None, number: int) -> TextIO:
-    """A standard stream that takes any bytes; a closed one is replaced by nothing."""
+    """Configure a standard stream to pass any bytes; a closed one is replaced by /dev/null."""
     if not isinstance(stream, io.TextIOWrapper):
         stream = open(os.devnull, "r" if number == 0 else "w", encoding="utf-8")  # noqa: SIM115
         assert isinstance(stream, io.TextIOWrapper)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def on_one_line(text: str) -> str:
-    """A name as a terminal is shown it: it must not look like two."""
+    """Escape a name for a terminal, including newlines and tabs, so it cannot look like two."""
     return visible(text.replace("\n", "\\n").replace("\t", "\\t"))
 
 
@@ -28,7 +28,7 @@ class SanitizedTerminal:
 
     @property
     def buffer(self) -> BinaryIO:
-        """The stream below, which takes bytes as they are."""
+        """The underlying binary stream, which is not sanitized."""
         return self.terminal.buffer
 
     def write(self, text: str) -> int:
@@ -49,11 +49,11 @@ class SanitizedTerminal:
 
 
 def sanitized(stream: TextIO) -> TextIO:
-    """The stream itself, or a `SanitizedTerminal` before it if it is a terminal."""
+    """Wrap `stream` in a `SanitizedTerminal` if it is a terminal; otherwise return it as is."""
     return cast("TextIO", SanitizedTerminal(stream)) if stream.isatty() else stream
 
 
 def raw_terminal(stream: TextIO) -> TextIO:
-    """The terminal itself, for a bar and the like; texts on it have to be `visible`."""
+    """Unwrap a `SanitizedTerminal`, as for a progress bar; the caller must apply `visible`."""
     terminal: TextIO = getattr(stream, "terminal", stream)
     return terminal

@@ -10,7 +10,7 @@ from kvraft.lib.net.tls import TlsError, command_context
 
 
 class TlsFiles(NamedTuple):
-    """The files that identify both sides; empty where none is given."""
+    """The paths of the CA, client certificate and key files; empty if not given."""
 
     ca: str
     cert: str

@@ -25,7 +25,7 @@ _DELETE: Final = 0x7F
 class Url(NamedTuple):
     """A URL in its parts; `path` is decoded, `host` includes the port as written.
 
-    `raw_path` is the path as it was written, where escaping `path` again would give another one.
+    `raw_path` is the path as written; it is set only if escaping `path` would not reproduce it.
     """
 
     scheme: str
@@ -73,7 +73,7 @@ class Url(NamedTuple):
 
 
 class UrlError(ValueError):
-    """The text is Go's."""
+    """A URL is malformed; the message is Go's."""
 
 
 def _quoted(text: str) -> str:
@@ -83,11 +83,11 @@ def _quoted(text: str) -> str:
 
 
 def parse_url(text: str) -> Url:
-    """Raises UrlError with Go's words."""
+    """Parse a URL as Go's `url.Parse` does. Raises UrlError."""
     shown, _, fragment = text.partition("#")
     try:
         url = _parse(shown)
-        shown = text  # as Go does it: the fragment is looked at last, and shown only then
+        shown = text  # as in Go, only an error in the fragment shows the fragment
         _unescape(fragment)
     except UrlError as error:
         raise UrlError(f"parse {_quoted(shown)}: {error}") from None
@@ -135,7 +135,7 @@ def _split_scheme(text: str) -> tuple[str, str]:
 
 
 def _read_host(host: str) -> str:
-    """Host and port without their escapes. Raises UrlError."""
+    """Validate and unescape `host:port`. Raises UrlError."""
     end = host.rfind("]") + 1 if host.startswith("[") else host.rfind(":")
     if host.startswith("[") and not end:
         raise UrlError("missing ']' in host")
@@ -198,7 +198,7 @@ def escape_path(path: str) -> str:
 
 
 def encode_form(pairs: Sequence[tuple[str, str]]) -> str:
-    """`a=1&b=2`, in the order given; a space is a plus."""
+    """Encode pairs as a form, `a=1&b=2`, in the order given; a space becomes a plus."""
     return "&".join(f"{_form(name)}={_form(value)}" for name, value in pairs)
 
 
@@ -209,7 +209,7 @@ def _form(text: str) -> str:
 
 
 def clean_path(path: str) -> str:
-    """One leading slash, and no `//`, `.` and `..`; a trailing slash stays."""
+    """Normalize a path: one leading slash, no `//`, `.` or `..`; a trailing slash stays."""
     parts: list[str] = []
     for part in path.split("/"):
         if part == "..":
@@ -221,12 +221,12 @@ def clean_path(path: str) -> str:
 
 
 def with_scheme(text: str) -> Url:
-    """Parse one given endpoint; without a scheme it is `http`."""
+    """Parse an endpoint URL, whose scheme defaults to `http`. Raises ConfigError."""
     try:
         url = parse_url(text)
         if url.scheme:
             return url
-        # a path without a scheme may turn out to be a host with one
+        # parse again: with a scheme, what looked like a path may be a host
         return parse_url(str(url._replace(scheme="http")))
     except UrlError as error:
         raise ConfigError(str(error)) from None

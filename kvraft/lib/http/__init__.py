@@ -1,1 +1,7 @@
-"""Shared by all HTTP servers of ours: guards, deadlines, and a bound on connections."""
+"""HTTP/1.1 building blocks for all of kvraft's clients and servers.
+
+Clients: start with `message` (parser, errors), then `pool` and `client_connection` (asyncio) or
+`blocking`; `redirect` resolves Location headers.
+Servers: `guards` (Host and Origin checks), `slots` (connection limit, deadlines), `user_gate`
+(local users), and `aiohttp_guard`, which applies all three to an aiohttp server.
+"""

@@ -26,7 +26,7 @@ from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import IDLE_TIMEOUT_S, ConnectionSlots, connection_cap, usual_backlog
 from kvraft.lib.http.user_gate import gated
 
-# aiohttp logs a stack trace for each malformed request of a stranger.
+# aiohttp would log a stack trace for each malformed request, which any client can send.
 _QUIET: Final = logging.Logger("quiet", logging.CRITICAL)
 _OVERLOADED: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n"
@@ -82,7 +82,7 @@ class Connection(web.RequestHandler):
             self._served = None
             self._begun, self._since_s = False, self._slots.loop.time()
 
-    # --- for its slots ------------------------------------------------------------------
+    # --- called by `ConnectionSlots` ----------------------------------------------------
 
     def check_deadline(self, now_s: float) -> None:
         timeouts = self._slots.timeouts
@@ -122,7 +122,7 @@ class GuardedServer:
         log: logging.Logger,
         max_connections: int | None = None,
     ) -> None:
-        """By default as many connections as the process has descriptors for."""
+        """The default of `max_connections` follows from the process's descriptor limit."""
         loop = asyncio.get_running_loop()
         self._server = server
         self._guards = guards
@@ -205,7 +205,7 @@ class GuardedApplication(GuardedServer):
         self._runner = runner
 
     async def cleanup(self) -> None:
-        """Close the addresses, and let open requests finish."""
+        """Close the listeners, and let open requests finish."""
         self.close()
         await self._runner.cleanup()
 

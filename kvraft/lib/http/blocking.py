@@ -37,7 +37,10 @@ LOOKUP_S: Final = 30  # for one name: a dead name server costs 5 s for each sear
 
 
 class Connection:
-    """Takes one request at a time; `response` is that to the last one. Useless after a failure."""
+    """A connection for one request at a time; it cannot be reused after a failure.
+
+    `response` is the parser of the latest response.
+    """
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -70,7 +73,7 @@ class Connection:
         return self.response.take_body()
 
     def read_all(self, limit_s: float | None, max_bytes: int) -> bytes:
-        """The rest of the body. Raises ConnectionLost, also if that is longer."""
+        """Read the rest of the body. Raises ConnectionLost, also if it exceeds `max_bytes`."""
         deadline_s = _deadline(limit_s)
         pieces: list[bytes] = []
         while piece := self.read(_left_s(deadline_s)):
@@ -87,7 +90,7 @@ class Connection:
         return bool(input_.poll(0))
 
     def close(self) -> None:
-        """The parsed parts of the response stay available, except its status."""
+        """Close the socket. The parsed parts of the response stay available, except its status."""
         self._socket.close()
         self.response.close()
 
@@ -158,11 +161,11 @@ def get(
 
 
 def addresses_of(host: str, port: int) -> Sequence[AddrInfoType]:
-    """The addresses of a host. Raises ConnectError."""
-    # numbers and this name need no name server, and so no time limit
+    """Resolve a host to its addresses. Raises ConnectError."""
+    # IP addresses and localhost need no name server, and so no timeout
     flags = 0 if host == "localhost" else socket.AI_NUMERICHOST
     try:
-        # as bytes, ASCII names need no codec for international ones
+        # passing an ASCII name as bytes avoids loading the IDNA codec
         name = host.encode() if host.isascii() else host
         return socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=flags)
     except (socket.gaierror, UnicodeError):
@@ -227,7 +230,7 @@ def start_tls(
 
 
 def reason(error: OSError) -> str:
-    """The system's words for a failure, as Go writes them."""
+    """Return the text of an OS error in lower case, as Go writes it."""
     return os.strerror(error.errno).lower() if error.errno else str(error)
 
 

@@ -97,18 +97,18 @@ class Connection(asyncio.Protocol):
         self._loop = loop
         self._handler: ResponseHandler | None = None
         self._limit_s: float | None = None
-        self._since_s = loop.time()  # the last sign of the server, or the end of the last request
+        self._since_s = loop.time()  # of the last send, receive or resume
         self._head_only = False
         self._paused = False
         self._ended = False
-        self._used = False  # for a request before the present one
+        self._used = False  # it has served an earlier request
         self._begun = False  # `on_headers` has been called
-        self._fresh = True  # the parser has seen nothing of the response
-        self._repeatable = b""  # a safe request on a reused connection, until the server responds
+        self._fresh = True
+        self._repeatable = b""  # a safe request, until the server responds
         self._parser = ResponseParser()
         self._input: select.poll | None = None
-        self.loss_reason = ""  # why it is over, once it is
-        self.on_end: Callable[[], None] | None = None  # for the caller that made it
+        self.loss_reason = ""  # why the connection closed, once it has
+        self.on_end: Callable[[], None] | None = None  # called when the connection closes
 
     # --- the handler's side ------------------------------------------------------------
 
@@ -155,13 +155,13 @@ class Connection(asyncio.Protocol):
             self.transport.resume_reading()
 
     def abort(self) -> None:
-        """End at once: a server notices that its client has gone."""
+        """Close the connection at once, so that the server notices that its client has gone."""
         self._handler = None
         self._pool.forget(self)
         self.transport.abort()
 
     def check_deadline(self, now_s: float) -> None:
-        """End it if it has been silent or idle for too long; called twice a second."""
+        """Close the connection after a read timeout or idle timeout; called twice a second."""
         if self.transport.get_write_buffer_size():
             self._since_s = now_s  # still sending; the kernel's timeout covers that
             return
@@ -178,13 +178,13 @@ class Connection(asyncio.Protocol):
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         self.transport = cast(asyncio.Transport, transport)
         made = transport.get_extra_info("socket")
-        if made is not None:  # a connection within a process has none
+        if made is not None:  # an in-process connection has no socket
             self._input = select.poll()
             self._input.register(made.fileno(), select.POLLIN)
         self._pool.connections.add(self)
 
     def eof_received(self) -> None:
-        """The server has closed the connection."""
+        """Note that the server has closed the connection, and whether it did so cleanly."""
         self._ended = _closed_cleanly(self.transport.get_extra_info("ssl_object"))
         self._pool.forget(self)
 
@@ -243,7 +243,7 @@ class Connection(asyncio.Protocol):
             self._deliver(handler, False)
 
     def _deliver(self, handler: ResponseHandler, complete: bool) -> None:
-        """Pass on what has arrived. The connection is idle before the handler sees the end."""
+        """Give the parsed data to the handler; a complete response frees the connection first."""
         parser, begun = self._parser, self._begun
         body = parser.take_body()
         status = b"%d %b" % (parser.status, parser.reason)
@@ -279,7 +279,7 @@ class Connection(asyncio.Protocol):
             handler.on_error(error)
 
     def _is_small(self) -> bool:
-        """Whether the rest of this response is worth waiting for."""
+        """Whether the response is small enough to be buffered and delivered in one call."""
         length = value_of(self._parser.fields, b"content-length")
         return length is not None and int(length) <= SMALL_RESPONSE_BYTES
 
@@ -296,7 +296,7 @@ def _closed_cleanly(tls: ssl.SSLObject | None) -> bool:
 
 
 def _loss_reason(error: Exception | None) -> str:
-    """Why a connection has ended."""
+    """Describe why a connection has closed."""
     if error is None:
         return "the member has closed the connection"
     return remote_alert(error) or str(error) or type(error).__name__

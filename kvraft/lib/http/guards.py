@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 MAX_KNOWN_HOSTS: Final = 1024  # Host headers already checked; servers have a few names
-MAX_KNOWN_HOST_BYTES: Final = 300  # each of them: a name of 255 bytes and a port
+MAX_KNOWN_HOST_BYTES: Final = 300  # of one cached Host header: 255 bytes and a port
 
 
 _HOST = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;=\['\]_~]*").fullmatch
@@ -56,7 +56,7 @@ _BROWSER_HEADERS: Final = frozenset((b"origin", b"referer", b"sec-fetch-site", b
 
 
 def from_browser(fields: Iterable[tuple[bytes, bytes]]) -> bool:
-    """Whether a request has the marks of a browser's; a page cannot remove them."""
+    """Whether a request has headers that only browsers send; a page cannot remove them."""
     for name, value in fields:
         lowered = name.lower()
         if lowered in _BROWSER_HEADERS:
@@ -98,7 +98,7 @@ class Guards:
         strict: bool = False,
         texts: RejectionTexts = MEMBER,
     ) -> None:
-        """`hosts`: names that pass beside addresses and localhost; None or `*`: any name.
+        """`hosts`: the names allowed besides IP addresses and localhost; None or `*` allows all.
 
         `strict`: other names are denied to all clients, not to browsers only.
         """
@@ -112,11 +112,11 @@ class Guards:
         self.web_ui_read_only = False  # see `accepts_referer`
 
     def is_well_formed(self, host: bytes) -> bool:
-        """Whether Go would take this for a Host header at all."""
+        """Whether Go's HTTP server would accept this as the value of a Host header."""
         return _HOST(host) is not None
 
     def accepts_host(self, host: bytes) -> bool:
-        """Whether a well-formed host is one of ours; it may be remembered if so."""
+        """Whether a well-formed host is one of ours; if so, it may be cached in `known_hosts`."""
         if self._hosts is not None:
             name = host_name(host)
             if name not in self._hosts and not is_address(name):

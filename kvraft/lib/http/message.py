@@ -20,9 +20,9 @@ MAX_ERROR_BODY_BYTES: Final = 64 << 10  # what is read of a response that only e
 
 Fields = list[tuple[bytes, bytes]]
 Receive = Callable[[bytes], object]
-"""Takes the body of a successful response, piece by piece."""
+"""A callback that receives the body of a successful response, piece by piece."""
 
-# They belong to one connection, not to the message (RFC 9110, section 7.6.1).
+# Headers that belong to one connection, not to the message (RFC 9110, section 7.6.1).
 _HOP_BY_HOP: Final = frozenset(
     (
         b"connection",
@@ -40,7 +40,7 @@ _HOP_BY_HOP: Final = frozenset(
 
 
 def value_of(fields: Fields, wanted: bytes) -> bytes | None:
-    """The value of the first header of this name, which is given in lower case."""
+    """Return the value of the first header with this name, which must be in lower case."""
     for name, value in fields:
         if len(name) == len(wanted) and name.lower() == wanted:
             return value
@@ -48,7 +48,7 @@ def value_of(fields: Fields, wanted: bytes) -> bytes | None:
 
 
 def hop_names(fields: Fields) -> frozenset[bytes]:
-    """The headers that are for one connection only, those included that it names itself."""
+    """Return the names of the hop-by-hop headers, including those listed in `Connection:`."""
     named = [value for name, value in fields if name.lower() == b"connection"]
     if not named:
         return _HOP_BY_HOP
@@ -57,7 +57,7 @@ def hop_names(fields: Fields) -> frozenset[bytes]:
 
 
 def end_to_end(fields: Fields) -> bytes:
-    """The lines of all other headers, sorted by name as Go does it."""
+    """Serialize the headers that are not hop-by-hop, sorted by name as in Go."""
     dropped = hop_names(fields)
     passed = [(name.lower(), name, value) for name, value in fields if name.lower() not in dropped]
     passed.sort(key=lambda field: field[0])
@@ -65,7 +65,7 @@ def end_to_end(fields: Fields) -> bytes:
 
 
 class Headers(Mapping[str, str]):
-    """Lines of headers by name, in any case; of several with one name, the first."""
+    """A case-insensitive mapping of header lines; if a name is repeated, the first line counts."""
 
     __slots__ = ("_found", "lines")
 
@@ -76,7 +76,7 @@ class Headers(Mapping[str, str]):
     def _by_name(self) -> dict[str, str]:
         if self._found is None:
             self._found = {}
-            # As bytes: in a text, parts of UTF-8 characters would count as line ends and spaces.
+            # Split as bytes: in a str, some UTF-8 bytes would count as line ends and spaces.
             for line in self.lines.splitlines():
                 name, _, value = line.partition(b":")
                 self._found.setdefault(name.lower().decode(), value.strip().decode("latin-1"))
@@ -181,7 +181,7 @@ class ResponseParser:
     def begin(self, *, head_only: bool = False) -> None:
         """Prepare for the next response; the response to a HEAD request has no body."""
         if self._head_only:
-            self._new_parser()  # this one still waits for a body
+            self._new_parser()  # the old parser still expects a body
         self._head_only = head_only
         self._reset()
 
@@ -192,16 +192,16 @@ class ResponseParser:
     def _reset(self) -> None:
         self.fields: Fields = []
         self.reason = b""
-        self.body: list[bytes] = []  # what has come and was not taken yet
+        self.body: list[bytes] = []  # received, but not yet returned by `take_body`
         self.has_head = self.complete = self.keep_alive = False
         self._head_bytes = 0
         self._line_end = b""  # held back until the next byte shows whether the line continues
 
     def close(self) -> None:
-        """Read no more; what has been read stays."""
+        """Release the underlying parser; the parsed headers and body stay available."""
         del self._parser, self._feed
 
-    # --- what has been read -------------------------------------------------------------
+    # --- parse results ------------------------------------------------------------------
 
     @property
     def status(self) -> int:
@@ -228,7 +228,7 @@ class ResponseParser:
     # --- reading ------------------------------------------------------------------------
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes. Raises MalformedResponse."""
+        """Parse the next bytes of the response. Raises MalformedResponse."""
         try:
             self._feed(data if self.has_head else self._feed_headers(data))
         except HttpParserError as error:
@@ -266,10 +266,10 @@ class ResponseParser:
         self.keep_alive = False
         return self.complete
 
-    # --- the parser's calls -------------------------------------------------------------
+    # --- httptools callbacks ------------------------------------------------------------
 
     def on_status(self, reason: bytes) -> None:
-        """A piece of the reason. Raises ValueError, which the parser hands on as an error."""
+        """Collect the reason phrase. Raises ValueError, which httptools wraps in its own error."""
         if self.complete:
             raise ValueError("a second answer, for which nobody has asked")
         self.reason += reason
@@ -286,7 +286,7 @@ class ResponseParser:
         self.body.append(data)
 
     def on_message_complete(self) -> None:
-        """The response is complete, unless it was informational (1xx)."""
+        """Mark the response as complete, unless it was informational (1xx)."""
         if self._parser.get_status_code() < 200:
             self._reset()
         else:

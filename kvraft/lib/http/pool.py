@@ -30,7 +30,7 @@ from kvraft.lib.net.tls import remote_alert
 
 UNREAD_BYTES: Final = 256 << 10  # buffered for a slow reader of a stream; then reading pauses
 POOL_SWEEP_S: Final = 0.5  # between checks of the deadlines, which are whole seconds
-LONGEST_DIAL_S: Final = 300  # if the user sets no limit; the kernel gives up after two minutes
+LONGEST_DIAL_S: Final = 300  # if the user sets no timeout; the kernel's is two minutes
 
 
 ContextSource = Callable[[], ssl.SSLContext]
@@ -52,7 +52,7 @@ class Pool:
         response_timeout_ms: int = 0,
         dial: Dial | None = None,
     ) -> None:
-        """Timeouts of 0 are none. `context` gives the TLS context for https, at each connection.
+        """A timeout of 0 means none. `context` returns the TLS context for each https connection.
 
         `response_timeout_ms` applies to all requests except watches. It counts from the end of the
         request, or from the last piece of the response. `dial` replaces connecting over TCP.
@@ -66,7 +66,7 @@ class Pool:
         self._prompt_s = min(limits_ms) / 1000 if limits_ms else None
         self._connect = dial or self._connect_by_tcp
         self.connections: set[Connection] = set()
-        self._idle: dict[str, dict[Connection, None]] = {}  # the last one is used first
+        self._idle: dict[str, dict[Connection, None]] = {}  # last in, first out
         self._dials: dict[ResponseHandler, asyncio.Task[Connection]] = {}
         self._timer: asyncio.TimerHandle | None = None  # while there are connections
 
@@ -176,7 +176,7 @@ class Pool:
             connection.abort()
         await asyncio.sleep(0)  # sockets are closed in the next event loop iteration
 
-    # --- for connections ---------------------------------------------------------------
+    # --- called by connections ---------------------------------------------------------
 
     def keep_idle(self, connection: Connection) -> None:
         """Keep a connection for the next request."""
@@ -186,7 +186,7 @@ class Pool:
         idle[connection] = None
 
     def forget(self, connection: Connection) -> None:
-        """Drop a connection, which takes no more requests."""
+        """Remove a connection from the pool, so that it gets no more requests."""
         self.connections.discard(connection)
         idle = self._idle.get(connection.endpoint)
         if idle is not None:
@@ -194,13 +194,13 @@ class Pool:
             if not idle:
                 del self._idle[connection.endpoint]
 
-    # --- within ------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------
 
     async def _connect_by_tcp(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
         address = server_address(endpoint)
         context = self._context() if endpoint.startswith("https:") else None
         try:
-            async with asyncio.timeout(self._dial_s):  # for all of it, the name included
+            async with asyncio.timeout(self._dial_s):  # includes the DNS lookup
                 transport, connection = await connect(address, factory, self._dial_s, context)
         except TimeoutError:
             DNS_CACHE.mark_stale(address.host)
@@ -232,7 +232,7 @@ class Pool:
             if self._timer is None:
                 self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
             task.result().send(handler, request, head_only, limit_s)
-        else:  # the server has ended it at once: it may not like our certificate
+        else:  # the server closed it at once, perhaps because it rejects our certificate
             handler.on_error(ConnectError(task.result().loss_reason))
 
     def _sweep(self) -> None:
@@ -314,7 +314,7 @@ class BufferingHandler:
 class Stream:
     """A `ResponseHandler` whose body is read piece by piece, as for a watch.
 
-    A slow reader makes the server wait. `close` it in the end.
+    A slow reader makes the server wait. The reader must call `close`.
     """
 
     def __init__(self, pool: Pool) -> None:
@@ -334,9 +334,9 @@ class Stream:
         return not self._unread and not self._ended
 
     async def read(self) -> bytes:
-        """The next piece of the body; empty at its end. Raises ConnectionLost.
+        """Return the next piece of the body; empty at its end. Raises ConnectionLost.
 
-        May be cancelled without a loss.
+        Cancelling this call loses no data.
         """
         await self._readable.wait()
         if not self._unread and self._error is not None:
@@ -383,12 +383,12 @@ class Stream:
 
 
 def _timeout_error(handler: ResponseHandler) -> ConnectError | ReadTimeout:
-    """The error of a response that did not come in time."""
+    """Return the error for a request that timed out, while connecting or while reading."""
     return ConnectError("timeout") if handler.connection is None else ReadTimeout("timeout")
 
 
 def _dial_reason(error: BaseException, address: ServerAddress) -> str:
-    """Why there is no connection: some errors have no text of their own."""
+    """Describe a failed connection attempt; some exceptions have no text of their own."""
     if alert := remote_alert(error):
         return alert
     if isinstance(error, ssl.SSLCertVerificationError):

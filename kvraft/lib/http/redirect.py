@@ -19,7 +19,7 @@ _LAST_SEMICOLON: Final = re.compile(r";(?=[?#]|$)")  # urljoin would drop it fro
 
 
 def escaped(location: str) -> str:
-    """A header value from `Headers`, with all bytes percent-encoded that a URL cannot hold."""
+    """Percent-encode the bytes of a Location header that are not allowed in a URL."""
     return quote(location, safe=_UNCHANGED, encoding="latin-1")
 
 

@@ -26,10 +26,10 @@ HEAD_TIMEOUT_S: Final = 30  # from the first byte to complete headers: defeats s
 REQUEST_TIMEOUT_S: Final = 300  # from the first byte to a complete request; etcd's 5 minutes
 IDLE_TIMEOUT_S: Final = 300  # a kept connection without a request; etcd's 5 minutes
 STALL_TIMEOUT_S: Final = 300  # a client that does not read what it was sent
-PRESSURE_HEAD_TIMEOUT_S: Final = 5  # the same four under pressure:
-PRESSURE_REQUEST_TIMEOUT_S: Final = 30  # no client may hold for minutes what others need,
-PRESSURE_IDLE_TIMEOUT_S: Final = 5  # and kept connections are opened again
-PRESSURE_STALL_TIMEOUT_S: Final = 10  # at no cost but a millisecond
+PRESSURE_HEAD_TIMEOUT_S: Final = 5  # the same four timeouts under pressure:
+PRESSURE_REQUEST_TIMEOUT_S: Final = 30  # no client may hold a scarce slot for minutes,
+PRESSURE_IDLE_TIMEOUT_S: Final = 5  # and reopening an idle connection
+PRESSURE_STALL_TIMEOUT_S: Final = 10  # costs only a millisecond
 PRESSURE_THRESHOLD: Final = 0.8  # of connections or bytes in use; where etcd 2.3 warns
 SWEEP_SLICE: Final = 2000  # connections checked per loop iteration: about 0.5 ms
 
@@ -57,7 +57,7 @@ PRESSURE_TIMEOUTS: Final = Timeouts(
 
 
 def accept_slack() -> int:
-    """The descriptors that connections may hold before the server counts them.
+    """Return how many descriptors accepted connections may hold before the server counts them.
 
     The kernel completes connections while the loop is busy, and all of them are accepted at once;
     so the fewer descriptors there are, the fewer connections may queue.
@@ -74,7 +74,7 @@ def usual_backlog() -> int:
 
 
 def connection_cap() -> int:
-    """The number of clients that leave descriptors for files and other members."""
+    """Return the most client connections that still leave descriptors for files and peers."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return MAX_CLIENT_CONNECTIONS
@@ -106,7 +106,7 @@ class ConnectionSlots(Generic[C]):
         self.connections: set[C] = set()
         self.max_connections = max_connections
         self.timeouts = NORMAL_TIMEOUTS
-        self.evictable: list[C] = []  # as the last sweep has found them
+        self.evictable: list[C] = []  # as of the last sweep
         self.now_s = loop.time()
         self._log = log
         self._timer: asyncio.TimerHandle | None = None
@@ -144,7 +144,7 @@ class ConnectionSlots(Generic[C]):
         return len(self.connections) > PRESSURE_THRESHOLD * self.max_connections
 
     def _load(self) -> str:
-        """A text for the log."""
+        """Describe the use of the slots, for the log."""
         return f"{len(self.connections)} of at most {self.max_connections} client connections"
 
     def _choose_timeouts(self) -> None:

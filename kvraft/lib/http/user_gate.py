@@ -19,7 +19,8 @@ from kvraft.errors import CallerError
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
 ONLY_USER: Final = "KVRAFT_ONLY_USER"
-"""The variable with the id of the one user, beside root, whom servers let in; a lab sets it."""
+"""The environment variable with the only user id, besides root, that servers admit; set by a lab.
+"""
 
 _ROOT: Final = 0
 _SOCK_DIAG: Final = 4  # NETLINK_SOCK_DIAG, see sock_diag(7); `socket` has no name for it
@@ -31,8 +32,8 @@ _DIAG_REQUEST: Final = struct.Struct("=IHHII BBBxI 2s2s 16s16s I8s")
 _DIAG_RESPONSE: Final = struct.Struct("=IHHII xBxx 48x 12x II")  # ends in state, user, inode
 _ANY_COOKIE: Final = b"\xff" * 8
 # States of a socket, see tcp_states.h.
-_OPEN: Final = frozenset((1, 4, 5))  # the client's end: it may have shut down its sending
-_STILL_HERE: Final = frozenset((1, 8))  # our end: the client may have done that
+_OPEN: Final = frozenset((1, 4, 5))  # of the client's end, which may be half-closed
+_STILL_HERE: Final = frozenset((1, 8))  # of our end, also after a half-close
 
 
 class PeerUserUnavailable(CallerError):
@@ -69,10 +70,10 @@ class UserGate:
         self._netlink = netlink
 
     def admits(self, connection: socket.socket) -> bool:
-        """Whether one of these users has opened this accepted connection."""
+        """Whether the admitted user or root opened the other end of an accepted connection."""
         try:
             user = self.user_of(connection)
-            # If it has ended meanwhile, we may have found another user who got the same port.
+            # If the connection has closed meanwhile, `user` may be the port's next owner.
             state = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
         except OSError:
             return False
@@ -95,7 +96,7 @@ class UserGate:
 
 
 def gated(factory: ProtocolFactory) -> ProtocolFactory:
-    """`factory`, behind a gate if `ONLY_USER` is set."""
+    """Wrap `factory` in a `UserGate` if the variable `ONLY_USER` is set."""
     user = os.environ.get(ONLY_USER)
     return factory if user is None else with_gate(UserGate(int(user), open_netlink()), factory)
 

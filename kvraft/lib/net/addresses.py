@@ -1,8 +1,8 @@
 """Host, port and path of a URL, in the forms that sockets and requests need. Pure.
 
-A host may be a name with a dot at its end, which keeps the resolver from searching; certificates
-and Host headers know nothing of that dot. It may be an address with a zone, such as
-`fe80::1%eth0`, which a URL writes as `%25eth0`; the zone means something to this machine only.
+A host name may have a trailing dot, which disables the resolver's search list; certificates do not
+contain that dot. A host may also be an IPv6 address with a zone, such as `fe80::1%eth0`, which a
+URL writes as `%25eth0`; the zone is meaningful on this machine only.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ class ServerAddress(NamedTuple):
 
     @property
     def certified(self) -> str:
-        """The name or address that the certificate there has to show."""
+        """The name or IP address that the server's certificate must contain."""
         return certified_name(self.host)
 
     @property
     def header(self) -> str:
-        """Host and port, as a CONNECT request or a Host header with a port names them."""
+        """`host:port` without a zone, as in a CONNECT request or a Host header."""
         name = self.host.partition("%")[0]
         return f"[{name}]:{self.port}" if ":" in name else f"{name}:{self.port}"
 
 
 def server_address(url: str) -> ServerAddress:
-    """The address in a URL that has been checked before."""
+    """Return the host and port of an already validated URL."""
     parts = urlsplit(url)
     port = parts.port
     return ServerAddress(
@@ -49,10 +49,10 @@ def host_header(url: str) -> str:
 
 
 def path_prefix(url: str) -> str:
-    """What precedes the target of each request to an endpoint, as behind a reverse proxy."""
+    """Return the path of an endpoint URL, which prefixes each request target (reverse proxies)."""
     return quote(urlsplit(url).path.rstrip("/"), "!$%&'()*+,/:;=@[]~", errors="surrogateescape")
 
 
 def certified_name(host: str) -> str:
-    """A host without what no certificate holds: a zone, a dot at the end."""
+    """Strip the IPv6 zone and the trailing dot from a host, since certificates have neither."""
     return host.partition("%")[0].rstrip(".")

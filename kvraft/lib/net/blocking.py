@@ -18,20 +18,20 @@ if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
 
 DIAL_STAGGER_S: Final = 0.25  # then the next address of a host is tried in parallel; RFC 8305
-NAME_FRESH_S: Final = 10  # addresses are used without a new lookup; a moved host is found soon
+NAME_FRESH_S: Final = 10  # a lookup is reused this long; short, so a moved host is found
 
 
 class NoConnection(OSError):
     """No address accepted the connection; `address` and errno are those of the first failure."""
 
     def __init__(self, number: int, address: tuple[Any, ...]) -> None:
-        """`number` 0: the time was up."""
+        """`number` is the errno, or 0 for a timeout."""
         super().__init__(number, os.strerror(number) if number else "timed out")
         self.address = address
 
 
 class _Attempts:
-    """Connections that are being made."""
+    """The non-blocking connection attempts that are in progress."""
 
     def __init__(self) -> None:
         self.open: dict[int, tuple[socket.socket, tuple[Any, ...]]] = {}
@@ -49,7 +49,7 @@ class _Attempts:
             sock.setblocking(False)
             sock.connect(address)
         except BlockingIOError:
-            pass  # it has begun
+            pass  # the attempt is in progress
         except OSError as error:
             sock.close()
             self._failed(error.errno, address)
@@ -58,7 +58,7 @@ class _Attempts:
         self._poller.register(sock, select.POLLOUT)
 
     def connected(self, wait_s: float | None) -> socket.socket | None:
-        """The first that is connected within this time; those that were refused are dropped."""
+        """Return the first socket that connects within `wait_s`; drop the attempts that fail."""
         for handle, _ in self._poller.poll(None if wait_s is None else max(0, wait_s * 1000)):
             sock, address = self.open.pop(handle)
             self._poller.unregister(handle)
@@ -78,7 +78,7 @@ class _Attempts:
 
 
 def connect_first(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
-    """A connected socket, which blocks. Raises NoConnection."""
+    """Return a blocking socket connected to the first address that accepts. Raises NoConnection."""
     deadline_s = None if limit_s is None else time.monotonic() + limit_s
     untried = alternating(addresses)
     attempts = _Attempts()
@@ -108,7 +108,7 @@ def connect_first(addresses: Sequence[AddrInfoType], limit_s: float | None) -> s
 
 
 def alternating(addresses: Sequence[AddrInfoType]) -> Iterator[AddrInfoType]:
-    """Both address families in turn, as one of them may be unreachable."""
+    """Interleave IPv6 and IPv4 addresses, since one family may be unreachable."""
     first = [info for info in addresses if info[0] == addresses[0][0]]
     others = [info for info in addresses if info[0] != addresses[0][0]]
     pairs = chain.from_iterable(zip_longest(first, others))

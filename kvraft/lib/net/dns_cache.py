@@ -27,7 +27,7 @@ from kvraft.lib.net.lookup import is_no_such_host
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
 
-NAME_REFRESH_WAIT_S: Final = 0.25  # for a lookup while an old result exists: name servers take ms
+NAME_REFRESH_WAIT_S: Final = 0.25  # then the old result is used; name servers need only ms
 NAME_KEPT_S: Final = 86400  # an old result bridges an outage of the name servers
 NAMES_KEPT: Final = 1024  # members and endpoints are few; each costs about 500 bytes
 NAME_THREADS: Final = 16  # concurrent lookups: each may take 5 s or more, and costs a thread
@@ -65,7 +65,7 @@ class DnsCache:
         """Start without running lookups; a fork inherits them, but not their threads."""
         self._lock = threading.Lock()
         self._running: dict[str, Future[list[AddrInfoType] | OSError]] = {}  # not finished yet
-        self._waiting: deque[str] = deque()  # those of them that no thread has taken
+        self._waiting: deque[str] = deque()  # running lookups that have no thread yet
         self._threads = 0
 
     async def addresses(self, host: str, port: int) -> list[AddrInfoType]:
@@ -76,9 +76,9 @@ class DnsCache:
         return [(*info[:4], (_with_zone(info[4]), port, *info[4][2:])) for info in kept]
 
     async def prepare(self, host: str) -> None:
-        """Look a name up before a time limit begins, so that it does not count.
+        """Resolve a name before a timeout starts, so that the lookup does not count towards it.
 
-        That it has no address shows when it is dialled.
+        Errors are ignored here: they are reported when the host is dialed.
         """
         try:
             await self.addresses(host, 0)
@@ -98,7 +98,7 @@ class DnsCache:
         return kept.addresses
 
     async def _looked_up(self, host: str) -> list[AddrInfoType]:
-        """The result of a new lookup; the cached addresses if it is slow or fails."""
+        """Look a name up; fall back to the cached addresses if the lookup is slow or fails."""
         kept = self._entries.get(host)
         if kept is not None and self._now_s() - kept.found_s >= NAME_KEPT_S:
             kept = None
@@ -123,7 +123,7 @@ class DnsCache:
             if host in self._running:
                 return self._running[host]
             future: Future[list[AddrInfoType] | OSError] = Future()
-            if (fresh := self._fresh(host)) is not None:  # it has come since the caller looked
+            if (fresh := self._fresh(host)) is not None:  # a lookup has just finished
                 future.set_result(fresh)
                 return future
             self._running[host] = future
@@ -134,7 +134,7 @@ class DnsCache:
             self._threads += 1
         # Outside the lock: under gevent the worker runs in this thread, before `start` returns.
         try:
-            # A daemon: a process does not wait for a dead name server to end.
+            # A daemon thread, so that a dead name server does not delay process exit.
             threading.Thread(target=self._work, name="names", daemon=True).start()
         except RuntimeError:  # Python 3.12 starts no threads in atexit handlers
             self._work()
@@ -175,13 +175,13 @@ os.register_at_fork(after_in_child=DNS_CACHE.forget_threads)
 
 
 def _with_zone(address: tuple[Any, ...]) -> str:
-    """The address as text; event loops lose the number beside it that stands for the zone."""
+    """Return the IP address with its `%zone`, since event loops drop a separate scope id."""
     host = str(address[0])
     return f"{host}%{address[3]}" if len(address) > 3 and address[3] and "%" not in host else host
 
 
 def _numeric(host: str) -> list[AddrInfoType] | None:
-    """An address as it is written; None for a name."""
+    """Return the address info of an IP literal; None for a host name."""
     try:
         return list(
             socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)

@@ -1,4 +1,4 @@
-"""Looks up a host name within a time limit, for `http/blocking.py`; failures have Go's words."""
+"""Looks up a host name with a timeout, for `http/blocking.py`; the error messages are Go's."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ def is_no_such_host(error: BaseException | None) -> bool:
 
 
 def look_up(host: str, port: int, timeout_s: float | None) -> Addresses:
-    """The result of getaddrinfo. Raises TimeoutError, and LookupError with the reason.
+    """Call getaddrinfo with a timeout. Raises TimeoutError, or LookupError with the reason.
 
-    The system's resolver cannot be interrupted: it runs in a thread that is left behind.
+    The system's resolver cannot be interrupted, so it runs in a thread that a timeout abandons.
     """
     found: list[Addresses | OSError] = []
 

@@ -31,10 +31,10 @@ async def connect(
     limit_s: float,
     context: ssl.SSLContext | None,
 ) -> tuple[asyncio.Transport, _Made]:
-    """Connect a new protocol with a server, over TLS if there is a context.
+    """Connect a new protocol to a server, over TLS if there is a context.
 
-    `limit_s` is for one address, and once more for the TLS handshake. Raises OSError, which
-    TimeoutError is.
+    `limit_s` applies to each address, and again to the TLS handshake. Raises OSError, including
+    TimeoutError.
     """
     addresses = await DNS_CACHE.addresses(address.host, address.port)
     loop = asyncio.get_running_loop()
@@ -64,12 +64,12 @@ async def connect_streams(
 
 
 async def _first(addresses: list[AddrInfoType]) -> socket.socket:
-    from aiohappyeyeballs import start_connection  # a member without others needs no sockets
+    from aiohappyeyeballs import start_connection  # a single-member cluster never dials
 
     try:
         return await start_connection(addresses, happy_eyeballs_delay=DIAL_STAGGER_S)
     except OSError as error:
         if error.errno is None:
             raise
-        # The same words on every event loop, without the address: URLs are named by who reports.
+        # Give the same message on every event loop, without the address: callers add the URL.
         raise OSError(error.errno, os.strerror(error.errno)) from error

@@ -35,21 +35,21 @@ class Service(NamedTuple):
 
     @property
     def host(self) -> str:
-        """The host without that dot."""
+        """The target without its trailing dot."""
         return self.target.rstrip(".") or "."
 
 
 class ServicesUnknown(LookupError):
-    """There are no records, or no response; the message has the name, server and reason."""
+    """There are no records, or no response; the message names the domain, server and reason."""
 
     def __init__(self, text: str, missing: bool = False) -> None:
         super().__init__(text)
         self.missing = missing
-        """The domain has none, for certain."""
+        """True if the name server confirmed that the domain has no such records."""
 
 
 def look_up(name: str) -> list[Service]:
-    """The records of `_service._tcp.domain`, those to be used first in front.
+    """Return the SRV records of `_service._tcp.domain`, ordered by priority and weight.
 
     Blocks for half a minute while a name server is silent. Raises ServicesUnknown.
     """
@@ -75,7 +75,7 @@ def look_up(name: str) -> list[Service]:
 
 
 async def find(name: str) -> list[Service]:
-    """As `look_up`, without blocking the loop; the caller may give up, and the process end."""
+    """Run `look_up` in a daemon thread, which delays neither a cancellation nor process exit."""
     found: Future[list[Service]] = Future()
     found.set_running_or_notify_cancel()
 
@@ -93,7 +93,7 @@ class _Connected(socket.socket):
     """A connected UDP socket, which reports an error if nothing listens at its address."""
 
     def sendto(self, data: Any, *_address: Any) -> int:
-        """To that address: not every system lets one name it again."""
+        """Send to the connected address: some systems reject `sendto` on a connected socket."""
         return self.send(data)
 
 
@@ -138,7 +138,7 @@ def _reason(error: Exception) -> str:
     if isinstance(error, dns.exception.Timeout):
         return "i/o timeout"
     if isinstance(error, dns.resolver.NoNameservers):
-        # Of each server: its name, whether over TCP, the port, and what came instead of a response.
+        # One tuple per server: name, whether over TCP, port, the error, and the response.
         causes = [cause for _, _, _, cause, _ in error.kwargs.get("errors", ())]
         if any(isinstance(cause, ConnectionRefusedError) for cause in causes):
             return "connection refused: no name server listens there"

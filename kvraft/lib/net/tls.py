@@ -62,7 +62,7 @@ def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLConte
 
 @cache
 def default_context() -> ssl.SSLContext:
-    """The context of clients that were given no files; reading the system's takes 20 ms, once."""
+    """Return the shared context for clients without TLS files; loading system CAs takes 20 ms."""
     return client_context()
 
 
@@ -76,14 +76,14 @@ def bare_client_context() -> ssl.SSLContext:
 
 
 def harden(context: ssl.SSLContext) -> None:
-    """Set what holds for all contexts, whichever side they are for."""
+    """Apply the version and verification settings that client and server contexts share."""
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
 
 def trust(context: ssl.SSLContext, path: str) -> None:
-    """Trust what is in a file, or the system's CAs if it is not given. Raises TlsError."""
+    """Trust the CAs in a file, or the system's CAs if `path` is empty. Raises TlsError."""
     if not path:
         context.load_default_certs(
             ssl.Purpose.CLIENT_AUTH
@@ -111,7 +111,7 @@ def load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) -> 
 
 
 def read(path: str) -> bytes:
-    """The content of a file. Raises TlsError."""
+    """Read a PEM file, up to `MAX_PEM_BYTES`. Raises TlsError."""
     try:
         with open(path, "rb") as file:
             return file.read(MAX_PEM_BYTES)
@@ -120,7 +120,7 @@ def read(path: str) -> bytes:
         raise TlsError(f"{verb} {path}: {(error.strerror or str(error)).lower()}") from error
 
 
-# --- what is wrong with files --------------------------------------------------------------
+# --- error messages about files ------------------------------------------------------------
 
 # Advice for the operator about certificates that OpenSSL refuses to use.
 _WEAKNESSES: Final = {
@@ -154,7 +154,7 @@ def _pair_reason(error: OSError, cert_file: str, key_file: str) -> str:
 
 
 def _check_pair(cert_file: str, key_file: str) -> None:
-    """Report the problem in etcd's wording, where OpenSSL would only report `PEM lib`."""
+    """Validate the PEM blocks of both files, with etcd's messages; OpenSSL's is just `PEM lib`."""
     certificate, key = read(cert_file), read(key_file)
     found = list(_pem_types(certificate))
     if not found:
@@ -189,10 +189,10 @@ def _pem_types(data: bytes) -> Iterator[str]:
             yield line.rstrip()[11:-5].decode("ascii", "replace")
 
 
-# --- what is wrong with a connection -------------------------------------------------------
+# --- error messages about connections ------------------------------------------------------
 
 _ALERT: Final = r"(?i)\b(?:sslv3|tlsv1|tlsv13)[_ ](?:alert[_ ])?([a-z_ ]+)"
-# Go's words for an alert, where they are not OpenSSL's.
+# Go's texts of TLS alerts, where they differ from OpenSSL's.
 _GO_WORDS: Final = {
     "bad record mac": "bad record MAC",
     "certificate expired": "expired certificate",
@@ -238,7 +238,7 @@ def is_not_tls(error: BaseException) -> bool:
 
 
 def reason(error: OSError) -> str:
-    """The part of an OpenSSL error that means something to people."""
+    """Return the human-readable part of an OpenSSL error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     code = getattr(error, "reason", None)
@@ -246,7 +246,7 @@ def reason(error: OSError) -> str:
 
 
 def describe(error: OSError, host: str) -> str:
-    """Why a connection with TLS failed, in its handshake or after it, in Go's words."""
+    """Describe a failure of a TLS connection, during or after the handshake, in Go's wording."""
     if alert := remote_alert(error):
         return alert
     if isinstance(error, ssl.SSLCertVerificationError):

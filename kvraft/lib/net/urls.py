@@ -25,13 +25,13 @@ _PORT: Final = re.compile(r"(?::[0-9]*)?")
 
 
 class UrlError(ValueError):
-    """A URL, or a list of them, breaks the rules; the text is for the user."""
+    """A URL, or a list of URLs, is invalid; the message is for the user."""
 
 
 class Address(NamedTuple):
     """The address in a URL. The host of `http://:2379` is empty: every interface.
 
-    The host is written as the system takes it: `fe80::1%eth0` for `http://[fe80::1%25eth0]:2379`.
+    The host is in the socket API's form: `fe80::1%eth0` for `http://[fe80::1%25eth0]:2379`.
     """
 
     scheme: str
@@ -40,7 +40,7 @@ class Address(NamedTuple):
 
 
 def parse_urls(texts: Iterable[str], allow_path: bool = False) -> tuple[str, ...]:
-    """The URLs in their normal form, sorted; raises `UrlError` for the first bad one."""
+    """Validate, normalize and sort member URLs; raises `UrlError` for the first invalid one."""
     urls = sorted(parse_url(text, allow_path) for text in texts)
     if not urls:
         raise UrlError("no valid URLs given")
@@ -48,7 +48,7 @@ def parse_urls(texts: Iterable[str], allow_path: bool = False) -> tuple[str, ...
 
 
 def parse_url(text: str, allow_path: bool = False) -> str:
-    """One URL without surrounding space and with its scheme in lower case."""
+    """Validate a member URL, strip spaces and lower-case its scheme. Raises `UrlError`."""
     text = text.strip()
     scheme, host, path = _split(text)
     if scheme not in ("http", "https"):
@@ -57,30 +57,30 @@ def parse_url(text: str, allow_path: bool = False) -> str:
         split_host_port(host)
     except UrlError:
         raise UrlError(f'URL address does not have the form "host:port": {text}') from None
-    if path and (not allow_path or "@" in path):  # that would be the rest of a password
+    if path and (not allow_path or "@" in path):  # "@": a password with a slash was split
         raise UrlError(f"URL must not contain a path: {text}")
     return scheme + text[len(scheme) :]
 
 
 def check_url(text: str) -> None:
-    """Raise `UrlError` if `text` cannot be read as a URL of any kind."""
+    """Raise `UrlError` unless `text` is a well-formed URL; any scheme and path are allowed."""
     _split(text)
 
 
 def address(url: str) -> Address:
-    """The host and port of a URL that `parse_url` has accepted; a missing port is 0."""
+    """Parse a URL that `parse_url` has accepted into scheme, host and port (0 if missing)."""
     scheme, host, _path = _split(url)
     name, port = split_host_port(host)
     return Address(scheme, _unquote(name), int(port or "0"))
 
 
 def url_of(where: Address) -> str:
-    """The inverse of `address`."""
+    """Format an address as a URL; the inverse of `parse_address`."""
     return f"{where.scheme}://{join_host_port(where.host.replace('%', '%25'), where.port)}"
 
 
 def split_host_port(text: str) -> tuple[str, str]:
-    """`host:port` or `[v6-address]:port` in its two parts, the port being any text."""
+    """Split `host:port` or `[v6-address]:port`; the port is not validated."""
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]"):
         raise UrlError(f"address {text}: missing port in address")
@@ -125,7 +125,7 @@ def _resolved(urls: Iterable[str], resolve: Callable[[str], str]) -> list[Addres
 
 
 def _split(text: str) -> tuple[str, str, str]:
-    """Scheme, host with port, and decoded path; raises `UrlError` where reading stops."""
+    """Split a URL into scheme, `host:port` and decoded path; a `UrlError` quotes the URL."""
     try:
         return _split_unquoted(text)
     except UrlError as error:
@@ -159,7 +159,11 @@ def _split_unquoted(text: str) -> tuple[str, str, str]:
 
 
 def _checked_host(authority: str, before_at: bool) -> str:
-    """`before_at`: a "@" follows later, so that this may be part of a password with a slash."""
+    """Validate the authority of a URL, and return its `host:port`.
+
+    `redact_port`: hide an invalid port in the error. The caller sets it if an "@" follows the
+    authority: what looks like a port may then be the start of a password that contains a slash.
+    """
     user, at, host = authority.rpartition("@")
     if at and not _USER.fullmatch(user):
         raise UrlError("net/url: invalid userinfo")

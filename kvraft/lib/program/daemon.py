@@ -71,7 +71,7 @@ class Shutdown:
         self.future: asyncio.Future[ExitStatus] = asyncio.get_running_loop().create_future()
 
     def begin(self, how: ExitStatus) -> None:
-        """Only the first call counts, but a second signal ends the process at once."""
+        """Begin the shutdown. Later calls are ignored, but a second signal kills the process."""
         if not self.future.done():
             self.future.set_result(how)
         elif isinstance(how, signal.Signals):
@@ -99,7 +99,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
     for number in signals:
         loop.add_signal_handler(number, shutdown.begin, number)
     hangup = Hangup()
-    hangup.handle(lambda: None)  # nothing has been read yet
+    hangup.handle(lambda: None)  # there is nothing to reload yet
     notifier = Notifier(os.environ)
     starting = asyncio.ensure_future(start(shutdown))
     while not starting.done() and not shutdown.future.done():

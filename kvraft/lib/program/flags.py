@@ -48,9 +48,9 @@ class HelpRequested(Exception):
 
 
 class Flag(NamedTuple):
-    """One flag: how its text is read, and its value if it is not given.
+    """One flag: the parser of its text, and its default value.
 
-    An `action` is no setting, such as `-version`, and so counts on the command line only.
+    An `action`, such as `-version`, is not a setting, and so has no environment variable.
     """
 
     name: str
@@ -63,7 +63,7 @@ class Flag(NamedTuple):
 
 
 class FlagSet(Flags):
-    """The flags of one program and the values they have got so far."""
+    """The flags of one program, and their current values."""
 
     def __init__(self, flags: Iterable[Flag]) -> None:
         self._flags = {flag.name: flag for flag in flags}
@@ -101,14 +101,14 @@ class FlagSet(Flags):
         self.given.add(name)
 
     def fields(self, names: Iterable[str], **others: object) -> dict[str, Any]:
-        """The arguments for a class of settings: `others`, and the flags that its fields name."""
+        """Return keyword arguments for a settings class: the flags in `names`, plus `others`."""
         values = {name.replace("-", "_"): value for name, value in self._values.items()}
         return {name: values[name] for name in names if name in values} | others
 
     def read_environment(self, environ: Mapping[str, str], prefix: str) -> None:
         """Fill flags from variables named `<prefix>_<FLAG>`; empty ones count as unset.
 
-        Raises `FlagValueError` for the first value that does not suit, after all have been read.
+        Raises `FlagValueError` for the first invalid value, after all have been read.
         """
         settings = [name for name, flag in sorted(self._flags.items()) if not flag.action]
         by_variable = {self._variable(prefix, name): name for name in settings}
@@ -146,16 +146,16 @@ class FlagSet(Flags):
         return f"{prefix}_{name.upper().replace('-', '_')}"
 
 
-# --- how the text of a value is read ---------------------------------------------------
+# --- parsers of flag values ------------------------------------------------------------
 
 
 def read_text(text: str) -> str:
-    """Anything."""
+    """Accept any text unchanged."""
     return text
 
 
 def read_unsigned(text: str) -> int:
-    """An unsigned number of 64 bits in the syntax of Go's integer literals."""
+    """Parse an unsigned 64-bit number in the syntax of Go's integer literals."""
     found = re.fullmatch(_UNSIGNED, text)
     if found is None:
         raise FlagValueError("parse error")
@@ -171,7 +171,7 @@ def read_unsigned(text: str) -> int:
 
 
 def read_time(unit: str) -> Callable[[str], int]:
-    """For a flag that counts whole units of time: takes that number, or a duration like `30s`."""
+    """Return a parser for a whole number of `unit`s, which also accepts a duration like `30s`."""
 
     def read(text: str) -> int:
         try:
@@ -188,7 +188,7 @@ def read_time(unit: str) -> Callable[[str], int]:
 
 
 def read_urls(text: str, allow_path: bool = False) -> tuple[str, ...]:
-    """Comma separated URLs, sorted."""
+    """Parse comma-separated URLs, and sort them."""
     try:
         return parse_urls(text.split(","), allow_path)
     except UrlError as error:
@@ -196,7 +196,7 @@ def read_urls(text: str, allow_path: bool = False) -> tuple[str, ...]:
 
 
 def read_choice(*choices: str) -> Callable[[str], str]:
-    """Takes one of these words only."""
+    """Return a parser that accepts only one of `choices`."""
 
     def read(text: str) -> str:
         if text not in choices:
@@ -207,13 +207,13 @@ def read_choice(*choices: str) -> Callable[[str], str]:
 
 
 def read_words(text: str) -> tuple[str, ...]:
-    """Comma separated words, each once, in the order given."""
+    """Parse comma-separated words, keeping their order and dropping duplicates."""
     words = (word.strip() for word in text.split(","))
     return tuple(dict.fromkeys(word for word in words if word))
 
 
 def read_repeated() -> Callable[[str], tuple[str, ...]]:
-    """For a flag that may be repeated: all that was given so far."""
+    """Return a parser for a repeatable flag; it returns all values given so far."""
     given: list[str] = []
 
     def read(text: str) -> tuple[str, ...]:
@@ -224,7 +224,7 @@ def read_repeated() -> Callable[[str], tuple[str, ...]]:
 
 
 def read_origins(text: str) -> tuple[str, ...]:
-    """Comma separated CORS origins; `*` stands for all of them."""
+    """Parse comma-separated CORS origins; `*` allows all origins."""
     origins = read_words(text)
     for origin in origins:
         try:
@@ -235,7 +235,7 @@ def read_origins(text: str) -> tuple[str, ...]:
 
 
 def read_ip_port(text: str) -> str:
-    """An IP address and a port, as the flags of etcd 0.4 took them."""
+    """Parse `IP:port`, the form of etcd 0.4's address flags."""
     try:
         host, port = split_host_port(text.strip())
     except UrlError as error:
@@ -252,7 +252,7 @@ def read_ip_port(text: str) -> str:
 
 
 def reject_removed(name: str) -> Callable[[str], str]:
-    """For a flag that is known only to be gone."""
+    """Return a parser that rejects every value, for a flag that has been removed."""
 
     def read(_text: str) -> str:
         raise FlagValueError(f'flag "-{name}" is no longer supported.')
@@ -265,10 +265,10 @@ def flags_of(
     actions: Collection[str] = (),
     **readers: Callable[[str], object],
 ) -> list[Flag]:
-    """One flag for each field of a class of settings: -dry-run for `dry_run: bool = False`.
+    """Make one flag for each field of a settings class: -dry-run for `dry_run: bool = False`.
 
-    A field without a default is no flag. The default says how a value is read, unless `readers`
-    has a function for that field. A flag whose default is an empty tuple may be repeated.
+    A field without a default gets no flag. The type of the default selects the parser, unless
+    `readers` has one for that field. A flag whose default is an empty tuple may be repeated.
     For `actions`, see `Flag.action`.
     """
     found = []

@@ -109,9 +109,9 @@ def configure(
     stream: TextIO | None = None,
     formatter: LineFormatter | None = None,
 ) -> None:
-    """Send our lines to `stream` (standard error if none), replacing an earlier choice.
+    """Log to `stream` (by default standard error), replacing any earlier configuration.
 
-    Package levels are applied in their order; the package `*` stands for all of them.
+    Package levels are applied in order; the package `*` means all packages.
     """
     # Do not look up for each record what the format never shows.
     logging.logThreads = False
@@ -130,7 +130,7 @@ def configure(
 
 
 def set_levels(level: int, package_levels: Iterable[tuple[str, int]] = ()) -> None:
-    """Set one level for all packages, then those that differ."""
+    """Set the default level, then the per-package overrides."""
     prefix = ROOT + "."
     for name in list(logging.root.manager.loggerDict):
         if name.startswith(prefix):
@@ -160,7 +160,7 @@ class LineFormatter(logging.Formatter):
         return self._line(record.created, record.levelno, package, text, trace)
 
     def format_line(self, line: LogLine, now: float) -> str:
-        """A line that does not pass through `logging`, as if logged at `now`."""
+        """Format a line that bypasses `logging`, as if it were logged at `now`."""
         return self._line(now, line.level, line.package, without_credentials(line.text), "")
 
     def _line(self, created: float, level: int, package: str, text: str, trace: str) -> str:

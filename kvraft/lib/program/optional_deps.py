@@ -17,7 +17,7 @@ class NotInstalled(CallerError):
 
 
 def need(name: str, purpose: str) -> ModuleType:
-    """Load a library when it is needed, and not before. Raises NotInstalled."""
+    """Import an optional library at its first use. Raises NotInstalled."""
     try:
         return import_module(name)
     except ImportError:

@@ -46,7 +46,7 @@ def refused(text: str, package: str = "etcdmain") -> StartRefused:
 
 
 def runner() -> Callable[[Coroutine[Any, Any, T]], T]:
-    """`uvloop.run` where that is installed, `asyncio.run` elsewhere."""
+    """Return `uvloop.run` if uvloop is installed, and otherwise `asyncio.run`."""
     try:
         import uvloop
     except ImportError:
@@ -57,7 +57,7 @@ def runner() -> Callable[[Coroutine[Any, Any, T]], T]:
 
 
 def log_formatter(log_format: str, environ: Mapping[str, str]) -> LineFormatter:
-    """The format of lines to standard error, which may be systemd's journal."""
+    """Choose the formatter for standard error, which may be systemd's journal."""
     named = environ.get("JOURNAL_STREAM", "")
     return formatter_for(log_format, bool(named) and named == descriptor_identity(_STANDARD_ERROR))
 
@@ -88,7 +88,7 @@ def die_by(number: signal.Signals) -> None:
     logging.shutdown()
     if os.getpid() == 1:
         os._exit(0)
-    # Both may have been inherited: ignored from a shell's background, blocked from anywhere.
+    # The signal may be inherited as ignored (in a shell's background job) or as blocked.
     signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
     os.kill(os.getpid(), number)

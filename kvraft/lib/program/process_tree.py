@@ -44,12 +44,12 @@ def set_title(title: bytes) -> None:
 
 def fork(become: Callable[[], NoReturn]) -> int:
     """Call `become` in a new child, with all signals blocked; returns the child's process id."""
-    # A signal for the new process has to wait until it would not reach the handlers of this one.
+    # Block signals until the child has replaced the handlers that it inherits.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     pid = -1
     try:
         pid = os.fork()
-    finally:  # also if there is no room for one more process
+    finally:  # also if the fork fails
         if pid:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
     if pid == 0:
@@ -92,18 +92,18 @@ def kill_all(of: int) -> None:
 
 
 def send(pid: int, number: int) -> None:
-    """Signal a process, unless it has exited or this user may not."""
+    """Signal a process; do nothing if it has exited or permission is denied."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.kill(pid, number)
 
 
 def parent(pid: int) -> int | None:
-    """None if the process is gone."""
+    """Return the pid of a process's parent; None if the process has exited."""
     return int(fields[_PARENT]) if (fields := _stat(pid)) else None
 
 
 def is_alive(pid: int) -> bool:
-    """False for a zombie, too."""
+    """Whether the process exists and is not a zombie."""
     return bool(fields := _stat(pid)) and fields[_STATE] != "Z"
 
 
@@ -113,7 +113,7 @@ def is_stopped(pid: int) -> bool:
 
 
 def all_pids() -> list[int]:
-    """Empty if /proc is missing or belongs to another pid namespace, whose ids differ from ours."""
+    """List all pids; none if /proc is missing or belongs to another pid namespace."""
     if os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":
         return []
     return [int(name) for name in os.listdir("/proc") if name.isdecimal()]

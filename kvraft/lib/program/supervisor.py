@@ -117,12 +117,12 @@ class Supervisor:
                 os.waitpid(pid, 0)
 
     def _read_report(self) -> bool:
-        """False if the supervisor is gone."""
+        """Read and apply one report of the supervisor; return False if it has exited."""
         match _receive(self._channel):
             case ["started", pid]:
                 self.pid = pid
             case ["suspended", number]:
-                if process_tree.is_stopped(self.pid):  # a shell only sees whether the owner is
+                if process_tree.is_stopped(self.pid):  # a shell's job control only sees the owner
                     handler = signal.signal(number, signal.SIG_DFL)
                     signal.raise_signal(number)
                     signal.signal(number, handler)
@@ -134,7 +134,7 @@ class Supervisor:
 
 
 def catch(numbers: Collection[int]) -> None:
-    """Have these signals written to the descriptor of `signal.set_wakeup_fd`, and nothing else."""
+    """Install no-op handlers, so that these signals only reach `signal.set_wakeup_fd`."""
     for number in numbers:
         signal.signal(number, lambda *_: None)
 
@@ -244,12 +244,12 @@ class _Tree:
         self._resume_owner()
 
     def _handle_request(self) -> bool:
-        """False if the owner is gone."""
+        """Read and execute one request of the owner; return False if the owner has exited."""
         match _receive(self._owner):
             case ["start", variables]:
                 self._start(variables)
             case ["deadline", term_s, kill_s]:
-                if _now() < self._deadline_term_s:  # one that has passed is final
+                if _now() < self._deadline_term_s:  # an expired deadline cannot be extended
                     self._deadline_term_s, self._deadline_kill_s = term_s, kill_s
             case ["forward", number, group_signaled_s]:
                 self._forward(number, group_signaled_s)
@@ -261,7 +261,7 @@ class _Tree:
         return True
 
     def _start(self, variables: Mapping[str, str]) -> None:
-        """The command waits until a signal to the owner's group no longer reaches this process."""
+        """Fork the command, which waits until this process has left the owner's process group."""
 
         def become() -> NoReturn:
             os.close(gate_writer)
@@ -289,7 +289,7 @@ class _Tree:
             self._signal([self._main] if self._status is None else self._all(), number, to_group)
 
     def _reap(self) -> bool:
-        """False if no process is left."""
+        """Collect the status changes of all children; return False if no child is left."""
         try:
             for pid, status in process_tree.reap(os.WUNTRACED | os.WCONTINUED):
                 if pid != self._main or self._status is not None:
@@ -338,7 +338,7 @@ class _Tree:
         return min([DEADLINE_POLL_S, *(due_s - now_s for due_s in times if due_s > now_s)])
 
     def _terminate(self, skip_group: bool = False) -> None:
-        """Send SIGTERM to all processes and begin the grace period, unless that is done."""
+        """Send SIGTERM to all processes and begin the grace period; later calls do nothing."""
         if not self._terminated:
             self._grace_kill_s = min(self._grace_kill_s, _now() + self._grace_s)
             self._signal(self._all(), signal.SIGTERM, skip_group)
@@ -354,7 +354,7 @@ class _Tree:
                     process_tree.send(pid, signal.SIGCONT)
 
     def _all(self) -> list[int]:
-        """Without /proc, only the main process is known."""
+        """Return the pids of the command's processes; without /proc, only that of the main one."""
         return process_tree.descendants(os.getpid()) or (
             [self._main] if self._status is None else []
         )
@@ -378,7 +378,7 @@ def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
     while message := _receive(owner):
         number = message[0]
-        if number in _SUSPENDING and signal.SIGCONT in received_s:  # which discards a pending one
+        if number in _SUSPENDING and signal.SIGCONT in received_s:  # SIGCONT discards pending stops
             received_s[number] = received_s[signal.SIGCONT]
         _send(supervisor, "forward", number, received_s.pop(number, -math.inf))
 
@@ -398,7 +398,7 @@ def _fork(title: bytes, work: Callable[[], None], owners_end: socket.socket) -> 
 
 
 def _send(channel: socket.socket, *message: object) -> bool:
-    """False if either end is closed."""
+    """Send a message as JSON; return False if either end of the channel is closed."""
     try:
         channel.send(json.dumps(message).encode())
     except OSError:
@@ -428,5 +428,5 @@ def _announce(name: str, text: str) -> None:
 
 
 def _now() -> float:
-    """This clock also runs while the machine is suspended, as the TTL of a lock does."""
+    """Return the boot time in seconds: like a lock's TTL, it also runs during system suspend."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
