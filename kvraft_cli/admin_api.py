@@ -31,7 +31,7 @@ class AdminError(RequestError):
 
 @contextmanager
 def bare_failures() -> Iterator[None]:
-    """A request that fails within ends the command with its bare text."""
+    """Turn a RequestError into a Failure that prints only the error's text."""
     try:
         yield
     except RequestError as error:
@@ -49,9 +49,9 @@ def request(
     headers: Sequence[tuple[str, str]] = (),
     limited: bool = True,
 ) -> Response:
-    """The response, if its status is a `good` one.
+    """Send a request, and return the response if its status is in `expected`.
 
-    Raises AdminError otherwise: with the server's message, if the status is one of `explained`.
+    Raises AdminError otherwise: with the server's message, if the status is in `with_message`.
     """
     body = None
     if document is not None:
@@ -66,18 +66,18 @@ def request(
 
 
 def members(api: Session, *, limited: bool = True) -> list[MemberRecord]:
-    """All members, in the order of the server; within the total time if that is `limited`."""
+    """List the members in the server's order. `limited=False` ignores --total-timeout."""
     response = request(api, "GET", MEMBERS, explained=(), limited=limited)
     return [member_of(item) for item in list_of(document_of(response), "members")]
 
 
 def path_of(parent: str, name: str) -> str:
-    """The path of something by its name, which is cleaned like any path."""
+    """Join a parent path and a name, and normalize the result."""
     return posixpath.normpath(f"{parent}/{name}")
 
 
 def to_json(value: object) -> str:
-    """A document of texts, lists and nulls as Go writes it."""
+    """Encode dicts, lists, strings and None as Go's JSON encoder does."""
     if value is None:
         return "null"
     if isinstance(value, dict):

@@ -57,16 +57,16 @@ class Context:
 
     @property
     def total_timeout_s(self) -> float:
-        """Not positive: every request is too late at once."""
+        """The value of --total-timeout. If it is not positive, every request times out at once."""
         return self.flags.seconds("total-timeout")
 
     @property
     def api(self) -> Session:
-        """The cluster; synchronised, unless --no-sync. Raises Failure with the complete text."""
+        """The session, synchronized unless --no-sync. Raises Failure with the complete message."""
         return self.session(synchronised=not self.flags.boolean("no-sync"))
 
     def session(self, *, synchronised: bool) -> Session:
-        """The cluster, which the first call connects to."""
+        """Return the session with the cluster; the first call creates it."""
         if self._session is None:
             from kvraft_cli.session import Session
 
@@ -95,7 +95,7 @@ class Context:
         self.stderr.flush()
 
     def endpoints(self) -> list[Url]:
-        """The endpoints as given by flags, variables or the DNS. Raises ConfigError."""
+        """Read the endpoints from flags, variables or the DNS. Raises ConfigError."""
         from kvraft.lib.cli.url import with_scheme
 
         try:
@@ -105,14 +105,14 @@ class Context:
         return [with_scheme(url) for url in urls]
 
     def tls_files(self) -> TlsFiles:
-        """Each file from its flag or else its variable; the files are not read yet."""
+        """Return the paths of the TLS files, each from its flag or else its variable."""
         from kvraft.lib.cli.tls import TlsFiles
 
         return TlsFiles(*options.tls_files(self.flags.text, self.environ))
 
     @property
     def transport(self) -> Transport:
-        """Connections for single exchanges. Raises ConfigError for bad TLS files."""
+        """The HTTP transport, without failover. Raises ConfigError for bad TLS files."""
         if self._transport is None:
             from kvraft.lib.cli.http import Transport
 
@@ -130,7 +130,7 @@ class Context:
         return self._tls
 
     def credentials(self) -> str | None:
-        """The `name:password` of --username. Prompts once for an omitted password."""
+        """Return the `name:password` of --username. Prompts once for an omitted password."""
         if self._credentials is None:
             given = self.flags.text("username")
             if given and ":" not in given:
@@ -141,7 +141,7 @@ class Context:
         return self._credentials or None
 
     def client(self) -> Client:
-        """A client library with the same endpoints, user, TLS files and time limit.
+        """Create an asyncio client with the same endpoints, user, TLS files and timeout.
 
         To be used with `async with`. Raises ConfigError.
         """

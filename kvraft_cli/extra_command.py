@@ -54,7 +54,7 @@ CONNECT_S: Final = 5.0
 NO_PROXY_NOTE: Final = (
     "\nServers are connected to directly: http_proxy and its like are not used.\n"
 )
-MAX_DIGITS: Final = 18  # of a number on the command line: more fit nowhere
+MAX_DIGITS: Final = 18  # of a number on the command line, so that it fits in 64 bits
 
 Settings = Namespace
 Result = TypeVar("Result")
@@ -62,7 +62,7 @@ Arguments = ArgumentParser | _ArgumentGroup
 
 
 class CommandFailed(Exception):
-    """The command ends here; the text is for the user."""
+    """The command cannot continue; the message is for the user."""
 
 
 class Parser(ArgumentParser):
@@ -126,7 +126,7 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
 
 
 def _run(command: Command, context: Context, words: Sequence[str]) -> int:
-    """Parse the words and do the work on an event loop; returns the exit code."""
+    """Parse the arguments and run the command on an event loop; return the exit code."""
     parser = parser_of(command)
     if command.verbatim:
         words, command_line = _split(parser, words)
@@ -145,7 +145,7 @@ def _run(command: Command, context: Context, words: Sequence[str]) -> int:
 
 
 def _split(parser: Parser, words: Sequence[str]) -> tuple[Sequence[str], list[bytes]]:
-    """The words for the parser, and the command line behind `--`."""
+    """Split the words at `--` into the parser's arguments and the command line to run."""
     end = words.index("--") if "--" in words else len(words)
     command_line = [word.encode("utf-8", "surrogateescape") for word in words[end + 1 :]]
     if not command_line and not {"-h", "--help"} & set(words):
@@ -161,7 +161,7 @@ def _split(parser: Parser, words: Sequence[str]) -> tuple[Sequence[str], list[by
 
 
 def _end_output(context: Context) -> None:
-    """Write the rest, or drop it, so that the end of the process does not fail over it."""
+    """Flush stdout, or discard its buffer, so that the flush at exit cannot fail."""
     try:
         context.stdout.flush()
     except OSError:
@@ -179,7 +179,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 def explain(error: Exception, user_option: str = "--username") -> str:
-    """An error in words, with the remedy if there is one."""
+    """Describe an error for the user, with the remedy if there is one."""
     if isinstance(error, Unauthorized):
         text = f"{error}: name or password is wrong or missing, or does not suffice"
         return f"{text}; give a user that may: {user_option} NAME[:PASSWORD]"
@@ -232,7 +232,7 @@ def add_hidden(parser: Parser, text: str) -> None:
 
 
 def add_side(parser: Parser, side: str) -> None:
-    """Add the flags about one of two servers: `source` or `target`."""
+    """Add the user and TLS flags of one side: `source` or `target`."""
     group = parser.add_argument_group(f"access to the {side} (default: the global options)")
     user = f"user at the {side}; asks for a password"
     add_value(group, f"--{side}-user", "NAME[:PASSWORD]", user)
@@ -247,7 +247,7 @@ def seconds(
     invalid: str = "{text!r} has to be seconds, at least {lowest:g} ({error})",
     too_short: str = "{text!r} has to be seconds, at least {lowest:g}",
 ) -> Callable[[str], float]:
-    """A parser of durations for `add_value`, with the templates of its two error messages."""
+    """Make a duration parser for `add_value`; `invalid` and `too_short` are error templates."""
 
     def read(text: str) -> float:
         try:
@@ -262,7 +262,7 @@ def seconds(
 
 
 def integer(lowest: int, what: str, highest: float = math.inf) -> Callable[[str], int]:
-    """Reads a whole number for `add_value`."""
+    """Make an integer parser for `add_value`; `what` names the value in error messages."""
 
     def read(text: str) -> int:
         digits = text.isascii() and text.isdecimal() and len(text) <= MAX_DIGITS
@@ -276,7 +276,7 @@ def integer(lowest: int, what: str, highest: float = math.inf) -> Callable[[str]
 
 
 def parse_key(text: str) -> str:
-    """Reads a key for `add_value`, and gives its clean form."""
+    """Parse a key for `add_value`, and return it normalized."""
     from kvraft_cli.mirror.tree import clean_key
 
     if ".." in text.split("/"):
@@ -295,12 +295,12 @@ class Login(NamedTuple):
 
 
 def login(context: Context) -> Login:
-    """The login of the global options."""
+    """Build the login from the global options."""
     return Login(split_user(context.credentials()), context.tls_files())
 
 
 def login_at(context: Context, settings: Settings, side: str) -> Login:
-    """The login for the source or target, by default that of the global options.
+    """Build the login for the source or target, by default from the global options.
 
     Prompts for an omitted password.
     """
@@ -321,30 +321,30 @@ def login_at(context: Context, settings: Settings, side: str) -> Login:
 
 
 def split_user(given: str | None) -> tuple[str | None, str | None]:
-    """Name and password of `name:password`."""
+    """Split `name:password`; without a colon, both are None."""
     name, colon, password = (given or "").partition(":")
     return (name, password) if colon else (None, None)
 
 
 def connect(context: Context, *, only_given: bool = False) -> Client:
-    """A client with the global options. With `only_given` it uses only the given endpoints."""
+    """Create a client from the global options. `only_given` disables endpoint synchronization."""
     urls = ",".join(map(str, context.endpoints()))
     sync = not (only_given or context.flags.boolean("no-sync"))
     return _client(context, urls, login(context), "--endpoints", sync=sync)
 
 
 def connect_side(context: Context, settings: Settings, side: str, login: Login) -> Client:
-    """A client of the source or target, which uses exactly the given endpoints.
+    """Create a client of the source or target that uses exactly the given endpoints.
 
-    What members advertise may be `localhost`, which leads somewhere else from here.
+    Members may advertise `localhost`, which is a different machine from here.
     """
     return _client(context, getattr(settings, side), login, side.upper(), sync=False)
 
 
 def _client(context: Context, urls: str, login: Login, argument: str, *, sync: bool) -> Client:
-    """Raises CommandFailed, also for the URL of a key.
+    """Create a client. Raises CommandFailed for an invalid URL, or for the URL of a key.
 
-    Every request would name a key below that one, so the cluster would seem to be empty.
+    With a key's URL, every request would name a key below it, and the cluster would seem empty.
     """
     for url in map(str.strip, urls.split(",")):
         server, *key = re.split(r"/+v2/+keys(?:/|$)", url)
@@ -371,7 +371,7 @@ def _client(context: Context, urls: str, login: Login, argument: str, *, sync: b
 
 @asynccontextmanager
 async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
-    """Connections for many requests, or for one member each."""
+    """Open a connection pool that uses these TLS files, and close it on exit."""
     from kvraft.lib.http.pool import Pool
     from kvraft.lib.net.tls import default_context
 
@@ -385,7 +385,7 @@ async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
 
 @asynccontextmanager
 async def bulk_writer_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
-    """A `BulkWriter` for the endpoint that the client would use next."""
+    """Open a `BulkWriter` for the endpoint that the client would use next."""
     from kvraft_cli.load_generator import server_of
     from kvraft_cli.mirror.bulk_writer import BulkWriter
 
@@ -398,13 +398,13 @@ async def bulk_writer_of(client: Client, login: Login) -> AsyncIterator[BulkWrit
 
 
 def print_line(stream: TextIO, text: str) -> None:
-    """Print a line at once."""
+    """Write a line and flush the stream."""
     stream.write(text + "\n")
     stream.flush()
 
 
 def shortened(value: str | None, limit: int = 40) -> str:
-    """A value on one line, in quotation marks; a long one is truncated, with its length."""
+    """Quote a value on one line; truncate a long one, and append its length."""
     import json
 
     if value is None:

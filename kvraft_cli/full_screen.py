@@ -30,10 +30,10 @@ _READ_BYTES: Final = 1024
 def full_screen(
     context: Context, draw: Callable[[int, int], RenderableType]
 ) -> Iterator[Callable[[], None]]:
-    """Show on the terminal what `draw` makes for its width and height.
+    """Fill the terminal with what `draw(width, height)` returns.
 
-    Yields the function to call when that has changed. `q` cancels the current task, as Ctrl-C does.
-    So does SIGTERM, since the terminal has to be given back.
+    Yields a function that redraws. `q` cancels the current task, as Ctrl-C does. So does SIGTERM,
+    since the terminal has to be restored.
     """
     console = Console(file=raw_terminal(context.stdout))
     loop = asyncio.get_running_loop()

@@ -69,7 +69,7 @@ def group_stub(group: Group) -> str:
 
 
 def flag_label(flag: Flag) -> str:
-    """A flag's names and default, for the left column."""
+    """Format a flag's names and default for the left column."""
     names = ", ".join(f"--{name}" if len(name) > 1 else f"-{name}" for name in flag.names)
     if flag.kind is BOOL:
         return names
@@ -80,7 +80,7 @@ def flag_label(flag: Flag) -> str:
 
 
 def aligned(rows: Iterable[tuple[str, str]]) -> str:
-    """Two columns, the left one filled up with tabs to a common stop."""
+    """Format two columns, padding the left one with tabs to a common stop."""
     left = [(INDENT + label, text) for label, text in rows]
     widest = max(len(label) for label, _ in left)
     column = (widest // TAB + 1) * TAB

@@ -99,7 +99,7 @@ _NO_SCHEME: Final = (
 
 
 def for_usage(usage: Usage, words: Sequence[str]) -> str:
-    """The hint after a help text or a usage error; `words` are the typed ones."""
+    """Return the hint that follows a help text or usage error; `words` are the arguments."""
     if usage.topic is Topic.VERSION:
         return f"{PROGRAM} version {__version__}\n"
     if usage.topic is Topic.COMMANDS:
@@ -115,7 +115,7 @@ def for_usage(usage: Usage, words: Sequence[str]) -> str:
 
 
 def _from_v3(words: Sequence[str]) -> str:
-    """The equivalent of a command line of etcdctl 3; empty if the line is not one."""
+    """Suggest the equivalent of an etcdctl 3 command line; empty if the line is not one."""
     ours = list(_with_our_flags(words))
     ordered = _globals_first(ours)
     front = parse(GLOBAL_FLAGS, ordered)
@@ -148,7 +148,7 @@ def _from_v3(words: Sequence[str]) -> str:
 
 
 def _with_our_flags(words: Sequence[str]) -> Iterator[str]:
-    """The words with the flags of etcdctl 3 renamed, or dropped if we do not need them."""
+    """Yield the words with etcdctl 3's flags renamed, or dropped if they are not needed."""
     following = list(words)
     while following:
         word = following.pop(0)
@@ -160,7 +160,7 @@ def _with_our_flags(words: Sequence[str]) -> Iterator[str]:
 
 
 def _extra_commands() -> str:
-    """The commands that the help leaves out, since it is etcdctl's."""
+    """List the extra commands, which etcdctl's help omits."""
     rows = aligned((command.name, command.summary) for command in EXTRA)
     return (
         f"COMMANDS THAT ETCDCTL DOES NOT HAVE:\n{rows}\n"
@@ -169,7 +169,7 @@ def _extra_commands() -> str:
 
 
 def _meant(unknown: str, words: Sequence[str]) -> str:
-    """The line with a command that exists; empty if nothing resembles the typed one."""
+    """Suggest an existing command for an unknown one; empty if none is similar."""
     if unknown in _V3_ONLY:
         return f"hint: {unknown} exists only in etcdctl 3\n"
     arguments = parse(GLOBAL_FLAGS, words).arguments
@@ -189,7 +189,7 @@ def _meant(unknown: str, words: Sequence[str]) -> str:
 
 
 def _reordered(words: Sequence[str]) -> str:
-    """The line with its global flags before the command; empty if none follows the command."""
+    """Suggest moving global flags before the command; empty if none follows the command."""
     ordered = _globals_first(words)
     if ordered == list(words):
         return ""
@@ -219,13 +219,13 @@ def _globals_first(words: Sequence[str]) -> list[str]:
 
 
 def for_waiting(command: str, key: str) -> str:
-    """The hint before a value is read from the terminal."""
+    """Return the hint that is shown before a value is read from the terminal."""
     line = _line([command, key, "VALUE"])
     return f"hint: the value is read from here until Ctrl-D; or type Ctrl-C and `{line}`\n"
 
 
 def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, str]) -> str:
-    """The hint for a failure; empty if there is none."""
+    """Return the hint for a failure; empty if there is none."""
     reason = failure.reason
     if any(text in failure.text for text in _NO_SCHEME):
         return _with_schemes(words, environ)
@@ -263,7 +263,7 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
 
 
 def _log_in(name: str) -> str:
-    """The hint where this user may not do it; an empty name is a guest."""
+    """Return the hint for an authorization failure; an empty name means the guest."""
     if not name:
         return f"hint: name a user that may: {PROGRAM} --username NAME ...\n"
     lacks = "" if name == "root" else f", or {name} may not do this"
@@ -271,7 +271,7 @@ def _log_in(name: str) -> str:
 
 
 def for_guest(read: Sequence[str], write: Sequence[str]) -> str:
-    """The hint after auth was switched on, if requests without a password may still write."""
+    """Warn after `auth enable` if the guest role may still write; otherwise return ""."""
     if not write:
         return ""
     path = write[0]
@@ -281,7 +281,7 @@ def for_guest(read: Sequence[str], write: Sequence[str]) -> str:
 
 
 def _with_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
-    """The line, or the variable, with `http://` before each endpoint that lacks it."""
+    """Suggest the command line, or the variable, with `http://` added where it is missing."""
     flags = parse(GLOBAL_FLAGS, words).flags
     for name, variable in PRECEDENCE:
         given = flags.text(name) or environ.get(variable, "")
@@ -310,7 +310,7 @@ def _did_you_mean(words: Sequence[str], program: str = PROGRAM) -> str:
 
 
 def _line(words: Sequence[str], program: str = PROGRAM) -> str:
-    """The words as a command line, without the password: the command prompts for it."""
+    """Join the words to a command line, without the password: the command prompts for it."""
     typed = [program]
     for word in words:
         flag, mark, _ = word.partition("=")

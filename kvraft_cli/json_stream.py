@@ -27,7 +27,7 @@ _NODE: Final = re.compile(
 )
 _END: Final = re.compile(r'\](?:,"modifiedIndex":(\d++))?(?:,"createdIndex":(\d++))?\}')
 
-# The same in any other form.
+# The slow path: the same tokens in any other layout.
 _BRACE: Final = re.compile(r"\s*,?\s*\{")
 _BRACKET: Final = re.compile(r"\s*\]")
 _CLOSED: Final = re.compile(r"\s*\}")
@@ -63,7 +63,7 @@ class NotStreamable(Exception):
 class _Opened(NamedTuple):
     """The fields that precede the children of a directory in an unusual layout.
 
-    If some are missing, the directory is late, and belongs at index `place` of the waiting parts.
+    If some are missing, the directory is incomplete, and belongs at index `place` of the buffer.
     """
 
     fields: _Fields
@@ -77,12 +77,12 @@ class Reader:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._text = ""
         self._levels: list[_Opened | None] = []  # directories whose content is being read
-        self._late = 0  # of them that are late
-        self._waiting: list[Part] = []  # parts from the first of those on
+        self._late = 0  # open directories whose key or TTL is still to come
+        self._waiting: list[Part] = []  # held back since the first incomplete directory
         self._begun = self._ended = False
 
     def feed(self, data: bytes) -> Iterator[Part]:
-        """The parts that are complete with this piece. Raises NotStreamable."""
+        """Yield the parts that this chunk completes. Raises NotStreamable."""
         text = self._text + self._decoder.decode(data)
         place = 0 if self._begun else self._begin(text)
         levels, waiting = self._levels, self._waiting
@@ -119,7 +119,7 @@ class Reader:
             raise NotStreamable
 
     def _begin(self, text: str) -> int:
-        """The place where the root begins; 0 as long as that has not arrived."""
+        """Return the offset of the root node; 0 if it has not arrived yet."""
         if not (brace := _BRACE.match(text)):
             return 0
         _, place = _fields(text, brace.end(), _ROOT)
@@ -128,7 +128,7 @@ class Reader:
         return root.end() if root else 0
 
     def _any(self, text: str, place: int) -> tuple[Part | None, int]:
-        """The next part in any form, and where it ends; None if it is not complete."""
+        """Parse the next part in any layout; return it (None if incomplete) and its end offset."""
         levels = self._levels
         if levels and (bracket := _BRACKET.match(text, place)):
             fields, end = _fields(text, bracket.end(), _NODES)
@@ -150,10 +150,10 @@ class Reader:
         return _part(fields, OPENS), opened.end()
 
     def _close(self, fields: _Fields) -> Part:
-        """The end of the innermost directory; a late one is complete now."""
+        """Close the innermost directory, and fill in its buffered part if that was incomplete."""
         opened = self._levels.pop()
         if (opened is None or opened.place is None) and not _FIRST.isdisjoint(fields):
-            raise NotStreamable  # nothing had hinted that this was still to come
+            raise NotStreamable  # the directory's part was already yielded without these fields
         if opened is not None:
             fields = opened.fields | {
                 name: text for name, text in fields.items() if text is not None
@@ -166,7 +166,7 @@ class Reader:
 
 
 def _fields(text: str, place: int, stop: re.Pattern[str]) -> tuple[_Fields, int]:
-    """The complete fields from a place on, up to `stop`; and where they end."""
+    """Parse the complete fields from offset `place` up to `stop`; return them and their end."""
     fields: _Fields = {}
     while not stop.match(text, place):
         if found := _SCALAR.match(text, place):
@@ -179,7 +179,7 @@ def _fields(text: str, place: int, stop: re.Pattern[str]) -> tuple[_Fields, int]
             fields[name] = words if bare is None else bare
         elif found := _COMPOUND.match(text, place):
             try:
-                place = _DECODER.raw_decode(text, found.end())[1]  # nothing that matters here
+                place = _DECODER.raw_decode(text, found.end())[1]  # skip it
             except (ValueError, RecursionError):
                 break  # not complete
         else:
@@ -206,7 +206,7 @@ def _part(fields: _Fields, nodes: str | None) -> Part:
 
 
 def unescape(text: str) -> str:
-    """Decode a text that JSON spells."""
+    """Decode the escapes in the content of a JSON string."""
     if "\\" not in text:
         return text
     read: str = json.loads(f'"{text}"')

@@ -70,7 +70,7 @@ class Workload(NamedTuple):
 
 
 class Requests:
-    """Makes requests of one kind, for keys at random."""
+    """Builds requests of one kind for random keys."""
 
     def __init__(self, kind: str, workload: Workload) -> None:
         self._kind = kind
@@ -146,7 +146,7 @@ class RequestLoop:
 
 
 async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> Measurement:
-    """Put load of one kind on all servers in turn."""
+    """Send requests of one kind, with the connections spread over all servers."""
     measured = Measurement(kind)
     requests = Requests(kind, workload)
     cpu_s, began_s = time.process_time(), time.perf_counter()
@@ -213,7 +213,7 @@ class EventStream:
         self.on_body(body, complete)
 
     def on_body(self, data: bytes, _complete: bool) -> None:
-        """Each event has a line feed at its end."""
+        """Record the latency of each complete event; events end with a line feed."""
         now_s = time.perf_counter()
         *lines, self._rest = (self._rest + data).split(b"\n")
         for line in lines:
@@ -228,7 +228,7 @@ class EventStream:
 
 
 async def run_watch(servers: Sequence[Server], workload: Workload) -> Measurement:
-    """Measure how late events arrive: many streams on one key, which is set without a pause."""
+    """Measure event latency: many streams watch one key, which is set continuously."""
     connections = workload.connections
     measured = Measurement("watch")
     target = f"/v2/keys{quote(workload.prefix)}/watched"
@@ -261,7 +261,7 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
 
 
 async def _arrived(measured: Measurement, expected: int) -> None:
-    """Wait for the last events as long as any come."""
+    """Wait for the remaining events, until all have arrived or no more do."""
     while len(measured.times) < expected:
         before = len(measured.times)
         await asyncio.sleep(0.3)
@@ -273,14 +273,14 @@ async def _arrived(measured: Measurement, expected: int) -> None:
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
-    """The value that so many percent do not exceed; 0 of nothing."""
+    """Return the `share`th percentile of sorted values; 0 if there are none."""
     if not ordered:
         return 0.0
     return ordered[min(len(ordered) - 1, int(len(ordered) * share / 100))]
 
 
 def histogram(ordered: Sequence[float]) -> list[str]:
-    """Lines with bars, in buckets whose upper latency limit doubles from line to line."""
+    """Draw a bar for each latency bucket; the upper limit doubles from line to line."""
     if not ordered:
         return []
     bound_s = 0.000_05

@@ -68,7 +68,7 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
 
 
 def dispatch(words: Sequence[str], make_context: MakeContext) -> int:
-    """Run the command that the words (without the program's name) name; returns its exit code.
+    """Run the command in `words` (argv without the program name); return its exit code.
 
     Raises Usage for help and usage errors, and Failure when the command fails.
     """
@@ -138,7 +138,7 @@ def _parse_command(command: Command, group: Group | None, words: Sequence[str]) 
 
 
 def _help(words: Sequence[str], group: Group | None = None) -> Usage:
-    """The output of `help` and `help NAME`, for the program or for one group."""
+    """Build the output of `help` and `help NAME`, for the program or for one group."""
     from kvraft_cli import help_text
 
     parsed = _parse_command(help_text.HELP_COMMAND, group, words)
@@ -160,7 +160,7 @@ def _help(words: Sequence[str], group: Group | None = None) -> Usage:
 
 
 def _find(commands: Sequence[Command | Group], name: str) -> Command | Group:
-    """The command of this name. Raises Usage if there is none."""
+    """Look up a command by name. Raises Usage if there is none."""
     for command in commands:
         if command.name == name:
             return command

@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvraft.lib.quoting import one_line
 
-# Counters of the store that a write moves.
+# The store's counters that writes increment.
 WRITES: Final = (
     "setsSuccess",
     "createSuccess",
@@ -87,7 +87,7 @@ class MemberRow:
 
 
 def rows_of(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) -> list[MemberRow]:
-    """One row for each member; `before` are earlier samples by URL, for rates."""
+    """Build one row for each member; `before` has the previous samples by URL, for rates."""
     rows = [_row(sample, before.get(sample.url)) for sample in now]
     furthest = max((row.commit or row.applied or 0 for row in rows), default=0)
     for row in rows:
@@ -149,7 +149,7 @@ def writes_in(store_stats: Mapping[str, Any]) -> int:
 
 
 def metric_values(text: str) -> dict[str, float]:
-    """Metrics without labels, by their names; none if the text is not Prometheus's."""
+    """Parse the metrics that have no labels, by name; empty if the text is invalid."""
     try:
         return {
             sample.name: sample.value
@@ -162,14 +162,14 @@ def metric_values(text: str) -> dict[str, float]:
 
 
 def with_observers(members: Sequence[MemberRow], room: int | None = None) -> list[MemberRow]:
-    """Each member, and below it the observers that it feeds, in no more than `room` lines."""
+    """Insert below each member the rows of its observers, about `room` of them in total."""
     sources = sum(bool(member.observers or member.more_observers) for member in members)
     share = None if room is None or not sources else max(1, room // sources)
     return [row for member in members for row in (member, *_below(member, share))]
 
 
 def _below(member: MemberRow, room: int | None) -> list[MemberRow]:
-    """The last line counts the observers that do not fit, and shows their largest lag."""
+    """Build the rows of a member's observers; the last sums up those that do not fit."""
     rows = [
         MemberRow(
             name="  " * min(each["level"], DEEPEST) + one_line(each["name"]),
@@ -190,7 +190,7 @@ def _below(member: MemberRow, room: int | None) -> list[MemberRow]:
 
 
 def summary(rows: Sequence[MemberRow]) -> str:
-    """The cluster in one line."""
+    """Summarize the cluster in one line."""
     leaders = [row.name for row in rows if row.state.startswith("leader")]
     there = sum(row.state != "unreachable" for row in rows)
     terms = sorted({row.term for row in rows if row.term is not None})
@@ -214,12 +214,12 @@ def table(rows: Sequence[MemberRow]) -> list[str]:
 
 
 def with_own_versions(rows: Sequence[MemberRow]) -> list[MemberRow]:
-    """The rows with the version of kvraft instead of that of its API."""
+    """Replace the API version in each row with the version of kvraft, where it is known."""
     return [replace(row, version=row.own_version or row.version) for row in rows]
 
 
 def table_within(rows: Sequence[MemberRow], width: int) -> list[tuple[str, ...]]:
-    """The cells of a table that a terminal has room for, the head first, with our own versions."""
+    """Return the header and the rows, with kvraft's versions, in the columns that fit `width`."""
     shown = [row.cells() for row in with_own_versions(rows)]
     columns = list(zip(HEAD, *shown, strict=True))
     for name in OPTIONAL_COLUMNS:
@@ -230,7 +230,7 @@ def table_within(rows: Sequence[MemberRow], width: int) -> list[tuple[str, ...]]
 
 
 def document(rows: Sequence[MemberRow]) -> dict[str, Any]:
-    """The rows as a JSON document."""
+    """Convert the rows to a JSON document."""
     members = [asdict(row) for row in rows]
     for member in members:
         del member["own_version"]

@@ -1,6 +1,6 @@
 r"""Formats output: results as simple, extended or json, and the log lines of backup and import.
 
-The JSON is Go's, down to the escapes: `<`, `>`, `&` and control characters as \\u00XX, other text
+The JSON is Go's, down to the escapes: `<`, `>`, `&` and control characters as \u00XX, other text
 unchanged, and the fields in a fixed order.
 """
 
@@ -21,7 +21,7 @@ _FRACTION: Final = r"\.([0-9]*?)0*(?=Z|[+-])"
 
 
 def go_string(text: str) -> str:
-    """A JSON string as Go's encoder writes it."""
+    """Encode a JSON string as Go's encoder does."""
     return '"' + re.sub(_SPECIAL, _escape, text) + '"'
 
 
@@ -31,7 +31,7 @@ def _escape(found: re.Match[str]) -> str:
 
 
 def rendered(result: KeysResponse, format_: str) -> str | None:
-    """The text for stdout; None if there is no such format."""
+    """Format a response for stdout; return None if the format is unknown."""
     if format_ == "simple":
         return _simple(result)
     if format_ == "extended":
@@ -88,13 +88,13 @@ def _json_node(node: Node) -> str:
 
 
 def go_time(text: str) -> str:
-    """A time as Go writes it after reading it: without zeros at the end of the fraction."""
+    """Format a timestamp as Go does: without trailing zeros in the fraction."""
     text = text.removesuffix("+00:00") + "Z" if text.endswith("+00:00") else text
     return re.sub(_FRACTION, lambda found: f".{found[1]}" if found[1] else "", text)
 
 
 def stamped(text: str, unix_s: float | None = None) -> str:
-    """One line, in local time; the moment is now unless it is given."""
+    """Prefix the text with the local time of `unix_s` (default: now), as etcdctl's log does."""
     moment = time.time() if unix_s is None else unix_s
     second = int(moment)
     clock = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(second))
@@ -102,6 +102,6 @@ def stamped(text: str, unix_s: float | None = None) -> str:
 
 
 def reason(error: OSError) -> str:
-    """Why a call to the system failed, in its words but without a capital letter."""
+    """Return the system's message for the error, starting in lower case as in Go."""
     text = os.strerror(error.errno) if error.errno else str(error)
     return text[:1].lower() + text[1:]

@@ -70,17 +70,17 @@ def read_result(status: int, etcd_index: str, body: bytes) -> KeysResponse:
 
 
 def health_reason(body: bytes) -> str:
-    """Why a member accepts no writes, according to its `/health`; etcd 2.3 gives no reason."""
+    """Extract from a `/health` body why the member accepts no writes; etcd 2.3 gives no reason."""
     return codec.valid_text(codec.text_of(codec.object_of(body), "reason"))
 
 
 def shuffled(urls: Sequence[Url]) -> list[Url]:
-    """Random order spreads clients over the members."""
+    """Shuffle the URLs, to spread clients over the members."""
     return sorted(urls, key=lambda _: os.urandom(8)) if len(urls) > 1 else list(urls)
 
 
 class Session:
-    """Requests to a cluster. `report` gets the lines of --debug, if they are wanted."""
+    """A blocking client of a cluster. `report`, if given, receives the lines of --debug."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Session:
         self._may_not_be_etcd = False  # whether the endpoints list neither members nor peers
 
     def clone(self) -> Session:
-        """The same cluster over connections of its own, for another thread."""
+        """Copy the session with its own connections, for another thread."""
         from copy import copy
 
         other = copy(self)
@@ -197,8 +197,10 @@ class Session:
         return read_result(status, headers.get(codec.INDEX_HEADER), data)
 
     def _timed_out(self, endpoint: Url, late: HeaderTimeout, writes: bool) -> TransportError:
-        """The error of an endpoint that took too long. A member whose disk has just become full
-        lets the write wait for space, and knows why."""
+        """Build the error for a header timeout, for a write with the reason from `/health`.
+
+        A member whose disk has just become full makes the write wait for space, and reports that.
+        """
         text = f"client: endpoint {endpoint} exceeded header timeout"
         if writes and not late.unsent:
             url = endpoint.with_path(clean_path(endpoint.path + "/health"))
@@ -211,8 +213,10 @@ class Session:
         return TransportError(text, unsent=late.unsent)
 
     def _in_turn(self, attempts: Sequence[TransportError]) -> Iterator[Url]:
-        """The endpoints, starting with the last one that worked. If that is unreachable, the given
-        ones come next: members may advertise names that only they can resolve.
+        """Yield the endpoints, starting with the last one that worked.
+
+        If that is unreachable, the given ones come next: members may advertise names that only they
+        can resolve.
         """
         for endpoint in self.endpoints[self._in_use :] + self.endpoints[: self._in_use]:
             yield endpoint
@@ -222,10 +226,10 @@ class Session:
                 yield from spare
 
     def _login(self, method: str, path: str, endpoint: Url) -> list[tuple[str, str]]:
-        """The header that logs in, where that is needed.
+        """Return the Authorization header, if the request needs one.
 
-        Members are listed without a login, so a URL that a member has only advertised need not
-        see a password for that. Something before the given endpoints may want it.
+        Listing members needs no login, so the password is not sent to a merely advertised URL for
+        that. A proxy in front of the given endpoints may require it.
         """
         if self._credentials is None or (
             method == "GET" and path.startswith(MEMBERS) and endpoint not in self._given
@@ -275,7 +279,7 @@ class Session:
             url = target
         raise TransportError("client: too many redirects")
 
-    # the members
+    # --- endpoint synchronization -------------------------------------------------------
 
     def synchronise(self) -> None:
         """Use the members' own client URLs from now on, or else keep the given ones.
@@ -318,10 +322,9 @@ class Session:
             raise BadResponse(str(error)) from None
 
     def _peers_urls(self, responded: bool) -> list[Url]:
-        """The URLs that etcd 0.4 lists elsewhere; none if an endpoint has `responded`, but not with
-        that.
+        """Fetch the URLs from etcd 0.4's `/v2/peers`; empty if no endpoint lists them.
 
-        Raises Failure if none has.
+        Raises Failure if no endpoint responds, unless one has `responded` before.
         """
         failed: RequestError = NoEndpoints()
         for endpoint in self.endpoints:
@@ -344,7 +347,7 @@ class Session:
 
 
 def _servers(urls: Iterable[str]) -> list[Url]:
-    """Raises UrlError if one is not the URL of a server."""
+    """Parse the URLs. Raises UrlError if one is not the URL of a server."""
     found = [parse_url(url) for url in urls]
     if any(url.scheme not in PORTS or not url.host for url in found):
         raise UrlError("not the URL of a server")
@@ -352,7 +355,7 @@ def _servers(urls: Iterable[str]) -> list[Url]:
 
 
 def _server_error(endpoint: Url, response: Response) -> ServerError:
-    """The error that etcdctl makes of the status, unless the member gives another reason."""
+    """Build the error for a 5xx response: the member's own reason, or else etcdctl's text."""
     from kvraft.client.responses import unavailable_reason
 
     if reason := unavailable_reason(response.status, response.body):

@@ -25,13 +25,13 @@ Node = dict[str, Any]
 
 
 class Directory(NamedTuple):
-    """A directory that a walk comes into; its keys follow."""
+    """A directory that a walk enters; its keys follow."""
 
     path: str
 
 
 class Key(NamedTuple):
-    """`ttl_s` is 0 for a key that stays, and below 0 for one that should be gone."""
+    """A key with its value. `ttl_s` is 0 if it is permanent, and negative if it has expired."""
 
     path: str
     value: str
@@ -39,12 +39,12 @@ class Key(NamedTuple):
 
 
 class LookupFailed(Exception):
-    """The text is for the user."""
+    """A path is not in the snapshot; the message is for the user."""
 
 
 class Snapshot:
     def __init__(self, text: bytes) -> None:
-        """Anything but a snapshot counts as an empty one.
+        """Parse a snapshot; any other text counts as an empty one.
 
         Raises RecursionError for a document of hundreds of levels.
         """
@@ -59,7 +59,7 @@ class Snapshot:
             self._root = document["Root"]
 
     def find(self, path: str) -> Node:
-        """Raises LookupFailed with the first part of the path that is missing."""
+        """Return the node at a path. Raises LookupFailed, naming the first missing component."""
         node = self._root
         at = "/"
         for name in posixpath.normpath("/" + path.lstrip("/")).split("/"):
@@ -75,9 +75,9 @@ class Snapshot:
         return node
 
     def walk(self, path: str, now: datetime) -> Iterator[Directory | Key]:
-        """Everything at and below a path, in the order of names, each directory before its keys.
+        """Iterate over everything at and below a path, by name, each directory before its keys.
 
-        Raises LookupFailed before anything is given.
+        Raises LookupFailed before anything is yielded.
         """
         return _walk(self.find(path), now)
 
@@ -97,7 +97,7 @@ def _walk(start: Node, now: datetime) -> Iterator[Directory | Key]:
             for name, child in children.items()
             if isinstance(child, dict) and not name.startswith("_")
         ]
-        # the first one comes off the end first
+        # Reversed, since the stack is popped from its end.
         waiting.extend(child for _, child in sorted(shown, key=lambda item: item[0], reverse=True))
 
 

@@ -32,9 +32,9 @@ def read_password(prompt: str, stdin: BinaryIO, stdout: TextIO) -> str:
 
 @contextmanager
 def no_echo(stdin: BinaryIO, *, by_key: bool = False) -> Iterator[None]:
-    """Keep a terminal from showing what is typed, and let it do so again afterwards.
+    """Turn off the terminal's echo, and restore it on exit.
 
-    With `by_key` each key can be read at once, and Ctrl-Z, which would leave it so, does nothing.
+    `by_key` also turns off line buffering, and Ctrl-Z, which would leave the terminal in this mode.
     """
     if not stdin.isatty():
         yield

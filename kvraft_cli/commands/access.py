@@ -40,7 +40,7 @@ DONE: Final = (200, 201)
 
 
 def _session(context: Context) -> Session:
-    """The cluster; with --debug these commands name its endpoints once more than others."""
+    """Return the session. With --debug, these commands print its endpoints one extra time."""
     context.api.announce()
     return context.api
 
@@ -112,7 +112,7 @@ def _new_password(context: Context, api: Session) -> str:
 
 @bare_failures()
 def add_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    """The password follows a colon, or is prompted for."""
+    """Add a user. The password follows a colon, or is prompted for."""
     name, colon, password = _single(arguments, "username").partition(":")
     api = _session(context)
     if _user_exists(api, name):
@@ -176,7 +176,7 @@ revoke_roles: Final = partial(_change_user, change="revoke")
 
 
 def _role(api: Session, name: str) -> tuple[str, Sequence[str], Sequence[str]]:
-    """The name of a role, and the paths that it lets users read and write."""
+    """Fetch a role; return its name, its readable paths and its writable paths."""
     return role_of(document_of(request(api, "GET", path_of(ROLES, name))))
 
 
@@ -259,7 +259,7 @@ def _hint_for_guest(api: Session) -> str:
     try:
         _, read, write = _role(api, "guest")
     except AdminError:
-        read = write = ["/*"]  # there is none, so the server makes this one
+        read = write = ["/*"]  # no guest role yet: the server will create it with these
     return for_guest(read, write)
 
 

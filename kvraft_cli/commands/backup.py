@@ -49,7 +49,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def back_up(paths: BackupPaths) -> None:
-    """The copy is durable on return. Raises BackupFailed."""
+    """Copy the data directory; the copy is durable on return. Raises BackupFailed."""
     target = _join(paths.backup_dir, "member/snap")
     target_log = paths.backup_wal_dir or _join(paths.backup_dir, "member/wal")
     made = _make(target)
@@ -89,7 +89,7 @@ def _make(path: str) -> list[str]:
 
 
 def _check_source(paths: BackupPaths) -> None:
-    """Name the missing directory before anything deeper looks for it."""
+    """Check that the source directories exist and hold files, with etcdctl's messages."""
     found = []
     log = paths.wal_dir or _join(paths.data_dir, "member/wal")
     for path in (_join(paths.data_dir, "member/snap"), log):

@@ -81,7 +81,8 @@ HEAD: Final = (
     "max ms",
     "failed",
 )
-PRINTED: Final = (12, 9, 9, *(10 for _ in PERCENTILES), 10, 8)  # widths where programs may read
+# Column widths when stdout is not a terminal
+PRINTED: Final = (12, 9, 9, *(10 for _ in PERCENTILES), 10, 8)
 GAP: Final = 2  # between two columns on a terminal
 PROGRESS_INTERVAL_S: Final = 0.5  # between updates of the progress bar
 
@@ -149,7 +150,7 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 async def _servers(context: Context, client: Client, pool: Pool) -> list[Server]:
-    """The reachable endpoints, including those that the members advertise if enabled."""
+    """Return the reachable endpoints, including advertised ones if synchronization is on."""
     user = split_user(context.credentials())
     found = []
     for url in dict.fromkeys(client.endpoints):
@@ -196,7 +197,7 @@ async def _fill(servers: Sequence[Server], workload: Workload) -> None:
 
 @contextmanager
 def _progress(context: Context, kind: str, seconds: float) -> Iterator[None]:
-    """Show progress on a terminal, but rarely: that takes time, too."""
+    """Show a progress bar on a terminal; it is redrawn rarely, so as not to skew the results."""
     with closing(Progress(context, per_second=1 / PROGRESS_INTERVAL_S)) as progress:
 
         async def show_progress() -> None:
@@ -242,7 +243,7 @@ def _show(context: Context, measured: Measurement, first: bool) -> None:
 
 
 def _show_all(context: Context, results: Sequence[Measurement]) -> None:
-    """All kinds in one table, as narrow as it can be."""
+    """Print the results of all kinds in one table, as narrow as possible."""
     lines = [HEAD, *map(_cells, results)]
     widths = [max(map(len, column)) + GAP for column in zip(*lines, strict=True)]
     for line in ("", *(_line(cells, widths) for cells in lines)):
@@ -267,7 +268,7 @@ def _rate(measured: Measurement) -> str:
 
 
 def _line(cells: Sequence[str], widths: Sequence[int]) -> str:
-    """The name on the left, numbers on the right."""
+    """Format a table row: the name aligned left, the numbers right."""
     numbers = zip(cells[1:], widths[1:], strict=True)
     return cells[0].ljust(widths[0]) + "".join(cell.rjust(width) for cell, width in numbers)
 

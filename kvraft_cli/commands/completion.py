@@ -34,7 +34,7 @@ def add_arguments(parser: Parser) -> None:
 
 
 def _program(text: str) -> str:
-    # It becomes the name of a function of the shell, and must not become anything else of it.
+    # The name becomes part of a shell function's name, so it must not contain shell syntax.
     if not (text.isascii() and text.replace("-", "").replace("_", "").replace(".", "").isalnum()):
         raise ArgumentTypeError(f"{text!r} has to be a command's name, such as etcdctl")
     return text
@@ -48,7 +48,7 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 def all_commands() -> list[CompletedCommand]:
-    """In the order of the help."""
+    """Describe all commands for completion, in the order of the help."""
     help_ = (_flag(HELP),)
     found = [
         _command(entry)

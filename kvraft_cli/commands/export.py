@@ -90,7 +90,7 @@ async def _read(
     try:
         version = str((await client.version()).get("etcdserver", ""))
     except ClientError:
-        version = ""  # something between here and the servers knows the keys only
+        version = ""  # a gateway may forward only the keys API
     index, taken_s = 0, 0.0
     records: dict[str, KeyRecord] = {}
     for key in (settings.key, *settings.hidden):
@@ -115,7 +115,7 @@ async def _read(
 
 
 async def _list(client: Client, key: str, progress: Progress) -> tuple[list[KeyRecord], int]:
-    """The key and all below it, and the index of that state. Raises as `Client.get` does."""
+    """Read the key recursively; return its records and the index. Raises as `Client.get` does."""
     listing = RecordListing()
     found: list[KeyRecord] = []
 

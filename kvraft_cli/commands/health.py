@@ -92,8 +92,10 @@ def _check(context: Context, member: MemberRecord) -> bool:
 
 
 def _urls(context: Context, member: MemberRecord, failures: Sequence[Exception]) -> Iterator[str]:
-    """The member's own URLs. If there was no connection to any, also a given endpoint that leads to
-    it: a member may advertise a name that cannot be looked up from here."""
+    """Yield the member's client URLs and, if none connects, the given endpoints that reach it.
+
+    A member may advertise a name that cannot be resolved from here.
+    """
     yield from member.client_urls
     if failures and all(isinstance(e, TransportError) and e.dialing for e in failures):
         for endpoint in context.endpoints():

@@ -139,9 +139,9 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
-    """The wanted part of the file, and how many of its keys have expired.
+    """Read the export; return its header, the keys to import, and the number of expired keys.
 
-    Raises CommandFailed, also for a mistake in the last line: nothing is written of such a file.
+    Raises CommandFailed, even for an error in the last line: no key of an invalid file is written.
     """
     name = settings.file
     now = time.monotonic()
@@ -171,7 +171,7 @@ def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
 
 
 def _lines(file: IO[bytes]) -> Iterable[bytes]:
-    """The lines in UTF-8, also of a file that an editor has saved as UTF-16 or with lone CRs."""
+    """Read the lines as UTF-8, also from a file saved as UTF-16 or with lone CRs."""
     first = file.readline(PIECE_BYTES)
     wide = first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     if wide or b"\r" in first.strip():
@@ -208,7 +208,7 @@ async def _read_existing(client: Client, roots: Sequence[str], wanted: Tree) -> 
 
 
 def _roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
-    """Keys whose listings show all wanted keys. Hidden ones have to be named."""
+    """Choose keys whose listings cover all wanted keys; hidden keys need their own listing."""
     first = settings.prefix if is_within(settings.prefix, head.key) else head.key
     roots = [moved(first, head.key, settings.to)]
     for key in wanted:
@@ -239,7 +239,7 @@ def _check_conflicts(settings: Settings, existing: ExistingKeys, others: Sequenc
 
 
 def _missing_keys(settings: Settings, wanted: Tree, existing: ExistingKeys) -> Iterator[MissingKey]:
-    """The keys to write; with --if-absent none that the server holds otherwise, or below that."""
+    """Yield the keys to write. --if-absent skips keys with other values, and all below them."""
     kept: set[str] = set()
     for key, entry in wanted.items():
         other = key in existing
@@ -267,7 +267,7 @@ def _report_interruption(context: Context, importer: Importer, count: int) -> No
 
 
 def _lost(importer: Importer, missing_keys: Iterator[MissingKey]) -> list[str]:
-    """Keys that are missing in the end, but have neither expired nor been changed by others."""
+    """List the keys still missing after the import, except expired ones and those others wrote."""
     now = time.monotonic()
     skipped = set(importer.skipped)
     return [

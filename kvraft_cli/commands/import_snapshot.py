@@ -81,7 +81,7 @@ class SnapshotImport:
         self.keys = 0  # handed to a worker
 
     def count(self) -> int:
-        """Raises LookupFailed."""
+        """Count the keys to import. Raises LookupFailed."""
         return sum(isinstance(item, Key) for item in self._walk())
 
     def run(self, writers: Sequence[Write], show: Show) -> None:
@@ -106,7 +106,7 @@ class SnapshotImport:
             yield from self._snapshot.walk(path, self._now)
 
     def _next(self, show: Show) -> Key | None:
-        """The next key for a worker; None when there is none, or another worker has failed."""
+        """Take the next key for a worker; None if none is left or a worker has failed."""
         with self._mutex:
             while self._error is None:
                 item = next(self._found, None)
@@ -129,7 +129,7 @@ class SnapshotImport:
 
 
 def _writer(session: Session) -> Write:
-    """Writes keys over connections of its own."""
+    """Make a function that writes keys through this session."""
 
     def write(key: Key) -> None:
         session.request_key("PUT", key.path, [], write_form(key.value, key.ttl_s), limited=False)
@@ -192,5 +192,5 @@ def _lines(item: Directory | Key) -> Iterator[str]:
 
 
 def is_short(key: Key) -> bool:
-    """The key might expire before the import is over; one that is due counts, too."""
+    """Check whether the key has expired, or might before the import is over."""
     return key.ttl_s != 0 and key.ttl_s < LEAST_TTL_S

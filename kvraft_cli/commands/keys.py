@@ -69,7 +69,7 @@ def _key(arguments: list[str]) -> str:
 
 
 def _value(context: Context, arguments: list[str], command: str) -> str:
-    """The value, from the arguments or all of stdin; any bytes."""
+    """Take the value from the arguments, or else read all of stdin, which may hold any bytes."""
     if len(arguments) > 1:
         return arguments[1]
     if context.stdin.isatty() and context.stderr.isatty():
@@ -98,7 +98,7 @@ def _condition(flags: Flags, index_flag: str, value_flag: str) -> Pairs:
 
 
 def reading(flags: Flags, *, recursive: bool) -> Pairs:
-    """The parameters of a request that reads."""
+    """Build the query parameters of a read from the flags."""
     return read_query(
         quorum=flags.boolean("quorum"), recursive=recursive, sort=flags.boolean("sort")
     )

@@ -48,8 +48,8 @@ if TYPE_CHECKING:
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 
-LOCK_END_SHARE: Final = 6  # of a lock's TTL, for the command to exit before others get the lock
-LOCK_KILL_SHARE: Final = 30  # of a lock's TTL, for SIGKILL to take effect before others get it
+LOCK_END_SHARE: Final = 6  # the command has TTL/6 to exit before the lock can expire
+LOCK_KILL_SHARE: Final = 30  # SIGKILL has TTL/30 to take effect before the lock can expire
 LOCK_LOST_GRACE_S: Final = 2  # until SIGKILL if the key was deleted: the next holder may be running
 
 EPILOG: Final = """\
@@ -95,12 +95,12 @@ def add_arguments(parser: Parser) -> None:
 
 
 def duration(text: str, lowest: float = 0) -> int:
-    """A duration for the TTL of a key, which is a whole number of seconds."""
+    """Parse a duration for the TTL of a key, rounding up to whole seconds."""
     return max(1, math.ceil(_at_least(lowest)(text)))
 
 
 async def run(context: Context, settings: Settings) -> int:
-    """Returns the exit code, unless a signal has ended the command or the wait for the lock."""
+    """Run the command under the lock and return its exit code, or die of the fatal signal."""
     if settings.name == "/":
         raise CommandFailed("NAME is empty: give one such as `nightly`")
     with contextlib.closing(Supervisor(_NAME, settings.command, settings.kill_after)) as supervisor:
@@ -133,7 +133,7 @@ class _Job:
         self._once_mark = os.urandom(16).hex()
 
     async def run(self) -> int:
-        """Returns an exit code, or a negated signal."""
+        """Run the job; return an exit code, or a negated signal number."""
         try:
             with self._receiving_signals():
                 return await self._run_locked()
@@ -152,7 +152,10 @@ class _Job:
 
     @contextlib.contextmanager
     def _receiving_signals(self) -> Iterator[None]:
-        """Not with `add_signal_handler`: uvloop rejects SIGCHLD, and reports some signals twice."""
+        """Receive signals through a wakeup socket.
+
+        `add_signal_handler` does not work: uvloop rejects SIGCHLD, and reports some signals twice.
+        """
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
         numbers, writer = socket.socketpair()
@@ -236,7 +239,7 @@ class _Job:
         return LOST
 
     def _update_deadline(self) -> float:
-        """Returns the seconds until the command gets SIGTERM, unless the lock is refreshed."""
+        """Set the supervisor's deadlines from the lock's expiry; return the seconds to SIGTERM."""
         ttl: int = self._settings.ttl
         held_s = self._lock.remaining_s()
         term_in_s = held_s - ttl / LOCK_END_SHARE
@@ -264,7 +267,7 @@ async def claim_period(keys: KeyOperations, key: str, mark: str, ttl: int) -> bo
     """Mark the period as ours, unless another machine has started within the TTL."""
     while True:
         try:
-            # the mark of another machine has no successor, and stays
+            # Another machine's mark is not in the mapping, so it is left unchanged.
             return await rewrite(keys, key, {None: mark, mark: mark}.get, ttl=ttl) is not None
         except OutcomeUnknown:  # the next try finds our mark if it was made
             await asyncio.sleep(QUEUE_PAUSE_S)

@@ -62,7 +62,7 @@ class _Listing:
         return self._take
 
     def end(self, response: Response) -> None:
-        """Raises RequestError if the response was not a listing."""
+        """Finish the response. Raises RequestError if it was not a complete listing."""
         if response.status not in (200, 201):
             read_result(response.status, "", response.body)
         if not self._received:
@@ -83,7 +83,7 @@ class _Listing:
             self._context.stdout.write("".join(lines))
 
     def _lines(self, data: bytes) -> Iterator[str]:
-        """The lines that this piece completes. A file lists itself, a directory does not."""
+        """Yield the lines that this chunk completes. A file lists itself, a directory does not."""
         for key, _, directory, _, _, nodes, _, _ in self._reader.feed(data):
             if nodes == CLOSES:
                 continue

@@ -1,4 +1,4 @@
-"""`kvraftctl member`."""
+"""`kvraftctl member`: lists, adds, updates and removes the members of a cluster."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         )
     context.stderr.write(namesakes)
     try:
-        # one that is gone already counts as removed
+        # 410: a member that is already gone counts as removed.
         request(api, "DELETE", path_of(MEMBERS, member_id), good=(204, 410), explained=())
     except RequestError as error:
         # the original forgets the line end here, and scripts compare bytes
@@ -123,7 +123,7 @@ def _line(member: MemberRecord, leader_id: str) -> str:
 
 
 def _settings(name: str, new_id: str, members: Iterable[MemberRecord]) -> str:
-    """The variables that the new member is started with, for a shell to read."""
+    """Format the environment variables to start the new member with, for a shell."""
     cluster = ",".join(
         f"{name if member.id == new_id else member.name}={url}"
         for member in members

@@ -167,7 +167,7 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 async def _check_distinct_clusters(source: Client, target: Client, settings: Settings) -> None:
-    """A mirror from a cluster to itself would extend its own TTLs indefinitely."""
+    """Reject a target that is the source: the mirror would extend its TTLs indefinitely."""
     if settings.same_ids:
         return
     try:
@@ -192,7 +192,7 @@ async def _check_distinct_clusters(source: Client, target: Client, settings: Set
 
 
 def _check_no_foreign_keys(settings: Settings, found: Sequence[Difference]) -> None:
-    """Keys that only the target has may be in use there."""
+    """Reject, unless --merge, a target with extra keys or other values: they may be in use."""
     if settings.merge:
         return
     foreign = [
@@ -330,7 +330,7 @@ class _SyncRun:
 
     @contextmanager
     def _signals(self) -> Iterator[None]:
-        """The first Ctrl-C ends the waiting, the second everything."""
+        """Handle SIGINT and SIGTERM: the first starts the verification, the second aborts."""
         loop = asyncio.get_running_loop()
 
         def end() -> None:

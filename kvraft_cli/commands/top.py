@@ -102,7 +102,8 @@ class _Panel:
         self._before: dict[str, MemberSample] = {}
         self._given = [str(url).rstrip("/") for url in context.endpoints()]
         self._members: list[MemberRecord] = []
-        self._found: dict[str, str] = {}  # by id: the URL of a member unreachable at its own
+        # By member id: an endpoint that reaches it if its URL does not
+        self._found: dict[str, str] = {}
 
     async def poll(self) -> list[MemberRow]:
         """Sample all members once. Raises ClientError if no endpoint lists them."""
@@ -144,7 +145,7 @@ class _Panel:
         return sample
 
     async def _document(self, url: str, path: str) -> dict[str, Any] | None:
-        """The JSON object at this path; None if the member does not return one."""
+        """Fetch the JSON object at this path; None if the member does not return one."""
         response = await self._get(url, path)
         return None if response is None else object_of(response.body)
 
@@ -181,8 +182,7 @@ class _Panel:
 
 
 def _render(members: list[MemberRow], last_error: str, width: int, height: int) -> RenderableType:
-    """The cluster in one line, a row for each member and for as many observers as there is room
-    for, and the way out."""
+    """Lay out the screen: the summary, the members, the observers that fit, and how to quit."""
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text

@@ -68,12 +68,14 @@ def exec_watch(context: Context, flags: Flags, arguments: list[str]) -> int:
 
 
 def wait_index(after: int) -> int:
-    """The `waitIndex` for the first change after an index; 0 is from now on."""
+    """Compute the `waitIndex` of the first change after an index; 0 means from now on."""
     return (after + 1) & _UINT64 if after else 0
 
 
 def key_and_command(arguments: list[str]) -> tuple[str, list[str]]:
-    """If a `--` follows the first word, the key is first and the command starts at the third word.
+    """Split the arguments of `exec-watch` into the key and the command.
+
+    If a `--` follows the first word, the key is first and the command starts at the third word.
     Otherwise the key is the last word, since `rearrange` moved it there.
     """
     if len(arguments) > 1:
@@ -96,7 +98,7 @@ def event_environment(result: KeysResponse) -> dict[str, str]:
 
 
 def changes(api: Session, key: str, recursive: bool, index: int) -> Iterator[KeysResponse]:
-    """All changes in turn, directories included. Raises Failure when a request fails."""
+    """Yield each change, directories included. Raises Failure when a request fails."""
     while True:
         query = wait_query(index, recursive=recursive)
         try:
@@ -110,7 +112,7 @@ def changes(api: Session, key: str, recursive: bool, index: int) -> Iterator[Key
 
 
 def end_on_interrupt(code: int = SUCCESS) -> None:
-    """From here on an interrupt ends the process at once, with this exit code."""
+    """Make SIGINT end the process immediately, with this exit code."""
     leave: Callable[..., object] = lambda *_: os._exit(code)  # noqa: E731
     signal.signal(signal.SIGINT, leave)
 
@@ -127,12 +129,12 @@ def _start(command: list[str], variables: dict[str, str]) -> None:
         process = subprocess.Popen(words, stdin=subprocess.DEVNULL, env=environment)
     except OSError as error:
         raise Failure(cannot_start(command[0], error), BAD_ARGUMENTS) from None
-    # its end has to be noticed, or it stays as a zombie
+    # Reap the child, or it remains a zombie.
     threading.Thread(target=process.wait, daemon=True).start()
 
 
 def cannot_start(program: str, error: OSError) -> str:
-    """The reason without a line end."""
+    """Format Go's message for a program that cannot be started, without a newline."""
     if "/" not in program and error.errno in (errno.ENOENT, errno.EACCES):
         from kvraft.lib.quoting import quote
 

@@ -30,7 +30,7 @@ Outcome: TypeAlias = OutcomeUnknown | bool
 """True if the server has written it, False if the client may do so; or the outcome is unknown."""
 
 _DONE: Final = b'{"action":'  # how the response to a write begins
-# Most keys and values are sent as they are, which is quickly seen.
+# Most keys and values need no escaping, which these patterns detect quickly.
 _PLAIN_KEY: Final = re.compile(r"(?:/[\w:@-][\w:@.-]*+)+", re.ASCII).fullmatch
 _PLAIN_VALUE: Final = re.compile(r"[\w.~-]*+", re.ASCII).fullmatch
 _FIRST_ERROR: Final = 400
@@ -52,7 +52,7 @@ class Put(NamedTuple):
 
 
 def put(key: str, entry: Entry, ttl_s: int | None, *, new: bool) -> Put:
-    """A write that sets the key to the entry. `new`: only if the key does not exist."""
+    """Build a write that sets the key to the entry. `new`: only if the key does not exist."""
     form = ""
     if entry.value is not None:
         value = entry.value
@@ -65,7 +65,7 @@ def put(key: str, entry: Entry, ttl_s: int | None, *, new: bool) -> Put:
 
 
 def refresh(key: str, ttl_s: int) -> Put:
-    """Give an existing key another TTL, and nothing else."""
+    """Build a write that changes only the TTL of an existing key."""
     return Put(key, "?prevExist=true&refresh=true", f"ttl={ttl_s}")
 
 
@@ -139,7 +139,7 @@ class BulkWriter:
         self._loop = asyncio.get_running_loop()
 
     async def write(self, puts: Sequence[Put]) -> list[Outcome]:
-        """Make these writes at the same time. Returns the outcome of each."""
+        """Send the writes concurrently, and return the outcome of each."""
         server = self._server()
         batch = _Batch(self._loop.create_future(), len(puts))
         writes = [_PendingWrite(batch, put.key) for put in puts]

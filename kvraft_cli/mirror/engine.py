@@ -59,13 +59,13 @@ MIRROR_WORKERS: Final = 16  # concurrent requests: they share fsyncs, and leave 
 MIRROR_INDIVIDUAL_TTLS: Final = 64  # with more keys that have a TTL, the whole tree is read instead
 MIRROR_CHECK_SHARE: Final = 10  # the pause after a check, in its durations: checks take 10%
 
-NEVER: Final = math.inf  # a tolerance: times are looked at elsewhere
+NEVER: Final = math.inf  # as a tolerance, ignores expiry times: they are compared separately
 ROUNDING_S: Final = 2.5  # both servers round TTLs up to seconds; the rest is for latency
 
 
 @dataclass(frozen=True, slots=True)
 class MirrorSettings:
-    """With `delete_extra` keys that only the target has are removed."""
+    """The options of a mirror. `delete_extra` removes keys that only the target has."""
 
     roots: tuple[str, ...] = ("/",)
     delete_extra: bool = False
@@ -81,7 +81,7 @@ class _Root:
     def __init__(self, key: str) -> None:
         self.key = key
         self.model = Model(key)
-        self.adopted = False  # the model holds what the source had
+        self.adopted = False  # the model has been loaded from the source
         self.index = 0  # events up to here are in the model
         self.read_index = 0  # the source's index when this root was last read in full
         self.resyncs = 0
@@ -90,7 +90,7 @@ class _Root:
 
 
 class Mirror:
-    """Use in this order: `survey`, `begin`, wait, `settle`, `stop`."""
+    """Copies a source to a target. Call in this order: `survey`, `begin`, `settle`, `stop`."""
 
     def __init__(
         self,
@@ -120,13 +120,14 @@ class Mirror:
         self._initial_target: Tree = {}  # the target's initial tree, until the first steps are made
         self._surveyed: tuple[Tree, int, Tree] | None = None  # the source, its index, the target
         self._tasks: list[asyncio.Task[None]] = []
-        self._reading = asyncio.Lock()  # one tree of the source at a time: they must not overtake
+        # Serializes reads of the source, so that they apply in order
+        self._reading = asyncio.Lock()
         self._last_event = -NEVER
 
     # --- for the command ----------------------------------------------------------------
 
     async def survey(self) -> list[Difference]:
-        """The changes that a copy would make now."""
+        """Read both clusters, and return the changes that a copy would make now."""
         source, index = await self._read_all(self._source, {})
         target, _ = await self._read_all(self._target, source)
         self.status.keys, self.status.target_keys = len(source), len(target)
@@ -183,7 +184,7 @@ class Mirror:
         await self._until(lambda: not self._writer.pending)
 
     async def quiet(self, seconds: float) -> None:
-        """Wait until the source has not changed for so long, and nothing is pending."""
+        """Wait until the source has been unchanged for `seconds`, and nothing is pending."""
         while self.failed is None:
             left = self._last_event + seconds - self._clock()
             if left <= 0 and not self._writer.pending:
@@ -192,9 +193,9 @@ class Mirror:
         raise self.failed
 
     async def settle(self, rounds: int) -> list[Difference]:
-        """Give the target exact TTLs and compare. Returns the differences after so many rounds.
+        """Set exact TTLs at the target; return the differences left after at most `rounds` checks.
 
-        Repairs the differences, so that the last round finds none unless the source is still being
+        Each check repairs what it finds, so the last finds nothing unless the source is still being
         written.
         """
         self._writer.grace_s = 0.0
@@ -299,10 +300,10 @@ class Mirror:
         self._add(root.model.become(newer, ROUNDING_S))
 
     async def _reread(self, root: _Root) -> None:
-        """Take over the source's tree as it is now, with the events that came while it was read.
+        """Reload the model from the source, and replay the events that arrived during the read.
 
-        Without a watch, the model is the tree as it was read. It stays good as long as the source's
-        index does: each change and each new TTL moves that.
+        Without a watch, the read is skipped if the source's index is unchanged: every write and
+        every TTL refresh advances that index.
         """
         if root.watch is None and root.index == await self.source_index():
             root.read_index = root.index
@@ -369,9 +370,9 @@ class Mirror:
         model.put(key, newer._replace(modified=entry.modified))
 
     def _wrong_ttls(self, target: Tree | None, touched: Touched | None) -> Iterator[Step]:
-        """Keys whose copies would expire too early or too late.
+        """Yield a step for each key whose copy would expire too early or too late.
 
-        Compares with the target's tree, or else with the times that we last gave it.
+        Compares with the target's tree, or else with the expiry times that were last written.
         """
         for root in self._roots:
             for key, entry in root.model.entries.items():
@@ -417,7 +418,7 @@ class Mirror:
             next_s = self._clock() + max(self._settings.check_s, MIRROR_CHECK_SHARE * took)
 
     def _compare(self, target: Tree, touched: Touched) -> list[Difference]:
-        """The differences without a reason are few, and kept; the extra keys may be many."""
+        """Repair and return the unexplained differences; extra keys that stay are only counted."""
         found: list[Difference] = []
         extra = 0
         for root in self._roots:
@@ -452,7 +453,7 @@ class Mirror:
             if difference.kind is DifferenceKind.EXTRA:
                 continue
             if difference.kind is DifferenceKind.TYPE and difference.key in self.status.conflicts:
-                continue  # until the user makes room
+                continue  # until the user removes the conflicting key
             if difference.kind is DifferenceKind.TYPE and self._settings.delete_extra:
                 assert difference.target is not None
                 if difference.target.is_dir:
@@ -470,15 +471,15 @@ class Mirror:
     # --- helpers ------------------------------------------------------------------------
 
     def _part_of(self, tree: Tree, model: Model) -> Tree:
-        """The part of a tree of all roots that belongs to one of them."""
+        """Select the entries of `tree` that belong to the model's root."""
         if len(self._roots) == 1:
             return tree
         return {key: entry for key, entry in tree.items() if model.shows(key)}
 
     async def _read_all(self, server: KeyOperations, like: Tree | None) -> tuple[Tree, int]:
-        """The tree of the server in all roots, and its index before the last one was read.
+        """Read all roots from the server; return the merged tree and the index of the last read.
 
-        Equal entries are shared with `like`, or with the models if there is none.
+        Equal entries are shared with `like`, or with the models if that is None.
         """
         tree: Tree = {}
         index = 0
@@ -489,7 +490,7 @@ class Mirror:
         return tree, index
 
     async def _read(self, server: KeyOperations, root: str, like: Tree) -> tuple[Tree, int]:
-        """The server's tree at and below the root, and the index of that state."""
+        """Read the server's tree at and below the root; return it with its index."""
         tree: Tree = {}
         return tree, await store_io.read_tree(server, root, self._clock, tree, like)
 
@@ -499,13 +500,13 @@ class Mirror:
         self._tasks.append(task)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """An error in one part ends the mirror."""
+        """Record the exception of a failed task, which ends the mirror."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self.failed = error
             self._writer.changed.set()
 
     async def _until(self, done: Callable[[], bool]) -> None:
-        """Wait until this is true. Raises the error that ended the mirror."""
+        """Wait until `done()` is true. Raises the error that ended the mirror."""
         while not done() and self.failed is None:
             self._writer.changed.clear()
             await self._writer.changed.wait()

@@ -34,7 +34,7 @@ from kvraft_cli.mirror.tree import clean_key, sort_key
 
 FORMAT: Final = 1
 ON_PURPOSE: Final = "or say --edited if that was on purpose"
-# Characters that some programs take for the end of a line, or that UTF-8 cannot spell.
+# Characters that some programs treat as line ends, or that UTF-8 cannot encode.
 _ESCAPED: Final = re.compile("[\x85\u2028\u2029\ud800-\udfff]")
 
 _JSON: Final = json.JSONDecoder()
@@ -53,7 +53,7 @@ class BadExport(CallerError):
 
 
 class ExportHead(NamedTuple):
-    """`key` and `hidden` are the exported keys."""
+    """The first line of an export. `key` and `hidden` are the exported roots."""
 
     key: str
     hidden: tuple[str, ...]
@@ -64,7 +64,7 @@ class ExportHead(NamedTuple):
 
 
 class KeyRecord(NamedTuple):
-    """One key of an export; `value` is None for a directory, `ttl_s` None for a key that stays."""
+    """One key of an export; `value` is None for a directory, `ttl_s` None for a permanent key."""
 
     key: str
     value: str | None
@@ -75,7 +75,7 @@ class KeyRecord(NamedTuple):
 
 
 def in_order(records: Iterable[KeyRecord]) -> list[KeyRecord]:
-    """Sorted by key, a directory before its content, so that two exports compare well."""
+    """Sort the records by key, a directory before its content, so that exports diff well."""
     return sorted(records, key=lambda record: sort_key(record.key))
 
 
@@ -93,7 +93,7 @@ def records_of(node: KeyNode) -> list[KeyRecord]:
 
 
 def encode(head: ExportHead, records: Iterable[KeyRecord]) -> Iterator[bytes]:
-    """The file, line by line."""
+    """Yield the lines of an export file."""
     digest = hashlib.sha256()
     count = -1
     for document in chain((_head_document(head),), map(_record_document, records)):
@@ -131,12 +131,11 @@ def _line(document: dict[str, Any]) -> bytes:
 
 
 def read(lines: Iterable[bytes], *, edited: bool = False) -> tuple[ExportHead, Iterator[KeyRecord]]:
-    """The head of a file, and its records as they are read. Raises BadExport.
+    """Parse an export; return its header and an iterator of its records. Raises BadExport.
 
-    Only when the records have ended is the file known to be whole: until then nothing may be done
-    with them that cannot be undone. Editors and transfers change how a file is written and not
-    what it says: line ends, a byte order mark, the layout of JSON (as by `jq .` or `jq -s .`).
-    With `edited` what it says may have been changed, too.
+    The file is known to be complete only when the iterator ends: do nothing irreversible before
+    that. Changes of form by editors and transfers are accepted: line ends, a byte order mark, the
+    layout of JSON (as by `jq .` or `jq -s .`). With `edited`, changes of content are accepted too.
     """
     documents = _read_documents(lines)
     first = next(documents, None)
@@ -198,7 +197,7 @@ def _records(
 
 
 def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[str, Any]]]:
-    """Each JSON document, with the number of its first line and its own bytes.
+    """Yield each JSON document, with the number of its first line and its own bytes.
 
     A document may span lines or share one, and all may be the items of one array.
     """
@@ -239,7 +238,7 @@ def _skip(pattern: re.Pattern[str], text: str, place: int) -> int:
 
 
 def _decoded(raw: bytes, before: str, number: int) -> str:
-    """A line as text; it follows `before`, which begins in line `number`."""
+    """Decode a line. For errors: it follows `before`, which begins in line `number`."""
     try:
         return raw.decode("utf-8", "surrogatepass")
     except UnicodeDecodeError as error:

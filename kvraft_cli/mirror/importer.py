@@ -39,7 +39,7 @@ LOAD_AHEAD: Final = 4096  # keys that wait for their directory: far more than re
 
 
 class MissingKey(NamedTuple):
-    """An entry that a server does not have as it is."""
+    """An entry that the server lacks, or holds with another value."""
 
     key: str
     entry: Entry
@@ -49,10 +49,10 @@ class MissingKey(NamedTuple):
 def entries_of(
     records: Iterable[KeyRecord], *, now: float, age_s: float, ttl: str
 ) -> Iterator[tuple[str, Entry]]:
-    """The records as entries, including expired ones.
+    """Convert the records to entries, including expired ones.
 
     `age_s` is the age of the export. `ttl`: "left" lets a key expire when the original would,
-    "restart" gives it the TTL at the export once more, "drop" lets it stay.
+    "restart" gives it the TTL that it had at the export, "drop" makes it permanent.
     """
     late_s = age_s if ttl == "left" else 0.0
     for record in records:
@@ -62,7 +62,7 @@ def entries_of(
 
 
 def without_expired(tree: Tree, now: float) -> Tree:
-    """The tree without expired entries, and without all below those."""
+    """Return the tree without expired entries and their descendants."""
     expired = {
         key
         for key, entry in tree.items()
@@ -78,8 +78,7 @@ def without_expired(tree: Tree, now: float) -> Tree:
 
 
 def moved(key: str, old_root: str, new_root: str | None) -> str:
-    """The key below another root. A key outside the old root keeps its whole name below the new
-    one."""
+    """Move a key from one root to another; a key outside the old root keeps its whole path."""
     if new_root is None:
         return key
     rest = key[len(old_root) :] if old_root != "/" and is_within(key, old_root) else key
@@ -87,28 +86,29 @@ def moved(key: str, old_root: str, new_root: str | None) -> str:
 
 
 class WriteOrder:
-    """Hands out the keys to write; none below a directory before that is there."""
+    """Hands out the keys to write, each only after its parent directories have been written."""
 
     def __init__(self, missing_keys: Iterator[MissingKey]) -> None:
         self._rest = missing_keys
         self._free: deque[MissingKey] = deque()
-        self._below: dict[str, list[MissingKey]] = {}  # by directories that are not there yet
+        # By the unwritten directory that they wait for
+        self._below: dict[str, list[MissingKey]] = {}
         self._waiting = 0
         self._running = 0
 
     @property
     def finished(self) -> bool:
-        """Nothing is left, and nothing runs that could set something free."""
+        """Whether no key is ready, and no write is running that could unblock one."""
         return not (self._running or self._free)
 
     def take(self) -> MissingKey | None:
-        """The next one, which counts as running; None if there is none for now."""
+        """Take the next key and count it as running; None if no key is ready."""
         found = self._free.popleft() if self._free else self._next()
         self._running += found is not None
         return found
 
     def done(self, missing: MissingKey) -> None:
-        """The key has been written, or cannot be."""
+        """Record that the key's write has ended, and unblock the keys below it."""
         self._running -= 1
         if missing.entry.is_dir:
             below = self._below.pop(missing.key)
@@ -150,9 +150,9 @@ class Importer:
     async def run(
         self, missing_keys: Iterator[MissingKey], writes: int, report: Callable[[int], None]
     ) -> None:
-        """Write all keys, `writes` at the same time, and `report` how many are done.
+        """Write all keys, `writes` at a time, and `report` how many are done.
 
-        Raises an error that no repetition helps against.
+        Raises any error that retries do not overcome.
         """
         order = WriteOrder(missing_keys)
         size = min(BULK_WRITES, writes) if self._bulk_writer else 1
@@ -197,7 +197,7 @@ class Importer:
                 await self._write(missing, outcome or None)
 
     async def _write(self, missing: MissingKey, problem: ClientError | None) -> None:
-        """Write one key, and look at it until its outcome is known.
+        """Write one key, reading it back and retrying until the outcome is known.
 
         `problem`: why the outcome of an earlier attempt is unknown.
         """

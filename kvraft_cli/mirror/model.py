@@ -35,19 +35,19 @@ from kvraft_cli.mirror.tree import (
 
 
 class Write(NamedTuple):
-    """The target has to get the source's entry of this key."""
+    """A step: copy the source's entry of this key to the target."""
 
     key: str
 
 
 class Retime(NamedTuple):
-    """Value and kind are right at the target, but it would expire at another time."""
+    """A step: correct only the TTL of this key at the target."""
 
     key: str
 
 
 class Remove(NamedTuple):
-    """The target has to lose this key with all below it; `gone` is what the source lost there."""
+    """A step: delete this key recursively at the target; `gone` are the keys the source lost."""
 
     key: str
     gone: tuple[str, ...] = ()
@@ -57,9 +57,9 @@ Step: TypeAlias = Write | Retime | Remove
 
 
 class Model:
-    """The entries at or below `root`; hidden ones below it do not count.
+    """The entries at or below `root`, except hidden ones below it.
 
-    The model changes the tree that it begins with: to copy it would take long.
+    The model modifies the given tree in place, since a copy would be slow.
     """
 
     def __init__(self, root: str, tree: Tree | None = None) -> None:
@@ -69,7 +69,7 @@ class Model:
         self._content: dict[str, dict[str, None]] | None = None
 
     def below(self, key: str) -> Iterator[str]:
-        """The key itself, if it is an entry, and all below it; directories before their content."""
+        """Yield the key, if it is an entry, and its descendants; directories before content."""
         entry = self.entries.get(key)
         if entry is not None and not entry.is_dir:
             yield key
@@ -85,7 +85,7 @@ class Model:
             waiting.extend(self._content.get(found, ()))
 
     def shows(self, key: str) -> bool:
-        """A listing of the root shows the key."""
+        """Check whether a recursive listing of the root includes the key."""
         return is_within(key, self.root) and not is_hidden(key, self.root)
 
     def put(self, key: str, entry: Entry) -> list[str]:
@@ -116,7 +116,7 @@ class Model:
         return gone
 
     def apply(self, event: WatchEvent, now: float) -> list[Step]:
-        """Follow one event that arrived at `now`. Returns the steps for the target."""
+        """Apply one event that arrived at `now`. Returns the steps for the target."""
         key = event.key
         if event.action in REMOVING:
             if is_within(self.root, key):  # a directory above the root goes, and takes it along
@@ -124,19 +124,19 @@ class Model:
             gone = self.remove(key) if self.shows(key) else ()
             return [Remove(key, gone)] if gone else []
         if not self.shows(key):
-            return []  # from the history of a server, which does not know about hiding
+            return []  # a server's event history includes hidden keys
         entry = entry_of(event.node, now)._replace(modified=event.index)
         steps: list[Step] = []
         before = self.entries.get(key)
         if before is not None and before.is_dir and not entry.is_dir:
             # No request turns a directory into a file: it was removed, and its content with it.
             steps.append(Remove(key, self.remove(key)))
-        # Directories that came along have a step of their own: they stay when the key is removed
+        # Implicitly created directories get their own steps: they remain if the key is removed
         # before it has been written.
         return [*steps, *map(Write, self.put(key, entry))]
 
     def become(self, newer: Model, tolerance_s: float) -> list[Step]:
-        """Take over all of a newer model. Returns the steps for the target."""
+        """Replace the entries with those of a newer model. Returns the steps for the target."""
         steps: list[Step] = list(removals_between(self.entries, newer.entries))
         steps += writes_between(self.entries, newer.entries, tolerance_s)
         self.entries, self._content = newer.entries, newer._content
@@ -153,7 +153,7 @@ def removals_between(before: Tree, wanted: Tree) -> Iterator[Remove]:
 
 
 def removals(keys: Iterable[str]) -> Iterator[Remove]:
-    """As few as remove all these keys."""
+    """Yield the fewest recursive removals that cover all these keys."""
     gone: list[str] = []
     for key in sorted(keys, key=sort_key):
         if gone and not is_within(key, gone[0]):
@@ -165,20 +165,20 @@ def removals(keys: Iterable[str]) -> Iterator[Remove]:
 
 
 def writes_between(before: Tree, wanted: Tree, tolerance_s: float) -> Iterator[Step]:
-    """The writes and new times that are needed after the removals."""
+    """Yield the writes and TTL updates that are needed after the removals."""
     for key, kind, _, _ in compare(wanted, before, tolerance_s):
         if kind is not DifferenceKind.EXTRA:
             yield Retime(key) if kind is DifferenceKind.TTL else Write(key)
 
 
-SCANNED: Final = 256  # waiting steps looked at for some that may run: many small directories
+SCANNED: Final = 256  # waiting steps searched for runnable ones: many small directories
 
 
 class Pending:
     """Steps that wait or run; `len()` counts both."""
 
     def __init__(self) -> None:
-        # Ordered ones, since a plain dict whose front is taken off all the time gets slow.
+        # OrderedDict, since a plain dict gets slow when items are always removed from its front.
         self._writes: OrderedDict[str, bool] = OrderedDict()  # True: only the TTL must be set
         self._removals: OrderedDict[str, None] = OrderedDict()
         self._running: dict[str, Step] = {}
@@ -198,20 +198,20 @@ class Pending:
             self._wait(step)
 
     def ready(self) -> Iterator[Step]:
-        """Steps that may run at the same time; each counts as running when it is handed out."""
+        """Yield steps that may run concurrently; each counts as running once it is yielded."""
         for removal in list(islice(self._removals, SCANNED)):
             if self._free_for_removal(removal):
                 del self._removals[removal]
                 yield self._run(Remove(removal))
         for key in list(islice(self._writes, SCANNED)):
             if key not in self._writes or not self._free_for_write(key):
-                continue  # a look at what runs is quicker than one at what waits
+                continue  # checking the running steps is cheaper than the waiting ones
             first = self._to_be_done_first(key)
             if first == key or (first is not None and self._free_for_write(first)):
                 yield self._run(Retime(first) if self._writes.pop(first) else Write(first))
 
     def done(self, step: Step) -> None:
-        """Another step for the key, which came meanwhile, may run now."""
+        """Mark a running step as done, so that a later step for its key may run."""
         del self._running[step.key]
 
     def failed(self, step: Step) -> None:
@@ -220,7 +220,7 @@ class Pending:
         self._wait(step)
 
     def follow(self) -> Touched:
-        """Note from now on which keys have steps, beginning with those that wait or run."""
+        """Start recording which keys have steps, beginning with those that wait or run."""
         touched = Touched(self._followers)
         touched.keys.update(dict.fromkeys(self._writes, False))
         touched.keys.update(dict.fromkeys(self._removals, True))
@@ -230,7 +230,7 @@ class Pending:
         return touched
 
     def _wait(self, step: Step) -> None:
-        """A waiting key keeps its place, and gets the stronger of both steps."""
+        """Queue a step. A queued key keeps its place, and a write supersedes a TTL update."""
         if isinstance(step, Remove):
             self._removals[step.key] = None
         else:
@@ -247,7 +247,7 @@ class Pending:
         return not any(is_within(running, key) for running in self._running)
 
     def _to_be_done_first(self, key: str) -> str | None:
-        """The key, or the highest directory above it that is to be written first."""
+        """Return the topmost pending write at or above the key; None if a removal comes first."""
         first = key
         if key in self._removals:
             return None

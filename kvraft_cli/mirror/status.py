@@ -32,7 +32,7 @@ class MirrorStatus:
     conflicts: dict[str, str] = field(default_factory=dict)  # key -> why it cannot be written
     extra: int = 0  # keys that only the target has, as of the last check
     keys: int = 0  # of the source
-    source_index: int = 0  # the last state of the source that is known whole
+    source_index: int = 0  # of the last complete read of the source
     target_keys: int = 0  # as of the last check
     events: int = 0
     writes: int = 0
@@ -42,9 +42,9 @@ class MirrorStatus:
     retries: int = 0  # steps that failed and were tried again
     unknown: int = 0  # retries of steps that may have happened
     checks: int = 0  # comparisons of both trees
-    repaired: int = 0  # keys that the checks found to differ, without a reason
+    repaired: int = 0  # unexplained differences that the checks found
     replaced: int = 0  # keys of the source with bytes that are not UTF-8
-    last_error: str = ""  # why nothing gets through at present
+    last_error: str = ""  # why requests currently fail
     source_error: str = ""  # why no events come from the source
 
     @property
@@ -52,11 +52,11 @@ class MirrorStatus:
         return self.pending + len(self.conflicts)
 
     def note(self, error: Exception) -> None:
-        """Nothing gets through at present, for this reason."""
+        """Record the error that currently blocks progress."""
         self.last_error = str(error) or type(error).__name__
 
     def rows(self) -> list[tuple[str, int, str]]:
-        """Name, value and meaning of each number beside the difference."""
+        """List the name, value and meaning of each counter other than `difference`."""
         always = (
             ("keys", self.keys, "at the source"),
             ("events", self.events, "changes that the source has told"),
@@ -84,10 +84,11 @@ class MirrorStatus:
     def verdict(
         self, found: Sequence[Difference], before: int, after: int, is_complete: bool = True
     ) -> tuple[bool, list[str]]:
-        """True if both sides are identical; and lines that say whether it is safe to switch.
+        """Return whether both sides are identical, and lines on whether it is safe to switch.
 
         `found` is the result of the last comparison; `before` and `after` are the source's index at
-        that and after it. Without `is_complete`, the source has data that was not copied.
+        that comparison and after it. Without `is_complete`, the source has data that was not
+        copied.
         """
         moved = before != after
         keys = [each.key for each in found]
@@ -115,7 +116,7 @@ _DISCOVERY: Final = "/_etcd/registry"  # each token in it has a hidden `_config`
 
 
 async def find_hidden(client: Client, roots: Sequence[str]) -> list[str]:
-    """The well-known hidden keys that exist below these roots, but in none of their listings."""
+    """Find the well-known hidden keys that exist below these roots, but in no listing of them."""
 
     def is_omitted(key: str) -> bool:
         above = [root for root in roots if is_within(key, root)]
@@ -137,7 +138,7 @@ async def _lookup(client: Client, key: str) -> KeyNode | None:
 
 
 async def omitted_data(source: Client, target: Client | None, roots: Sequence[str]) -> list[str]:
-    """What a copy of these roots omits, as far as the source shows it; each with its fix.
+    """Describe the detectable data that a copy of these roots omits, each with its fix.
 
     A copy of one directory is not expected to include the rest of the cluster.
     """
@@ -166,13 +167,13 @@ async def _omitted_auth(source: Client, target: Client | None) -> list[str]:
 
 
 async def _accounts(client: Client) -> set[str]:
-    """Users and roles, except the role root, which every cluster has."""
+    """List users and roles, except the role root, which every cluster has."""
     users = {f"user {user.name}" for user in await client.auth.users()}
     return users | {f"role {role.name}" for role in await client.auth.roles()} - {"role root"}
 
 
 async def undetectable(source: Client, prefix: str) -> list[str]:
-    """What a copy of this prefix may omit as well, though no request shows whether it exists."""
+    """Describe the data that a copy of this prefix may omit, but that no request can detect."""
     found = [] if prefix == "/" else [f"any keys outside {prefix}"]
     with suppress(ClientError):  # a gateway may forward only the keys API
         if str((await source.version()).get("etcdserver", "")).startswith("3."):

@@ -25,9 +25,9 @@ class Listing(Reader):
         self._first_piece_s: float | None = None  # when the first piece came
 
     def entries(self, data: bytes, now: float) -> list[tuple[str, Entry]]:
-        """The entries that this piece completes; it arrived at `now`.
+        """Parse the entries that this chunk completes; it arrived at `now`.
 
-        TTLs count from the first piece: the server read its clock before that, and a long response
+        TTLs count from the first chunk: the server read its clock before that, and a long response
         may take longer than some keys live.
         """
         if self._first_piece_s is None:
@@ -157,7 +157,7 @@ async def read_tree(
         for name, entry in entries:
             known = like.get(name)
             if known is not None and known.value == entry.value:
-                # The index may be another one, which matters only for what expires.
+                # The modified index may differ, which matters only for keys that expire.
                 if known.expires_at is None and entry.expires_at is None:
                     entry = known
             tree[name] = entry
@@ -166,7 +166,7 @@ async def read_tree(
 
 
 async def read(server: KeyOperations, key: str) -> tuple[KeyNode | None, int]:
-    """The key with all below it, as a majority agrees, or None; and the index of that state."""
+    """Read the key recursively with quorum; return its node, or None, and the store's index."""
     try:
         result = await server.get(key, recursive=True, quorum=True)
     except (KeyNotFound, NotADirectory) as error:

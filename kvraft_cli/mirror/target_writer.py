@@ -34,7 +34,7 @@ FIRST_BACKOFF_S: Final = 0.1
 
 
 class TargetWriter:
-    """The steps for a target. Several tasks `work` on them at the same time."""
+    """Applies the pending steps at the target. Several tasks run `work` concurrently."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class TargetWriter:
             self._notify()
 
     def _take(self) -> list[Step]:
-        """Steps that one worker may apply concurrently."""
+        """Take a batch of steps that one worker may apply concurrently; none during a backoff."""
         if self._clock() < self._backoff_until:
             return []
         return list(islice(self.pending.ready(), BULK_WRITES if self._bulk_writer else 1))
@@ -175,7 +175,7 @@ class TargetWriter:
             self._status.writes += 1
 
     def _assign_ttl(self, key: str, entry: Entry) -> int | None:
-        """The TTL that the target's copy gets now."""
+        """Compute the TTL of the target's copy, including the grace, and record its expiry."""
         ttl_s = entry.ttl_s(self._clock())
         if ttl_s is None:
             self.given.pop(key, None)
@@ -185,7 +185,7 @@ class TargetWriter:
         return ttl_s
 
     def _directory_in_the_way(self, step: Step) -> None:
-        """The target has a directory where the source has a file, and not because of us."""
+        """Handle a foreign directory at the target where the source has a file."""
         self.pending.done(step)
         if self._delete_extra:
             self.add([Remove(step.key), Write(step.key)])

@@ -34,7 +34,7 @@ class Entry(NamedTuple):
         return self.value is None
 
     def ttl_s(self, now: float) -> int | None:
-        """Whole seconds left, rounded up and at least 1; None for a key that stays."""
+        """Return the seconds left, rounded up and at least 1; None for a permanent key."""
         if self.expires_at is None:
             return None
         return max(1, math.ceil(self.expires_at - now))
@@ -59,7 +59,7 @@ class Difference(NamedTuple):
 
 
 def clean_key(key: str) -> str:
-    """The key as servers write it: one leading slash, none at the end, none doubled."""
+    """Normalize a key as servers do: one leading slash, none at the end, none doubled."""
     return "/" + "/".join(part for part in key.split("/") if part not in ("", "."))
 
 
@@ -69,7 +69,7 @@ def sort_key(key: str) -> str:
 
 
 def parents_of(key: str) -> Iterator[str]:
-    """The directories above the key from the nearest up, without the root."""
+    """Yield the directories above the key from the nearest up, without the root."""
     end = key.rfind("/")
     while end > 0:
         yield key[:end]
@@ -77,13 +77,13 @@ def parents_of(key: str) -> Iterator[str]:
 
 
 def is_hidden(key: str, root: str) -> bool:
-    """Listings of the root leave the key out: a component below it begins with `_`."""
+    """Check whether listings of the root omit the key: a component below it begins with `_`."""
     below = key if root == "/" else key[len(root) :]
     return "/_" in below
 
 
 def entry_of(node: KeyNode, now: float) -> Entry:
-    """The entry of a node. An overdue one expires now."""
+    """Convert a node to an entry. An overdue node expires at `now`."""
     expires_at = None
     if node.ttl is not None:
         expires_at = now + max(0, node.ttl)
@@ -93,7 +93,7 @@ def entry_of(node: KeyNode, now: float) -> Entry:
 
 
 def flatten(node: KeyNode | None, now: float) -> Tree:
-    """The tree of a recursive response that arrived at `now`."""
+    """Convert a recursive response that arrived at `now` to a tree."""
     if node is None:
         return {}
     return {each.key: entry_of(each, now) for each in node.walk() if each.key not in ("", "/")}
@@ -102,9 +102,9 @@ def flatten(node: KeyNode | None, now: float) -> Tree:
 def compare(
     source: Mapping[str, Entry], target: Mapping[str, Entry], tolerance_s: float
 ) -> Iterator[Difference]:
-    """Differences, those of the source's keys first, in its order; then the extra keys.
+    """Yield the differences: first of the source's keys, in its order, then the extra keys.
 
-    Both trees are on the same clock. TTLs are the same if they end within the tolerance.
+    Both trees are on the same clock. TTLs are equal if they end within the tolerance.
     """
     for key, wanted in source.items():
         found = target.get(key)
@@ -129,9 +129,9 @@ def _kind_of(wanted: Entry, found: Entry | None, tolerance_s: float) -> Differen
 
 
 def count_replaced(tree: Tree) -> int:
-    """How many entries show U+FFFD in their name or value.
+    """Count the entries with U+FFFD in their key or value.
 
-    The API writes it for bytes that are not UTF-8, which it cannot show: such a copy is not exact.
+    The API substitutes it for bytes that are not UTF-8, so a copy of such an entry is not exact.
     """
     return sum(
         REPLACEMENT in key or REPLACEMENT in (entry.value or "") for key, entry in tree.items()
