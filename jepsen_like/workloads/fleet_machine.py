@@ -85,7 +85,7 @@ def runners(cluster: ProcessCluster) -> list[int]:
 
 def end_units(directory: Path) -> None:
     """Kill all that runs for units below a directory, and forget them, as a power cut does."""
-    mark = f"{processes.MARK}={directory}/".encode()
+    mark = f"{processes.MARK_VARIABLE}={directory}/".encode()
     processes.kill_by_environment(lambda environment: mark in environment)
     shutil.rmtree(directory, ignore_errors=True)
 

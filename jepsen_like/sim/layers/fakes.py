@@ -18,7 +18,7 @@ from kvraft.layers.flannel.routes import Attachment, Entry, Tunnel
 from kvraft.layers.fleet.agent import TrustedRegistry
 from kvraft.layers.fleet.backend import NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.daemon import Daemon
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.requirements import expand
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.layers.fleet.settings import parse as parse_options
@@ -253,7 +253,7 @@ class Host:
         options = parse_options(["--public-ip", "10.0.0.1", *words], {}, _no_file)
         assert isinstance(options, FleetSettings)
         self._options = options
-        self._trusted_registry = TrustedRegistry("", Keys().replaces)
+        self._trusted_registry = TrustedRegistry("", KeyLayout().replaces)
         self._work: asyncio.Task[None] | None = None
         self.is_lost = False  # its fleetd was killed, and no other was started
 

@@ -25,14 +25,14 @@ from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
 from kvraft.layers.fleet.constraints import DRAIN, Placement, rejection_reasons
 from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
-from kvraft.layers.fleet.records import Keys, read_job
+from kvraft.layers.fleet.records import KeyLayout, decode_job_hash
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.fakekeys import LATE_S, FakeKeys, Fault
 from kvraft.testing.virtual import now
 
-KEYS: Final = Keys()
+KEYS: Final = KeyLayout()
 TTLS_S: Final = (10, 10, 15, 30)  # short TTLs expose bugs sooner, and fit more events into a run
 ROLES: Final = ("web", "web", "db", "db", "cache")  # of the machines, in order
 SLOWEST_S: Final = 12.0  # for a unit to end
@@ -436,8 +436,8 @@ def _misplaced(
     return found
 
 
-def unused(store: FakeKeys, keys: Keys) -> list[str]:
+def unused_contents(store: FakeKeys, keys: KeyLayout) -> list[str]:
     """Unit files in the registry that no unit has."""
     jobs = [node.value for key, node in store.nodes.items() if key.endswith("/object")]
-    used = {keys.content(read_job(job)) for job in jobs if "UnitHash" in job}
+    used = {keys.content(decode_job_hash(job)) for job in jobs if "UnitHash" in job}
     return [f"{key} is of no unit" for key in store.keys(f"{keys.root}/unit") if key not in used]

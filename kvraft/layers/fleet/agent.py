@@ -25,9 +25,9 @@ from kvraft.layers.fleet import reconciler
 from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.bound_units import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
-from kvraft.layers.fleet.live_fleet import SETTLE_S, LiveFleet
+from kvraft.layers.fleet.live_fleet import DEBOUNCE_S, RegistryCache
 from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
-from kvraft.layers.fleet.reconciler import UNSEEN, Action, Task, start_blocker
+from kvraft.layers.fleet.reconciler import NOT_YET_REPORTED, Action, Task, start_blocker
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 
@@ -37,13 +37,13 @@ RECONCILE_INTERVAL_S: Final = 5.0  # before a failed task is retried, as in flee
 LOAD_BATCH_S: Final = 1.0  # for all loaded units to appear in the registry before one starts
 TASK_WAIT_S: Final = 2.0  # how long one slow unit may delay the others of a pass
 MAX_CONCURRENT_TASKS: Final = 16  # more would only wait for the disk
-STOP_NOTICE_S: Final = 5.0  # for a stop to take effect; normally milliseconds
-END_INTERVAL_S: Final = 1.0  # between polls of a unit that stops slowly
+STOP_EFFECT_TIMEOUT_S: Final = 5.0  # for a stop to take effect; normally milliseconds
+STOP_POLL_INTERVAL_S: Final = 1.0  # between polls of a unit that stops slowly
 LEAVE_TIMEOUT_S: Final = 80.0  # for units to stop at shutdown; systemd waits 90 s in total
 
-_ON_FILES: Final = frozenset((Action.UNLOAD, Action.LOAD))
-_ENDING: Final = frozenset((Action.UNLOAD, Action.STOP))
-_DONE: Final = {
+_FILE_ACTIONS: Final = frozenset((Action.UNLOAD, Action.LOAD))
+_STOPPING_ACTIONS: Final = frozenset((Action.UNLOAD, Action.STOP))
+_LOG_VERBS: Final = {
     Action.UNLOAD: "unloading",
     Action.LOAD: "loaded",
     Action.STOP: "stopping",
@@ -65,15 +65,15 @@ class TrustedRegistry:
     def __init__(self, path: str = "", replaces_key: str = "") -> None:
         self._path = path
         self._replaces_key = replaces_key
-        self._trusted = _read_id(path)
-        self._logged: frozenset[str] = frozenset()
+        self._trusted_id = _read_id(path)
+        self._logged_orphans: frozenset[str] = frozenset()
 
     def orphans(self, fleet: Fleet, loaded: Collection[str]) -> frozenset[str]:
         """Return the units that keep running although the registry has no placement for them."""
-        if fleet.registry == self._trusted:
+        if fleet.registry == self._trusted_id:
             return frozenset()
         unknown = frozenset(name for name in loaded if not _is_placed(fleet.units.get(name)))
-        if unknown and self._trusted and fleet.replaces != self._trusted:
+        if unknown and self._trusted_id and fleet.replaces != self._trusted_id:
             self._log_orphans(unknown)
             return unknown
         if fleet.registry:
@@ -82,25 +82,25 @@ class TrustedRegistry:
 
     def forget(self) -> None:
         """Trust whichever registry comes next, since this machine has no units left."""
-        self._trusted = ""
+        self._trusted_id = ""
         with suppress(OSError):
             os.unlink(self._path)
 
     def _log_orphans(self, unknown: frozenset[str]) -> None:
-        if not unknown <= self._logged:
+        if not unknown <= self._logged_orphans:
             _log.error(
                 "the registry is empty, or another one than before: what it does not know runs on "
                 "(%s). Start these units again to keep them; to end them everywhere: "
                 "kvraftctl set %s %s",
                 ", ".join(sorted(unknown)),
                 self._replaces_key,
-                self._trusted,
+                self._trusted_id,
             )
-        self._logged = unknown
+        self._logged_orphans = unknown
 
     def _trust(self, registry: str) -> None:
-        self._trusted = registry
-        self._logged = frozenset()
+        self._trusted_id = registry
+        self._logged_orphans = frozenset()
         if not self._path:
             return
         try:
@@ -151,13 +151,13 @@ class Agent:
         """The loaded units that were started, whatever their state is now."""
         self.assigned: dict[str, Unit] = {}
         """The units that the registry last assigned to this machine."""
-        self.gone: set[str] = set()
+        self.removed_units: set[str] = set()
         """Units that have stopped and were unloaded; the reporter clears the set."""
         self.blocked_units: dict[str, str] = {}
         """Units that cannot start yet, with the reason."""
         self.has_scanned = False
         """True once `loaded` reflects the backend."""
-        self.acted = asyncio.Event()
+        self.step_done = asyncio.Event()
         """Set after each step; the reporter clears it."""
         self._machine = machine
         self._trusted_registry = trusted_registry or TrustedRegistry()
@@ -165,10 +165,10 @@ class Agent:
         self._clock = clock
         self._backend = backend
         self._scan_due_s = 0.0
-        self._loaded_s = -math.inf  # when the last unit was loaded
-        self._busy: dict[str, asyncio.Task[None]] = {}
+        self._last_load_s = -math.inf  # when the last unit was loaded
+        self._running_tasks: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, _Failure] = {}
-        self._bound = BoundUnits(backend)
+        self._bound_units = BoundUnits(backend)
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_TASKS)
 
     @property
@@ -176,41 +176,41 @@ class Agent:
         """Units whose last step failed, with the reason."""
         return {name: failure.text for name, failure in self._failures.items()}
 
-    async def run(self, live: LiveFleet) -> None:
+    async def run(self, cache: RegistryCache) -> None:
         """Reconcile in a loop until cancelled."""
-        await live.wait_for_index(0)
+        await cache.wait_for_index(0)
         while True:
-            seen = live.changes
-            await self.reconcile(live.fleet())
-            changed = asyncio.create_task(live.wait_for_change(seen))
+            seen = cache.changes
+            await self.reconcile(cache.fleet())
+            changed = asyncio.create_task(cache.wait_for_change(seen))
             try:
                 await asyncio.wait(
-                    (changed, *self._busy.values()),
+                    (changed, *self._running_tasks.values()),
                     timeout=RECONCILE_INTERVAL_S,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
             finally:
                 changed.cancel()
-            await asyncio.sleep(SETTLE_S)
+            await asyncio.sleep(DEBOUNCE_S)
 
     async def reconcile(self, fleet: Fleet) -> None:
         """Execute every step that is possible now."""
         if self._machine not in fleet.machines:
             return
         try:
-            await self._scan(fleet)
+            await self._scan_backend(fleet)
             self.assigned = {unit.name: unit for unit in local_units(fleet, self._machine)}
             self._orphans = self._trusted_registry.orphans(fleet, self.loaded) | fleet.unreadable
-            while tasks := self._due(fleet):
+            while tasks := self._due_tasks(fleet):
                 await self._execute(tasks)
         except (BackendError, OSError) as error:
             _log.error("units cannot be looked after (trying again): %s", error)
 
     async def observe(self, states: Mapping[str, RunState], queried_s: float) -> None:
         """Record the units' states; `queried_s` is the time just before they were queried."""
-        started = self.launched - self._busy.keys()
+        started = self.launched - self._running_tasks.keys()
         units = [self.assigned[name] for name in sorted(started & self.assigned.keys())]
-        await self._bound.observe(states, units, queried_s, self.assigned)
+        await self._bound_units.observe(states, units, queried_s, self.assigned)
 
     async def leave(self) -> bool:
         """Stop and unload all units; return whether all have stopped within the timeout."""
@@ -222,10 +222,12 @@ class Agent:
             _log.error("units are left behind: %s", error)
             return False
         tasks = [Task(Action.UNLOAD, name, "the agent ends") for name in sorted(self.loaded)]
-        await self._do_all(tasks)
+        await self._run_tasks(tasks)
         deadline_s = asyncio.get_running_loop().time() + LEAVE_TIMEOUT_S
-        while self._busy and (left_s := deadline_s - asyncio.get_running_loop().time()) > 0:
-            await asyncio.wait(self._busy.values(), timeout=left_s)
+        while (
+            self._running_tasks and (left_s := deadline_s - asyncio.get_running_loop().time()) > 0
+        ):
+            await asyncio.wait(self._running_tasks.values(), timeout=left_s)
         if self.loaded:
             _log.error("left behind while they end: %s", ", ".join(sorted(self.loaded)))
         await self.close()
@@ -233,20 +235,20 @@ class Agent:
 
     async def close(self) -> None:
         """Finish the running tasks and start no others; units keep running."""
-        if self._busy:
-            await asyncio.wait(self._busy.values(), timeout=TASK_WAIT_S)
-        if running := list(self._busy.values()):
+        if self._running_tasks:
+            await asyncio.wait(self._running_tasks.values(), timeout=TASK_WAIT_S)
+        if running := list(self._running_tasks.values()):
             for future in running:
                 future.cancel()
             await asyncio.wait(running)
-            self._busy.clear()
+            self._running_tasks.clear()
 
-    async def _scan(self, fleet: Fleet) -> None:
+    async def _scan_backend(self, fleet: Fleet) -> None:
         """Refresh `loaded`; the first call also adopts the units of a previous agent."""
         now_s = asyncio.get_running_loop().time()
         if now_s < self._scan_due_s:
             return
-        busy = frozenset(self._busy)  # the agent knows their state better than the backend
+        busy = frozenset(self._running_tasks)  # the agent knows their state better than the backend
         found = dict(await self._backend.units())
         if not self.has_scanned:
             found |= await self._adopt_units(fleet, found)
@@ -261,14 +263,14 @@ class Agent:
         reported = {unit for unit, machine in fleet.states if machine == self._machine}
         states = await self._backend.states(found.keys() | reported)
         if found:
-            here = {name: states[name] for name in found}
+            local_states = {name: states[name] for name in found}
             units = {
                 name: unit
                 for name, unit in fleet.units.items()
                 if unit.started_by == self._machine
-                if name in here and here[name].at_rest and await self._has_run(name)
+                if name in local_states and local_states[name].at_rest and await self._has_run(name)
             }
-            self.launched |= reconciler.previously_started(self._machine, units, here)
+            self.launched |= reconciler.previously_started(self._machine, units, local_states)
             _log.info("units of an earlier life are here: %s", ", ".join(sorted(found)))
         return {name: "" for name in reported - found.keys() if not states[name].at_rest}
 
@@ -278,10 +280,10 @@ class Agent:
 
     # --- tasks ----------------------------------------------------------------------------------
 
-    def _due(self, fleet: Fleet) -> list[Task]:
+    def _due_tasks(self, fleet: Fleet) -> list[Task]:
         """Return the steps that can run now, except those that have just failed."""
-        tasks = reconciler.steps(self.assigned.values(), self.loaded, self.launched)
-        tasks += self._restarts({task.name for task in tasks})
+        tasks = reconciler.next_tasks(self.assigned.values(), self.loaded, self.launched)
+        tasks += self._restart_tasks({task.name for task in tasks})
         now_s = asyncio.get_running_loop().time()
         self._failures = {
             task.name: failure
@@ -289,16 +291,16 @@ class Agent:
             if (failure := self._failures.get(task.name)) is not None and failure.task == task
         }
         self._find_blocked_units(fleet, tasks)
-        held = {name for name, failure in self._failures.items() if now_s < failure.retry_s}
-        held |= self._busy.keys() | self.blocked_units.keys() | self._orphans
-        return [task for task in tasks if task.name not in held]
+        deferred = {name for name, failure in self._failures.items() if now_s < failure.retry_s}
+        deferred |= self._running_tasks.keys() | self.blocked_units.keys() | self._orphans
+        return [task for task in tasks if task.name not in deferred]
 
-    def _restarts(self, changing: Set[str]) -> list[Task]:
+    def _restart_tasks(self, changing: Set[str]) -> list[Task]:
         """Return starts for units that stopped with another unit, which now runs again."""
-        steady = (self.launched & self.assigned.keys()) - self._busy.keys() - changing
+        steady = (self.launched & self.assigned.keys()) - self._running_tasks.keys() - changing
         return [
             Task(Action.START, name, f"it ended with {min(others)}, which runs again")
-            for name, others in self._bound.due().items()
+            for name, others in self._bound_units.restartable().items()
             if name in steady
             and others & self.loaded.keys() <= steady
             and self.assigned[name].desired is DesiredState.LAUNCHED
@@ -309,8 +311,8 @@ class Agent:
         leaving = self.loaded.keys() - self.assigned.keys()
         units = [self.assigned[task.name] for task in tasks if task.action is Action.START]
         found = {unit.name: start_blocker(fleet, self._machine, unit, leaving) for unit in units}
-        if UNSEEN in found.values() and self._loading():
-            found = {name: reason or UNSEEN for name, reason in found.items()}
+        if NOT_YET_REPORTED in found.values() and self._is_loading_batch():
+            found = {name: reason or NOT_YET_REPORTED for name, reason in found.items()}
         for unit in units:
             # The backend also starts what a unit needs.
             needed = reachable(unit.name, self._started_with)
@@ -318,96 +320,100 @@ class Agent:
             if blocked and not found[unit.name]:
                 found[unit.name] = f"{blocked} cannot start yet"
         for name, reason in found.items():
-            if reason not in ("", UNSEEN) and self.blocked_units.get(name) != reason:
+            if reason not in ("", NOT_YET_REPORTED) and self.blocked_units.get(name) != reason:
                 _log.info("%s waits: %s", name, reason)
         self.blocked_units = {name: reason for name, reason in found.items() if reason}
 
     def _started_with(self, name: str) -> Iterable[str]:
         unit = self.assigned.get(name)
-        return () if unit is None else unit.starts()
+        return () if unit is None else unit.started_units()
 
-    def _loading(self) -> bool:
+    def _is_loading_batch(self) -> bool:
         """True if units were just loaded; they are then started together, in dependency order."""
-        return asyncio.get_running_loop().time() < self._loaded_s + LOAD_BATCH_S
+        return asyncio.get_running_loop().time() < self._last_load_s + LOAD_BATCH_S
 
     async def _execute(self, tasks: list[Task]) -> None:
         """Load and unload first: interdependent units must all be loaded before one starts."""
-        on_files = [task for task in tasks if task.action in _ON_FILES]
-        if on_files:
-            await self._do_all(on_files)
+        file_tasks = [task for task in tasks if task.action in _FILE_ACTIONS]
+        if file_tasks:
+            await self._run_tasks(file_tasks)
             await self._backend.reload()
-        await self._do_all([task for task in tasks if task.action not in _ON_FILES])
+        await self._run_tasks([task for task in tasks if task.action not in _FILE_ACTIONS])
 
-    async def _do_all(self, tasks: Sequence[Task]) -> None:
+    async def _run_tasks(self, tasks: Sequence[Task]) -> None:
         """Do tasks at the same time; slow ones continue in the background."""
         for task in tasks:
-            self._busy[task.name] = asyncio.create_task(self._do(task), name=f"fleet {task.name}")
-        if running := [self._busy[task.name] for task in tasks]:
+            self._running_tasks[task.name] = asyncio.create_task(
+                self._run_task(task), name=f"fleet {task.name}"
+            )
+        if running := [self._running_tasks[task.name] for task in tasks]:
             await asyncio.wait(running, timeout=TASK_WAIT_S)
 
-    async def _do(self, task: Task) -> None:
+    async def _run_task(self, task: Task) -> None:
         """Run one step. A stopped unit stays busy until it has exited; other units do not wait."""
-        if await self._attempt(self._act, task) and task.action in _ENDING:
-            self._busy[task.name] = asyncio.create_task(self._finish(task), name="fleet ending")
+        if await self._attempt(self._perform_action, task) and task.action in _STOPPING_ACTIONS:
+            self._running_tasks[task.name] = asyncio.create_task(
+                self._finish_stop(task), name="fleet ending"
+            )
         else:
-            del self._busy[task.name]
+            del self._running_tasks[task.name]
 
-    async def _finish(self, task: Task) -> None:
-        await self._attempt(self._await_end, task)
-        del self._busy[task.name]
+    async def _finish_stop(self, task: Task) -> None:
+        await self._attempt(self._wait_for_exit, task)
+        del self._running_tasks[task.name]
 
     async def _attempt(self, step: Callable[[Task], Awaitable[None]], task: Task) -> bool:
         try:
             await step(task)
         except BackendError as error:
-            self._fail(task, str(error))
+            self._record_failure(task, str(error))
         except Exception as error:  # must not affect the other units
-            self._fail(task, repr(error), error)
+            self._record_failure(task, repr(error), error)
         else:
-            self.acted.set()
+            self.step_done.set()
             return True
         return False
 
-    async def _act(self, task: Task) -> None:
+    async def _perform_action(self, task: Task) -> None:
         name = task.name
-        if task.action in _ENDING:
-            await self._bound.before_stop(name, self.assigned, self.launched)
+        if task.action in _STOPPING_ACTIONS:
+            await self._bound_units.before_stop(name, self.assigned, self.launched)
         elif name in self.launched:  # it has stopped with another unit, or is about to
-            await self._await_end(task)
+            await self._wait_for_exit(task)
         async with self._semaphore:
             if task.action is Action.START:
                 await self._backend.start(name)
                 self.launched.add(name)
-                self._bound.forget(name)
+                self._bound_units.forget(name)
             elif task.action is Action.STOP:
                 await self._backend.stop(name)
                 self.launched.discard(name)
             elif task.file is not None:
                 await self._backend.load(name, task.file)
                 self.loaded[name] = task.file.hash
-                self._loaded_s = asyncio.get_running_loop().time()
+                self._last_load_s = asyncio.get_running_loop().time()
             else:
                 await self._backend.unload(name)
-        _log.info("%s %s: %s", _DONE[task.action], name, task.reason)
+        _log.info("%s %s: %s", _LOG_VERBS[task.action], name, task.reason)
 
-    async def _await_end(self, task: Task) -> None:
+    async def _wait_for_exit(self, task: Task) -> None:
         """Wait until a stopped unit has exited. Until then it counts as loaded here."""
         name = task.name
         clock = asyncio.get_running_loop().time
         began_s = clock()
         while not (state := (await self._backend.states((name,)))[name]).at_rest:
             waited_s = clock() - began_s
-            if state.active != "deactivating" and waited_s > STOP_NOTICE_S:
+            if state.active != "deactivating" and waited_s > STOP_EFFECT_TIMEOUT_S:
                 if task.action is Action.UNLOAD:
                     raise BackendError("it was started again")
                 return  # another unit needs it, and has started it again
-            await asyncio.sleep(min(END_INTERVAL_S, SETTLE_S + waited_s / 4))
+            await asyncio.sleep(min(STOP_POLL_INTERVAL_S, DEBOUNCE_S + waited_s / 4))
         if task.action is Action.UNLOAD:
-            self.gone.add(name)
+            self.removed_units.add(name)
             self.loaded.pop(name, None)
             self.launched.discard(name)
 
-    def _fail(self, task: Task, text: str, error: Exception | None = None) -> None:
+    def _record_failure(self, task: Task, text: str, error: Exception | None = None) -> None:
         """Record a failure; a repeated failure is logged once."""
         before = self._failures.get(task.name)
         if before is None or before.text != text:

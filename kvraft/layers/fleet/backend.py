@@ -11,7 +11,7 @@ if TYPE_CHECKING:  # runners load this module, and parse no unit files
     from kvraft.layers.fleet.unit_file import UnitFile
 
 SAMPLE_INTERVAL_S: Final = 1.0  # maximum age of a unit's published state, as in fleet
-_AT_REST: Final = frozenset(("inactive", "failed"))
+_STOPPED_STATES: Final = frozenset(("inactive", "failed"))
 
 
 class BackendError(KvraftError):
@@ -27,11 +27,11 @@ class RunState(NamedTuple):
 
     @property
     def at_rest(self) -> bool:
-        return self.active in _AT_REST
+        return self.active in _STOPPED_STATES
 
 
 NOT_FOUND = RunState("not-found", "inactive", "dead")
-BAD = RunState("bad-setting", "inactive", "dead")
+BAD_UNIT_STATE = RunState("bad-setting", "inactive", "dead")
 """The state of a loaded unit whose settings prevent it from ever running."""
 
 

@@ -17,7 +17,7 @@ from kvraft.layers.fleet.backend import NOT_FOUND, SAMPLE_INTERVAL_S, RunState, 
 from kvraft.layers.fleet.constraints import reachable
 from kvraft.layers.fleet.model import Unit
 
-LATEST_RESTART_S: Final = 60.0  # a later restart has another cause: longer than RestartSec=
+MAX_RESTART_DELAY_S: Final = 60.0  # a later restart has another cause: longer than RestartSec=
 CLOCK_ERROR_S: Final = 0.001  # tolerated difference between two clocks
 
 _ACTIVE = "active"
@@ -28,23 +28,23 @@ class BoundUnits:
 
     def __init__(self, backend: UnitBackend) -> None:
         self._backend = backend
-        self._ended: dict[str, set[str]] = {}  # unit -> the units whose stop stopped it
-        self._active_s: dict[str, float] = {}  # when a bound unit was last seen to be active
+        self._stopped_by: dict[str, set[str]] = {}  # unit -> the units whose stop stopped it
+        self._last_active_s: dict[str, float] = {}  # when a bound unit was last seen to be active
         self._states: Mapping[str, RunState] = {}
-        self._ended_before: set[str] | None = None  # already stopped at the first sample
+        self._initially_stopped: set[str] | None = None  # already stopped at the first sample
 
-    def due(self) -> dict[str, set[str]]:
+    def restartable(self) -> dict[str, set[str]]:
         """Return the units that can restart, each with the units that it stopped with."""
         return {
             name: others
-            for name, others in self._ended.items()
+            for name, others in self._stopped_by.items()
             if all(self._is_active(other) for other in others)
         }
 
     def forget(self, name: str) -> None:
         """Called when a unit was started again, or is to be stopped itself."""
-        self._ended.pop(name, None)
-        self._active_s.pop(name, None)
+        self._stopped_by.pop(name, None)
+        self._last_active_s.pop(name, None)
 
     async def before_stop(
         self, name: str, units: Mapping[str, Unit], launched: Collection[str]
@@ -68,9 +68,9 @@ class BoundUnits:
         states = await self._backend.states((name, *(unit.name for unit in bound)))
         self._states = {**self._states, name: states[name]._replace(active="deactivating")}
         for unit in bound:
-            once = "oneshot" in unit.file.values("Service", "Type")
-            if not states[unit.name].at_rest or (states[name].at_rest and not once):
-                self._ended.setdefault(unit.name, set()).add(name)
+            is_oneshot = "oneshot" in unit.file.values("Service", "Type")
+            if not states[unit.name].at_rest or (states[name].at_rest and not is_oneshot):
+                self._stopped_by.setdefault(unit.name, set()).add(name)
 
     async def observe(
         self,
@@ -88,13 +88,13 @@ class BoundUnits:
         bound = [
             (unit, others) for unit in units if unit.name in states and (others := unit.bound_to())
         ]
-        machines_own = frozenset().union(*(others for _, others in bound)) - states.keys()
-        if machines_own:
-            states = {**states, **await self._backend.states(machines_own)}
+        host_units = frozenset().union(*(others for _, others in bound)) - states.keys()
+        if host_units:
+            states = {**states, **await self._backend.states(host_units)}
         self._states = states
-        if self._ended_before is None:
-            self._ended_before = {unit.name for unit, _ in bound if states[unit.name].at_rest}
-        found = self._ended_before
+        if self._initially_stopped is None:
+            self._initially_stopped = {unit.name for unit, _ in bound if states[unit.name].at_rest}
+        found = self._initially_stopped
         for unit, others in bound:
             # Ignore unknown units as part of the machine, unless the fleet assigns them here.
             others = frozenset(
@@ -102,27 +102,28 @@ class BoundUnits:
             )
             causes: set[str] = set()
             if states[unit.name].active == _ACTIVE:
-                self._active_s[unit.name] = queried_s
+                self._last_active_s[unit.name] = queried_s
                 found.discard(unit.name)
-            elif states[unit.name].at_rest and unit.name in self._active_s:
-                causes = await self._started_since(self._active_s.pop(unit.name), others)
+            elif states[unit.name].at_rest and unit.name in self._last_active_s:
+                causes = await self._started_since(self._last_active_s.pop(unit.name), others)
             elif unit.name in found and all(map(self._is_active, others)):
                 found.remove(unit.name)
-                ended_s = await self._changed_s(unit.name)
-                late = await self._started_since(ended_s + LATEST_RESTART_S, others)
+                ended_s = await self._last_change_s(unit.name)
+                late = await self._started_since(ended_s + MAX_RESTART_DELAY_S, others)
                 causes = await self._started_since(ended_s - SAMPLE_INTERVAL_S, others) - late
             if causes:
-                self._ended.setdefault(unit.name, set()).update(causes)
+                self._stopped_by.setdefault(unit.name, set()).update(causes)
 
     async def _started_since(self, moment_s: float, names: Set[str]) -> set[str]:
         """The units that are not active, or were started since then."""
         return {
             name
             for name in names
-            if not self._is_active(name) or await self._changed_s(name) >= moment_s - CLOCK_ERROR_S
+            if not self._is_active(name)
+            or await self._last_change_s(name) >= moment_s - CLOCK_ERROR_S
         }
 
-    async def _changed_s(self, name: str) -> float:
+    async def _last_change_s(self, name: str) -> float:
         unchanged_s = await self._backend.unchanged_for_s(name)
         return asyncio.get_running_loop().time() - unchanged_s
 

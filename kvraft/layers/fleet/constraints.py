@@ -44,8 +44,8 @@ def local_units(fleet: Fleet, machine_id: str) -> list[Unit]:
         for _, unit in sorted(fleet.units.items())
         if unit.needs.is_global or unit.target == machine_id
     ]
-    there = Placement(own, {machine_id: machine}).units_on[machine_id]
-    return [unit for unit in own if unit.name in there]
+    placed_units = Placement(own, {machine_id: machine}).units_on[machine_id]
+    return [unit for unit in own if unit.name in placed_units]
 
 
 class Placement:
@@ -66,11 +66,12 @@ class Placement:
         self._machines = machines
         self._followers: dict[str, list[str]] = defaultdict(list)
         self._weights = {
-            name: _weight(machine) if weighted else 1.0 for name, machine in machines.items()
+            name: _machine_weight(machine) if weighted else 1.0
+            for name, machine in machines.items()
         }
-        self._conflicts = _Relation(present, lambda needs: needs.conflicts)
-        self._avoids = _Relation(present, lambda needs: needs.avoids)
-        self._replaces = _Relation(present, lambda needs: needs.replaces)
+        self._conflicts = _PatternRelation(present, lambda needs: needs.conflicts)
+        self._avoids = _PatternRelation(present, lambda needs: needs.avoids)
+        self._replaces = _PatternRelation(present, lambda needs: needs.replaces)
         for unit in present:
             for peer in unit.needs.peers:
                 self._followers[peer].append(unit.name)
@@ -107,11 +108,11 @@ class Placement:
 
         `companions` are units that would move there with it.
         """
-        there = self.units_on[machine]
+        placed_units = self.units_on[machine]
         if reason := _unmet_requirement(unit, self._machines[machine]):
             return reason
         for peer in unit.needs.peers:
-            if peer not in there and peer not in companions:
+            if peer not in placed_units and peer not in companions:
                 return f"{peer}, which it has to be with, is not here"
         if rival := self._conflicting_unit(unit, machine):
             return f"conflicts with {rival}"
@@ -144,20 +145,22 @@ class Placement:
                     bool(self.rejection_reason(self.units[each], machine, companions))
                     for each in followers
                 ),
-                len(self._avoids.either_way(unit.name, self.units_on[machine])),
+                len(self._avoids.related(unit.name, self.units_on[machine])),
                 self.load(machine, 1),
                 machine,
             )
 
-        suited = [machine for machine in self._machines if not self.rejection_reason(unit, machine)]
-        return min(suited, key=cost, default="")
+        eligible = [
+            machine for machine in self._machines if not self.rejection_reason(unit, machine)
+        ]
+        return min(eligible, key=cost, default="")
 
     def followers_of(self, unit: str) -> Sequence[str]:
         """Return the units that have to be on the same machine as this one (MachineOf=)."""
         return self._followers.get(unit, ())
 
     def _conflicting_unit(self, unit: Unit, machine: str) -> str:
-        return min(self._conflicts.either_way(unit.name, self.units_on[machine]), default="")
+        return min(self._conflicts.related(unit.name, self.units_on[machine]), default="")
 
     def _replacing_unit(self, unit: Unit, machine: str) -> str:
         """Return the unit that replaces this one on the machine; "" if there is none.
@@ -183,7 +186,7 @@ def reachable(start: str, steps: Callable[[str], Iterable[str]]) -> set[str]:
     return found
 
 
-class _Relation:
+class _PatternRelation:
     """The units whose names match patterns of other units. Each pattern is tried once."""
 
     def __init__(
@@ -203,7 +206,7 @@ class _Relation:
                 self._matched[name].append(matched)
             for name in matched:
                 self._matching[name].append(matching)
-        self._either = {
+        self._related = {
             name: self._matched.get(name, []) + self._matching.get(name, [])
             for name in self._matched.keys() | self._matching.keys()
         }
@@ -212,19 +215,21 @@ class _Relation:
         """The units that match a pattern of this one."""
         return set().union(*self._matched.get(name, ()))
 
-    def matching(self, name: str, there: Set[str]) -> Set[str]:
-        """Return the units among `there` that have a pattern matching this one."""
-        return _others(name, self._matching.get(name), there)
+    def matching(self, name: str, placed_units: Set[str]) -> Set[str]:
+        """Return the units among `placed_units` that have a pattern matching this one."""
+        return _other_members(name, self._matching.get(name), placed_units)
 
-    def either_way(self, name: str, there: Set[str]) -> Set[str]:
+    def related(self, name: str, placed_units: Set[str]) -> Set[str]:
         """Like `matching`, plus the units that match a pattern of this one."""
-        return _others(name, self._either.get(name), there)
+        return _other_members(name, self._related.get(name), placed_units)
 
 
-def _others(name: str, groups: Sequence[Set[str]] | None, there: Set[str]) -> Set[str]:
+def _other_members(
+    name: str, groups: Sequence[Set[str]] | None, placed_units: Set[str]
+) -> Set[str]:
     if not groups:  # the common case, for every unit and machine
         return frozenset()
-    return {each for group in groups for each in group & there if each != name}
+    return {each for group in groups for each in group & placed_units if each != name}
 
 
 def _matching_names(glob: Glob, names: Sequence[str]) -> set[str]:
@@ -247,7 +252,7 @@ def _unmet_requirement(unit: Unit, machine: Machine) -> str:
     return ""
 
 
-def _weight(machine: Machine) -> float:
+def _machine_weight(machine: Machine) -> float:
     """The weight in the metadata; 1 if there is no valid one."""
     try:
         weight = float(machine.metadata.get(WEIGHT, "1"))

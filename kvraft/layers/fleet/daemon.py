@@ -22,10 +22,10 @@ from kvraft.layers.fleet.api.sockets import advertised_url
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.engine import Engine
 from kvraft.layers.fleet.heartbeats import Heartbeats
-from kvraft.layers.fleet.live_fleet import RETRY_S, LiveFleet
+from kvraft.layers.fleet.live_fleet import RETRY_S, RegistryCache
 from kvraft.layers.fleet.machine import Registration, local_address
 from kvraft.layers.fleet.model import LEAVING, WEIGHTED, Machine
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.settings import FleetSettings
@@ -52,15 +52,15 @@ class Daemon:
         trusted_registry: TrustedRegistry | None = None,
         clock: Clock = boot_time,
     ) -> None:
-        keys = Keys(settings.etcd_key_prefix)
+        keys = KeyLayout(settings.etcd_key_prefix)
         self._leaving = False
         self._settings = settings
         self._machine = machine
         self._backend = backend
-        self._live = LiveFleet(store, keys)
+        self._cache = RegistryCache(store, keys)
         self._registry = Registry(store, keys)
         self._registration = Registration(
-            store, keys.machine(machine), settings.ttl, self._describe, clock=clock
+            store, keys.machine(machine), settings.ttl, self._describe_machine, clock=clock
         )
         self._trusted_registry = trusted_registry or TrustedRegistry()
         self._agent = Agent(
@@ -68,10 +68,10 @@ class Daemon:
         )
         heartbeats = Heartbeats(store, settings.ttl * HEARTBEAT_TTLS, clock=clock)
         self._reporter = StateReporter(
-            machine, keys, store, heartbeats, self._agent, backend, self._live, settings.log_tail
+            machine, keys, store, heartbeats, self._agent, backend, self._cache, settings.log_tail
         )
         self._engine = Engine(
-            self._live,
+            self._cache,
             self._registry,
             machine,
             store,
@@ -86,7 +86,7 @@ class Daemon:
     @property
     def ready(self) -> bool:
         """True once the machine is registered and has a view of the fleet."""
-        return self._registration.registered and self._live.connected
+        return self._registration.registered and self._cache.connected
 
     @property
     def launched(self) -> Collection[str]:
@@ -95,7 +95,7 @@ class Daemon:
 
     def application(self) -> web.Application:
         return application(
-            self._live,
+            self._cache,
             self._registry,
             self._backend,
             self._settings.token_limit,
@@ -106,9 +106,9 @@ class Daemon:
     async def run(self) -> None:
         """Run all parts until cancelled. Raises unexpected errors."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._live.run())
+            group.create_task(self._cache.run())
             group.create_task(self._registration.run())
-            group.create_task(self._agent.run(self._live))
+            group.create_task(self._agent.run(self._cache))
             group.create_task(self._reporter.run())
             if not self._settings.disable_engine:
                 group.create_task(self._engine.run())
@@ -138,7 +138,7 @@ class Daemon:
         await self._agent.close()
         self._registration.close()
 
-    def _describe(self) -> Machine:
+    def _describe_machine(self) -> Machine:
         settings = self._settings
         public_ip = settings.public_ip or local_address()
         capabilities = {
@@ -163,9 +163,9 @@ class Daemon:
         return {
             "machine": self._machine,
             "registered": self._registration.registered,
-            "connected": self._live.connected,
-            "index": self._live.index,
-            "leads": self._engine.leads,
+            "connected": self._cache.connected,
+            "index": self._cache.index,
+            "leads": self._engine.is_leader,
             "units": {
                 name: {
                     "hash": file_hash,

@@ -27,8 +27,8 @@ from kvraft.client.errors import ClientError, LockLost
 from kvraft.client.operations import KeyOperations, rewrite
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.live_fleet import SETTLE_S, LiveFleet
-from kvraft.layers.fleet.model import SHORT_ID
+from kvraft.layers.fleet.live_fleet import DEBOUNCE_S, RegistryCache
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH
 from kvraft.layers.fleet.registry import MAX_CONCURRENT_WRITES, Registry
 from kvraft.layers.fleet.scheduler import (
     GracePeriod,
@@ -37,7 +37,7 @@ from kvraft.layers.fleet.scheduler import (
     Unschedule,
     orphans,
     plan,
-    starting,
+    starting_units,
 )
 from kvraft.lib.program.logs import logger
 
@@ -65,11 +65,11 @@ class Engine:
 
     def __init__(
         self,
-        live: LiveFleet,
+        cache: RegistryCache,
         registry: Registry,
         machine: str,
         store: KeyOperations,
-        keys: records.Keys,
+        keys: records.KeyLayout,
         *,
         interval_s: float = 2.0,
         lost: LostMachines | None = None,
@@ -78,32 +78,32 @@ class Engine:
         clock: Clock = boot_time,
     ) -> None:
         self.metrics = EngineMetrics()
-        self._live = live
+        self._cache = cache
         self._registry = registry
         self._store = store
         self._keys = keys
         self._interval_s = interval_s
-        self._lost = lost or LostMachines()
-        self._starting = GracePeriod(START_GRACE_S)
-        self._unused = GracePeriod(CONTENT_GRACE_S)
+        self._lost_machines = lost or LostMachines()
+        self._start_grace = GracePeriod(START_GRACE_S)
+        self._content_grace = GracePeriod(CONTENT_GRACE_S)
         self._weighted = weighted
         self._uptime_s = uptime_s
         self._clock = clock
         self._lease = Claim(
             store,
             keys.lease,
-            records.write_lease(machine),
+            records.encode_lease(machine),
             ttl=max(1, int(interval_s * LEASE_INTERVALS)),
-            outranks=lambda holder: records.read_lease(holder)[1] < records.ENGINE_VERSION,
+            outranks=lambda holder: records.decode_lease(holder)[1] < records.ENGINE_VERSION,
             clock=clock,
         )
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
         self._homes: Mapping[str, str] = {}  # where units run that the registry had lost
-        self._logged: Set[str] = frozenset()  # absent machines that were logged
+        self._logged_absent: Set[str] = frozenset()  # absent machines that were logged
         self._logged_errors: dict[str, type[ClientError]] = {}
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self._lease.held
 
     async def run(self) -> None:
@@ -114,22 +114,24 @@ class Engine:
 
     async def _watch_machines(self) -> None:
         """Track unresponsive machines, also as a follower."""
-        await self._live.wait_for_index(0)
+        await self._cache.wait_for_index(0)
         while True:
             self._silent_machines()
             await asyncio.sleep(self._interval_s)
 
     def _silent_machines(self) -> frozenset[str]:
-        live = self._live
-        uptime_s = min(live.uptime_s(), self._uptime_s())
-        return self._lost.update(live.fleet(), live.view.departed, self._clock(), uptime_s)
+        cache = self._cache
+        uptime_s = min(cache.uptime_s(), self._uptime_s())
+        return self._lost_machines.update(
+            cache.fleet(), cache.view.departed, self._clock(), uptime_s
+        )
 
     # --- leading --------------------------------------------------------------------------------
 
     async def _lead_when_possible(self) -> None:
         while True:
             try:
-                if await self._is_current():
+                if await self._is_newest_version():
                     async with self._lease:
                         _log.info("this engine leads")
                         self.metrics.leader_since_s = time.time()
@@ -137,59 +139,61 @@ class Engine:
             except LockLost as error:
                 _log.warning("this engine leads no more: %s", error)
             except ClientError as error:
-                self._warn("this engine cannot lead", error)
+                self._warn_once("this engine cannot lead", error)
             finally:
                 self.metrics.leader_since_s = 0.0
             await asyncio.sleep(self._interval_s)
 
-    async def _is_current(self) -> bool:
+    async def _is_newest_version(self) -> bool:
         """True if no engine in the fleet is newer. Publishes this version if all are older."""
         newest = 0
 
-        def raised(version: str | None) -> str | None:
+        def raise_version(version: str | None) -> str | None:
             nonlocal newest
             newest = int(version) if version and version.isdecimal() else 0
             return str(records.ENGINE_VERSION) if newest < records.ENGINE_VERSION else None
 
-        await rewrite(self._store, self._keys.engine_version, raised)
+        await rewrite(self._store, self._keys.engine_version, raise_version)
         return newest <= records.ENGINE_VERSION
 
     async def _lead(self) -> None:
         """Keep every unit on a machine that can run it, until interrupted."""
         # The previous leader may have written until we acquired the lease.
-        await self._live.wait_for_index(self._lease.fencing_index)
+        await self._cache.wait_for_index(self._lease.fencing_index)
         while True:
             await self._assign_registry_id()
-            seen, began_s = self._live.changes, self._clock()
-            tasks = await self._planned()
+            seen, began_s = self._cache.changes, self._clock()
+            tasks = await self._make_plan()
             planned_s = self._clock() - began_s
             index = await self._execute(tasks)
-            await self._remove_unused()
+            await self._remove_unused_contents()
             self.metrics.passes += 1
             # Wait until our own writes are visible, or the next plan repeats them.
-            await _within(self._interval_s * LEASE_INTERVALS, self._live.wait_for_index(index))
-            await _within(self._interval_s, self._live.wait_for_change(seen))
+            await _wait_at_most(
+                self._interval_s * LEASE_INTERVALS, self._cache.wait_for_index(index)
+            )
+            await _wait_at_most(self._interval_s, self._cache.wait_for_change(seen))
             # Planning thousands of units is slow: leave time for other work.
-            await asyncio.sleep(SETTLE_S + 4 * planned_s)
+            await asyncio.sleep(DEBOUNCE_S + 4 * planned_s)
 
     async def _assign_registry_id(self) -> None:
         """Give the registry an id if it has none; see `agent.TrustedRegistry`."""
-        if self._live.fleet().registry:
+        if self._cache.fleet().registry:
             return
         try:
             index = await self._registry.assign_id()
         except ClientError as error:
-            self._warn("cannot give the registry an id", error)
+            self._warn_once("cannot give the registry an id", error)
         else:
-            await _within(self._interval_s, self._live.wait_for_index(index))
+            await _wait_at_most(self._interval_s, self._cache.wait_for_index(index))
 
-    async def _planned(self) -> list[Schedule | Unschedule]:
-        fleet, absent = self._live.fleet(), self._silent_machines()
-        log_lines = self._lost.log_lines(fleet, self._clock())
-        for machine in log_lines.keys() - self._logged:
+    async def _make_plan(self) -> list[Schedule | Unschedule]:
+        fleet, absent = self._cache.fleet(), self._silent_machines()
+        log_lines = self._lost_machines.log_lines(fleet, self._clock())
+        for machine in log_lines.keys() - self._logged_absent:
             _log.warning("%s", log_lines[machine])
-        self._logged = log_lines.keys()
-        timed_out = self._starting.exceeded(starting(fleet), self._clock())
+        self._logged_absent = log_lines.keys()
+        timed_out = self._start_grace.exceeded(starting_units(fleet), self._clock())
         planning = partial(
             plan,
             fleet,
@@ -204,9 +208,9 @@ class Engine:
         # Inline, it would keep the loop from refreshing the lease.
         return await asyncio.to_thread(planning)
 
-    async def _remove_unused(self) -> None:
+    async def _remove_unused_contents(self) -> None:
         """Remove the contents of destroyed units, which may contain passwords."""
-        found = self._unused.exceeded(self._live.view.unused(), self._clock())
+        found = self._content_grace.exceeded(self._cache.view.unused_contents(), self._clock())
         await asyncio.gather(*(self._remove_content(*each) for each in sorted(found)))
 
     async def _remove_content(self, file_hash: str, version: int) -> None:
@@ -215,45 +219,47 @@ class Engine:
                 if self._lease.held:
                     await self._registry.remove_content(file_hash, version)
             except ClientError as error:
-                self._warn(f"cannot remove the content {file_hash}", error)
+                self._warn_once(f"cannot remove the content {file_hash}", error)
 
     # --- tasks ----------------------------------------------------------------------------------
 
     async def _execute(self, tasks: Sequence[Schedule | Unschedule]) -> int:
         """Execute the tasks, each unit independently; return the index of the last change."""
         units = [list(group) for _, group in groupby(tasks, key=lambda task: task.unit)]
-        return max(await asyncio.gather(*(self._move(unit) for unit in units)), default=0)
+        return max(await asyncio.gather(*(self._move_unit(unit) for unit in units)), default=0)
 
-    async def _move(self, tasks: Sequence[Schedule | Unschedule]) -> int:
+    async def _move_unit(self, tasks: Sequence[Schedule | Unschedule]) -> int:
         """Unschedule one unit, schedule it, or both."""
         index = 0
         async with self._semaphore:
             for task in tasks:
                 if not self._lease.held:
                     break
-                given = isinstance(task, Schedule)
-                kind = "schedule" if given else "unschedule"
-                change = self._registry.schedule if given else self._registry.unschedule
+                is_schedule = isinstance(task, Schedule)
+                kind = "schedule" if is_schedule else "unschedule"
+                change = self._registry.schedule if is_schedule else self._registry.unschedule
                 try:
                     index = await change(task.unit, task.machine)
                 except ClientError as error:
                     self.metrics.failed[kind] += 1
-                    self._warn(f"cannot {kind} {task.unit}", error)
+                    self._warn_once(f"cannot {kind} {task.unit}", error)
                     break
                 self.metrics.done[kind] += 1
                 self._logged_errors.pop(f"cannot {kind} {task.unit}", None)
-                verb = "goes to" if given else "leaves"
-                _log.info("%s %s %s: %s", task.unit, verb, task.machine[:SHORT_ID], task.reason)
+                verb = "goes to" if is_schedule else "leaves"
+                _log.info(
+                    "%s %s %s: %s", task.unit, verb, task.machine[:SHORT_ID_LENGTH], task.reason
+                )
         return index
 
-    def _warn(self, what: str, error: ClientError) -> None:
+    def _warn_once(self, what: str, error: ClientError) -> None:
         """Log an error once, for as long as the operation fails in the same way."""
         if self._logged_errors.get(what) is not type(error):
             self._logged_errors[what] = type(error)
             _log.warning("%s: %s", what, error)
 
 
-async def _within(limit_s: float, event: Awaitable[None]) -> None:
+async def _wait_at_most(limit_s: float, event: Awaitable[None]) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(limit_s):
             await event

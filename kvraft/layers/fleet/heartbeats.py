@@ -1,6 +1,6 @@
 """The TTL keys through which a machine reports its units. Used by `state_reporter`.
 
-`keep` receives all heartbeats that should exist now, and writes the difference: new and changed
+`sync` receives all heartbeats that should exist now, and writes the difference: new and changed
 ones immediately, the others when due, as refreshes that wake no watcher. A failed write is retried
 on the next call.
 
@@ -39,39 +39,39 @@ class Heartbeat(NamedTuple):
     shared: bool = False
 
 
-class _Written(NamedTuple):
+class _WrittenKey(NamedTuple):
     value: str | None  # None: the key is ours, whatever its value is
     version: int  # its modified index; 0 if unknown
     due_s: float
 
 
 class Heartbeats:
-    """The heartbeats of one machine, kept by calling `keep` about once a second."""
+    """The heartbeats of one machine, kept by calling `sync` about once a second."""
 
     def __init__(self, store: KeyOperations, ttl: int, *, clock: Clock = boot_time) -> None:
         self._store = store
         self._ttl = ttl
         self._interval_s = heartbeat_interval_s(ttl)
         self._clock = clock
-        self._written: dict[str, _Written] = {}
+        self._written: dict[str, _WrittenKey] = {}
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WRITES)
         self._unreachable = False
         self._rejections = DedupLogger(_log, logging.ERROR)
 
-    async def keep(self, desired: Mapping[str, Heartbeat]) -> None:
+    async def sync(self, desired: Mapping[str, Heartbeat]) -> None:
         """Make the registry contain exactly these heartbeats, as far as it is reachable."""
         now_s = self._clock()
         self._unreachable = False
-        works = [
+        writes = [
             partial(self._remove, key) for key in sorted(self._written.keys() - desired.keys())
         ]
         for key, heartbeat in desired.items():
             written = self._written.get(key)
             if written is None or written.value != heartbeat.value or not written.version:
-                works.append(partial(self._set, key, heartbeat))
+                writes.append(partial(self._set, key, heartbeat))
             elif now_s >= written.due_s:
-                works.append(partial(self._refresh, key, heartbeat, written))
-        await asyncio.gather(*(self._attempt(work) for work in works))
+                writes.append(partial(self._refresh, key, heartbeat, written))
+        await asyncio.gather(*(self._attempt(write) for write in writes))
 
     def adopt(self, found: Mapping[str, str | None]) -> None:
         """Take over keys that an earlier daemon or a late request has left.
@@ -79,7 +79,7 @@ class Heartbeats:
         A key with a value is ours only as long as it has that value.
         """
         for key, value in found.items():
-            self._written.setdefault(key, _Written(value, 0, 0.0))
+            self._written.setdefault(key, _WrittenKey(value, 0, 0.0))
 
     def mark_missing(self, keys: Iterable[str], index: int) -> None:
         """Rewrite these keys on the next call: the store lacked them at this index."""
@@ -87,12 +87,12 @@ class Heartbeats:
             if (written := self._written.get(key)) and written.version <= index:
                 self._written[key] = written._replace(version=0)
 
-    async def _attempt(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    async def _attempt(self, write: Callable[[], Coroutine[Any, Any, None]]) -> None:
         async with self._semaphore:
             if self._unreachable:
                 return
             try:
-                await work()
+                await write()
             except (DidNotHappen, OutcomeUnknown):
                 self._unreachable = True  # the other writes would only time out as well
             except ClientError as error:
@@ -101,22 +101,22 @@ class Heartbeats:
     async def _set(self, key: str, heartbeat: Heartbeat) -> None:
         sent_s = self._clock()
         # The stored version is unknown until the response arrives.
-        self._written[key] = _Written(heartbeat.value, 0, sent_s)
+        self._written[key] = _WrittenKey(heartbeat.value, 0, sent_s)
         result = await self._store.set(key, heartbeat.value, ttl=self._ttl)
-        self._remember(key, heartbeat, result.node.modified_index, sent_s)
+        self._record_write(key, heartbeat, result.node.modified_index, sent_s)
 
-    async def _refresh(self, key: str, heartbeat: Heartbeat, written: _Written) -> None:
+    async def _refresh(self, key: str, heartbeat: Heartbeat, written: _WrittenKey) -> None:
         sent_s = self._clock()
         try:
             result = await self._store.refresh(key, self._ttl, prev_index=written.version)
         except KeyNotFound:
             await self._set(key, heartbeat)
         except CompareFailed:
-            await self._settle_conflict(key, heartbeat, written)
+            await self._resolve_conflict(key, heartbeat, written)
         else:
-            self._remember(key, heartbeat, result.node.modified_index, sent_s)
+            self._record_write(key, heartbeat, result.node.modified_index, sent_s)
 
-    async def _settle_conflict(self, key: str, heartbeat: Heartbeat, written: _Written) -> None:
+    async def _resolve_conflict(self, key: str, heartbeat: Heartbeat, written: _WrittenKey) -> None:
         """Handle an unexpected version, perhaps from a refresh of ours whose response was lost."""
         sent_s = self._clock()
         try:
@@ -125,14 +125,14 @@ class Heartbeats:
             )
         except (KeyNotFound, CompareFailed):
             if heartbeat.shared:
-                self._remember(key, heartbeat, written.version, sent_s)
+                self._record_write(key, heartbeat, written.version, sent_s)
             else:
                 await self._set(key, heartbeat)
         else:
-            self._remember(key, heartbeat, result.node.modified_index, sent_s)
+            self._record_write(key, heartbeat, result.node.modified_index, sent_s)
 
-    def _remember(self, key: str, heartbeat: Heartbeat, version: int, sent_s: float) -> None:
-        self._written[key] = _Written(heartbeat.value, version, sent_s + self._interval_s)
+    def _record_write(self, key: str, heartbeat: Heartbeat, version: int, sent_s: float) -> None:
+        self._written[key] = _WrittenKey(heartbeat.value, version, sent_s + self._interval_s)
 
     async def _remove(self, key: str) -> None:
         value = self._written[key].value

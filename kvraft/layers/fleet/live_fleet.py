@@ -26,15 +26,15 @@ from kvraft.lib.program.logs import DedupLogger, logger
 
 IDLE_PROBE_S: Final = 10.0  # without events, before each machine probes the store
 RETRY_S: Final = 1.0  # while the store is unreachable
-SETTLE_S: Final = 0.05  # after a change: a hundred new units then need only a few passes
+DEBOUNCE_S: Final = 0.05  # after a change: a hundred new units then need only a few passes
 
 _log = logger("fleet")
 
 
-class LiveFleet:
+class RegistryCache:
     """A view of the fleet that `run` keeps current."""
 
-    def __init__(self, store: KeyOperations, keys: records.Keys) -> None:
+    def __init__(self, store: KeyOperations, keys: records.KeyLayout) -> None:
         self.changes = 0
         """The number of times the view has changed; 0 until the first view exists."""
         self.view = RegistryView(keys)
@@ -44,7 +44,7 @@ class LiveFleet:
         self._fleet: Fleet | None = None  # made on demand
         self._last_contact_s = -math.inf
         self._reachable: bool | None = None  # None: not known yet
-        self._since_s = 0.0  # when `_reachable` last changed
+        self._reachability_changed_s = 0.0  # when `_reachable` last changed
         self._skipped_keys = DedupLogger(_log)
         self._updated = asyncio.Event()
 
@@ -71,7 +71,11 @@ class LiveFleet:
 
     def uptime_s(self) -> float:
         """Seconds for which the store has been reachable without interruption."""
-        return asyncio.get_running_loop().time() - self._since_s if self._reachable else 0.0
+        return (
+            asyncio.get_running_loop().time() - self._reachability_changed_s
+            if self._reachable
+            else 0.0
+        )
 
     async def wait_for_index(self, index: int) -> None:
         """Wait until the view includes this index; with 0, until a view exists."""
@@ -140,8 +144,8 @@ class LiveFleet:
     def _mark_reachable(self) -> None:
         now_s = self._last_contact_s = asyncio.get_running_loop().time()
         if not self._reachable:
-            self._reachable, self._since_s = True, now_s
+            self._reachable, self._reachability_changed_s = True, now_s
 
     def _mark_unreachable(self) -> None:
         if self._reachable is not False:
-            self._reachable, self._since_s = False, asyncio.get_running_loop().time()
+            self._reachable, self._reachability_changed_s = False, asyncio.get_running_loop().time()

@@ -25,19 +25,19 @@ from kvraft.client.refresher import Clock, boot_time
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.live_fleet import RETRY_S
 from kvraft.layers.fleet.model import Machine
-from kvraft.layers.fleet.records import write_machine
+from kvraft.layers.fleet.records import encode_machine
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 
 ADDRESS_INTERVAL_S: Final = 60.0  # how often the machine's address is looked up, as in fleet
 CHECKS_PER_TTL: Final = 12  # often enough to notice every overdue refresh
 ID_FILE: Final = "/etc/machine-id"
-_ID: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
-_ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
-_ROUTES: Final = "/proc/net/route"
-_UP: Final = 1  # RTF_UP of linux/route.h
-_GET_ADDRESS: Final = 0x8915  # SIOCGIFADDR, of netdevice(7)
-_ADDRESS_AT: Final = 20  # in its result: a name of 16 bytes, family and port before it
+_ID_PATTERN: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
+_MISSING_ID_ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
+_ROUTE_TABLE_FILE: Final = "/proc/net/route"
+_RTF_UP: Final = 1  # RTF_UP of linux/route.h
+_SIOCGIFADDR: Final = 0x8915  # SIOCGIFADDR, of netdevice(7)
+_ADDRESS_OFFSET: Final = 20  # in its result: a name of 16 bytes, family and port before it
 
 _log = logger("fleet")
 
@@ -46,7 +46,7 @@ class NoMachineId(KvraftError):
     """The id of this machine cannot be determined."""
 
 
-def local_id(given: str = "") -> str:
+def local_machine_id(given: str = "") -> str:
     """The id of this machine, unless one is given. Raises NoMachineId."""
     text, source = given.strip(), "FLEET_MACHINE_ID"
     if not text:
@@ -55,10 +55,12 @@ def local_id(given: str = "") -> str:
             with open(ID_FILE, encoding="utf-8") as file:
                 text = file.read().strip()
         except (OSError, ValueError) as error:
-            raise NoMachineId(f"unable to determine local machine ID: {error}; {_ADVICE}") from None
-    if not _ID.fullmatch(text):
+            raise NoMachineId(
+                f"unable to determine local machine ID: {error}; {_MISSING_ID_ADVICE}"
+            ) from None
+    if not _ID_PATTERN.fullmatch(text):
         what = f"{quote(text)} in {source} is none" if text else f"{source} is empty"
-        raise NoMachineId(f"unable to determine local machine ID: {what}; {_ADVICE}")
+        raise NoMachineId(f"unable to determine local machine ID: {what}; {_MISSING_ID_ADVICE}")
     return text
 
 
@@ -68,7 +70,7 @@ def default_device(routes: str) -> str:
     found = [
         (int(metric), name)
         for name, destination, _gateway, flags, _uses, _users, metric, mask, *_ in rows
-        if int(destination, 16) == int(mask, 16) == 0 and int(flags, 16) & _UP
+        if int(destination, 16) == int(mask, 16) == 0 and int(flags, 16) & _RTF_UP
     ]
     return min(found)[1] if found else ""
 
@@ -76,13 +78,13 @@ def default_device(routes: str) -> str:
 def local_address() -> str:
     """The IPv4 address of that interface, as others may reach it; "" if there is none."""
     try:
-        with open(_ROUTES, encoding="ascii") as file:
+        with open(_ROUTE_TABLE_FILE, encoding="ascii") as file:
             device = default_device(file.read())
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
-            result = fcntl.ioctl(any_socket, _GET_ADDRESS, struct.pack("256s", device.encode()))
+            result = fcntl.ioctl(any_socket, _SIOCGIFADDR, struct.pack("256s", device.encode()))
     except OSError:
         return ""  # no such file, no such interface, or it has no address
-    address = IPv4Address(result[_ADDRESS_AT : _ADDRESS_AT + 4])
+    address = IPv4Address(result[_ADDRESS_OFFSET : _ADDRESS_OFFSET + 4])
     unusable = address.is_loopback or address.is_link_local or address.is_multicast
     return "" if unusable else str(address)
 
@@ -103,9 +105,9 @@ class Registration:
         self._lease = Lease(store, ttl, clock=clock)
         self._describe = describe
         self._key = key
-        self._written = ""
+        self._written_value = ""
         self._clock = clock
-        self._overdue_s = clock()  # when the key was last overdue
+        self._last_overdue_s = clock()  # when the key was last overdue
 
     @property
     def registered(self) -> bool:
@@ -119,27 +121,27 @@ class Registration:
         either. The time since the last refresh does not count: the store may be down now.
         """
         refreshed_s = self._clock() + self._lease.remaining_s(self._key) - self._lease.ttl
-        return refreshed_s - self._overdue_s
+        return refreshed_s - self._last_overdue_s
 
     async def run(self) -> None:
         """Maintain the key until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_refreshes())
-            group.create_task(self._keep())
+            group.create_task(self._maintain_key())
 
     async def _watch_refreshes(self) -> None:
         while True:
             # A refresh is due every third of the TTL; an outage that expires a key spans two.
             if self._lease.remaining_s(self._key) < self._lease.ttl / 2:
-                self._overdue_s = self._clock()
+                self._last_overdue_s = self._clock()
             await asyncio.sleep(self._lease.ttl / CHECKS_PER_TTL)
 
-    async def _keep(self) -> None:
+    async def _maintain_key(self) -> None:
         while True:
-            if self._written and not self.registered:
+            if self._written_value and not self.registered:
                 await self._warn_of_duplicate_id()
-            value = write_machine(self._describe())
-            if value != self._written or not self.registered:
+            value = encode_machine(self._describe())
+            if value != self._written_value or not self.registered:
                 await self._write(value)
             with suppress(TimeoutError):
                 async with asyncio.timeout(ADDRESS_INTERVAL_S):
@@ -148,12 +150,14 @@ class Registration:
     async def _warn_of_duplicate_id(self) -> None:
         """Cloned disks share an id, and would overwrite each other's key indefinitely."""
         with suppress(ClientError):
-            there = (await self._store.get(self._key, quorum=True)).value
-            if there != self._written:
+            stored_value = (await self._store.get(self._key, quorum=True)).value
+            if stored_value != self._written_value:
                 advice = (
                     "each machine needs its own: run systemd-machine-id-setup, or set machine_id"
                 )
-                _log.error("another machine has this one's id, and says %s; %s", there, advice)
+                _log.error(
+                    "another machine has this one's id, and says %s; %s", stored_value, advice
+                )
 
     async def _write(self, value: str) -> None:
         failures = DedupLogger(_log, logging.ERROR)
@@ -164,14 +168,14 @@ class Registration:
                 failures.update(f"this machine cannot be registered (trying again): {error}")
                 await asyncio.sleep(RETRY_S)
             else:
-                self._written = value
+                self._written_value = value
                 _log.info("registered as %s", value)
                 return
 
     async def renew(self) -> bool:
         """Write the key now; return False if the write failed, so that the key may expire."""
         try:
-            await self._lease.set(self._key, write_machine(self._describe()))
+            await self._lease.set(self._key, encode_machine(self._describe()))
         except ClientError:
             return False
         return True

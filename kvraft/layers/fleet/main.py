@@ -24,8 +24,8 @@ from kvraft.layers.fleet.agent import REGISTRY_ID_FILE, TrustedRegistry
 from kvraft.layers.fleet.api.sockets import serve
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.daemon import Daemon
-from kvraft.layers.fleet.machine import local_id
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.machine import local_machine_id
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.settings import BackendKind, FleetSettings
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
@@ -33,8 +33,10 @@ from kvraft.lib.program.flags import Exit
 from kvraft.lib.program.optional_deps import missing
 from kvraft.lib.program.process import refused
 
-BOOTED: Final = "/run/systemd/system"  # exists if systemd is the init system, see sd_booted(3)
-_ADVICE: Final = "-unit-backend=process does without"
+SYSTEMD_RUNTIME_DIR: Final = (
+    "/run/systemd/system"  # exists if systemd is the init system, see sd_booted(3)
+)
+_NO_SYSTEMD_ADVICE: Final = "-unit-backend=process does without"
 MAX_CONFIG_BYTES: Final = 1 << 20  # a config file has a few hundred bytes
 
 _log = logs.logger("fleet")
@@ -43,10 +45,10 @@ _log = logs.logger("fleet")
 def main(argv: list[str] | None = None) -> None:
     """Entry point of the command; exits the process."""
     args = sys.argv[1:] if argv is None else argv
-    config = settings.parse(args, os.environ, _load)
+    config = settings.parse(args, os.environ, _read_config_file)
     if isinstance(config, Exit):
         config.exit()
-    logs.configure(_level(config), formatter=process.log_formatter("text", os.environ))
+    logs.configure(_log_level(config), formatter=process.log_formatter("text", os.environ))
     process.prepare()
     logs.emit(config.lines)
     result = process.runner()(daemon.run(partial(start, args, config)))
@@ -64,7 +66,7 @@ def open_backend(
     user: bool = False,
     *,
     present: Iterable[str] = (),
-    booted: str = BOOTED,
+    booted: str = SYSTEMD_RUNTIME_DIR,
 ) -> UnitBackend:
     """Create the backend that keeps its units in `directory`. Raises NoBackend.
 
@@ -73,18 +75,20 @@ def open_backend(
     """
     has_systemd = os.path.isdir(booted)
     if kind == BackendKind.SYSTEMD and not has_systemd:
-        raise NoBackend(f"systemd does not run this machine: {booted} is missing; {_ADVICE}")
+        raise NoBackend(
+            f"systemd does not run this machine: {booted} is missing; {_NO_SYSTEMD_ADVICE}"
+        )
     if kind == BackendKind.PROCESS or not has_systemd:
-        from kvraft.layers.fleet.process.backend import PRESENT, ProcessBackend
+        from kvraft.layers.fleet.process.backend import DEFAULT_PRESENT_UNITS, ProcessBackend
 
-        return ProcessBackend(directory, machine_id, present=(*PRESENT, *present))
+        return ProcessBackend(directory, machine_id, present=(*DEFAULT_PRESENT_UNITS, *present))
     from kvraft.layers.fleet.systemd.backend import SystemdBackend
 
     try:
         return SystemdBackend(directory, user)
     except ImportError:
         reason = missing("dbus_fast", "the systemd backend")
-        raise NoBackend(f"{reason}; {_ADVICE}") from None
+        raise NoBackend(f"{reason}; {_NO_SYSTEMD_ADVICE}") from None
 
 
 class Components(NamedTuple):
@@ -98,7 +102,7 @@ class Components(NamedTuple):
 
 def prepare(config: FleetSettings) -> Components:
     """Create the components, without connecting to anything. Raises KvraftError."""
-    machine = local_id(config.machine_id)
+    machine = local_machine_id(config.machine_id)
     backend = open_backend(
         config.unit_backend,
         config.units_directory,
@@ -113,12 +117,12 @@ class FleetServer(Server):
     """Runs one daemon at a time, and replaces it whenever the settings are reloaded."""
 
     def __init__(self, args: Sequence[str], components: Components, shutdown: Shutdown) -> None:
-        self._words = args
+        self._args = args
         self._components = components
         self._daemon = Daemon(*components, trusted_registry=_trusted_registry(components.config))
         self._stop_daemon = asyncio.Event()
         self._leaving = False
-        self._work = asyncio.create_task(self._run_daemons(shutdown))
+        self._daemon_task = asyncio.create_task(self._run_daemons(shutdown))
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._dump_state)
 
     async def _run_daemons(self, shutdown: Shutdown) -> None:
@@ -163,7 +167,7 @@ class FleetServer(Server):
 
     def reload(self) -> None:
         """Reload the settings; keep the old ones if the new ones are invalid."""
-        config = settings.parse(self._words, os.environ, _load)
+        config = settings.parse(self._args, os.environ, _read_config_file)
         try:
             if isinstance(config, Exit):
                 raise KvraftError(config.text.strip())
@@ -171,7 +175,7 @@ class FleetServer(Server):
         except KvraftError as error:
             _log.error("the settings stay as they were: %s", error)
             return
-        logs.set_levels(_level(config))
+        logs.set_levels(_log_level(config))
         logs.emit(line for line in config.lines if line.level > logging.INFO)
         _log.info("the settings have been read again")
         self._stop_daemon.set()
@@ -180,7 +184,7 @@ class FleetServer(Server):
         """Take the machine out of the fleet."""
         self._leaving = True
         self._stop_daemon.set()
-        await self._work
+        await self._daemon_task
 
     def _dump_state(self) -> None:
         json.dump(self._daemon.state(), sys.stdout, indent=2)
@@ -198,16 +202,16 @@ async def start(args: Sequence[str], config: FleetSettings, shutdown: Shutdown) 
 
 def _trusted_registry(config: FleetSettings) -> TrustedRegistry:
     return TrustedRegistry(
-        f"{config.units_directory}/{REGISTRY_ID_FILE}", Keys(config.etcd_key_prefix).replaces
+        f"{config.units_directory}/{REGISTRY_ID_FILE}", KeyLayout(config.etcd_key_prefix).replaces
     )
 
 
-def _load(path: str) -> bytes:
+def _read_config_file(path: str) -> bytes:
     with open(path, "rb") as file:
         return file.read(MAX_CONFIG_BYTES)
 
 
-def _level(config: FleetSettings) -> int:
+def _log_level(config: FleetSettings) -> int:
     return logging.DEBUG if config.verbosity else logging.INFO
 
 

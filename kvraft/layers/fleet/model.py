@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 from kvraft.layers.fleet.requirements import Requirements, expand
 from kvraft.layers.fleet.unit_file import UnitFile
 
-SHORT_ID: Final = 8  # length of the abbreviated machine ids that users see and type
+SHORT_ID_LENGTH: Final = 8  # length of the abbreviated machine ids that users see and type
 WEIGHTED: Final = "WEIGHTED"
 """A capability that only kvraft-fleetd reports: whether its engine honors weights."""
 LEAVING: Final = "LEAVING"
 """The capability of a machine that is stopping its units to leave the fleet."""
 
-LAB_MARK: Final = "/kvraft-lab"
+LAB_URL_MARKER: Final = "/kvraft-lab"
 """Appears in the URL of every fleetd of a `kvraft lab`."""
 LAB_VARIABLE: Final = "KVRAFT_LAB_ROOT"
 """Set, possibly to "", for all processes on the hosts of a lab."""
@@ -52,7 +52,7 @@ class Machine:
     @property
     def is_in_lab(self) -> bool:
         """True if only the other hosts of a `kvraft lab` can reach it."""
-        return LAB_MARK in self.api_url
+        return LAB_URL_MARKER in self.api_url
 
     @property
     def is_leaving(self) -> bool:
@@ -61,7 +61,7 @@ class Machine:
 
     def has_id(self, word: str) -> bool:
         """True if `word` is its full or abbreviated id."""
-        return word in (self.id, self.id[:SHORT_ID])
+        return word in (self.id, self.id[:SHORT_ID_LENGTH])
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,15 +80,15 @@ class Unit:
     target: str = ""
     started_by: str = ""
 
-    def starts(self) -> frozenset[str]:
+    def started_units(self) -> frozenset[str]:
         """The units that systemd starts with this one."""
-        return self._named("Requires", "BindsTo", "Wants")
+        return self._units_named_by("Requires", "BindsTo", "Wants")
 
     def bound_to(self) -> frozenset[str]:
         """The units whose stop also stops this one."""
-        return self._named("Requires", "BindsTo", "Requisite", "PartOf")
+        return self._units_named_by("Requires", "BindsTo", "Requisite", "PartOf")
 
-    def _named(self, *options: str) -> frozenset[str]:
+    def _units_named_by(self, *options: str) -> frozenset[str]:
         values = (value for name in options for value in self.file.values("Unit", name))
         return frozenset(word for value in values for word in expand(value, self.name).split())
 

@@ -17,7 +17,7 @@ TEMPLATE_TYPES: Final = frozenset(("path", "service", "socket", "target", "timer
 SUFFIXES: Final = ("service", "socket", "timer", "path", "device", "mount", "automount")
 """The types that fleet runs; a word with any other ending is the name of a service."""
 
-_STRANGE: Final = re.compile(r"[^0-9a-zA-Z:_.\\@-]")
+_INVALID_CHARACTER: Final = re.compile(r"[^0-9a-zA-Z:_.\\@-]")
 
 
 class UnitNameError(CallerError):
@@ -67,8 +67,8 @@ def check(name: str) -> None:
         raise UnitNameError(f"invalid unit type: {quote(suffix)}")
     if "@" in name and suffix not in TEMPLATE_TYPES:
         raise UnitNameError(f"invalid unit type for template: {quote(suffix)}")
-    if strange := _STRANGE.search(stem):
-        raise UnitNameError(f"invalid character {quote(strange[0], chr(39))} in unit name")
+    if invalid := _INVALID_CHARACTER.search(stem):
+        raise UnitNameError(f"invalid character {quote(invalid[0], chr(39))} in unit name")
     if name.startswith("@"):
         raise UnitNameError('unit name cannot start in "@"')
 

@@ -15,7 +15,7 @@ from enum import Enum, StrEnum
 from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.backend import RunState
-from kvraft.layers.fleet.model import SHORT_ID, DesiredState, Fleet, Unit
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, DesiredState, Fleet, Unit
 from kvraft.layers.fleet.unit_file import UnitFile
 
 
@@ -23,7 +23,7 @@ class LocalState(Enum):
     """The state of a unit on this machine."""
 
     MISSING = "not there"
-    OTHER = "there with other content"
+    OUTDATED = "there with other content"
     LOADED = "there, and not started"
     LAUNCHED = "started by an agent"
 
@@ -46,16 +46,16 @@ class Task(NamedTuple):
     file: UnitFile | None = None
 
 
-UNSEEN: Final = "the registry does not show yet that it is here"
+NOT_YET_REPORTED: Final = "the registry does not show yet that it is here"
 """Blocks every start for a few milliseconds."""
 
-_NEXT: Final[Mapping[LocalState, Mapping[DesiredState, Action | None]]] = {
+_NEXT_ACTION: Final[Mapping[LocalState, Mapping[DesiredState, Action | None]]] = {
     LocalState.MISSING: {
         DesiredState.INACTIVE: None,
         DesiredState.LOADED: Action.LOAD,
         DesiredState.LAUNCHED: Action.LOAD,
     },
-    LocalState.OTHER: {
+    LocalState.OUTDATED: {
         DesiredState.INACTIVE: Action.UNLOAD,
         DesiredState.LOADED: Action.UNLOAD,
         DesiredState.LAUNCHED: Action.UNLOAD,
@@ -71,12 +71,12 @@ _NEXT: Final[Mapping[LocalState, Mapping[DesiredState, Action | None]]] = {
         DesiredState.LAUNCHED: None,
     },
 }
-_ORDER: Final = {action: number for number, action in enumerate(Action)}
+_ACTION_ORDER: Final = {action: number for number, action in enumerate(Action)}
 # Failed ones, too: they have been started.
-_STARTED: Final = frozenset(("active", "activating", "reloading", "failed"))
+_STARTED_STATES: Final = frozenset(("active", "activating", "reloading", "failed"))
 
 
-def steps(
+def next_tasks(
     units: Iterable[Unit], loaded: Mapping[str, str], launched: Collection[str]
 ) -> list[Task]:
     """Return the next step for each unit that is not in its desired state, in execution order.
@@ -94,18 +94,18 @@ def steps(
         if unit.desired is None:
             continue
         found = _local_state(unit, loaded.get(name), name in launched)
-        action = _NEXT[found][unit.desired]
+        action = _NEXT_ACTION[found][unit.desired]
         if action is not None:
             file = unit.file if action is Action.LOAD else None
             tasks.append(Task(action, name, f"{found.value}, wanted {unit.desired}", file))
-    return sorted(tasks, key=lambda task: (_ORDER[task.action], task.name))
+    return sorted(tasks, key=lambda task: (_ACTION_ORDER[task.action], task.name))
 
 
 def _local_state(unit: Unit, file_hash: str | None, launched: bool) -> LocalState:
     if file_hash is None:
         return LocalState.MISSING
     if file_hash != unit.file.hash:
-        return LocalState.OTHER
+        return LocalState.OUTDATED
     return LocalState.LAUNCHED if launched else LocalState.LOADED
 
 
@@ -123,10 +123,10 @@ def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]
         return ""
     own = fleet.states.get((unit.name, machine))
     if own is None or own.hash != unit.file.hash:
-        return UNSEEN
+        return NOT_YET_REPORTED
     for other in fleet.machines:
         if other != machine and (unit.name, other) in fleet.states:
-            return f"it has not ended yet on {other[:SHORT_ID]}"
+            return f"it has not ended yet on {other[:SHORT_ID_LENGTH]}"
     return ""
 
 
@@ -149,5 +149,5 @@ def previously_started(
     return frozenset(
         name
         for name, state in states.items()
-        if state.active in _STARTED or (name in units and units[name].started_by == machine)
+        if state.active in _STARTED_STATES or (name in units and units[name].started_by == machine)
     )

@@ -22,11 +22,11 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet.model import Machine, UnitState
 from kvraft.layers.fleet.unit_file import UnitFile, parse
 
-PREFIX: Final = "/_coreos.com/fleet"
+DEFAULT_KEY_PREFIX: Final = "/_coreos.com/fleet"
 ENGINE_VERSION: Final = 1
 _HASH_BYTES: Final = 20
 # Go escapes these so that no browser takes JSON for HTML; its decoder accepts both forms.
-_ESCAPED: Final = str.maketrans(
+_GO_JSON_ESCAPES: Final = str.maketrans(
     {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u2028", "\u2029": "\\u2029"}
 )
 
@@ -35,10 +35,10 @@ class InvalidRecord(CallerError):
     """A value in the registry is malformed."""
 
 
-class Keys:
+class KeyLayout:
     """The keys below a prefix."""
 
-    def __init__(self, prefix: str = PREFIX) -> None:
+    def __init__(self, prefix: str = DEFAULT_KEY_PREFIX) -> None:
         self.root = "/" + prefix.strip("/")
         self.lease = f"{self.root}/lease/engine-leader"
         self.engine_version = f"{self.root}/engine/version"
@@ -71,16 +71,16 @@ class Keys:
         return f"{self.root}/tail/{unit}"
 
 
-def write_json(value: Mapping[str, object]) -> str:
+def encode_json(value: Mapping[str, object]) -> str:
     """Encode an object as Go does: without spaces, with the fields in order."""
     text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-    return text.translate(_ESCAPED)
+    return text.translate(_GO_JSON_ESCAPES)
 
 
-def write_machine(machine: Machine) -> str:
+def encode_machine(machine: Machine) -> str:
     """Encode a machine; `API` is a kvraft extension, omitted if empty."""
     api = {"API": machine.api_url} if machine.api_url else {}
-    return write_json(
+    return encode_json(
         {
             "ID": machine.id,
             "PublicIP": machine.public_ip,
@@ -92,25 +92,29 @@ def write_machine(machine: Machine) -> str:
     )
 
 
-def read_machine(text: str) -> Machine:
+def decode_machine(text: str) -> Machine:
     """Decode a machine, without the metadata changes made at run time."""
-    fields = _object(text)
+    fields = _decode_object(text)
     return Machine(
         text_field(fields, "ID"),
         text_field(fields, "PublicIP"),
-        {key: value for key, value in _fields(fields, "Metadata") if isinstance(value, str)},
-        {key: value for key, value in _fields(fields, "Capabilities") if isinstance(value, bool)},
+        {key: value for key, value in _object_items(fields, "Metadata") if isinstance(value, str)},
+        {
+            key: value
+            for key, value in _object_items(fields, "Capabilities")
+            if isinstance(value, bool)
+        },
         text_field(fields, "Version"),
         text_field(fields, "API"),
     )
 
 
-def write_job(name: str, file_hash: str) -> str:
-    return write_json({"Name": name, "UnitHash": list(bytes.fromhex(file_hash))})
+def encode_job(name: str, file_hash: str) -> str:
+    return encode_json({"Name": name, "UnitHash": list(bytes.fromhex(file_hash))})
 
 
-def read_job(text: str) -> str:
-    numbers = _object(text).get("UnitHash")
+def decode_job_hash(text: str) -> str:
+    numbers = _decode_object(text).get("UnitHash")
     try:
         found = bytes(numbers) if isinstance(numbers, list) else b""
     except (TypeError, ValueError):
@@ -120,16 +124,16 @@ def read_job(text: str) -> str:
     return found.hex()
 
 
-def write_content(file: UnitFile) -> str:
-    return write_json({"Raw": file.text})
+def encode_content(file: UnitFile) -> str:
+    return encode_json({"Raw": file.text})
 
 
-def read_content(text: str) -> UnitFile:
+def decode_content(text: str) -> UnitFile:
     """The content of a unit. Raises UnitFileError, too."""
-    return parse(text_field(_object(text), "Raw"))
+    return parse(text_field(_decode_object(text), "Raw"))
 
 
-def write_state(state: UnitState) -> str:
+def encode_state(state: UnitState) -> str:
     machine = {
         "ID": state.machine,
         "PublicIP": "",
@@ -137,7 +141,7 @@ def write_state(state: UnitState) -> str:
         "Capabilities": None,
         "Version": "",
     }
-    return write_json(
+    return encode_json(
         {
             "loadState": state.load,
             "activeState": state.active,
@@ -148,9 +152,9 @@ def write_state(state: UnitState) -> str:
     )
 
 
-def read_state(unit: str, text: str) -> UnitState:
+def decode_state(unit: str, text: str) -> UnitState:
     """Raises InvalidRecord for a state that names no machine."""
-    fields = _object(text)
+    fields = _decode_object(text)
     machine = fields.get("machineState")
     machine_id = text_field(machine, "ID") if isinstance(machine, dict) else ""
     if not machine_id:
@@ -160,21 +164,21 @@ def read_state(unit: str, text: str) -> UnitState:
     return UnitState(unit, machine_id, load, active, sub, file_hash)
 
 
-def write_lease(machine: str) -> str:
-    return write_json({"MachineID": machine, "Version": ENGINE_VERSION})
+def encode_lease(machine: str) -> str:
+    return encode_json({"MachineID": machine, "Version": ENGINE_VERSION})
 
 
-def read_lease(text: str) -> tuple[str, int]:
+def decode_lease(text: str) -> tuple[str, int]:
     """The holder of the lease, and its engine's version; very old engines wrote their id alone."""
     try:
-        fields = _object(text)
+        fields = _decode_object(text)
     except InvalidRecord:
         return text, 0
     version = fields.get("Version")
     return text_field(fields, "MachineID"), version if isinstance(version, int) else 0
 
 
-def _object(text: str) -> dict[str, Any]:
+def _decode_object(text: str) -> dict[str, Any]:
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):
@@ -190,6 +194,6 @@ def text_field(fields: Mapping[str, Any], name: str) -> str:
     return value if isinstance(value, str) else ""
 
 
-def _fields(fields: Mapping[str, Any], name: str) -> list[tuple[str, Any]]:
+def _object_items(fields: Mapping[str, Any], name: str) -> list[tuple[str, Any]]:
     value = fields.get(name)
     return list(value.items()) if isinstance(value, dict) else []

@@ -35,7 +35,9 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.model import DesiredState
 from kvraft.layers.fleet.unit_file import UnitFile
 
-WRITE_TRIES: Final = 20  # per unit under contention; each lost attempt means that another won
+MAX_WRITE_ATTEMPTS: Final = (
+    20  # per unit under contention; each lost attempt means that another won
+)
 MAX_CONCURRENT_WRITES: Final = 16  # per machine: a small part of a store's capacity
 
 
@@ -62,7 +64,7 @@ class _Job(NamedTuple):
 class Registry:
     """Writes under one key prefix; propagates the store's ClientError."""
 
-    def __init__(self, store: KeyOperations, keys: records.Keys) -> None:
+    def __init__(self, store: KeyOperations, keys: records.KeyLayout) -> None:
         self._store = store
         self._keys = keys
 
@@ -82,7 +84,7 @@ class Registry:
 
         Its content stays for a while, since other units may share it.
         """
-        job = await self._read(name)
+        job = await self._read_job(name)
         if job.object is None:
             raise UnknownUnit(f"there is no unit {name}")
         try:
@@ -103,31 +105,31 @@ class Registry:
 
     async def assign_id(self) -> int:
         """Give the registry an id, by which machines recognize it."""
-        done = await self._store.set(self._keys.registry, secrets.token_hex(_ID_BYTES))
-        return done.node.modified_index
+        result = await self._store.set(self._keys.registry, secrets.token_hex(_ID_BYTES))
+        return result.node.modified_index
 
     async def schedule(self, name: str, machine: str) -> int:
         """Assign a unit to a machine. Raises KeyExists if it has one."""
-        made = await self._store.create(self._keys.job(name, "target"), machine)
-        return made.node.modified_index
+        result = await self._store.create(self._keys.job(name, "target"), machine)
+        return result.node.modified_index
 
     async def unschedule(self, name: str, machine: str) -> int:
         """Unassign a unit; return 0 if it had no machine. Raises CompareFailed for another."""
         try:
-            gone = await self._store.compare_and_delete(
+            result = await self._store.compare_and_delete(
                 self._keys.job(name, "target"), prev_value=machine
             )
         except KeyNotFound:
             return 0
-        return gone.node.modified_index
+        return result.node.modified_index
 
     async def set_metadata(self, machine: str, name: str, value: str | None) -> int:
         """Change a machine's metadata at run time; None removes the key.
 
         This overrides the machine's own configuration, also while the machine is offline.
         """
-        done = await self._store.set(self._keys.metadata(machine, name), value or "")
-        return done.node.modified_index
+        result = await self._store.set(self._keys.metadata(machine, name), value or "")
+        return result.node.modified_index
 
     async def tail(self, name: str) -> str | None:
         """Return the last log lines of a failed unit; None if none are stored."""
@@ -140,45 +142,45 @@ class Registry:
 
     async def _write_unit(self, name: str, desired: DesiredState, file: UnitFile | None) -> int:
         """Write the content and the object if a file is given, then the desired state."""
-        content = None if file is None else records.write_job(name, file.hash)
-        begun = False
-        for _ in range(WRITE_TRIES):
+        content = None if file is None else records.encode_job(name, file.hash)
+        partly_written = False
+        for _ in range(MAX_WRITE_ATTEMPTS):
             try:
-                job = await self._read(name)
-                there = job.object is not None and content in (None, job.object.value)
-                if there and file is not None:
+                job = await self._read_job(name)
+                is_current = job.object is not None and content in (None, job.object.value)
+                if is_current and file is not None:
                     with suppress(KeyExists):  # it may have been deleted by hand
-                        await self._store.create(*self._content(file))
-                if there and job.desired is not None and job.desired.value == desired:
+                        await self._store.create(*self._content_entry(file))
+                if is_current and job.desired is not None and job.desired.value == desired:
                     return job.last_index
-                if not there:
+                if not is_current:
                     if file is None or content is None:
                         raise UnknownUnit(f"there is no unit {name}")
                     if job.object is None:
                         await self._remove_leftovers(job)
                         job = _Job()
-                    await self._store.set(*self._content(file))
+                    await self._store.set(*self._content_entry(file))
                     await self._write(name, "object", content, job.object)
-                    begun = True
+                    partly_written = True
                 return await self._write(name, "target-state", desired, job.desired)
             except (CompareFailed, KeyExists, KeyNotFound):
                 continue  # another client has written: redo both writes
             except (DidNotHappen, ReadFailed) as error:
-                if begun:
+                if partly_written:
                     raise OutcomeUnknown(f"{name} is written only in part: {error}") from error
                 raise
         raise WriteConflict(f"others keep changing {name}; try again")
 
-    def _content(self, file: UnitFile) -> tuple[str, str]:
-        return self._keys.content(file.hash), records.write_content(file)
+    def _content_entry(self, file: UnitFile) -> tuple[str, str]:
+        return self._keys.content(file.hash), records.encode_content(file)
 
-    async def _read(self, name: str) -> _Job:
+    async def _read_job(self, name: str) -> _Job:
         try:
             result = await self._store.get(self._keys.job(name), quorum=True)
         except KeyNotFound:
             return _Job()
         found = {node.key: node for node in result.node.nodes}
-        return _Job(*(found.get(self._keys.job(name, part)) for part in _PARTS))
+        return _Job(*(found.get(self._keys.job(name, part)) for part in _JOB_KEYS))
 
     async def _remove_leftovers(self, job: _Job) -> int:
         """Remove what is left of a destroyed unit: the next of its name must not inherit it."""
@@ -186,19 +188,19 @@ class Registry:
         return max([await self._delete(node) for node in leftovers], default=0)
 
     async def _delete(self, node: KeyNode) -> int:
-        gone = await self._store.compare_and_delete(node.key, prev_index=node.modified_index)
-        return gone.node.modified_index
+        result = await self._store.compare_and_delete(node.key, prev_index=node.modified_index)
+        return result.node.modified_index
 
     async def _write(self, name: str, part: str, value: str, before: KeyNode | None) -> int:
         """Write one key of a unit, unless it has changed since it was read."""
         if before is None:
-            done = await self._store.create(self._keys.job(name, part), value)
+            result = await self._store.create(self._keys.job(name, part), value)
         else:
-            done = await self._store.compare_and_swap(
+            result = await self._store.compare_and_swap(
                 before.key, value, prev_index=before.modified_index
             )
-        return done.node.modified_index
+        return result.node.modified_index
 
 
-_PARTS = ("object", "target-state", "target")
+_JOB_KEYS = ("object", "target-state", "target")
 _ID_BYTES = 8

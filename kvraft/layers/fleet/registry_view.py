@@ -23,20 +23,22 @@ from kvraft.layers.fleet import records, requirements
 from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
 from kvraft.layers.fleet.unit_file import UnitFile
 
-_DELETING: Final = REMOVING - {"expire"}
+_DELETE_ACTIONS: Final = REMOVING - {"expire"}
 
 
 class RegistryView:
     """Units, machines and states as the registry has them."""
 
-    def __init__(self, keys: records.Keys) -> None:
+    def __init__(self, keys: records.KeyLayout) -> None:
         self._keys = keys
         self._tree = Tree(keys.root)
         self._units: dict[str, Unit] = {}
         self._machines: dict[str, Machine] = {}
         self._states: dict[tuple[str, str], UnitState] = {}
         self._files: dict[str, UnitFile] = {}  # hash -> content
-        self._users: dict[str, set[str]] = defaultdict(set)  # hash -> units with this content
+        self._units_by_hash: dict[str, set[str]] = defaultdict(
+            set
+        )  # hash -> units with this content
         self._hashes: dict[str, str] = {}  # unit -> hash
         self._unreadable_units: set[str] = set()  # units whose records are corrupt
         self._metadata: dict[str, dict[str, str]] = defaultdict(dict)  # set later, by machine
@@ -58,7 +60,7 @@ class RegistryView:
         soon after it is gone, but those keys live much longer.
         """
         lease = self._value(self._keys.lease)
-        leader = "" if lease is None else records.read_lease(lease)[0]
+        leader = "" if lease is None else records.decode_lease(lease)[0]
         registry = self._tree.files.get(self._keys.registry)
         known = registry is not None and registry.modified_index > self._reset_index
         return Fleet(
@@ -71,13 +73,13 @@ class RegistryView:
             frozenset(self._unreadable_units),
         )
 
-    def unused(self) -> frozenset[tuple[str, int]]:
+    def unused_contents(self) -> frozenset[tuple[str, int]]:
         """Return the contents that no unit uses, each with its version."""
         keys = {file_hash: self._keys.content(file_hash) for file_hash in self._files}
         return frozenset(
             (file_hash, self._tree.files[key].modified_index)
             for file_hash, key in keys.items()
-            if not self._users.get(file_hash)
+            if not self._units_by_hash.get(file_hash)
         )
 
     def apply(self, change: WatchEvent | Resync) -> set[str]:
@@ -98,8 +100,8 @@ class RegistryView:
             name, _, part = rest.partition("/")
             touched.add(top)
             if top == "unit":
-                self._read(key, self._update_content, name)
-                units |= self._users.get(name, set())
+                self._update_or_skip(key, self._update_content, name)
+                units |= self._units_by_hash.get(name, set())
             elif top == "job":
                 units.add(name)
             elif top == "machines":
@@ -107,16 +109,20 @@ class RegistryView:
                 machines.add(name)
             elif top == "states":
                 self._states.pop((name, part), None)
-                self._read(key, self._update_state, name, part)
+                self._update_or_skip(key, self._update_state, name, part)
         for name in units:
             self._update_unit(name)
         for name in machines:
-            was_there = name in self._machines
+            was_registered = name in self._machines
             self._machines.pop(name, None)
-            self._read(self._keys.machine(name), self._add_machine, name)
+            self._update_or_skip(self._keys.machine(name), self._add_machine, name)
             if name in self._machines:
                 self.departed.discard(name)
-            elif was_there and isinstance(change, WatchEvent) and change.action in _DELETING:
+            elif (
+                was_registered
+                and isinstance(change, WatchEvent)
+                and change.action in _DELETE_ACTIONS
+            ):
                 self.departed.add(name)
         return touched
 
@@ -126,7 +132,7 @@ class RegistryView:
             return change.index < self._tree.index
         return change.action in REMOVING and is_within(f"{self._keys.root}/job", change.key)
 
-    def _read(self, key: str, update: Callable[..., None], *names: str) -> None:
+    def _update_or_skip(self, key: str, update: Callable[..., None], *names: str) -> None:
         self.skipped.pop(key, None)
         try:
             update(key, *names)
@@ -140,11 +146,11 @@ class RegistryView:
     def _update_content(self, key: str, file_hash: str) -> None:
         self._files.pop(file_hash, None)
         if (text := self._value(key)) is not None:
-            self._files[file_hash] = records.read_content(text)
+            self._files[file_hash] = records.decode_content(text)
 
     def _update_state(self, key: str, unit: str, machine: str) -> None:
         if (text := self._value(key)) is not None:
-            self._states[unit, machine] = records.read_state(unit, text)._replace(machine=machine)
+            self._states[unit, machine] = records.decode_state(unit, text)._replace(machine=machine)
 
     def _update_metadata(self, key: str, machine: str, part: str) -> None:
         directory, _, name = part.partition("/")
@@ -158,7 +164,7 @@ class RegistryView:
     def _add_machine(self, key: str, name: str) -> None:
         if (text := self._value(key)) is None:
             return  # expired; its run-time metadata is kept for its return
-        found = records.read_machine(text)
+        found = records.decode_machine(text)
         metadata = {**found.metadata, **self._metadata.get(name, {})}
         self._machines[name] = Machine(
             name,
@@ -172,9 +178,9 @@ class RegistryView:
     def _update_unit(self, name: str) -> None:
         self._units.pop(name, None)
         if (before := self._hashes.pop(name, None)) is not None:
-            self._users[before].discard(name)
+            self._units_by_hash[before].discard(name)
         key = self._keys.job(name, "object")
-        self._read(key, self._add_unit, name)
+        self._update_or_skip(key, self._add_unit, name)
         (self._unreadable_units.add if key in self.skipped else self._unreadable_units.discard)(
             name
         )
@@ -182,8 +188,8 @@ class RegistryView:
     def _add_unit(self, key: str, name: str) -> None:
         if (text := self._value(key)) is None:
             return  # left over from a destroyed unit
-        file_hash = self._hashes[name] = records.read_job(text)
-        self._users[file_hash].add(name)
+        file_hash = self._hashes[name] = records.decode_job_hash(text)
+        self._units_by_hash[file_hash].add(name)
         file = self._files.get(file_hash)
         if file is None:
             raise records.InvalidRecord(f"its content, unit/{file_hash}, is missing or damaged")

@@ -28,8 +28,10 @@ _SPELLINGS: Final = {
     "Replaces": ("Replaces",),
     "Global": ("Global",),
 }
-KNOWN: Final = frozenset(spelling for all_of in _SPELLINGS.values() for spelling in all_of)
-TRUE: Final = frozenset(("true", "yes", "1", "on", "t"))
+KNOWN_OPTIONS: Final = frozenset(
+    spelling for spellings in _SPELLINGS.values() for spelling in spellings
+)
+TRUE_VALUES: Final = frozenset(("true", "yes", "1", "on", "t"))
 _SPECIFIER: Final = re.compile("%[nNpi]")
 _WORD: Final = re.compile(r'(?:[^" ]|"[^"]*(?:"|$))+')
 
@@ -73,7 +75,7 @@ def read(file: UnitFile, name: str = "") -> Requirements:
     found: dict[str, list[str]] = {}
     for meaning, spellings in _SPELLINGS.items():
         lines = [line for each in spellings for line in file.values(SECTION, each)]
-        values = (value for line in lines for value in _values(line))
+        values = (value for line in lines for value in _split_values(line))
         found[meaning] = [expand(value, name) if name else value for value in values]
     metadata: dict[str, set[str]] = {}
     for pair in found["MachineMetadata"]:
@@ -84,10 +86,10 @@ def read(file: UnitFile, name: str = "") -> Requirements:
         machine_id=next(iter(found["MachineID"]), ""),
         peers=tuple(dict.fromkeys(found["MachineOf"])),
         metadata={key: frozenset(values) for key, values in metadata.items()},
-        conflicts=_globs(found["Conflicts"]),
-        avoids=_globs(found["Avoid"]),
-        replaces=_globs(found["Replaces"]),
-        is_global=bool(found["Global"]) and found["Global"][-1].lower() in TRUE,
+        conflicts=_parse_globs(found["Conflicts"]),
+        avoids=_parse_globs(found["Avoid"]),
+        replaces=_parse_globs(found["Replaces"]),
+        is_global=bool(found["Global"]) and found["Global"][-1].lower() in TRUE_VALUES,
     )
 
 
@@ -109,12 +111,12 @@ def check(file: UnitFile) -> None:
         "Conflicts": bool(needs.conflicts),
         "Replaces": bool(needs.replaces),
     }
-    for one, other in _EXCLUSIVE:
+    for one, other in _EXCLUSIVE_PAIRS:
         if given[one] and given[other]:
             raise RequirementsError(f"{one} cannot be used with {other}")
 
 
-_EXCLUSIVE: Final = (
+_EXCLUSIVE_PAIRS: Final = (
     ("MachineID", "Peers"),
     ("MachineID", "Conflicts"),
     ("MachineID", "Global"),
@@ -128,10 +130,10 @@ _EXCLUSIVE: Final = (
 def unknown_options(file: UnitFile) -> list[str]:
     """Unknown names in the section, most likely misspelt."""
     given = (option.name for option in file.options if option.section == SECTION)
-    return [name for name in dict.fromkeys(given) if name not in KNOWN]
+    return [name for name in dict.fromkeys(given) if name not in KNOWN_OPTIONS]
 
 
-def _values(line: str) -> list[str]:
+def _split_values(line: str) -> list[str]:
     """One value, or several if the line begins and ends with a quotation mark."""
     if len(line) < 2 or not (line.startswith('"') and line.endswith('"')):
         return [line] if line else []
@@ -148,6 +150,6 @@ def expand(value: str, name: str) -> str:
     return _SPECIFIER.sub(lambda found: meanings[found[0]], value)
 
 
-def _globs(values: list[str]) -> tuple[Glob, ...]:
+def _parse_globs(values: list[str]) -> tuple[Glob, ...]:
     words = dict.fromkeys(word for value in values for word in value.split())
     return tuple(Glob(word) for word in words)

@@ -23,7 +23,7 @@ from types import MappingProxyType
 from typing import NamedTuple, TypeVar
 
 from kvraft.layers.fleet.constraints import DRAIN, Placement, reachable
-from kvraft.layers.fleet.model import SHORT_ID, DesiredState, Fleet, Unit
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, DesiredState, Fleet, Unit
 
 H = TypeVar("H", bound=Hashable)
 
@@ -62,13 +62,13 @@ def plan(
 ) -> list[Schedule | Unschedule]:
     """Return the tasks, sorted by unit.
 
-    Units on `absent` machines stay there for now. Draining waits for units that are `starting`
+    Units on `absent` machines stay there for now. Draining waits for units that are `starting_units`
     elsewhere, unless they have `timed_out`. Units that already run (see `orphans`) prefer their
     `homes`.
     """
     planner = _Planner(fleet, absent, weighted, homes)
     planner.settle()
-    if not planner.tasks() and starting(fleet) <= timed_out:
+    if not planner.tasks() and starting_units(fleet) <= timed_out:
         planner.drain_machines()
     return planner.tasks()
 
@@ -85,7 +85,7 @@ def orphans(fleet: Fleet) -> dict[str, str]:
     }
 
 
-def starting(fleet: Fleet) -> set[str]:
+def starting_units(fleet: Fleet) -> set[str]:
     """Return the units that have not reached their desired state on their machine.
 
     Some never do, because no machine can run them.
@@ -97,13 +97,15 @@ class GracePeriod:
     """Detects conditions that persist for a given time, such as a unit that is starting."""
 
     def __init__(self, limit_s: float) -> None:
-        self._limit_s = limit_s
-        self._since: dict[Hashable, float] = {}
+        self._duration_s = limit_s
+        self._first_seen_s: dict[Hashable, float] = {}
 
     def exceeded(self, names: Collection[H], now_s: float) -> Set[H]:
         """Return the names that were passed to every call for at least that long."""
-        self._since = {name: self._since.get(name, now_s) for name in names}
-        return frozenset(name for name in names if now_s - self._since[name] >= self._limit_s)
+        self._first_seen_s = {name: self._first_seen_s.get(name, now_s) for name in names}
+        return frozenset(
+            name for name in names if now_s - self._first_seen_s[name] >= self._duration_s
+        )
 
 
 def _is_starting(fleet: Fleet, unit: Unit) -> bool:
@@ -148,7 +150,7 @@ class _Planner:
             if unit.desired in (DesiredState.LOADED, DesiredState.LAUNCHED)
             and not unit.needs.is_global
         }
-        self._waiting: dict[str, Unit] = {}  # units without a machine
+        self._unplaced: dict[str, Unit] = {}  # units without a machine
         self._reasons: dict[str, str] = {}
 
     def settle(self) -> None:
@@ -158,7 +160,7 @@ class _Planner:
         """
         while self._evict():
             self._placement.place_global_units()
-            self._place(self._waiting)
+            self._place(self._unplaced)
 
     def tasks(self) -> list[Schedule | Unschedule]:
         """Return the difference between the placement and the fleet."""
@@ -182,34 +184,34 @@ class _Planner:
 
         A unit that was left out because of a conflict returns if the conflicting unit has left.
         """
-        before = len(self._waiting)
+        before = len(self._unplaced)
         pending = [*reversed(self._units)]
         while pending:
             name = pending.pop()
             unit = self._units.get(name)
-            if unit is None or name in self._waiting:
+            if unit is None or name in self._unplaced:
                 continue
             place = self._placement.machine_of.get(name, unit.target)
             if reason := self._reason_to_leave(unit, place):
                 self._reasons.setdefault(name, reason)
                 self._placement.remove(name)
-                self._waiting[name] = unit
+                self._unplaced[name] = unit
                 pending += self._placement.followers_of(name)
             else:
                 self._placement.put(name, place)
-        return len(self._waiting) > before
+        return len(self._unplaced) > before
 
     def _reason_to_leave(self, unit: Unit, place: str) -> str:
         if not place:
             return f"is to be {unit.desired}"
-        if place in self._absent or self._is_ending(unit, place):
+        if place in self._absent or self._is_still_stopping(unit, place):
             return ""
         if place not in self._machines:
             leaving = place in self._fleet.machines
-            return f"{place[:SHORT_ID]} {'leaves the fleet' if leaving else 'is gone'}"
+            return f"{place[:SHORT_ID_LENGTH]} {'leaves the fleet' if leaving else 'is gone'}"
         return self._placement.rejection_reason(unit, place)
 
-    def _is_ending(self, unit: Unit, place: str) -> bool:
+    def _is_still_stopping(self, unit: Unit, place: str) -> bool:
         """True if a unit has not stopped yet on a machine that is leaving the fleet."""
         machine = self._fleet.machines.get(place)
         return (
@@ -242,9 +244,9 @@ class _Planner:
             machine = self._machines.get(place)
             if machine is None or DRAIN not in machine.metadata:
                 continue
-            group = self._together(name)
-            if self._move(group):
-                self._reasons |= dict.fromkeys(group, f"{place[:SHORT_ID]} is being emptied")
+            group = self._colocated_group(name)
+            if self._move_group(group):
+                self._reasons |= dict.fromkeys(group, f"{place[:SHORT_ID_LENGTH]} is being emptied")
                 return
 
     def balance(self, max_moves: int) -> list[Move]:
@@ -252,7 +254,9 @@ class _Planner:
         groups: dict[str, list[list[str]]] = defaultdict(list)
         for name in reversed(self._units):
             place = self._placement.machine_of.get(name)
-            if place in self._machines and self._leads(name, group := self._together(name)):
+            if place in self._machines and self._is_group_leader(
+                name, group := self._colocated_group(name)
+            ):
                 groups[place].append(group)
         for each in groups.values():
             each.sort(key=len, reverse=True)  # the last ones go first: single units
@@ -263,18 +267,18 @@ class _Planner:
                 del groups[source]
                 continue
             name, *others = groups[source].pop()
-            if self._move([name, *others], self._placement.load(source)):
+            if self._move_group([name, *others], self._placement.load(source)):
                 moves.append(Move(name, source, self._placement.machine_of[name]))
         return moves
 
-    def _leads(self, name: str, group: list[str]) -> bool:
+    def _is_group_leader(self, name: str, group: list[str]) -> bool:
         """Whether all others of a group follow a unit when it moves."""
         return all(
             set(self._placement.units[each].needs.peers).isdisjoint(group) == (each == name)
             for each in group
         )
 
-    def _together(self, name: str) -> list[str]:
+    def _colocated_group(self, name: str) -> list[str]:
         """A unit, and those on its machine that can only leave together with it."""
         placement = self._placement
         place = placement.machine_of.get(name)
@@ -285,7 +289,7 @@ class _Planner:
 
         return [name, *sorted(reachable(name, neighbours) - {name})]
 
-    def _move(self, group: Sequence[str], below: float = float("inf")) -> bool:
+    def _move_group(self, group: Sequence[str], below: float = float("inf")) -> bool:
         """Move units together to another machine whose load stays `below`; True on success."""
         start = self._placement.machine_of[group[0]]
         if not self._units.keys() >= set(group):
@@ -330,8 +334,8 @@ class LostMachines:
             # Keys of machines that are partitioned together expire within half a TTL of each other.
             self._wait_s = max(self._wait_s, ttl_s / 2)
         self._present: Set[str] = frozenset()
-        self._silent: dict[str, float] = {}  # machine -> when its key expired
-        self._earliest_s = 0.0  # until then all machines are waited for
+        self._silent_since_s: dict[str, float] = {}  # machine -> when its key expired
+        self._earliest_move_s = 0.0  # until then all machines are waited for
         self._timed_out: set[str] = set()
 
     def update(
@@ -341,41 +345,49 @@ class LostMachines:
 
         `uptime_s` is how long the store has been reachable for all machines.
         """
-        self._earliest_s = now_s + self._ttl_s / 2 - uptime_s
+        self._earliest_move_s = now_s + self._ttl_s / 2 - uptime_s
         with_units = {unit.target for unit in fleet.units.values() if unit.target}
-        gone = (self._present | self._silent.keys() | with_units) - fleet.machines.keys() - departed
+        gone = (
+            (self._present | self._silent_since_s.keys() | with_units)
+            - fleet.machines.keys()
+            - departed
+        )
         self._timed_out &= with_units - fleet.machines.keys()
         self._present = fleet.machines.keys()
-        self._silent = {
-            name: self._silent.get(name, now_s) for name in sorted(gone - self._timed_out)
+        self._silent_since_s = {
+            name: self._silent_since_s.get(name, now_s) for name in sorted(gone - self._timed_out)
         }
-        if not self._too_many():
-            due = {name for name, since_s in self._silent.items() if self._due_s(since_s) <= now_s}
+        if not self._too_many_lost():
+            due = {
+                name
+                for name, since_s in self._silent_since_s.items()
+                if self._move_due_s(since_s) <= now_s
+            }
             self._timed_out |= due
             for name in due:
-                del self._silent[name]
-        return frozenset(self._silent)
+                del self._silent_since_s[name]
+        return frozenset(self._silent_since_s)
 
     def log_lines(self, fleet: Fleet, now_s: float) -> dict[str, str]:
         """A line for the log about each absent machine that has units."""
         units = Counter(unit.target for unit in fleet.units.values())
         return {
-            name: f"{name[:SHORT_ID]} silent for {now_s - since_s + self._ttl_s:.0f}s, "
-            + self._describe_outlook(units[name], self._due_s(since_s) - now_s)
-            for name, since_s in self._silent.items()
+            name: f"{name[:SHORT_ID_LENGTH]} silent for {now_s - since_s + self._ttl_s:.0f}s, "
+            + self._describe_outlook(units[name], self._move_due_s(since_s) - now_s)
+            for name, since_s in self._silent_since_s.items()
             if units[name]
         }
 
     def _describe_outlook(self, units: int, left_s: float) -> str:
         what = "1 unit" if units == 1 else f"{units} units"
-        if self._too_many():
-            lost, all_of_them = len(self._silent), len(self._silent) + len(self._present)
-            return f"{what} stay{'s' * (units == 1)}: {lost} of {all_of_them} machines are silent"
+        if self._too_many_lost():
+            lost, total = len(self._silent_since_s), len(self._silent_since_s) + len(self._present)
+            return f"{what} stay{'s' * (units == 1)}: {lost} of {total} machines are silent"
         return f"{what} move{'s' * (units == 1)} in {left_s:.0f}s"
 
-    def _due_s(self, since_s: float) -> float:
-        return max(since_s + self._wait_s, self._earliest_s)
+    def _move_due_s(self, since_s: float) -> float:
+        return max(since_s + self._wait_s, self._earliest_move_s)
 
-    def _too_many(self) -> bool:
-        lost = len(self._silent)
+    def _too_many_lost(self) -> bool:
+        lost = len(self._silent_since_s)
         return lost * 100 > self._max_lost_percent * (lost + len(self._present))

@@ -34,8 +34,8 @@ MIN_AGENT_TTL_S: Final = 2  # a heartbeat has to fit in twice
 MAX_AGENT_TTL_S: Final = 86_400  # a machine that is gone for a day is gone
 MAX_INTERVAL_S: Final = 3600  # reconciling less often would leave the fleet unmanaged
 MAX_TAIL_LINES: Final = 1000  # the store is not a log archive
-PREFIX: Final = "FLEET"
-DEFAULT_FILE: Final = "/etc/fleet/fleet.conf"
+ENV_PREFIX: Final = "FLEET"
+DEFAULT_CONFIG_FILE: Final = "/etc/fleet/fleet.conf"
 
 USAGE: Final = """\
 Usage: kvraft-fleetd [OPTION]...
@@ -72,11 +72,11 @@ Not in fleet:
   -log-tail LINES                keep the last lines of a unit that fails in the store for an hour
 """
 
-_OBSOLETE: Final = ("disable-watches", "enable-grpc", "verify-units", "authorized-keys-file")
+_OBSOLETE_FLAGS: Final = ("disable-watches", "enable-grpc", "verify-units", "authorized-keys-file")
 """Settings of the original that have no effect here."""
 _ALL_PERCENT: Final = 100
 # The original accepts a file with an invalid number in these.
-_LENIENT: Final = frozenset(
+_LENIENT_FLAGS: Final = frozenset(
     ("verbosity", "token-limit", "etcd-request-timeout", "engine-reconcile-interval")
 )
 
@@ -152,10 +152,10 @@ def parse(
         if left:
             advice = "fleetd takes no arguments. Did you mean to invoke fleetctl instead?"
             return Exit(1, f"{advice}\n{USAGE}")
-        flags.read_environment(environ, PREFIX)
+        flags.read_environment(environ, ENV_PREFIX)
         _read_file(flags, load)
         lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
-        return _checked(FleetSettings(**flags.fields(FleetSettings._fields, lines=lines)))
+        return _validate(FleetSettings(**flags.fields(FleetSettings._fields, lines=lines)))
     except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:
@@ -178,7 +178,7 @@ def _known_flags() -> list[Flag]:
             present_units=_read_words,
             move_after=_read_duration,
         ),
-        *(Flag(name, read_text, "", ignored=True) for name in _OBSOLETE),
+        *(Flag(name, read_text, "", ignored=True) for name in _OBSOLETE_FLAGS),
     ]
 
 
@@ -189,7 +189,7 @@ def _read_file(flags: FlagSet, load: Callable[[str], bytes]) -> None:
     """Fill what neither the command line nor a variable has given. Raises FlagValueError."""
     path = flags.text("config")
     try:
-        text = _decoded(load(path or DEFAULT_FILE))
+        text = _decode_config(load(path or DEFAULT_CONFIG_FILE))
     except FileNotFoundError:
         if not path:
             return  # the file is optional
@@ -200,29 +200,29 @@ def _read_file(flags: FlagSet, load: Callable[[str], bytes]) -> None:
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
         raise FlagValueError(
-            f"Unable to use config file {path or DEFAULT_FILE}: {reason}"
+            f"Unable to use config file {path or DEFAULT_CONFIG_FILE}: {reason}"
         ) from None
     given, known = frozenset(flags.given), frozenset(flags.names()) - {"config", "version"}
-    for number, name, value in _settings(text, flags.lines):
+    for number, name, value in _parse_settings(text, flags.lines):
         flag = name.replace("_", "-")
-        place = f"{path or DEFAULT_FILE}:{number}: {name}"
+        place = f"{path or DEFAULT_CONFIG_FILE}:{number}: {name}"
         if flag not in known:
-            _note(flags.lines, f"{place} is no setting and is ignored")
+            _add_warning(flags.lines, f"{place} is no setting and is ignored")
         elif flag not in given:
-            _set(flags, flag, value, place)
+            _set_flag(flags, flag, value, place)
 
 
-def _set(flags: FlagSet, flag: str, value: str, place: str) -> None:
+def _set_flag(flags: FlagSet, flag: str, value: str, place: str) -> None:
     try:
         flags.set(flag, value)
     except FlagValueError as error:
         reason = f"{place}: invalid value {quote(value)}: {error}"
-        if flag not in _LENIENT:
+        if flag not in _LENIENT_FLAGS:
             raise FlagValueError(reason) from None
-        _note(flags.lines, f"{reason}; it is ignored")
+        _add_warning(flags.lines, f"{reason}; it is ignored")
 
 
-def _decoded(data: bytes) -> str:
+def _decode_config(data: bytes) -> str:
     """Decode a file, with or without a byte order mark. Raises ValueError."""
     try:
         return data.decode("utf-8-sig")
@@ -230,7 +230,7 @@ def _decoded(data: bytes) -> str:
         raise ValueError(f"it is no UTF-8 text (at byte {error.start}); save it as such") from None
 
 
-def _settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str, str]]:
+def _parse_settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str, str]]:
     """Line, name and value of each setting. Raises FlagValueError for any other line."""
     section = ""
     for number, line in enumerate(text.splitlines(), 1):
@@ -245,16 +245,16 @@ def _settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str, str]]
             advice = "a setting is written as name=value"
             raise FlagValueError(f"iniparser: syntax error at ':{number}': {advice}")
         if section:
-            _note(lines, f"{name.strip()} is ignored: it stands in the section {section}")
+            _add_warning(lines, f"{name.strip()} is ignored: it stands in the section {section}")
             continue
-        yield number, name.strip(), _unquoted(value.strip())
+        yield number, name.strip(), _unquote(value.strip())
 
 
-def _unquoted(text: str) -> str:
+def _unquote(text: str) -> str:
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" else text
 
 
-def _note(lines: list[LogLine], text: str) -> None:
+def _add_warning(lines: list[LogLine], text: str) -> None:
     lines.append(LogLine(logging.WARNING, "fleet", text))
 
 
@@ -283,7 +283,7 @@ def _read_ttl(text: str) -> str:
 
 def _read_words(text: str) -> tuple[str, ...]:
     """A list, bare or in brackets, its words bare or in quotes."""
-    words = (_unquoted(word.strip()) for word in text.strip().strip("[]").split(","))
+    words = (_unquote(word.strip()) for word in text.strip().strip("[]").split(","))
     return tuple(word for word in words if word)
 
 
@@ -293,7 +293,7 @@ def _read_metadata(text: str) -> dict[str, str]:
     return {name.strip(): value.strip() for name, equals, value in pairs if equals and name.strip()}
 
 
-def _checked(given: FleetSettings) -> FleetSettings:
+def _validate(given: FleetSettings) -> FleetSettings:
     """Validate the settings, and clamp them to their limits. Raises FlagValueError."""
     if not MIN_AGENT_TTL_S <= given.ttl <= MAX_AGENT_TTL_S:
         span = f"{MIN_AGENT_TTL_S}s to {MAX_AGENT_TTL_S}s"

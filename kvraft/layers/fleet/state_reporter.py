@@ -19,11 +19,17 @@ from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import parent_of
 from kvraft.layers.fleet import records
 from kvraft.layers.fleet.agent import Agent
-from kvraft.layers.fleet.backend import BAD, SAMPLE_INTERVAL_S, BackendError, RunState, UnitBackend
+from kvraft.layers.fleet.backend import (
+    BAD_UNIT_STATE,
+    SAMPLE_INTERVAL_S,
+    BackendError,
+    RunState,
+    UnitBackend,
+)
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
-from kvraft.layers.fleet.live_fleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import DesiredState, UnitState
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.lib.program.logs import DedupLogger, logger
 
 MAX_TAIL_CHARS: Final = 64 << 10  # the store is not a log archive; the newest lines are kept
@@ -34,7 +40,7 @@ _FAILED: Final = "failed"
 
 
 def build_heartbeats(
-    keys: Keys, machine: str, agent: Agent, states: Mapping[str, RunState]
+    keys: KeyLayout, machine: str, agent: Agent, states: Mapping[str, RunState]
 ) -> dict[str, Heartbeat]:
     """Return the keys that report the units of a machine.
 
@@ -43,13 +49,13 @@ def build_heartbeats(
     """
     heartbeats = {}
     for name in sorted(states.keys() & agent.loaded.keys()):
-        value = records.write_state(UnitState(name, machine, *states[name], agent.loaded[name]))
+        value = records.encode_state(UnitState(name, machine, *states[name], agent.loaded[name]))
         heartbeats[keys.state(name, machine)] = Heartbeat(value)
         heartbeats[keys.last_state(name)] = Heartbeat(value, shared=True)
         unit = agent.assigned.get(name)
         if unit is not None and not unit.needs.is_global:
             if name in agent.launched or (
-                states[name] == BAD and unit.desired is DesiredState.LAUNCHED
+                states[name] == BAD_UNIT_STATE and unit.desired is DesiredState.LAUNCHED
             ):
                 heartbeats[keys.job(name, "job-state")] = Heartbeat(machine, shared=True)
     return heartbeats
@@ -61,12 +67,12 @@ class StateReporter:
     def __init__(
         self,
         machine: str,
-        keys: Keys,
+        keys: KeyLayout,
         store: KeyOperations,
         heartbeats: Heartbeats,
         agent: Agent,
         backend: UnitBackend,
-        live: LiveFleet,
+        cache: RegistryCache,
         tail_lines: int = 0,
     ) -> None:
         self.states: Mapping[str, RunState] = {}
@@ -77,8 +83,8 @@ class StateReporter:
         self._heartbeats = heartbeats
         self._agent = agent
         self._backend = backend
-        self._live = live
-        self._compared_changes = 0  # the last change of the view that was compared
+        self._cache = cache
+        self._last_compared_change = 0  # the last change of the view that was compared
         self._tail_lines = tail_lines
 
     async def run(self) -> None:
@@ -92,14 +98,14 @@ class StateReporter:
                 failures.update()
             with suppress(TimeoutError):
                 async with asyncio.timeout(SAMPLE_INTERVAL_S):
-                    await self._agent.acted.wait()
+                    await self._agent.step_done.wait()
 
     async def report(self) -> None:
         """Query all states, and report the changes."""
-        self._agent.acted.clear()
+        self._agent.step_done.clear()
         if not self._agent.has_scanned:
             return  # what an earlier daemon has reported still holds
-        self._compare_registry()
+        self._compare_with_registry()
         before, queried_s = self.states, asyncio.get_running_loop().time()
         try:
             self.states = await self._backend.states(tuple(self._agent.loaded))
@@ -113,39 +119,43 @@ class StateReporter:
             if state.active == _FAILED and before.get(name) != state:
                 _log.warning("%s has failed (%s)", name, state.sub)
                 if self._tail_lines:
-                    await self._keep_tail(name)
+                    await self._store_log_tail(name)
 
-    def _compare_registry(self) -> None:
+    def _compare_with_registry(self) -> None:
         """Find keys that the registry lacks, and keys of units that this machine does not have."""
-        live, keys = self._live, self._keys
-        if live.changes == self._compared_changes:
+        cache, keys = self._cache, self._keys
+        if cache.changes == self._last_compared_change:
             return
-        fleet = live.fleet()
+        fleet = cache.fleet()
         if self._machine not in fleet.machines:
             return  # the view hides the units of an unregistered machine
-        self._compared_changes = live.changes
-        there = {unit for unit, machine in fleet.states if machine == self._machine}
+        self._last_compared_change = cache.changes
+        reported_units = {unit for unit, machine in fleet.states if machine == self._machine}
         started = [unit.name for unit in fleet.units.values() if unit.started_by == self._machine]
-        self._heartbeats.adopt({keys.state(name, self._machine): None for name in sorted(there)})
+        self._heartbeats.adopt(
+            {keys.state(name, self._machine): None for name in sorted(reported_units)}
+        )
         self._heartbeats.adopt({keys.job(name, "job-state"): self._machine for name in started})
-        missing = (keys.state(name, self._machine) for name in sorted(self.states.keys() - there))
-        self._heartbeats.mark_missing(missing, live.index)
+        missing = (
+            keys.state(name, self._machine) for name in sorted(self.states.keys() - reported_units)
+        )
+        self._heartbeats.mark_missing(missing, cache.index)
 
     async def _write_heartbeats(self) -> None:
-        self._note_gone()
-        await self._heartbeats.keep(
+        self._withdraw_removed_units()
+        await self._heartbeats.sync(
             build_heartbeats(self._keys, self._machine, self._agent, self.states)
         )
 
-    def _note_gone(self) -> None:
+    def _withdraw_removed_units(self) -> None:
         """Also withdraw what a previous daemon reported about units that are gone."""
-        gone, self._agent.gone = self._agent.gone, set()
+        gone, self._agent.removed_units = self._agent.removed_units, set()
         self._heartbeats.adopt({self._keys.state(name, self._machine): None for name in gone})
 
     async def leave(self) -> None:
         """Withdraw all reports."""
-        self._note_gone()
-        await self._heartbeats.keep({})
+        self._withdraw_removed_units()
+        await self._heartbeats.sync({})
         await self._remove_directories(self.states)
 
     async def _remove_directories(self, names: Iterable[str]) -> None:
@@ -157,7 +167,7 @@ class StateReporter:
                     with suppress(EtcdError):
                         await self._store.delete_dir(directory)
 
-    async def _keep_tail(self, name: str) -> None:
+    async def _store_log_tail(self, name: str) -> None:
         try:
             lines = [line async for line in self._backend.journal(name, self._tail_lines)]
             text = "\n".join(line.rstrip("\n") for line in lines)[-MAX_TAIL_CHARS:]

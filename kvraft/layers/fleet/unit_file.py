@@ -18,7 +18,7 @@ from kvraft.errors import CallerError
 from kvraft.lib.quoting import quote
 
 MAX_LINE_BYTES: Final = 2048  # systemd's limit, which other fleet implementations enforce
-SPACE: Final = (
+GO_WHITESPACE: Final = (
     "\t\n\v\f\r \x85\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
     "\u2028\u2029\u202f\u205f\u3000"
 )
@@ -81,7 +81,7 @@ class UnitFile:
 
 def parse(text: str) -> UnitFile:
     """Read a unit file. Raises UnitFileError."""
-    return UnitFile.of(tuple(_Reader(text).options()))
+    return UnitFile.of(tuple(_Parser(text).options()))
 
 
 def check(file: UnitFile) -> None:
@@ -92,65 +92,67 @@ def check(file: UnitFile) -> None:
             raise UnitFileError(f"option cannot be written to a unit file: {quote(what)}", number)
 
 
-class _Reader:
+class _Parser:
     """A single-pass parser."""
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._at = 0
+        self._position = 0
 
     def options(self) -> list[Option]:
         found = []
         section: str | None = None
         while (start := self._skip_blanks(section)) < len(self._text):
             if self._text[start] == "[":
-                section = self._section()
+                section = self._read_section()
             elif section is None or self._text[start] in "#;":
                 self._skip_comment()
             else:
-                found.append(Option(section, self._name(), self._value()))
+                found.append(Option(section, self._read_name(), self._read_value()))
         return found
 
     def _error(self, reason: str) -> UnitFileError:
-        return UnitFileError(reason, self._text.count("\n", 0, self._at) + 1)
+        return UnitFileError(reason, self._text.count("\n", 0, self._position) + 1)
 
     def _skip_blanks(self, section: str | None) -> int:
         """Advance to the next token; text before the first section is ignored."""
         if section is None:
-            found = _SECTION_OR_COMMENT.search(self._text, self._at)
-            self._at = found.start() if found else len(self._text)
-        while self._at < len(self._text) and self._text[self._at] in SPACE:
-            self._at += 1
-        return self._at
+            found = _SECTION_OR_COMMENT.search(self._text, self._position)
+            self._position = found.start() if found else len(self._text)
+        while self._position < len(self._text) and self._text[self._position] in GO_WHITESPACE:
+            self._position += 1
+        return self._position
 
-    def _line(self) -> str:
+    def _read_line(self) -> str:
         """The rest of the line; moves to the next one."""
-        end = self._text.find("\n", self._at)
-        line = self._text[self._at : end if end >= 0 else len(self._text)]
-        self._at += len(line) + 1
+        end = self._text.find("\n", self._position)
+        line = self._text[self._position : end if end >= 0 else len(self._text)]
+        self._position += len(line) + 1
         return line
 
     def _skip_comment(self) -> None:
         """After a backslash a comment continues in the next line, as any line does."""
-        while self._line().removesuffix(" ").endswith("\\") and self._at < len(self._text):
+        while self._read_line().removesuffix(" ").endswith("\\") and self._position < len(
+            self._text
+        ):
             pass
 
-    def _section(self) -> str:
-        end = self._text.find("]", self._at)
+    def _read_section(self) -> str:
+        end = self._text.find("]", self._position)
         if end < 0:
             raise self._error("unable to find end of section")
-        name = self._text[self._at + 1 : end]
-        self._at = end + 1
-        start = self._at
-        garbage = self._line().strip(SPACE).encode()
+        name = self._text[self._position + 1 : end]
+        self._position = end + 1
+        start = self._position
+        garbage = self._read_line().strip(GO_WHITESPACE).encode()
         if garbage:
-            self._at = start
+            self._position = start
             raise self._error(f"found garbage after section name : [{' '.join(map(str, garbage))}]")
         return name
 
-    def _name(self) -> str:
+    def _read_name(self) -> str:
         self._check_length()
-        start = self._at
+        start = self._position
         end = self._text.find("=", start)
         line_end = min(
             (at for at in (self._text.find(mark, start) for mark in "\n\r") if at >= 0),
@@ -158,28 +160,28 @@ class _Reader:
         )
         if not 0 <= end < line_end:
             raise self._error("unexpected newline encountered while parsing option name")
-        self._at = end + 1
-        return self._text[start:end].strip(SPACE)
+        self._position = end + 1
+        return self._text[start:end].strip(GO_WHITESPACE)
 
-    def _value(self) -> str:
+    def _read_value(self) -> str:
         """A value with the lines that continue it; a blank line ends it, and leaves a newline."""
         lines: list[str] = []
         while True:
             self._check_length()
-            line = self._line()
-            if lines and not line.strip(SPACE):
+            line = self._read_line()
+            if lines and not line.strip(GO_WHITESPACE):
                 lines.append("")
                 break
             lines.append(line)
-            if not line.endswith("\\") or self._at > len(self._text):
+            if not line.endswith("\\") or self._position > len(self._text):
                 break
         value = "\n".join(lines)
-        return value.strip(SPACE) + ("\n" if value.endswith("\n") else "")
+        return value.strip(GO_WHITESPACE) + ("\n" if value.endswith("\n") else "")
 
     def _check_length(self) -> None:
         """Reject a line that is too long from the start of its name or value."""
-        end = self._text.find("\n", self._at, self._at + MAX_LINE_BYTES)
+        end = self._text.find("\n", self._position, self._position + MAX_LINE_BYTES)
         if end < 0:
-            end = self._at + MAX_LINE_BYTES
-        if len(self._text[self._at : end].encode("utf-8", "replace")) >= MAX_LINE_BYTES:
+            end = self._position + MAX_LINE_BYTES
+        if len(self._text[self._position : end].encode("utf-8", "replace")) >= MAX_LINE_BYTES:
             raise self._error(f"line too long (max {MAX_LINE_BYTES} bytes)")

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.journal import FOLLOW_S, JournalEntry, JournalReader
+from kvraft.layers.fleet.process.journal import FOLLOW_INTERVAL_S, JournalEntry, JournalReader
 from kvraft.layers.fleet.process.status_text import NO_ENTRIES, Source, formatter
 from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 from kvraft.tools.lab.systemctl import FLEET_UNITS, UNITS, directory_of
@@ -57,7 +57,7 @@ def _show(args: argparse.Namespace) -> None:
             print(line, flush=True)
         if not args.follow:
             return
-        time.sleep(FOLLOW_S)
+        time.sleep(FOLLOW_INTERVAL_S)
         lines = journals.lines(JournalReader.new)
 
 

@@ -20,7 +20,7 @@ SSH_S: Final = 10.0  # for a connection, and for its request: both are instant i
 ROOT_VARIABLE: Final = model.LAB_VARIABLE
 ROOT: Final = os.environ.get(ROOT_VARIABLE, "")
 BIN_DIR: Final = "/usr/bin"
-LAB: Final = f"/run{model.LAB_MARK}"  # of a host with a disk of its own
+LAB: Final = f"/run{model.LAB_URL_MARKER}"  # of a host with a disk of its own
 PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin"
 _PROGRAMS: Final = {
     **dict.fromkeys(("etcd", "etcd2"), "kvraft"),

@@ -11,11 +11,11 @@ from dataclasses import replace
 
 from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.model import DesiredState, Fleet, Machine, Unit, UnitState
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.scheduler import Schedule
 from kvraft.layers.fleet.unit_file import parse
 
-KEYS = Keys()
+KEYS = KeyLayout()
 NOTHING = parse("[Service]\nExecStart=/bin/true\n")
 WANTED = {"inactive": DesiredState.INACTIVE, "loaded": DesiredState.LOADED, "unknown": None}
 

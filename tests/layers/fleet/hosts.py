@@ -14,7 +14,7 @@ from jepsen_like.cluster.daemon import Daemon
 from jepsen_like.cluster.members import KVRAFT, Cluster, call, free_ports, release_ports, wait_until
 from jepsen_like.workloads.fleet_machine import FLEETD, end_units
 from kvraft.layers.fleet.ctl.api_driver import ApiDriver
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
 
@@ -104,7 +104,7 @@ class Machines:
 
     def expire_key(self, machine):
         """Let a machine that was killed be missed in a second rather than after its TTL."""
-        key = f"/v2/keys{Keys().machine(machine.name)}"
+        key = f"/v2/keys{KeyLayout().machine(machine.name)}"
         form = {"ttl": "1", "refresh": "true", "prevExist": "true"}
         assert self.store.call("PUT", key, form).status == 200
 

@@ -53,7 +53,7 @@ class World:
     def active(self, name, host):
         """The state of a unit on a machine, as the registry has it."""
         node = self.store.nodes.get(KEYS.state(name, host.name))
-        return "" if node is None else records.read_state(name, node.value).active
+        return "" if node is None else records.decode_state(name, node.value).active
 
     def keys_about(self, host):
         """The keys that tell of a machine."""
@@ -279,7 +279,7 @@ async def test_a_machine_that_leaves_has_its_units_until_they_have_ended(world, 
     await until(lambda: one.backend.alive == ["slow.service"])
     await asyncio.sleep(2 * TTL - 5)
     assert world.keys_about(one) >= {KEYS.machine("m1"), KEYS.state("slow.service", "m1")}
-    assert records.read_machine(world.store.nodes[KEYS.machine("m1")].value).is_leaving
+    assert records.decode_machine(world.store.nodes[KEYS.machine("m1")].value).is_leaving
     assert KEYS.state("quick.service", "m1") not in world.store.nodes
     await leaving
     assert not one.backend.alive

@@ -10,9 +10,9 @@ from jepsen_like.sim.layers.fakes import Host, Link, unit
 from kvraft.client.errors import Unauthorized
 from kvraft.layers.fleet import engine, records
 from kvraft.layers.fleet.engine import Engine
-from kvraft.layers.fleet.live_fleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import DesiredState, Machine
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.unit_file import parse
@@ -36,7 +36,7 @@ class Site:
 
     def add_machines(self, *names, ttl=None):
         for name in names:
-            self.store.put("set", KEYS.machine(name), records.write_machine(Machine(name)), ttl)
+            self.store.put("set", KEYS.machine(name), records.encode_machine(Machine(name)), ttl)
 
     async def submit(self, *names):
         for name in names:
@@ -44,7 +44,7 @@ class Site:
 
     def start(self, name, lost=None, uptime_s=lambda: math.inf):
         link = self.links[name] = Link(self.store)
-        live = LiveFleet(link, KEYS)
+        live = RegistryCache(link, KEYS)
         registry = Registry(link, KEYS)
         engine = Engine(live, registry, name, link, KEYS, lost=lost, uptime_s=uptime_s, clock=now)
         self.engines[name] = engine
@@ -68,7 +68,7 @@ class Site:
         await self.placed(("1.service", "2.service"), machines)
 
     def leaders(self):
-        return [name for name, engine in self.engines.items() if engine.leads]
+        return [name for name, engine in self.engines.items() if engine.is_leader]
 
     def targets(self):
         """Which unit has which machine."""
@@ -164,7 +164,7 @@ async def test_in_a_fleet_of_newer_engines_this_one_is_idle(site):
     site.store.put("set", KEYS.engine_version, "2", None)
     engine = site.start("a")
     await asyncio.sleep(60)
-    assert not engine.leads
+    assert not engine.is_leader
     assert KEYS.lease not in site.store.nodes
 
 
@@ -175,7 +175,7 @@ async def test_a_store_that_is_unreachable_changes_nothing(site):
     before = site.targets()
     site.store.down = True
     await asyncio.sleep(120)
-    assert not any(engine.leads for engine in engines)
+    assert not any(engine.is_leader for engine in engines)
     site.store.down = False
     await asyncio.sleep(7)
     site.add_machines("a")
@@ -286,7 +286,7 @@ async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatc
     hosts = [Host(store, f"m{number}") for number in range(MACHINES)]
     for host in hosts:
         host.start()
-    registry = Registry(store, Keys())
+    registry = Registry(store, KeyLayout())
     for number in range(UNITS):
         await registry.submit(f"u{number}.service", unit(), DesiredState.LAUNCHED)
     await asyncio.sleep(20)

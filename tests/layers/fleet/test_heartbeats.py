@@ -19,7 +19,7 @@ def heartbeats(store):
 
 async def keep_for(heartbeats, desired, seconds):
     for _ in range(seconds):
-        await heartbeats.keep(desired)
+        await heartbeats.sync(desired)
         await asyncio.sleep(1)
 
 
@@ -27,33 +27,33 @@ async def test_an_entry_that_stays_the_same_is_refreshed_when_it_is_due(store, h
     await keep_for(heartbeats, {"/a": Heartbeat("1")}, 100)
     assert store.calls == ["set /a", *["refresh /a"] * 4]
     assert store.nodes["/a"].value == "1"
-    await heartbeats.keep({"/a": Heartbeat("2")})
+    await heartbeats.sync({"/a": Heartbeat("2")})
     assert store.calls[-1] == "set /a"
-    await heartbeats.keep({})
+    await heartbeats.sync({})
     assert store.keys() == []
-    await heartbeats.keep({})
+    await heartbeats.sync({})
     assert len(store.calls) == 7
 
 
 async def test_an_entry_that_was_lost_is_put_again(store, heartbeats):
-    await heartbeats.keep({"/a": Heartbeat("1")})
+    await heartbeats.sync({"/a": Heartbeat("1")})
     store.down = True
     await keep_for(heartbeats, {"/a": Heartbeat("1")}, 60)
     assert store.keys() == []
     store.down = False
-    await heartbeats.keep({"/a": Heartbeat("1")})
+    await heartbeats.sync({"/a": Heartbeat("1")})
     assert store.keys() == ["/a"]
 
 
 async def test_a_shared_key_is_left_to_its_last_writer(store, heartbeats):
     desired = {"/own": Heartbeat("1"), "/shared": Heartbeat("1", shared=True)}
-    await heartbeats.keep(desired)
+    await heartbeats.sync(desired)
     for key in desired:
         store.put("set", key, "theirs", None)
     await keep_for(heartbeats, desired, 40)
     assert store.nodes["/own"].value == "1"
     assert store.nodes["/shared"].value == "theirs"
-    await heartbeats.keep({})
+    await heartbeats.sync({})
     assert store.keys() == ["/shared"]
 
 
@@ -67,11 +67,11 @@ async def test_a_store_that_is_unreachable_is_asked_once_a_round(store, heartbea
     store.down = True
     desired = {f"/{number}": Heartbeat("1") for number in range(100)}
     before = now()
-    await heartbeats.keep(desired)
+    await heartbeats.sync(desired)
     assert now() - before < 2
     assert len(store.calls) <= 16
     store.down = False
-    await heartbeats.keep(desired)
+    await heartbeats.sync(desired)
     assert len(store.keys()) == 100
 
 
@@ -79,7 +79,7 @@ async def test_a_key_that_was_found_is_removed_unless_it_is_wanted(store, heartb
     for key in ("/ours", "/wanted", "/as-told", "/theirs"):
         store.put("set", key, "1", None)
     heartbeats.adopt({"/ours": None, "/wanted": None, "/as-told": "1", "/theirs": "2"})
-    await heartbeats.keep({"/wanted": Heartbeat("1")})
+    await heartbeats.sync({"/wanted": Heartbeat("1")})
     assert store.keys() == ["/theirs", "/wanted"]
 
 

@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.live_fleet import IDLE_PROBE_S, LiveFleet
+from kvraft.layers.fleet.live_fleet import IDLE_PROBE_S, RegistryCache
 from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.registry import Registry
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
 
 @pytest_asyncio.fixture
 async def live(store):
-    live = LiveFleet(store, KEYS)
+    live = RegistryCache(store, KEYS)
     task = asyncio.create_task(live.run())
     yield live
     task.cancel()
@@ -37,7 +37,7 @@ async def test_a_waiter_sees_the_change(store, live):
 async def test_a_change_during_the_work_is_not_missed(store, live):
     await live.wait_for_index(0)
     seen, before = live.changes, live.fleet()
-    await store.set(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    await store.set(KEYS.machine("m1"), records.encode_machine(Machine("m1")))
     await asyncio.sleep(1)
     await live.wait_for_change(seen)
     assert (set(before.machines), set(live.fleet().machines)) == (set(), {"m1"})
@@ -45,7 +45,7 @@ async def test_a_change_during_the_work_is_not_missed(store, live):
 
 async def test_refreshes_are_no_changes(store, live):
     await live.wait_for_index(0)
-    key, value = KEYS.machine("m1"), records.write_machine(Machine("m1"))
+    key, value = KEYS.machine("m1"), records.encode_machine(Machine("m1"))
     await live.wait_for_index((await store.set(key, value, ttl=30)).node.modified_index)
     seen = live.changes
     await live.wait_for_index((await store.set(key, value, ttl=30)).node.modified_index)
@@ -55,7 +55,7 @@ async def test_refreshes_are_no_changes(store, live):
 
 
 async def test_a_store_that_is_unreachable_changes_nothing(store, live):
-    await store.set(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    await store.set(KEYS.machine("m1"), records.encode_machine(Machine("m1")))
     await live.wait_for_index(0)
     await asyncio.sleep(60)
     assert live.connected
@@ -91,7 +91,7 @@ async def test_a_key_that_is_no_record_is_logged_once(store, live, caplog):
     await live.wait_for_index(0)
     for number in range(3):
         await store.set(KEYS.machine("m1"), f"no record {number}")
-        await store.set(KEYS.machine("m2"), records.write_machine(Machine("m2")))
+        await store.set(KEYS.machine("m2"), records.encode_machine(Machine("m2")))
     await live.wait_for_index(store.index)
     (record,) = caplog.records
     assert record.getMessage() == f"{KEYS.machine('m1')} is skipped: it is no JSON object"

@@ -13,7 +13,7 @@ from kvraft.layers.fleet.machine import (
     NoMachineId,
     Registration,
     default_device,
-    local_id,
+    local_machine_id,
 )
 from kvraft.layers.fleet.model import Machine
 from kvraft.testing.virtual import now
@@ -31,16 +31,16 @@ eth0 00000000 0100A8C0 0003 0 0 100 00000000 0 0 0
 async def test_the_id_is_that_of_the_machine_or_given(tmp_path, monkeypatch):
     file = tmp_path / "machine-id"
     monkeypatch.setattr(machine, "ID_FILE", str(file))
-    assert local_id("m1") == "m1"
+    assert local_machine_id("m1") == "m1"
     with pytest.raises(NoMachineId, match=r"No such file.*set FLEET_MACHINE_ID"):
-        local_id()
+        local_machine_id()
     file.write_text("\n")
     with pytest.raises(NoMachineId, match="machine-id is empty"):
-        local_id()
+        local_machine_id()
     file.write_text("0682a8f2b6f04ae5a1bbdc6ce4a49a65\n")
-    assert local_id() == "0682a8f2b6f04ae5a1bbdc6ce4a49a65"
+    assert local_machine_id() == "0682a8f2b6f04ae5a1bbdc6ce4a49a65"
     with pytest.raises(NoMachineId, match='"a/b" in FLEET_MACHINE_ID is none'):
-        local_id("a/b")
+        local_machine_id("a/b")
 
 
 async def test_the_address_is_that_of_the_best_default_route():

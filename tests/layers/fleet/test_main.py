@@ -63,7 +63,7 @@ class World:
     def metadata(self):
         self.keys.expire()
         node = self.keys.nodes.get(KEY)
-        return {} if node is None else dict(records.read_machine(node.value).metadata)
+        return {} if node is None else dict(records.decode_machine(node.value).metadata)
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 from jepsen_like.sim.layers.fakes import DEAD, FAILED, RUNNING, unit
 from kvraft.layers.fleet.backend import RunState
 from kvraft.layers.fleet.model import DesiredState
-from kvraft.layers.fleet.reconciler import Action, previously_started, steps
+from kvraft.layers.fleet.reconciler import Action, next_tasks, previously_started
 from tests.layers.fleet.fleets import a_unit
 
 OLD, NEW = unit(), unit("MachineMetadata=disk=ssd")
@@ -31,7 +31,7 @@ def test_each_case_has_its_step(found, inactive, loaded, launched):
     there = {"missing": {}, "other content": {WEB: OLD.hash}}.get(found, {WEB: NEW.hash})
     started = {WEB} if found == "launched" else set()
     for how, step in zip(DesiredState, (inactive, loaded, launched), strict=True):
-        tasks = steps([desired(WEB, how)], there, started)
+        tasks = next_tasks([desired(WEB, how)], there, started)
         assert [task.action for task in tasks] == ([step] if step else []), how
 
 
@@ -43,7 +43,7 @@ def test_files_come_first_and_names_in_order():
         desired("quiet.service", DesiredState.LOADED),
     ]
     there = dict.fromkeys(("a.service", "b.service", "gone.service", "quiet.service"), NEW.hash)
-    tasks = steps(units, there, {"quiet.service", "gone.service"})
+    tasks = next_tasks(units, there, {"quiet.service", "gone.service"})
     assert [f"{task.action} {task.name}" for task in tasks] == [
         "unload gone.service",
         "load new.service",
@@ -55,8 +55,8 @@ def test_files_come_first_and_names_in_order():
 
 
 def test_a_unit_with_an_unknown_desired_state_is_left_alone():
-    assert steps([desired(WEB, None)], {WEB: OLD.hash}, {WEB}) == []
-    assert steps([desired(WEB, None)], {}, set()) == []
+    assert next_tasks([desired(WEB, None)], {WEB: OLD.hash}, {WEB}) == []
+    assert next_tasks([desired(WEB, None)], {}, set()) == []
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_a_unit_with_an_unknown_desired_state_is_left_alone():
 def test_steps_lead_to_what_is_wanted(there, started, how):
     there, started = dict(there), started & there.keys()
     for _ in range(4):
-        for task in steps([desired(WEB, how)], there, started):
+        for task in next_tasks([desired(WEB, how)], there, started):
             if task.action is Action.LOAD:
                 there[task.name] = task.file.hash
             elif task.action is Action.UNLOAD:

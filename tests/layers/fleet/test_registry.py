@@ -145,13 +145,13 @@ async def test_a_change_that_is_done_in_part_does_not_count_as_not_done(store, r
 async def test_a_content_that_was_written_again_is_not_removed(store, registry):
     await registry.submit(NAME, content("a"), DesiredState.LOADED)
     await registry.destroy(NAME)
-    (unused,) = view_of(store).unused()
+    (unused,) = view_of(store).unused_contents()
     await registry.submit(NAME, content("a"), DesiredState.LOADED)
     await registry.remove_content(*unused)
     assert unit(store).file == content("a")
-    assert not view_of(store).unused()
+    assert not view_of(store).unused_contents()
     await registry.submit(NAME, content("b"), DesiredState.LOADED)
-    (unused,) = view_of(store).unused()
+    (unused,) = view_of(store).unused_contents()
     await registry.remove_content(*unused)
     assert store.keys(f"{KEYS.root}/unit") == [KEYS.content(content("b").hash)]
 

@@ -34,8 +34,8 @@ class Registry:
         return self.view.apply(WatchEvent("delete", node, None, self.index))
 
     def submit(self, name):
-        self.put(KEYS.content(SLEEP.hash), records.write_content(SLEEP))
-        self.put(KEYS.job(name, "object"), records.write_job(name, SLEEP.hash))
+        self.put(KEYS.content(SLEEP.hash), records.encode_content(SLEEP))
+        self.put(KEYS.job(name, "object"), records.encode_job(name, SLEEP.hash))
 
 
 def test_a_unit_from_its_keys():
@@ -48,9 +48,9 @@ def test_a_unit_from_its_keys():
 
     for part, value in (("target-state", "launched"), ("target", "m1"), ("job-state", "m1")):
         assert registry.put(KEYS.job(unit.name, part), value) == {"job"}
-    registry.put(KEYS.state(unit.name, "m1"), records.write_state(STATE))
+    registry.put(KEYS.state(unit.name, "m1"), records.encode_state(STATE))
     assert not registry.view.fleet().states, "what a machine has said counts while it is there"
-    registry.put(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    registry.put(KEYS.machine("m1"), records.encode_machine(Machine("m1")))
     fleet = registry.view.fleet()
     unit = fleet.units[unit.name]
     assert (unit.desired, unit.target, unit.started_by) == (DesiredState.LAUNCHED, "m1", "m1")
@@ -63,10 +63,10 @@ def test_a_unit_from_its_keys():
 
 def test_a_unit_whose_content_comes_late():
     registry = Registry()
-    registry.put(KEYS.job("a.service", "object"), records.write_job("a.service", SLEEP.hash))
+    registry.put(KEYS.job("a.service", "object"), records.encode_job("a.service", SLEEP.hash))
     assert not registry.view.fleet().units
     assert list(registry.view.skipped) == [KEYS.job("a.service", "object")]
-    registry.put(KEYS.content(SLEEP.hash), records.write_content(SLEEP))
+    registry.put(KEYS.content(SLEEP.hash), records.encode_content(SLEEP))
     assert list(registry.view.fleet().units) == ["a.service"]
     assert not registry.view.skipped
 
@@ -74,13 +74,13 @@ def test_a_unit_whose_content_comes_late():
 def test_metadata_that_was_set_later_counts_and_outlives_the_machine():
     registry = Registry()
     machine = Machine("m1", "10.0.0.1", {"role": "web", "disk": "ssd"}, {"GRPC": False}, "1.0.0")
-    registry.put(KEYS.machine("m1"), records.write_machine(machine))
+    registry.put(KEYS.machine("m1"), records.encode_machine(machine))
     registry.put(KEYS.metadata("m1", "role"), "db")
     registry.put(KEYS.metadata("m1", "disk"), "")
     assert registry.view.fleet().machines["m1"].metadata == {"role": "db"}
     registry.remove(KEYS.machine("m1"))
     assert not registry.view.fleet().machines
-    registry.put(KEYS.machine("m1"), records.write_machine(machine))
+    registry.put(KEYS.machine("m1"), records.encode_machine(machine))
     assert registry.view.fleet().machines["m1"].metadata == {"role": "db"}
     registry.remove(KEYS.metadata("m1", "disk"))
     assert registry.view.fleet().machines["m1"].metadata == {"role": "db", "disk": "ssd"}
@@ -110,7 +110,7 @@ def test_a_lost_watch_changes_nothing():
     registry = Registry()
     registry.submit("a.service")
     registry.submit("b.service")
-    registry.put(KEYS.machine("m1"), records.write_machine(Machine("m1")))
+    registry.put(KEYS.machine("m1"), records.encode_machine(Machine("m1")))
     before = registry.view.fleet()
     nodes = tuple(
         replace(node, modified_index=100 + node.modified_index) for node in registry.nodes.values()
@@ -124,7 +124,7 @@ def test_a_lost_watch_changes_nothing():
 def test_the_leader():
     registry = Registry()
     assert registry.view.fleet().leader == ""
-    registry.put(KEYS.lease, records.write_lease("m1"))
+    registry.put(KEYS.lease, records.encode_lease("m1"))
     assert registry.view.fleet().leader == "m1"
 
 
@@ -134,19 +134,19 @@ def test_values_as_other_fleets_write_them():
         '{"ID":"0682","PublicIP":"","Metadata":null,"Capabilities":null,"Version":""},'
         '"unitHash":"a18c"}'
     )
-    read = records.read_state("a.service", state)
+    read = records.decode_state("a.service", state)
     assert read == UnitState("a.service", "0682", "loaded", "active", "running", "a18c")
-    assert records.write_state(read) == state
+    assert records.encode_state(read) == state
     machine = (
         '{"ID":"0682","PublicIP":"192.168.0.10","Metadata":{"role":"worker"},'
         '"Capabilities":{"DISABLE_ENGINE":false,"GRPC":false},"Version":"1.0.0"}'
     )
-    assert records.write_machine(records.read_machine(machine)) == machine
+    assert records.encode_machine(records.decode_machine(machine)) == machine
     ours = machine.removesuffix("}") + ',"API":"unix:///run/fleet.sock"}'
-    assert records.write_machine(records.read_machine(ours)) == ours
-    assert records.write_lease("72bd") == '{"MachineID":"72bd","Version":1}'
-    assert records.read_lease('{"MachineID":"72bd","Version":1}') == ("72bd", 1)
-    assert records.read_lease("72bd") == ("72bd", 0)
-    assert records.write_content(parse("[S]\nA=<b> && c")) == (
+    assert records.encode_machine(records.decode_machine(ours)) == ours
+    assert records.encode_lease("72bd") == '{"MachineID":"72bd","Version":1}'
+    assert records.decode_lease('{"MachineID":"72bd","Version":1}') == ("72bd", 1)
+    assert records.decode_lease("72bd") == ("72bd", 0)
+    assert records.encode_content(parse("[S]\nA=<b> && c")) == (
         '{"Raw":"[S]\\nA=\\u003cb\\u003e \\u0026\\u0026 c\\n"}'
     )

@@ -35,10 +35,10 @@ async def test_each_layer_has_its_keys_to_itself():
             with pytest.raises(Unauthorized):
                 await guest.set(f"{tree}/key", "value")
         async with node.client(username="fleet", password="secret") as store:
-            await Registry(store, records.Keys()).submit(
+            await Registry(store, records.KeyLayout()).submit(
                 "a.service", NOTHING, DesiredState.LAUNCHED
             )
         with pytest.raises(Unauthorized):
-            await Registry(guest, records.Keys()).submit(
+            await Registry(guest, records.KeyLayout()).submit(
                 "b.service", NOTHING, DesiredState.LAUNCHED
             )

@@ -18,7 +18,7 @@ from kvraft.layers.fleet.scheduler import (
     Unschedule,
     plan,
     rebalance,
-    starting,
+    starting_units,
 )
 from tests.layers.fleet.fleets import (
     a_fleet,
@@ -333,7 +333,7 @@ def test_a_unit_that_never_starts_keeps_no_machine_from_being_emptied():
         c.service starting inactive
         """
     )
-    assert starting(fleet) == {"bad.service"}
+    assert starting_units(fleet) == {"bad.service"}
     assert plan(fleet) == []
     assert len(plan(fleet, timed_out={"bad.service"})) == 2
 
@@ -342,12 +342,12 @@ def test_each_unit_has_its_own_time_to_start():
     grace = GracePeriod(90)
     one = read_fleet("machine m1 \n a.service starting on m1")
     both = read_fleet("machine m1 \n a.service starting on m1 \n b.service starting on m1")
-    assert grace.exceeded(starting(one), 5) == set()
-    assert grace.exceeded(starting(both), 94) == set()
-    assert grace.exceeded(starting(both), 95) == {"a.service"}
-    assert grace.exceeded(starting(both), 184) == {"a.service", "b.service"}
-    assert grace.exceeded(starting(Fleet()), 185) == set()
-    assert grace.exceeded(starting(one), 186) == set()
+    assert grace.exceeded(starting_units(one), 5) == set()
+    assert grace.exceeded(starting_units(both), 94) == set()
+    assert grace.exceeded(starting_units(both), 95) == {"a.service"}
+    assert grace.exceeded(starting_units(both), 184) == {"a.service", "b.service"}
+    assert grace.exceeded(starting_units(Fleet()), 185) == set()
+    assert grace.exceeded(starting_units(one), 186) == set()
 
 
 @pytest.mark.parametrize(
@@ -364,7 +364,7 @@ def test_a_unit_is_starting_until_systemd_says_so(active, sub, expected):
     fleet = read_fleet("machine m1 \n a.service on m1")
     ((key, state),) = fleet.states.items()
     fleet = replace(fleet, states={key: state._replace(active=active, sub=sub)})
-    assert bool(starting(fleet)) == expected
+    assert bool(starting_units(fleet)) == expected
 
 
 @pytest.mark.parametrize(

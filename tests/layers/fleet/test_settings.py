@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.layers.fleet.settings import DEFAULT_FILE, Exit, FleetSettings, parse
+from kvraft.layers.fleet.settings import DEFAULT_CONFIG_FILE, Exit, FleetSettings, parse
 
 
 def read(text="", argv=(), environ=None):
@@ -74,9 +74,9 @@ def test_settings_that_fleet_ignores_are_ignored_and_logged():
     text = "bogus_option=1\nengine_reconcile_interval=abc\nenable_grpc=true\n[more]\nmetadata=x=y\n"
     found = options(text)
     assert (found.engine_reconcile_interval, found.metadata) == (2.0, {})
-    interval = f"{DEFAULT_FILE}:2: engine_reconcile_interval"
+    interval = f"{DEFAULT_CONFIG_FILE}:2: engine_reconcile_interval"
     assert notes(found) == [
-        f"{DEFAULT_FILE}:1: bogus_option is no setting and is ignored",
+        f"{DEFAULT_CONFIG_FILE}:1: bogus_option is no setting and is ignored",
         (
             f'{interval}: invalid value "abc": expected a duration such as 500ms, 30s, 1h30m or '
             "1d; it is ignored"
@@ -121,7 +121,7 @@ def test_a_file_that_was_asked_for_has_to_be_there():
     directory = "Provided config /nosuch is a directory, not a file\n"
     assert rejection(IsADirectoryError(), path) == directory
     denied = rejection(PermissionError(13, "Permission denied"))
-    assert denied == f"Unable to use config file {DEFAULT_FILE}: Permission denied\n"
+    assert denied == f"Unable to use config file {DEFAULT_CONFIG_FILE}: Permission denied\n"
 
 
 def test_other_words_are_meant_for_fleetctl():

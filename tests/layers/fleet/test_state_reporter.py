@@ -5,9 +5,9 @@ import pytest
 from jepsen_like.sim.layers.fakes import DEAD, FakeBackend
 from kvraft.embedded.node import Node
 from kvraft.layers.fleet.agent import Agent
-from kvraft.layers.fleet.backend import BAD
+from kvraft.layers.fleet.backend import BAD_UNIT_STATE
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
-from kvraft.layers.fleet.live_fleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.state_reporter import StateReporter, build_heartbeats
 from tests.layers.fleet.fleets import KEYS, a_fleet, a_unit
@@ -32,7 +32,7 @@ async def test_no_directory_is_left_but_those_that_others_use():
     async with Node() as store:
         backend = FakeBackend()
         agent = Agent("m1", backend)
-        live = LiveFleet(store, KEYS)
+        live = RegistryCache(store, KEYS)
         reporter = StateReporter("m1", KEYS, store, Heartbeats(store, 30), agent, backend, live)
         await agent.reconcile(fleet("a.service", "b.service", "c.service"))
         await reporter.report()
@@ -50,6 +50,8 @@ def test_a_unit_that_can_never_run_counts_as_started():
     agent = Agent("m1", FakeBackend())
     agent.loaded = {"a.service": "a1", "b.service": "b1"}
     agent.assigned = fleet("a.service", "b.service").units
-    heartbeats = build_heartbeats(KEYS, "m1", agent, {"a.service": BAD, "b.service": DEAD})
+    heartbeats = build_heartbeats(
+        KEYS, "m1", agent, {"a.service": BAD_UNIT_STATE, "b.service": DEAD}
+    )
     assert heartbeats[KEYS.job("a.service", "job-state")] == Heartbeat("m1", shared=True)
     assert KEYS.job("b.service", "job-state") not in heartbeats

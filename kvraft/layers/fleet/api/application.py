@@ -38,17 +38,17 @@ from kvraft.layers.fleet.api.resources import (
 )
 from kvraft.layers.fleet.backend import BackendError, UnitBackend
 from kvraft.layers.fleet.engine import EngineMetrics
-from kvraft.layers.fleet.live_fleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 
 MAX_FOLLOWERS: Final = 64  # of journals: each holds a connection and, with systemd, a process
 MAX_JOURNAL_LINES: Final = 10_000  # about a megabyte; the machine itself keeps all lines
-EXIT_STATUS: Final = "X-Exit-Status"
+EXIT_STATUS_HEADER: Final = "X-Exit-Status"
 """The header with the exit status of `systemctl status`: 0 for a unit that is active."""
 
-MACHINE_ID: Final = "X-Machine-Id"
+MACHINE_ID_HEADER: Final = "X-Machine-Id"
 """The header with this machine's id, since a unit may be on several machines."""
 
 _NUMBER: Final = re.compile("[0-9]{1,9}")
@@ -78,12 +78,15 @@ class OutputHandlers:
     async def status(self, request: web.Request) -> web.Response:
         """`.../status`"""
         text, code = await self._backend.status(request.match_info["name"])
-        headers = {EXIT_STATUS: str(code), MACHINE_ID: self._machine}
+        headers = {EXIT_STATUS_HEADER: str(code), MACHINE_ID_HEADER: self._machine}
         return web.Response(text=text, headers=headers)
 
     async def journal(self, request: web.Request) -> web.StreamResponse:
         """`.../journal?lines=10&follow=true&output=short`"""
-        name, count = request.match_info["name"], _count(request.query.get("lines", "10"))
+        name, count = (
+            request.match_info["name"],
+            _parse_line_count(request.query.get("lines", "10")),
+        )
         output = request.query.get("output", "short")
         if request.query.get("follow") != "true":
             lines = self._backend.journal(name, count, output=output)
@@ -118,23 +121,23 @@ class OutputHandlers:
             timeout.reschedule(asyncio.get_running_loop().time())
 
 
-def _count(text: str) -> int:
+def _parse_line_count(text: str) -> int:
     if not _NUMBER.fullmatch(text) or int(text) > MAX_JOURNAL_LINES:
         raise CallerError(f"lines: a number up to {MAX_JOURNAL_LINES} is needed")
     return int(text)
 
 
 def application(
-    live: LiveFleet,
+    cache: RegistryCache,
     registry: Registry,
     backend: UnitBackend,
     token_limit: int,
     engine: EngineMetrics,
     machine: str,
 ) -> web.Application:
-    api = RegistryHandlers(live, registry, token_limit)
+    api = RegistryHandlers(cache, registry, token_limit)
     output = OutputHandlers(machine, backend)
-    fleet_metrics = FleetMetrics(live, engine)
+    fleet_metrics = FleetMetrics(cache, engine)
 
     async def show_metrics(_request: web.Request) -> web.Response:
         return web.Response(
@@ -158,11 +161,11 @@ def application(
 class RegistryHandlers:
     """Serves the requests that read or change the registry."""
 
-    def __init__(self, live: LiveFleet, registry: Registry, token_limit: int) -> None:
-        self._live = live
+    def __init__(self, cache: RegistryCache, registry: Registry, token_limit: int) -> None:
+        self._cache = cache
         self._registry = registry
         self._token_limit = token_limit
-        self._changing: set[asyncio.Task[int]] = set()
+        self._pending_changes: set[asyncio.Task[int]] = set()
 
     async def fleet_v1(self, request: web.Request) -> web.Response:
         """Serve the API of the original fleetd."""
@@ -174,7 +177,7 @@ class RegistryHandlers:
             await request.read(),
         )
         await self._check_store()
-        api_response = resources.handle(self._live.fleet(), api_request, self._token_limit)
+        api_response = resources.handle(self._cache.fleet(), api_request, self._token_limit)
         if api_response.changes:
             if _has_disconnected(request):  # other clients may have made newer changes since
                 raise RequestRejected(
@@ -182,17 +185,17 @@ class RegistryHandlers:
                 )
             # Complete the changes even if the client disconnects: none may stay half-done.
             change = asyncio.create_task(self._execute(api_response.changes))
-            self._changing.add(change)
-            change.add_done_callback(self._changing.discard)
+            self._pending_changes.add(change)
+            change.add_done_callback(self._pending_changes.discard)
             index = await asyncio.shield(change)
             with contextlib.suppress(TimeoutError):  # committed, even if not visible yet
                 await self._wait_for_index(index)
-        return _response(api_response)
+        return _to_http_response(api_response)
 
     async def fleet(self, _request: web.Request) -> web.Response:
         await self._check_store()
-        text = resources.fleet_document(self._live.fleet())
-        return _response(ApiResponse(HTTPStatus.OK, text))
+        text = resources.fleet_document(self._cache.fleet())
+        return _to_http_response(ApiResponse(HTTPStatus.OK, text))
 
     async def tail(self, request: web.Request) -> web.Response:
         """Return the last log lines of a unit that failed on any machine."""
@@ -205,13 +208,13 @@ class RegistryHandlers:
         """Raise RequestRejected if the store is unreachable; wait briefly for the first view."""
         with contextlib.suppress(TimeoutError):
             await self._wait_for_index(0)
-            if self._live.connected:
+            if self._cache.connected:
                 return
         raise RequestRejected(HTTPStatus.SERVICE_UNAVAILABLE, STORE_UNREACHABLE)
 
     async def _wait_for_index(self, index: int) -> None:
         async with asyncio.timeout(SYNC_TIMEOUT_S):
-            await self._live.wait_for_index(index)
+            await self._cache.wait_for_index(index)
 
     async def _execute(self, changes: Sequence[Change]) -> int:
         """Apply the changes; return the store's index of the last one."""
@@ -253,7 +256,7 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
         rejection: CallerError = RequestRejected(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, message)
     except KvraftError as error:
         rejection = _translate_error(error)
-    return _response(resources.error_response(rejection))
+    return _to_http_response(resources.error_response(rejection))
 
 
 def _translate_error(error: KvraftError) -> CallerError:
@@ -271,7 +274,7 @@ def _translate_error(error: KvraftError) -> CallerError:
     return RequestRejected(HTTPStatus.INTERNAL_SERVER_ERROR, str(error))
 
 
-def _response(api_response: ApiResponse) -> web.Response:
+def _to_http_response(api_response: ApiResponse) -> web.Response:
     headers = {hdrs.CONTENT_TYPE: JSON} if api_response.body else {}
     return web.Response(
         status=api_response.status, body=api_response.body.encode(), headers=headers
@@ -288,8 +291,8 @@ async def _set_server_header(_request: web.Request, response: web.StreamResponse
 class FleetMetrics(Collector):
     """Collects `/metrics`. Names that the original also has keep their meaning."""
 
-    def __init__(self, live: LiveFleet, engine: EngineMetrics) -> None:
-        self._live = live
+    def __init__(self, cache: RegistryCache, engine: EngineMetrics) -> None:
+        self._cache = cache
         self._engine = engine
         self._registry = CollectorRegistry()
         self._registry.register(self)
@@ -318,26 +321,26 @@ class FleetMetrics(Collector):
                 tasks.add_metric([kind], count)
             yield tasks
         yield GaugeMetricFamily(
-            "fleet_store_connected", "1 if the store answers.", self._live.connected
+            "fleet_store_connected", "1 if the store answers.", self._cache.connected
         )
-        if self._live.changes:
-            yield from self._fleet()
+        if self._cache.changes:
+            yield from self._fleet_metrics()
 
-    def _fleet(self) -> Iterator[Metric]:
-        fleet = self._live.fleet()
+    def _fleet_metrics(self) -> Iterator[Metric]:
+        fleet = self._cache.fleet()
         yield GaugeMetricFamily(
             "fleet_picture_age_seconds",
             "For how long nothing was heard from the store.",
-            self._live.age_s(),
+            self._cache.age_s(),
         )
         yield GaugeMetricFamily("fleet_machines", "Machines that take part.", len(fleet.machines))
-        yield _numbers(
+        yield _count_gauge(
             "fleet_units",
             "Units, by how far they are wanted.",
             "desired",
             (str(unit.desired or "unknown") for unit in fleet.units.values()),
         )
-        yield _numbers(
+        yield _count_gauge(
             "fleet_unit_states",
             "Units on machines, by what systemd says of them.",
             "active",
@@ -345,7 +348,7 @@ class FleetMetrics(Collector):
         )
 
 
-def _numbers(name: str, text: str, label: str, values: Iterable[str]) -> Metric:
+def _count_gauge(name: str, text: str, label: str, values: Iterable[str]) -> Metric:
     family = GaugeMetricFamily(name, text, labels=[label])
     for value, count in sorted(Counter(values).items()):
         family.add_metric([value], count)

@@ -7,39 +7,39 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.layers.fleet.model import DesiredState
 
-_TEXT: Final = {"type": "string"}
+_STRING: Final = {"type": "string"}
 _STATE: Final = {"type": "string", "enum": [str(desired) for desired in DesiredState]}
-_MAP: Final = {"type": "object", "properties": {}, "additionalProperties": _TEXT}
+_MAP: Final = {"type": "object", "properties": {}, "additionalProperties": _STRING}
 
 
 def _ref(schema: str) -> dict[str, str]:
     return {"$ref": schema}
 
 
-def _list(schema: str) -> dict[str, object]:
+def _array_of(schema: str) -> dict[str, object]:
     return {"type": "array", "items": _ref(schema)}
 
 
-def _texts(*names: str) -> dict[str, Any]:
-    return dict.fromkeys(names, _TEXT)
+def _string_properties(*names: str) -> dict[str, Any]:
+    return dict.fromkeys(names, _STRING)
 
 
 _SCHEMAS: Final[dict[str, dict[str, Any]]] = {
-    "Machine": {**_texts("id", "primaryIP"), "metadata": _MAP},
-    "MachinePage": {"machines": _list("Machine"), "nextPageToken": _TEXT},
-    "UnitOption": _texts("section", "name", "value"),
+    "Machine": {**_string_properties("id", "primaryIP"), "metadata": _MAP},
+    "MachinePage": {"machines": _array_of("Machine"), "nextPageToken": _STRING},
+    "UnitOption": _string_properties("section", "name", "value"),
     "Unit": {
-        "name": _TEXT,
-        "options": _list("UnitOption"),
+        "name": _STRING,
+        "options": _array_of("UnitOption"),
         "desiredState": _STATE,
         "currentState": _STATE,
         "machineID": {"type": "string", "required": True},
     },
-    "UnitPage": {"units": _list("Unit"), "nextPageToken": _TEXT},
-    "UnitState": _texts(
+    "UnitPage": {"units": _array_of("Unit"), "nextPageToken": _STRING},
+    "UnitState": _string_properties(
         "name", "hash", "machineID", "systemdLoadState", "systemdActiveState", "systemdSubState"
     ),
-    "UnitStatePage": {"states": _list("UnitState"), "nextPageToken": _TEXT},
+    "UnitStatePage": {"states": _array_of("UnitState"), "nextPageToken": _STRING},
 }
 
 
@@ -128,10 +128,10 @@ def _describe(method: _Method) -> dict[str, Any]:
         "description": method.description,
         "httpMethod": verb,
         "path": path,
-        "parameters": {name: {**_TEXT, "location": "query"} for name in method.query},
+        "parameters": {name: {**_STRING, "location": "query"} for name in method.query},
     }
     if "{unitName}" in path:
-        found["parameters"] = {"unitName": {**_TEXT, "location": "path", "required": True}}
+        found["parameters"] = {"unitName": {**_STRING, "location": "path", "required": True}}
         found["parameterOrder"] = ["unitName"]
     if method.body:
         found["request"] = _ref(method.body)

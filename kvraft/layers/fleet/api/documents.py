@@ -22,7 +22,7 @@ MAX_TOKEN_NUMBER: Final = 0xFFFF  # a page token holds two numbers of 16 bits
 Document = dict[str, Any]
 T = TypeVar("T")
 _TOKEN: Final = struct.Struct("<HH")  # limit, page
-_ALPHABET: Final = re.compile(r"[\w-]*", re.ASCII)
+_BASE64_PREFIX: Final = re.compile(r"[\w-]*", re.ASCII)
 
 
 class InvalidDocument(CallerError):
@@ -81,9 +81,9 @@ def _without_empty(fields: Mapping[str, object]) -> Document:
     return {name: value for name, value in sorted(fields.items()) if value}
 
 
-def read_unit(body: bytes) -> UnitBody:
+def decode_unit(body: bytes) -> UnitBody:
     """Parse the body of a PUT. Raises InvalidDocument."""
-    unit = _Fields(_load(body), "Unit")
+    unit = _Fields(_decode_json(body), "Unit")
     options = [_Fields(each, "UnitOption") for each in unit.list("options")]
     return UnitBody(
         unit.text("name"),
@@ -92,11 +92,11 @@ def read_unit(body: bytes) -> UnitBody:
     )
 
 
-def read_changes(body: bytes) -> list[MetadataChange]:
+def decode_metadata_changes(body: bytes) -> list[MetadataChange]:
     """Parse changes to the metadata of machines. Raises InvalidDocument."""
-    operations = _load(body)
+    operations = _decode_json(body)
     if not isinstance(operations, list):
-        raise _wrong_kind(operations, "value of type []machineMetadataOp")
+        raise _type_error(operations, "value of type []machineMetadataOp")
     found = []
     for each in operations:
         fields = _Fields(each, "machineMetadataOp")
@@ -110,9 +110,9 @@ class _Fields:
 
     def __init__(self, value: object, what: str) -> None:
         if not isinstance(value, dict | None):
-            raise _wrong_kind(value, f"value of type {what}")
+            raise _type_error(value, f"value of type {what}")
         self._fields = {name.lower(): each for name, each in (value or {}).items()}
-        self._what = what
+        self._go_type = what
 
     def get(self, name: str) -> object:
         return self._fields.get(name.lower())
@@ -120,22 +120,22 @@ class _Fields:
     def text(self, name: str) -> str:
         value = self.get(name)
         if not isinstance(value, str | None):
-            raise _wrong_kind(value, f"struct field {self._what}.{name} of type string")
+            raise _type_error(value, f"struct field {self._go_type}.{name} of type string")
         # A lone surrogate, which only an escape can make, cannot be stored; Go replaces it, too.
         return (value or "").encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
     def list(self, name: str) -> list[object]:
         value = self.get(name)
         if not isinstance(value, list | None):
-            raise _wrong_kind(value, f"struct field {self._what}.{name} of type []{name}")
+            raise _type_error(value, f"struct field {self._go_type}.{name} of type []{name}")
         return value or []
 
 
-def _wrong_kind(value: object, target: str) -> InvalidDocument:
+def _type_error(value: object, target: str) -> InvalidDocument:
     return InvalidDocument(f"json: cannot unmarshal {gojson.kind(value)} into Go {target}")
 
 
-def _load(body: bytes) -> object:
+def _decode_json(body: bytes) -> object:
     text = body.decode("utf-8", "replace")
     try:
         return gojson.load(text)
@@ -150,7 +150,7 @@ class PageError(CallerError):
     """A page token is invalid; the message is fleetd's."""
 
 
-def read_token(tokens: Sequence[str], limit: int) -> int:
+def decode_page_token(tokens: Sequence[str], limit: int) -> int:
     """Return the requested page number. Raises PageError."""
     if len(tokens) > 1:
         raise PageError("too many values for page token")
@@ -159,7 +159,9 @@ def read_token(tokens: Sequence[str], limit: int) -> int:
     try:
         found = base64.b64decode(tokens[0], b"-_", validate=True)
     except ValueError:
-        raise PageError(f"illegal base64 data at input byte {_bad_byte(tokens[0])}") from None
+        raise PageError(
+            f"illegal base64 data at input byte {_invalid_byte_offset(tokens[0])}"
+        ) from None
     if len(found) < _TOKEN.size:
         raise PageError("unexpected EOF")
     given, page = _TOKEN.unpack_from(found)
@@ -170,7 +172,7 @@ def read_token(tokens: Sequence[str], limit: int) -> int:
     return int(page)
 
 
-def write_token(page: int, limit: int) -> str:
+def encode_page_token(page: int, limit: int) -> str:
     return base64.urlsafe_b64encode(_TOKEN.pack(limit, page)).decode()
 
 
@@ -181,11 +183,11 @@ def paginate(entries: Sequence[T], page: int, limit: int) -> tuple[Sequence[T], 
     """
     start, end = (page - 1) * limit, page * limit
     more = start < len(entries) and end <= len(entries) and page < MAX_TOKEN_NUMBER
-    return entries[start:end], write_token(page + 1, limit) if more else ""
+    return entries[start:end], encode_page_token(page + 1, limit) if more else ""
 
 
-def _bad_byte(token: str) -> int:
+def _invalid_byte_offset(token: str) -> int:
     """Return the offset that Go reports: a bad character, or the start of the last group."""
-    found = _ALPHABET.match(token)
+    found = _BASE64_PREFIX.match(token)
     assert found is not None
     return found.end() if token[found.end() :].strip("=") else len(token) // 4 * 4

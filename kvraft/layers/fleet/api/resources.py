@@ -19,7 +19,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet import names, requirements, unit_file
 from kvraft.layers.fleet.api import discovery, documents
 from kvraft.layers.fleet.model import DesiredState, Fleet, Unit, UnitState
-from kvraft.layers.fleet.records import write_json
+from kvraft.layers.fleet.records import encode_json
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.quoting import quote
 
@@ -100,7 +100,7 @@ def handle(fleet: Fleet, request: ApiRequest, token_limit: int) -> ApiResponse:
 
 def error_response(error: CallerError) -> ApiResponse:
     status = error.status if isinstance(error, RequestRejected) else HTTPStatus.BAD_REQUEST
-    return ApiResponse(status, write_json({"error": {"code": status, "message": str(error)}}))
+    return ApiResponse(status, encode_json({"error": {"code": status, "message": str(error)}}))
 
 
 def fleet_document(fleet: Fleet) -> str:
@@ -113,20 +113,20 @@ def fleet_document(fleet: Fleet) -> str:
                 "capabilities": dict(each.capabilities),
                 **documents.machine_document(each),
             }
-            for each in _sorted(fleet.machines)
+            for each in _sorted_values(fleet.machines)
         ],
-        "states": [documents.state_document(state) for state in _states(fleet, {})],
+        "states": [documents.state_document(state) for state in _matching_states(fleet, {})],
         "units": [
             {"hash": unit.file.hash, **documents.unit_document(fleet, unit)}
-            for unit in _sorted(fleet.units)
+            for unit in _sorted_values(fleet.units)
         ],
     }
-    return write_json(found)
+    return encode_json(found)
 
 
 def _route(fleet: Fleet, request: ApiRequest, token_limit: int) -> ApiResponse:
-    page = partial(_page, request.query, token_limit)
-    match _parts(request.path):
+    page = partial(_page_response, request.query, token_limit)
+    match _split_path(request.path):
         case []:
             raise RequestRejected(HTTPStatus.METHOD_NOT_ALLOWED)
         case ["discovery"]:
@@ -134,32 +134,34 @@ def _route(fleet: Fleet, request: ApiRequest, token_limit: int) -> ApiResponse:
                 raise CallerError("only HTTP GET supported against this resource")
             return ApiResponse(HTTPStatus.OK, discovery.document())
         case ["machines"]:
-            _allow(request, "GET", "PATCH")
+            _require_method(request, "GET", "PATCH")
             if request.method == "PATCH":
-                changes = documents.read_changes(request.body)
+                changes = documents.decode_metadata_changes(request.body)
                 return ApiResponse(
                     HTTPStatus.NO_CONTENT, changes=tuple(map(_metadata_change, changes))
                 )
-            return page("machines", _sorted(fleet.machines), documents.machine_document)
+            return page("machines", _sorted_values(fleet.machines), documents.machine_document)
         case ["units"]:
-            _allow(request, "GET")
-            return page("units", _sorted(fleet.units), partial(documents.unit_document, fleet))
+            _require_method(request, "GET")
+            return page(
+                "units", _sorted_values(fleet.units), partial(documents.unit_document, fleet)
+            )
         case ["units", name] if name:
-            _allow(request, "GET", "PUT", "DELETE")
-            return _unit(fleet, request, name)
+            _require_method(request, "GET", "PUT", "DELETE")
+            return _handle_unit(fleet, request, name)
         case ["state"]:
-            _allow(request, "GET")
-            return page("states", _states(fleet, request.query), documents.state_document)
+            _require_method(request, "GET")
+            return page("states", _matching_states(fleet, request.query), documents.state_document)
         case ["state", name] if name:
-            _allow(request, "GET")
-            found = _states(fleet, {"unitName": [name]})
+            _require_method(request, "GET")
+            found = _matching_states(fleet, {"unitName": [name]})
             if not found:
                 raise RequestRejected(HTTPStatus.NOT_FOUND, "unit state does not exist")
-            return ApiResponse(HTTPStatus.OK, write_json(documents.state_document(found[0])))
+            return ApiResponse(HTTPStatus.OK, encode_json(documents.state_document(found[0])))
     raise RequestRejected(HTTPStatus.NOT_FOUND)
 
 
-def _parts(path: str) -> list[str]:
+def _split_path(path: str) -> list[str]:
     """Split a path below its API root. Raises RequestRejected if it has no root."""
     if path == "/":
         return []
@@ -169,7 +171,7 @@ def _parts(path: str) -> list[str]:
     raise RequestRejected(HTTPStatus.NOT_FOUND)
 
 
-def _allow(request: ApiRequest, *methods: str) -> None:
+def _require_method(request: ApiRequest, *methods: str) -> None:
     if request.method not in methods:
         *others, last = methods
         allowed = f"{', '.join(others)} and {last}" if others else last
@@ -177,23 +179,25 @@ def _allow(request: ApiRequest, *methods: str) -> None:
         raise RequestRejected(HTTPStatus.METHOD_NOT_ALLOWED, message)
 
 
-def _page(
+def _page_response(
     query: Mapping[str, Sequence[str]],
     limit: int,
     name: str,
     entries: Sequence[T],
     write: Callable[[T], documents.Document],
 ) -> ApiResponse:
-    page = documents.read_token(query.get("nextPageToken", ()), limit)
+    page = documents.decode_page_token(query.get("nextPageToken", ()), limit)
     found, token = documents.paginate(entries, page, limit)
-    return ApiResponse(HTTPStatus.OK, write_json(documents.listing(name, map(write, found), token)))
+    return ApiResponse(
+        HTTPStatus.OK, encode_json(documents.listing(name, map(write, found), token))
+    )
 
 
-def _sorted(entries: Mapping[str, T]) -> list[T]:
+def _sorted_values(entries: Mapping[str, T]) -> list[T]:
     return [entries[name] for name in sorted(entries)]
 
 
-def _states(fleet: Fleet, query: Mapping[str, Sequence[str]]) -> list[UnitState]:
+def _matching_states(fleet: Fleet, query: Mapping[str, Sequence[str]]) -> list[UnitState]:
     """Return the states that match the query, sorted by unit and machine."""
     unit, machine = (query.get(name, ("",))[0] for name in ("unitName", "machineID"))
     found = (key for key in fleet.states if unit in ("", key[0]) and machine in ("", key[1]))
@@ -213,20 +217,20 @@ def _metadata_change(change: documents.MetadataChange) -> SetMetadata:
     return SetMetadata(place[1], place[2], change.value)
 
 
-def _unit(fleet: Fleet, request: ApiRequest, name: str) -> ApiResponse:
+def _handle_unit(fleet: Fleet, request: ApiRequest, name: str) -> ApiResponse:
     unit = fleet.units.get(name)
     if request.method == "PUT":
         _check_content_type(request.content_types)
         try:
-            body = documents.read_unit(request.body)
+            body = documents.decode_unit(request.body)
         except documents.InvalidDocument as error:
             raise CallerError(f"unable to decode body: {error}") from None
-        return _put(unit, name, body)
+        return _put_unit(unit, name, body)
     if unit is None:
         raise RequestRejected(HTTPStatus.NOT_FOUND, "unit does not exist")
     if request.method == "DELETE":
         return ApiResponse(HTTPStatus.NO_CONTENT, changes=(Destroy(name),))
-    return ApiResponse(HTTPStatus.OK, write_json(documents.unit_document(fleet, unit)))
+    return ApiResponse(HTTPStatus.OK, encode_json(documents.unit_document(fleet, unit)))
 
 
 def _check_content_type(given: Sequence[str]) -> None:
@@ -239,7 +243,7 @@ def _check_content_type(given: Sequence[str]) -> None:
     raise RequestRejected(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, problem)
 
 
-def _put(unit: Unit | None, name: str, body: documents.UnitBody) -> ApiResponse:
+def _put_unit(unit: Unit | None, name: str, body: documents.UnitBody) -> ApiResponse:
     """Create or replace a unit, or set its desired state; validates in the original's order."""
     if body.name not in ("", name):
         raise CallerError(

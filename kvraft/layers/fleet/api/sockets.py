@@ -18,11 +18,11 @@ from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net import urls
 from kvraft.lib.program.logs import logger
 
-SHUTDOWN_S: Final = 1.0  # for open requests to finish at shutdown
+SHUTDOWN_TIMEOUT_S: Final = 1.0  # for open requests to finish at shutdown
 MAX_CONNECTIONS: Final = 256  # the remaining descriptors are for the machine's units
-UNIX: Final = "unix://"
+UNIX_SCHEME: Final = "unix://"
 LISTEN_FDS_START: Final = 3  # the first inherited descriptor, see sd_listen_fds(3)
-REFUSALS: Final = RejectionTexts(
+REJECTION_TEXTS: Final = RejectionTexts(
     host=b"The host name %b is not one of this machine's; "
     b"ask fleetd at the machine's IP address, or at its unix socket\n",
     origin=b"fleetd takes no changes from web pages; use kvraft-fleetctl or curl\n",
@@ -44,10 +44,10 @@ async def serve(
     runner = web.AppRunner(
         application,
         handler_cancellation=True,  # stops following a journal when the client disconnects
-        shutdown_timeout=SHUTDOWN_S,
+        shutdown_timeout=SHUTDOWN_TIMEOUT_S,
     )
     await runner.setup()
-    guards = Guards(_names(listen), texts=REFUSALS)
+    guards = Guards(_allowed_host_names(listen), texts=REJECTION_TEXTS)
     front = GuardedApplication(runner, guards, _log, min(MAX_CONNECTIONS, connection_cap()))
     try:
         for where in _listeners(listen, environ):
@@ -61,7 +61,7 @@ async def serve(
     return front
 
 
-def _names(listen: str) -> set[str]:
+def _allowed_host_names(listen: str) -> set[str]:
     """Return the host names under which clients may address this machine."""
     names = {socket.gethostname()}
     with contextlib.suppress(urls.UrlError):
@@ -75,11 +75,11 @@ def advertised_url(listen: str, public_ip: str, environ: Mapping[str, str]) -> s
         for sock in inherited_sockets(environ):
             with sock:
                 if sock.family == socket.AF_UNIX:
-                    return f"{UNIX}{sock.getsockname()}"
+                    return f"{UNIX_SCHEME}{sock.getsockname()}"
     try:
         address = urls.address(urls.parse_url(listen))
     except urls.UrlError:
-        return listen if listen.startswith(UNIX) else ""
+        return listen if listen.startswith(UNIX_SCHEME) else ""
     if address.host not in ("", "0.0.0.0", "::"):
         return listen
     return urls.url_of(address._replace(host=public_ip)) if public_ip else ""
@@ -89,8 +89,8 @@ def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, An
     """Yield the keyword arguments that open each listener. Raises CannotListen."""
     for sock in inherited_sockets(environ):
         yield {"sock": sock}
-    if listen.startswith(UNIX):
-        path = listen.removeprefix(UNIX)
+    if listen.startswith(UNIX_SCHEME):
+        path = listen.removeprefix(UNIX_SCHEME)
         _remove_dead_socket(path)
         yield {"path": path}
     elif listen:
@@ -129,4 +129,4 @@ def _remove_dead_socket(path: str) -> None:
             return
         except BlockingIOError:
             pass  # its backlog is full, so it is alive
-    raise CannotListen(f"{UNIX}{path}: another process serves there already")
+    raise CannotListen(f"{UNIX_SCHEME}{path}: another process serves there already")

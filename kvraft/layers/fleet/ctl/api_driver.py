@@ -30,8 +30,8 @@ KVRAFT_ROOT: Final = "/kvraft/v1"  # kvraft's extensions
 PARTS: Final = ("units", "machines", "states")
 BAD_REQUEST: Final = 400
 NOT_FOUND: Final = 404
-EXIT_STATUS: Final = "x-exit-status"  # headers of kvraft-fleetd
-MACHINE_ID: Final = "x-machine-id"
+EXIT_STATUS_HEADER: Final = "x-exit-status"  # headers of kvraft-fleetd
+MACHINE_ID_HEADER: Final = "x-machine-id"
 UNKNOWN_UNIT: Final = 4  # the exit code of `systemctl status` for an unknown unit
 PERMISSION_DENIED: Final = os.strerror(errno.EACCES).lower()
 
@@ -66,9 +66,9 @@ class ApiDriver:
         if found is None:
             found = {part: list(self._list(part, names)) for part in parts or PARTS}
         return Fleet(
-            {unit.name: unit for unit in map(_unit, found.get("units", ()))},
-            {machine.id: machine for machine in map(_machine, found.get("machines", ()))},
-            {state[:2]: state for state in map(_state, found.get("states", ()))},
+            {unit.name: unit for unit in map(_decode_unit, found.get("units", ()))},
+            {machine.id: machine for machine in map(_decode_machine, found.get("machines", ()))},
+            {state[:2]: state for state in map(_decode_state, found.get("states", ()))},
             text_field(found, "leader"),
         )
 
@@ -100,22 +100,24 @@ class ApiDriver:
         response = self._exchange("GET", f"{KVRAFT_ROOT}{_unit_path(name)}/tail")
         if response.status == NOT_FOUND:
             return None
-        _check(response)
+        _raise_for_status(response)
         return response.body.decode("utf-8", "replace")
 
     def local_status(self, name: str) -> UnitStatus | None:
         """Fetch the status from kvraft-fleetd; the original has no such route."""
         response = self._exchange("GET", f"{KVRAFT_ROOT}{_unit_path(name)}/status")
-        code = response.headers.get(EXIT_STATUS, "")
+        code = response.headers.get(EXIT_STATUS_HEADER, "")
         if response.status >= BAD_REQUEST or not code.isdecimal() or int(code) == UNKNOWN_UNIT:
             return None
         text = response.body.decode("utf-8", "replace")
-        return UnitStatus(text, int(code), response.headers.get(MACHINE_ID, ""))
+        return UnitStatus(text, int(code), response.headers.get(MACHINE_ID_HEADER, ""))
 
     def local_journal(self, name: str, query: Mapping[str, str], write: Write) -> None:
         """Stream the journal to `write`."""
         path = f"{KVRAFT_ROOT}{_unit_path(name)}/journal"
-        _check(self._exchange("GET", path, encode_form(list(query.items())), write=write))
+        _raise_for_status(
+            self._exchange("GET", path, encode_form(list(query.items())), write=write)
+        )
 
     def close(self) -> None:
         self._transport.close()
@@ -126,7 +128,7 @@ class ApiDriver:
         """Fetch the whole fleet in one request; None from the original, which lacks the route."""
         response = self._exchange("GET", f"{KVRAFT_ROOT}/fleet")
         # on any error, the requests of the original API report the cause
-        return None if response.status >= BAD_REQUEST else _document(response)
+        return None if response.status >= BAD_REQUEST else _decode_response(response)
 
     def _list(self, part: str, names: Collection[str] | None) -> Iterator[Mapping[str, Any]]:
         path = "state" if part == "states" else part
@@ -157,7 +159,7 @@ class ApiDriver:
         self, method: str, path: str, *query: tuple[str, str], body: object = None
     ) -> dict[str, Any]:
         form = encode_form([("alt", "json"), *query])
-        return _document(self._exchange(method, ROOT + path, form, body))
+        return _decode_response(self._exchange(method, ROOT + path, form, body))
 
     def _exchange(
         self,
@@ -178,21 +180,21 @@ class ApiDriver:
         except RequestError as error:
             if isinstance(error, TransportError) and error.dialing:
                 raise NoFleetd(
-                    f"no kvraft-fleetd answers: {error.text}; {_advice(error)}"
+                    f"no kvraft-fleetd answers: {error.text}; {_connection_advice(error)}"
                 ) from None
             text = f"no answer from the kvraft-fleetd at {self._endpoint}: {error.text}"
             raise DriverError(text) from None
 
 
-def _advice(error: TransportError) -> str:
+def _connection_advice(error: TransportError) -> str:
     if PERMISSION_DENIED in error.text:
         return "it may be there for root, or another user"
     return "start one there with --api-listen, or say with --endpoint where one is"
 
 
-def _document(response: Response) -> dict[str, Any]:
+def _decode_response(response: Response) -> dict[str, Any]:
     """Parse the JSON object of a response. Raises DriverError."""
-    _check(response)
+    _raise_for_status(response)
     if not response.body:
         return {}
     try:
@@ -204,7 +206,7 @@ def _document(response: Response) -> dict[str, Any]:
     return found
 
 
-def _check(response: Response) -> None:
+def _raise_for_status(response: Response) -> None:
     """Raise ApiError for an error response, worded as in the original."""
     if response.status < BAD_REQUEST:
         return
@@ -223,7 +225,7 @@ def _unit_path(name: str) -> str:
     return f"/units/{name}"
 
 
-def _machine(document: Mapping[str, Any]) -> Machine:
+def _decode_machine(document: Mapping[str, Any]) -> Machine:
     return Machine(
         text_field(document, "id"),
         text_field(document, "primaryIP"),
@@ -233,7 +235,7 @@ def _machine(document: Mapping[str, Any]) -> Machine:
     )
 
 
-def _unit(document: Mapping[str, Any]) -> Unit:
+def _decode_unit(document: Mapping[str, Any]) -> Unit:
     name, target = text_field(document, "name"), text_field(document, "machineID")
     options = document.get("options") or ()
     file = UnitFile.of(
@@ -252,7 +254,7 @@ def _unit(document: Mapping[str, Any]) -> Unit:
     )
 
 
-def _state(document: Mapping[str, Any]) -> UnitState:
+def _decode_state(document: Mapping[str, Any]) -> UnitState:
     return UnitState(
         text_field(document, "name"),
         text_field(document, "machineID"),

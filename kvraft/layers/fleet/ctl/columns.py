@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from kvraft.layers.fleet.model import SHORT_ID
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, Failure
 from kvraft.lib.quoting import quote
 
@@ -19,22 +19,24 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.model import Machine
     from kvraft.lib.cli.flags import Flags
 
-TAB: Final = 8
-NOTHING: Final = "-"
-SHORT_HASH: Final = 7
+TAB_WIDTH: Final = 8
+EMPTY_CELL: Final = "-"
+SHORT_HASH_LENGTH: Final = 7
 
 Row = TypeVar("Row")
 Columns = Mapping[str, Callable[[Row, bool], str]]
 """The formatter of each column; its second argument is the value of `--full`."""
 
 
-def tabulated(rows: Sequence[Sequence[str]]) -> str:
+def format_table(rows: Sequence[Sequence[str]]) -> str:
     """Align rows of cells with tabs."""
-    widths = [(max(map(len, column)) // TAB + 1) * TAB for column in zip(*rows, strict=True)]
+    widths = [
+        (max(map(len, column)) // TAB_WIDTH + 1) * TAB_WIDTH for column in zip(*rows, strict=True)
+    ]
     lines = []
     for *cells, last in rows:
         filled = [
-            cell + "\t" * -((len(cell) - width) // TAB)
+            cell + "\t" * -((len(cell) - width) // TAB_WIDTH)
             for cell, width in zip(cells, widths, strict=False)
         ]
         lines.append("".join([*filled, last, "\n"]))
@@ -42,20 +44,20 @@ def tabulated(rows: Sequence[Sequence[str]]) -> str:
 
 
 def short_id(machine_id: str) -> str:
-    return f"{machine_id[:SHORT_ID]}..."
+    return f"{machine_id[:SHORT_ID_LENGTH]}..."
 
 
-def label_of(machine_id: str, machines: Mapping[str, Machine], *, full: bool = False) -> str:
+def machine_label(machine_id: str, machines: Mapping[str, Machine], *, full: bool = False) -> str:
     """The id of a machine with its address, if that is known."""
     if not machine_id:
-        return NOTHING
+        return EMPTY_CELL
     shown = machine_id if full else short_id(machine_id)
     machine = machines.get(machine_id)
     return f"{shown}/{machine.public_ip}" if machine and machine.public_ip else shown
 
 
-def pairs(metadata: Mapping[str, str]) -> str:
-    return ",".join(f"{key}={value}" for key, value in sorted(metadata.items())) or NOTHING
+def format_metadata(metadata: Mapping[str, str]) -> str:
+    return ",".join(f"{key}={value}" for key, value in sorted(metadata.items())) or EMPTY_CELL
 
 
 def print_list(
@@ -63,29 +65,29 @@ def print_list(
     flags: Flags,
     columns: Columns[Row],
     read: Callable[[], Iterable[Row]],
-    described: Callable[[Row], Mapping[str, object]],
+    to_json: Callable[[Row], Mapping[str, object]],
 ) -> int:
-    """Print the rows that `read` returns as the flags request; `described` maps a row to JSON.
+    """Print the rows that `read` returns as the flags request; `to_json` maps a row to JSON.
 
     Invalid flags are rejected before anything is read. Raises Failure.
     """
-    names = _chosen(flags.text("fields"), columns)
+    names = _parse_fields(flags.text("fields"), columns)
     kind = flags.text("output")
     if kind not in ("table", "json"):
         raise Failure(f"Unknown output {quote(kind)}: it is table or json\n", BAD_ARGUMENTS)
     rows = read()
     if kind == "json":
-        context.stdout.write(json.dumps([described(row) for row in rows], indent=2) + "\n")
+        context.stdout.write(json.dumps([to_json(row) for row in rows], indent=2) + "\n")
         return 0
     full = flags.boolean("full")
     lines = [[columns[name](row, full) for name in names] for row in rows]
     if not flags.boolean("no-legend"):
         lines.insert(0, [name.upper() for name in names])
-    context.stdout.write(tabulated(lines))
+    context.stdout.write(format_table(lines))
     return 0
 
 
-def _chosen(fields: str, columns: Columns[Row]) -> list[str]:
+def _parse_fields(fields: str, columns: Columns[Row]) -> list[str]:
     if not fields:
         raise Failure("Must define output format\n", BAD_ARGUMENTS)
     names = fields.split(",")

@@ -30,11 +30,11 @@ def connect(options: Flags, warn: Callable[[str], None]) -> Driver:
     """
     endpoint = options.text("endpoint")
     try:
-        kind = options.text("driver") or _kind_of(endpoint)
+        kind = options.text("driver") or _driver_kind(endpoint)
         if kind.lower() == "api":
-            return _api(options, endpoint)
+            return _create_api_driver(options, endpoint)
         if kind.lower() == "etcd":
-            return _store(
+            return _create_store_driver(
                 options, STORE_ENDPOINT if endpoint == DEFAULT_ENDPOINT else endpoint, warn
             )
         raise UrlError(f"unrecognized driver {quote(kind)}")
@@ -43,11 +43,11 @@ def connect(options: Flags, warn: Callable[[str], None]) -> Driver:
         raise Failure(f"Unable to initialize client: {text}\n", BAD_ARGUMENTS) from None
 
 
-def _kind_of(endpoint: str) -> str:
+def _driver_kind(endpoint: str) -> str:
     return "etcd" if parse_url(endpoint.partition(",")[0]).address[1] in STORE_PORTS else "API"
 
 
-def _api(options: Flags, endpoint: str) -> Driver:
+def _create_api_driver(options: Flags, endpoint: str) -> Driver:
     from kvraft.layers.fleet.ctl.api_driver import ApiDriver
     from kvraft.lib.cli.http import Transport, unix_socket
 
@@ -62,19 +62,19 @@ def _api(options: Flags, endpoint: str) -> Driver:
         dial = None
     else:
         raise UrlError("URL scheme undefined")
-    if tunnel := _tunnel(options, endpoint):
+    if tunnel := _open_tunnel(options, endpoint):
         dial = unix_socket(tunnel.address)
-    transport = Transport(lambda: _tls(options), timeout_s, dial)
+    transport = Transport(lambda: _tls_context(options), timeout_s, dial)
     return ApiDriver(transport, url, endpoint, timeout_s, tunnel)
 
 
-def _store(options: Flags, endpoints: str, warn: Callable[[str], None]) -> Driver:
+def _create_store_driver(options: Flags, endpoints: str, warn: Callable[[str], None]) -> Driver:
     from kvraft.client.client import Client
     from kvraft.layers.fleet.ctl.store_driver import StoreDriver
-    from kvraft.layers.fleet.records import Keys
+    from kvraft.layers.fleet.records import KeyLayout
 
     files = tls_files(options)
-    if tunnel := _tunnel(options, endpoints, tcp=True):
+    if tunnel := _open_tunnel(options, endpoints, tcp=True):
         endpoints = f"{parse_url(endpoints.partition(',')[0]).scheme}://{tunnel.address}"
     client = Client(
         endpoints,
@@ -83,10 +83,10 @@ def _store(options: Flags, endpoints: str, warn: Callable[[str], None]) -> Drive
         cert_file=files.cert or None,
         key_file=files.key or None,
     )
-    return StoreDriver(client, Keys(options.text("etcd-key-prefix")), warn, tunnel)
+    return StoreDriver(client, KeyLayout(options.text("etcd-key-prefix")), warn, tunnel)
 
 
-def _tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel | None:
+def _open_tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel | None:
     """The tunnel to the first endpoint if --tunnel is given. Raises Failure."""
     if not options.text("tunnel"):
         return None
@@ -103,7 +103,7 @@ def _tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel | No
         raise Failure(text, BAD_ARGUMENTS) from None
 
 
-def _tls(options: Flags) -> ssl.SSLContext:
+def _tls_context(options: Flags) -> ssl.SSLContext:
     from kvraft.lib.cli.tls import make_context
 
     return make_context(tls_files(options))
@@ -121,6 +121,6 @@ def tls_files(options: Flags) -> TlsFiles:
 def fleetd_at(options: Flags, url: str) -> Driver | None:
     """Create a driver for another fleetd; None if `url` is invalid."""
     try:
-        return _api(options, url)
+        return _create_api_driver(options, url)
     except UrlError:
         return None

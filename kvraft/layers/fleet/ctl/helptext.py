@@ -5,52 +5,52 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvraft.layers.fleet.ctl.columns import tabulated
+from kvraft.layers.fleet.ctl.columns import format_table
 from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, PROGRAM, SUMMARY, VERSION
 from kvraft.lib.cli.flags import BOOL, HELP, Command, Flag
 
-_OURS: Final = "FURTHER COMMANDS, which the original does not have"
+_EXTENSIONS_TITLE: Final = "FURTHER COMMANDS, which the original does not have"
 
 
-def of_program() -> str:
-    return _blocks(
+def program_help() -> str:
+    return _format_sections(
         ("NAME", [f"{PROGRAM} - {SUMMARY}"]),
         ("USAGE", [f"{PROGRAM} [global options] COMMAND [options] [arguments...]"]),
         ("VERSION", [VERSION]),
-        ("COMMANDS", _summaries(command for command in COMMANDS if not command.ours)),
-        (_OURS, _summaries(command for command in COMMANDS if command.ours)),
-        ("GLOBAL OPTIONS, also as variables: FLEETCTL_ENDPOINT=...", _flags(GLOBAL_FLAGS)),
+        ("COMMANDS", _command_lines(command for command in COMMANDS if not command.ours)),
+        (_EXTENSIONS_TITLE, _command_lines(command for command in COMMANDS if command.ours)),
+        ("GLOBAL OPTIONS, also as variables: FLEETCTL_ENDPOINT=...", _flag_lines(GLOBAL_FLAGS)),
         ("HELP", [f"{PROGRAM} help COMMAND"]),
     )
 
 
-def of_command(command: Command) -> str:
+def command_help(command: Command) -> str:
     usage = " ".join(filter(None, (PROGRAM, command.name, "[options]", command.arguments)))
-    return _blocks(
+    return _format_sections(
         ("NAME", [f"{command.name} - {command.summary}"]),
         ("USAGE", [usage]),
         ("DESCRIPTION", command.description.splitlines()),
-        ("OPTIONS", _flags((*command.flags, HELP))),
+        ("OPTIONS", _flag_lines((*command.flags, HELP))),
         ("EXAMPLES", [f"{PROGRAM} {example}" for example in command.examples]),
     )
 
 
-def _blocks(*blocks: tuple[str, Sequence[str]]) -> str:
+def _format_sections(*blocks: tuple[str, Sequence[str]]) -> str:
     """Titles with the lines below them, without those that have none."""
     return "\n".join(
         f"{title}:\n" + "".join(f"\t{line}\n" for line in lines) for title, lines in blocks if lines
     )
 
 
-def _summaries(commands: Iterable[Command]) -> list[str]:
-    return tabulated(sorted((each.name, each.summary) for each in commands)).splitlines()
+def _command_lines(commands: Iterable[Command]) -> list[str]:
+    return format_table(sorted((each.name, each.summary) for each in commands)).splitlines()
 
 
-def _flags(flags: Sequence[Flag]) -> list[str]:
-    return tabulated([(_label(flag), flag.summary) for flag in flags]).splitlines()
+def _flag_lines(flags: Sequence[Flag]) -> list[str]:
+    return format_table([(_flag_label(flag), flag.summary) for flag in flags]).splitlines()
 
 
-def _label(flag: Flag) -> str:
+def _flag_label(flag: Flag) -> str:
     """`--lines=10, -n`: the names, and what counts without the flag."""
     first, *others = (f"--{name}" if len(name) > 1 else f"-{name}" for name in flag.names)
     value = "" if flag.kind is BOOL and not flag.default else f"={flag.default}"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 
 from kvraft.layers.fleet.ctl.context import REAL_TIME, Clock, Connect, Context
-from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, OLD_FLAGS, PROGRAM, VERSION
+from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, LEGACY_FLAGS, PROGRAM, VERSION
 from kvraft.lib.cli.errors import OWN_USAGE, SUCCESS, Failure
 from kvraft.lib.cli.flags import Command, Flags, Parsed, parse
 from kvraft.lib.cli.process import run_and_exit
@@ -19,8 +19,8 @@ from kvraft.lib.quoting import quote
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Driver
 
-_FOR_ALL: Final = (*GLOBAL_FLAGS, *OLD_FLAGS)
-_ACTIONS: Final = ("help", "version")  # no variable gives them: they say what to do, not how
+_COMMON_FLAGS: Final = (*GLOBAL_FLAGS, *LEGACY_FLAGS)
+_ACTION_FLAGS: Final = ("help", "version")  # no variable gives them: they say what to do, not how
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
@@ -49,7 +49,7 @@ def run(
 
     try:
         # a variable is a flag that comes first: what is given on the line comes later, and wins
-        return _run([*_from_environment(environ), *words], stdout, make_context)
+        return _run([*_flags_from_environment(environ), *words], stdout, make_context)
     except Failure as failure:
         stdout.flush()
         stderr.write(failure.text)
@@ -57,18 +57,20 @@ def run(
 
 
 def _run(words: Sequence[str], out: TextIO, make_context: Callable[[Flags], Context]) -> int:
-    front = _checked(parse(_FOR_ALL, words))
+    front = _require_valid(parse(_COMMON_FLAGS, words))
     if front.flags.boolean("version"):
         out.write(f"fleetctl version {VERSION}\n")
         return SUCCESS
     name, *rest = front.arguments or ["help"]
     if name == "help" or (front.wants_help and not front.arguments):
-        return _help(rest, out)
-    command = find(name)
+        return _print_help(rest, out)
+    command = find_command(name)
     others = [*words[: len(words) - len(front.arguments)], *rest]
-    parsed = _checked(parse((*command.flags, *_FOR_ALL), others, anywhere=not command.verbatim))
+    parsed = _require_valid(
+        parse((*command.flags, *_COMMON_FLAGS), others, anywhere=not command.verbatim)
+    )
     if parsed.wants_help:
-        return _help([command.name], out)
+        return _print_help([command.name], out)
     context = make_context(parsed.flags)
     work = command.load("kvraft.layers.fleet.ctl.commands")
     try:
@@ -78,53 +80,53 @@ def _run(words: Sequence[str], out: TextIO, make_context: Callable[[Flags], Cont
         context.close()
 
 
-def _from_environment(environ: Mapping[str, str]) -> list[str]:
+def _flags_from_environment(environ: Mapping[str, str]) -> list[str]:
     return [
         f"--{name}={value}"
-        for name in (flag.names[0] for flag in _FOR_ALL if flag.names[0] not in _ACTIONS)
+        for name in (flag.names[0] for flag in _COMMON_FLAGS if flag.names[0] not in _ACTION_FLAGS)
         if (value := environ.get(f"FLEETCTL_{name.upper().replace('-', '_')}"))
     ]
 
 
-def _checked(parsed: Parsed) -> Parsed:
+def _require_valid(parsed: Parsed) -> Parsed:
     if parsed.error:
-        raise _usage(parsed.error)
+        raise _usage_error(parsed.error)
     return parsed
 
 
-def _usage(text: str) -> Failure:
+def _usage_error(text: str) -> Failure:
     return Failure(f"{PROGRAM}: {text}\nRun '{PROGRAM} help' for usage.\n", OWN_USAGE)
 
 
-def find(name: str) -> Command:
+def find_command(name: str) -> Command:
     """The command that a word means: its name, or the beginning of one. Raises Failure.
 
     fleet's own commands come first, so that `re` keeps the meaning it has there.
     """
-    for fitting in (
+    for matches in (
         [command for command in COMMANDS if command.name == name],
         [each for each in COMMANDS if each.name.startswith(name) and not each.ours],
         [each for each in COMMANDS if each.name.startswith(name) and each.ours],
     ):
-        if len(fitting) == 1:
-            return fitting[0]
-        if fitting:
+        if len(matches) == 1:
+            return matches[0]
+        if matches:
             break
-    meant = [command.name for command in fitting] or _resembling(name)
-    asked = f"; did you mean {' or '.join(meant)}?" if meant else ""
-    raise _usage(f"unknown subcommand: {quote(name)}{asked}")
+    candidates = [command.name for command in matches] or _similar_commands(name)
+    suggestion = f"; did you mean {' or '.join(candidates)}?" if candidates else ""
+    raise _usage_error(f"unknown subcommand: {quote(name)}{suggestion}")
 
 
-def _resembling(name: str) -> list[str]:
+def _similar_commands(name: str) -> list[str]:
     from difflib import get_close_matches
 
     return get_close_matches(name, [command.name for command in COMMANDS], n=1)
 
 
-def _help(words: Sequence[str], out: TextIO) -> int:
+def _print_help(words: Sequence[str], out: TextIO) -> int:
     from kvraft.layers.fleet.ctl import helptext
 
-    out.write(helptext.of_command(find(words[0])) if words else helptext.of_program())
+    out.write(helptext.command_help(find_command(words[0])) if words else helptext.program_help())
     return SUCCESS
 
 

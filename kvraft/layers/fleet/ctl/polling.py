@@ -13,9 +13,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from kvraft.layers.fleet import names
-from kvraft.layers.fleet.ctl.columns import label_of, short_id
+from kvraft.layers.fleet.ctl.columns import machine_label, short_id
 from kvraft.layers.fleet.ctl.driver import DriverError
-from kvraft.layers.fleet.model import SHORT_ID, DesiredState, Fleet, Unit, UnitState
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, DesiredState, Fleet, Unit, UnitState
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, Failure
 from kvraft.lib.cli.sanitize import raw_terminal
 from kvraft.lib.quoting import visible
@@ -23,14 +23,14 @@ from kvraft.lib.quoting import visible
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
-NOT_DONE: Final = 1  # exit status: the awaited state was not reached
+EXIT_NOT_REACHED: Final = 1  # exit status: the awaited state was not reached
 ATTEMPT_S: Final = 2.0  # what --block-attempts counts
 FIRST_PAUSE_S: Final = 0.05  # a fleet that watches its store is that quick
 PAUSE_S: Final = 0.25  # as the original
-QUIET_S: Final = 1.5  # units that are up by then need no progress report
+PROGRESS_INTERVAL_S: Final = 1.5  # units that are up by then need no progress report
 UNREACHABLE_TIMEOUT_S: Final = 10.0  # restarting a fleetd takes less
-SHOWN_REASONS: Final = 4
-_CLEAR: Final = "\r\x1b[K"
+MAX_SHOWN_REASONS: Final = 4
+_CLEAR_LINE: Final = "\r\x1b[K"
 
 
 # --- single reads -----------------------------------------------------------------------
@@ -41,10 +41,10 @@ def read_fleet(context: Context, *parts: str, only: Collection[str] | None = Non
     try:
         return context.driver.fleet(*parts, names=only)
     except DriverError as error:
-        raise _unreadable(error) from None
+        raise _read_failure(error) from None
 
 
-def _unreadable(error: DriverError) -> Failure:
+def _read_failure(error: DriverError) -> Failure:
     text = f"Error retrieving list of units from repository: {error}\n"
     return Failure(text, BAD_ARGUMENTS)
 
@@ -107,11 +107,11 @@ class Poller:
         self,
         context: Context,
         timeout_s: float,
-        unreadable: Callable[[DriverError], Failure] = _unreadable,
+        read_failure: Callable[[DriverError], Failure] = _read_failure,
     ) -> None:
         self._context = context
         self._timeout_s = timeout_s
-        self._unreadable = unreadable
+        self._read_failure = read_failure
         self.extend()
 
     def extend(self) -> None:
@@ -133,8 +133,11 @@ class Poller:
             except DriverError as error:
                 now_s = context.now_s()
                 if left_s <= 0 or now_s >= responded_s + UNREACHABLE_TIMEOUT_S:
-                    raise self._unreadable(error) from None
-                if context.stderr.isatty() and now_s >= max(responded_s, warned_s) + QUIET_S:
+                    raise self._read_failure(error) from None
+                if (
+                    context.stderr.isatty()
+                    and now_s >= max(responded_s, warned_s) + PROGRESS_INTERVAL_S
+                ):
                     warned_s = now_s
                     context.warn(f"the fleet does not answer: {error}")
             else:
@@ -154,7 +157,7 @@ def wait(
     Each is printed when it gets there.
     """
     timeout_s = attempts * ATTEMPT_S if attempts > 0 else math.inf
-    poller = Poller(context, timeout_s, lambda error: _not_reached([str(error)]))
+    poller = Poller(context, timeout_s, lambda error: _wait_failure([str(error)]))
     reports = ProgressReports(context)
     pending = list(units)
     for fleet in poller.fleets("units", "states", "machines", only=pending):
@@ -163,7 +166,7 @@ def wait(
             return
         reports.report(fleet, pending)
     late = "timed out waiting for unit {} to report state " + goals[0]
-    raise _not_reached([late.format(name) for name in pending])
+    raise _wait_failure([late.format(name) for name in pending])
 
 
 def _print_arrived(
@@ -174,7 +177,7 @@ def _print_arrived(
     for name in units:
         unit = fleet.units.get(name)
         if unit is None:
-            raise _not_reached([f"unit {name} has been destroyed meanwhile"])
+            raise _wait_failure([f"unit {name} has been destroyed meanwhile"])
         reached = fleet.current_state(unit)
         if (unit.desired if reached is None else reached) not in goals:
             others.append(name)
@@ -182,7 +185,7 @@ def _print_arrived(
         where = (
             ""
             if reached in (None, DesiredState.INACTIVE)
-            else label_of(unit.target, fleet.machines)
+            else machine_label(unit.target, fleet.machines)
         )
         context.echo(f"Unit {name} {reached or ''}" + (f" on {where}" if where else ""))
         for state in states_of(fleet, unit):
@@ -191,7 +194,7 @@ def _print_arrived(
     return others
 
 
-def _not_reached(reasons: list[str]) -> Failure:
+def _wait_failure(reasons: list[str]) -> Failure:
     lines = [f"Error waiting for units: {reason}\n" for reason in reasons]
     lines.append(f"Error waiting for unit states, exit status: {reasons[0]}\n")
     return Failure("".join(lines), BAD_ARGUMENTS)
@@ -215,9 +218,11 @@ def wait_failed(context: Context, name: str, what: str) -> Failure:
     """Return the failure of a wait: the missed state, and the unit's actual one."""
     fleet = read_fleet(context)
     unit = require_unit(fleet, name)
-    everywhere = [f"{state.machine[:SHORT_ID]} {state.active}" for state in states_of(fleet, unit)]
+    everywhere = [
+        f"{state.machine[:SHORT_ID_LENGTH]} {state.active}" for state in states_of(fleet, unit)
+    ]
     now = ", ".join(everywhere) if unit.needs.is_global else describe(fleet, unit)
-    return Failure(f"{name} is {what}: {now}\n", NOT_DONE)
+    return Failure(f"{name} is {what}: {now}\n", EXIT_NOT_REACHED)
 
 
 # --- progress output --------------------------------------------------------------------
@@ -232,7 +237,7 @@ class ProgressLine:
     def show(self, text: str) -> None:
         """Replace the line; "" clears it."""
         if self._terminal is not None:
-            self._terminal.write(_CLEAR + visible(text))
+            self._terminal.write(_CLEAR_LINE + visible(text))
             self._terminal.flush()
 
 
@@ -243,7 +248,7 @@ def warn_of_unplaceable(context: Context, units: Collection[str]) -> None:
     except DriverError:
         return
     for unit in (fleet.units[name] for name in units if name in fleet.units):
-        if _reasons(fleet, unit):
+        if _format_rejections(fleet, unit):
             context.warn(f"{unit.name}: {describe(fleet, unit)}")
 
 
@@ -255,15 +260,15 @@ class ProgressReports:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._next_s = context.now_s() + QUIET_S
+        self._next_report_s = context.now_s() + PROGRESS_INTERVAL_S
         self._reported: dict[str, str] = {}
 
     def report(self, fleet: Fleet, units: Collection[str]) -> None:
         """`fleet` needs no more than these units, their states, and all machines."""
         now_s = self._context.now_s()
-        if now_s < self._next_s:
+        if now_s < self._next_report_s:
             return
-        self._next_s = now_s + QUIET_S
+        self._next_report_s = now_s + PROGRESS_INTERVAL_S
         found = [fleet.units[name] for name in units if name in fleet.units]
         if unplaced := [unit for unit in found if not unit.target]:
             try:
@@ -279,16 +284,16 @@ class ProgressReports:
 def describe(fleet: Fleet, unit: Unit) -> str:
     """The state of a unit, or the reasons why no machine has it."""
     if unit.target:
-        where = label_of(unit.target, fleet.machines)
+        where = machine_label(unit.target, fleet.machines)
         state = fleet.states.get((unit.name, unit.target))
         return f"on {where}, " + (f"{state.active} ({state.sub})" if state else "not loaded yet")
     if not fleet.machines:
         return "waits for a machine: there is none"
-    reasons = _reasons(fleet, unit)
+    reasons = _format_rejections(fleet, unit)
     return "no machine can have it:" + reasons if reasons else "waits for an engine to place it"
 
 
-def _reasons(fleet: Fleet, unit: Unit) -> str:
+def _format_rejections(fleet: Fleet, unit: Unit) -> str:
     """The reasons against a unit on all machines, a line for each; "" if one machine suits."""
     from kvraft.layers.fleet.constraints import rejection_reasons
 
@@ -299,5 +304,9 @@ def _reasons(fleet: Fleet, unit: Unit) -> str:
     for machine, reason in found.items():
         machines[reason].append(short_id(machine))
     lines = [f"{', '.join(some)}: {reason}" for reason, some in machines.items()]
-    more = [f"and {len(lines) - SHOWN_REASONS} more reasons"] if len(lines) > SHOWN_REASONS else []
-    return "".join(f"\n  {line}" for line in lines[:SHOWN_REASONS] + more)
+    more = (
+        [f"and {len(lines) - MAX_SHOWN_REASONS} more reasons"]
+        if len(lines) > MAX_SHOWN_REASONS
+        else []
+    )
+    return "".join(f"\n  {line}" for line in lines[:MAX_SHOWN_REASONS] + more)

@@ -18,7 +18,7 @@ from kvraft.layers.fleet.model import Fleet, Machine
 from kvraft.lib.net.urls import UrlError, split_host_port
 
 PROGRAM: Final = "ssh"
-FAILED: Final = 255  # the exit code of ssh when it could not connect
+EXIT_CONNECTION_FAILED: Final = 255  # the exit code of ssh when it could not connect
 DEFAULT_PORT: Final = 22
 
 
@@ -51,9 +51,9 @@ def command(
     agent = ["-A"] if forward_agent else []
     through = []
     if ssh_options.tunnel:
-        jump = shlex.join(_to_tunnel(ssh_options, ["-W", "[%h]:%p"]))
+        jump = shlex.join(_tunnel_command(ssh_options, ["-W", "[%h]:%p"]))
         through = ["-o", f"ProxyCommand={jump}"]
-    return [PROGRAM, *_options(ssh_options, port), *agent, *through, "--", host, *words]
+    return [PROGRAM, *_common_options(ssh_options, port), *agent, *through, "--", host, *words]
 
 
 def forward(ssh_options: SshOptions, local: str, remote: str) -> list[str]:
@@ -63,10 +63,10 @@ def forward(ssh_options: SshOptions, local: str, remote: str) -> list[str]:
     works, and ends with its input, however that comes about.
     """
     options = ["-o", "ExitOnForwardFailure=yes", "-L", f"{local}:{remote}"]
-    return _to_tunnel(ssh_options, options, "echo; exec cat")
+    return _tunnel_command(ssh_options, options, "echo; exec cat")
 
 
-def _to_tunnel(ssh_options: SshOptions, options: Sequence[str], *words: str) -> list[str]:
+def _tunnel_command(ssh_options: SshOptions, options: Sequence[str], *words: str) -> list[str]:
     host, port = ssh_options.tunnel, str(DEFAULT_PORT)
     try:
         host, port = split_host_port(ssh_options.tunnel)
@@ -74,10 +74,10 @@ def _to_tunnel(ssh_options: SshOptions, options: Sequence[str], *words: str) -> 
         host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal():
         raise SshError(f"--tunnel {ssh_options.tunnel}: give HOST or HOST:PORT")
-    return [PROGRAM, *_options(ssh_options, int(port)), *options, "--", host, *words]
+    return [PROGRAM, *_common_options(ssh_options, int(port)), *options, "--", host, *words]
 
 
-def _options(ssh_options: SshOptions, port: int) -> list[str]:
+def _common_options(ssh_options: SshOptions, port: int) -> list[str]:
     known = "/dev/null" if not ssh_options.strict else ssh_options.known_hosts
     settings = [
         f"ConnectTimeout={max(1, math.ceil(ssh_options.timeout_s))}",

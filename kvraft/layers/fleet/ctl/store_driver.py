@@ -18,7 +18,7 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet import names as unit_names
 from kvraft.layers.fleet.ctl.driver import DriverError, UnitStatus, Write
 from kvraft.layers.fleet.model import DesiredState, Fleet
-from kvraft.layers.fleet.records import Keys
+from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry import Registry
 from kvraft.layers.fleet.registry_view import RegistryView
 from kvraft.layers.fleet.unit_file import UnitFile
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.tunnel import Tunnel
 
 _VERSION: Final = re.compile(r"v?([0-9]+)\.([0-9]+)\.([0-9]+)")
-_FRAME: Final = "#" * 68
+_BANNER_RULE: Final = "#" * 68
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -39,7 +39,11 @@ class StoreDriver:
     """A `Driver` on the store. `warn` is called if machines run a newer version."""
 
     def __init__(
-        self, client: Client, keys: Keys, warn: Callable[[str], None], tunnel: Tunnel | None = None
+        self,
+        client: Client,
+        keys: KeyLayout,
+        warn: Callable[[str], None],
+        tunnel: Tunnel | None = None,
     ) -> None:
         self._client = client
         self._tunnel = tunnel
@@ -52,19 +56,19 @@ class StoreDriver:
         """Read the whole fleet, whatever is requested: it is a single read."""
         fleet = self._call(self._read)
         if self._warn is not None:
-            if newer := newest([machine.version for machine in fleet.machines.values()]):
-                self._warn(banner(newer))
+            if newer := newer_version([machine.version for machine in fleet.machines.values()]):
+                self._warn(version_warning(newer))
             self._warn = None
         return fleet
 
     def create(self, name: str, file: UnitFile, desired: DesiredState) -> None:
         if not file.options:
             raise DriverError("the unit has no options")
-        _check(name, desired)
+        _check_not_template(name, desired)
         self._call(self._registry.submit, name, file, desired)
 
     def set_desired_state(self, name: str, desired: DesiredState) -> None:
-        _check(name, desired)
+        _check_not_template(name, desired)
         self._call(self._registry.set_desired_state, name, desired)
 
     def destroy(self, name: str) -> None:
@@ -105,30 +109,30 @@ class StoreDriver:
             raise DriverError(str(error)) from None
 
 
-def _check(name: str, desired: DesiredState) -> None:
+def _check_not_template(name: str, desired: DesiredState) -> None:
     if desired is not DesiredState.INACTIVE and unit_names.split(name).is_template:
         raise DriverError(f"cannot activate template {quote(name)}")
 
 
-def newest(versions: Iterable[str]) -> str:
+def newer_version(versions: Iterable[str]) -> str:
     """The highest of these versions, if that is above this program's; "" otherwise."""
-    found = [(_numbers(version), version) for version in versions if _numbers(version)]
+    found = [(_parse_version(version), version) for version in versions if _parse_version(version)]
     highest, text = max(found, default=((), ""))
-    return text if highest > _numbers(FLEET_VERSION) else ""
+    return text if highest > _parse_version(FLEET_VERSION) else ""
 
 
-def _numbers(version: str) -> tuple[int, ...]:
+def _parse_version(version: str) -> tuple[int, ...]:
     """A version to compare, () for what is none."""
     found = _VERSION.match(version)
     return tuple(map(int, found.groups())) if found else ()
 
 
-def banner(newer: str) -> str:
+def version_warning(newer: str) -> str:
     """The warning of the original when machines are newer than itself."""
     return (
-        f"{_FRAME}\n"
+        f"{_BANNER_RULE}\n"
         f"WARNING: fleetctl ({FLEET_VERSION}) is older than the latest registered\n"
         f"version of fleet found in the cluster ({newer}). You are strongly\n"
         "recommended to upgrade fleetctl to prevent incompatibility issues.\n"
-        f"{_FRAME}"
+        f"{_BANNER_RULE}"
     )

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
 
 MAX_BYTES: Final = 1 << 20  # no store takes more than 1 MiB in one value
-_SHOWN: Final = 80  # characters of a bad line
+_MAX_SHOWN_CHARS: Final = 80  # characters of a bad line
 
-_LINE_END: Final = re.compile(r"[ \t\r]+$", re.MULTILINE)
+_TRAILING_SPACE: Final = re.compile(r"[ \t\r]+$", re.MULTILINE)
 
 # The states in which `--replace` may replace a unit, by the command's desired state.
 _REPLACEABLE: Final = {
@@ -83,7 +83,9 @@ def parse_content(data: bytes, path: str) -> UnitFile:
         return parse(text)
     except UnitFileError as error:
         bad = [*text.split("\n"), ""][error.line - 1]
-        raise UnitSourceError(str(error), f"{path}:{error.line}: {bad[:_SHOWN]}") from None
+        raise UnitSourceError(
+            str(error), f"{path}:{error.line}: {bad[:_MAX_SHOWN_CHARS]}"
+        ) from None
 
 
 def decode(data: bytes, path: str) -> str:
@@ -97,7 +99,7 @@ def decode(data: bytes, path: str) -> str:
         ) from None
     if "\0" in text:
         raise UnitSourceError("it has zero bytes: save it as UTF-8", path)
-    return _LINE_END.sub("", text)
+    return _TRAILING_SPACE.sub("", text)
 
 
 class SubmissionRejected(CallerError):
@@ -134,7 +136,7 @@ class Submission:
 
     def __init__(self, fleet: Fleet, desired: DesiredState, *, replace: bool) -> None:
         self._fleet = fleet
-        self._wanted = desired
+        self._desired = desired
         self._replace = replace
         self.notes: list[str] = []
         """Informational lines, for stdout."""
@@ -148,28 +150,28 @@ class Submission:
         path = path_of(argument)
         name = names.complete(argument)
         if unit := self._fleet.units.get(name):
-            return self._replacement(unit, path)
-        file = self._new(name, path)
-        self._check(name, file)
+            return self._find_replacement(unit, path)
+        file = self._find_new_file(name, path)
+        self._validate(name, file)
         return file
 
-    def _new(self, name: str, path: str) -> UnitFile:
+    def _find_new_file(self, name: str, path: str) -> UnitFile:
         """The file of a unit that the fleet does not have."""
-        if file := self._local(path, name, "file"):
+        if file := self._read_local_file(path, name, "file"):
             return file
         if not (template_file := template_path(path)):
             raise SubmissionRejected(f"unable to find Unit({name}) in Registry or on filesystem")
         template = names.split(name).template
         if unit := self._fleet.units.get(template):
             return unit.file
-        if file := self._local(template_file, name, "template"):
+        if file := self._read_local_file(template_file, name, "template"):
             return file
         raise SubmissionRejected(
             f"failed getting Unit({name}) from template: "
             f"unable to find template Unit({template}) in Registry or on filesystem"
         )
 
-    def _replacement(self, unit: Unit, path: str) -> UnitFile | None:
+    def _find_replacement(self, unit: Unit, path: str) -> UnitFile | None:
         """The new content for a unit that the fleet has; None if that is to stay."""
         name = unit.name
         try:
@@ -178,7 +180,7 @@ class Submission:
                 file = read_unit_file(template_file)
         except UnitSourceError:
             if self._replace:
-                self._local(path, name, "file")
+                self._read_local_file(path, name, "file")
             file = UnitFile(())  # it differs in any case
         if not self._replace:
             if file is not None and file.hash != unit.file.hash:
@@ -193,16 +195,16 @@ class Submission:
             self.notes.append(f"Found same Unit({name}) in Registry, nothing to do")
             return None
         state = self._fleet.current_state(unit) or unit.desired
-        if state not in _REPLACEABLE[self._wanted]:
+        if state not in _REPLACEABLE[self._desired]:
             self.warnings.append(
                 f"Warning: can not replace Unit({name}) in state '{state}', "
                 "use the appropriate command"
             )
             return None
-        self._check(name, file)
+        self._validate(name, file)
         return file
 
-    def _local(self, path: str, name: str, kind: str) -> UnitFile | None:
+    def _read_local_file(self, path: str, name: str, kind: str) -> UnitFile | None:
         try:
             return read_unit_file(path)
         except UnitSourceError as error:
@@ -211,9 +213,9 @@ class Submission:
                 f"failed getting Unit({name}) from {kind}: {error}{place}"
             ) from None
 
-    def _check(self, name: str, file: UnitFile) -> None:
+    def _validate(self, name: str, file: UnitFile) -> None:
         """Reject what every fleet would reject."""
-        if self._wanted is not DesiredState.INACTIVE and names.split(name).is_template:
+        if self._desired is not DesiredState.INACTIVE and names.split(name).is_template:
             raise SubmissionRejected(f"cannot activate template {quote(name)}")
         try:
             requirements.check(file)

@@ -47,7 +47,7 @@ GLOBAL_FLAGS: Final = (
     HELP,
 )
 # Accepted, since scripts may still have them.
-OLD_FLAGS: Final = (
+LEGACY_FLAGS: Final = (
     Flag(("debug",), BOOL, ""),
     Flag(("experimental-api",), BOOL, "", "true"),
     Flag(("etcd-certfile",), STRING, ""),
@@ -72,15 +72,15 @@ _ATTEMPTS: Final = Flag(
 _SIGN: Final = Flag(("sign",), BOOL, "without effect: units are not signed any more")
 _START_FLAGS: Final = (_NO_BLOCK, _ATTEMPTS, _REPLACE, _SIGN)
 _STOP_FLAGS: Final = (_NO_BLOCK, _ATTEMPTS)
-_UNITS: Final = "UNIT..."
-_FILES: Final = (
+_UNIT_ARGUMENTS: Final = "UNIT..."
+_UNIT_ARGUMENT_HELP: Final = (
     "A UNIT is the path of a unit file, or the name of a unit; .service may be left out. An\n"
     "instance such as web@1 is made from the file web@.service, or from that unit in the fleet.\n"
     "What the fleet has already stays as it is, unless --replace."
 )
 
 
-def _listing(fields: str, shown: str) -> tuple[Flag, ...]:
+def _list_flags(fields: str, shown: str) -> tuple[Flag, ...]:
     summary = f"columns, separated by commas; there are {fields}"
     return (Flag(("fields",), STRING, summary, shown), _FULL, _NO_LEGEND, _OUTPUT)
 
@@ -98,7 +98,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "destroy",
         "units:destroy",
         "stop units and forget them",
-        _UNITS,
+        _UNIT_ARGUMENTS,
         _STOP_FLAGS,
         examples=("destroy web@1 web@2",),
     ),
@@ -106,14 +106,14 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "list-machines",
         "lists:machines",
         "list the machines of the cluster",
-        flags=_listing("machine, ip, metadata", "machine,ip,metadata"),
+        flags=_list_flags("machine, ip, metadata", "machine,ip,metadata"),
         examples=("list-machines --full", "list-machines --fields=ip --no-legend"),
     ),
     Command(
         "list-unit-files",
         "lists:unit_files",
         "list the units that the fleet knows",
-        flags=_listing(
+        flags=_list_flags(
             "unit, hash, dstate, state, target, global, desc", "unit,hash,dstate,state,target"
         ),
         description="DSTATE is how far a unit is wanted, STATE how far it is.",
@@ -123,23 +123,23 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "list-units",
         "lists:units",
         "list how units fare on their machines",
-        flags=_listing("unit, machine, load, active, sub, hash", "unit,machine,active,sub"),
+        flags=_list_flags("unit, machine, load, active, sub, hash", "unit,machine,active,sub"),
         examples=("list-units", "list-units --output=json"),
     ),
     Command(
         "load",
         "units:load",
         "give units to machines without starting them, submitting them if necessary",
-        _UNITS,
+        _UNIT_ARGUMENTS,
         _START_FLAGS,
-        _FILES,
+        _UNIT_ARGUMENT_HELP,
         ("load web.service",),
     ),
     Command(
         "restart",
         "units:restart",
         "stop units and start them again, one after the other",
-        _UNITS,
+        _UNIT_ARGUMENTS,
         (_ATTEMPTS,),
         examples=("restart web@1 web@2",),
     ),
@@ -147,16 +147,16 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "start",
         "units:start",
         "have units run somewhere, submitting and loading them if necessary",
-        _UNITS,
+        _UNIT_ARGUMENTS,
         _START_FLAGS,
-        _FILES,
+        _UNIT_ARGUMENT_HELP,
         ("start web.service", "start --no-block web@1 web@2", "start --replace ./web.service"),
     ),
     Command(
         "stop",
         "units:stop",
         "stop units, which stay on their machines",
-        _UNITS,
+        _UNIT_ARGUMENTS,
         _STOP_FLAGS,
         examples=("stop web@1",),
     ),
@@ -164,16 +164,16 @@ COMMANDS: Final[tuple[Command, ...]] = (
         "submit",
         "units:submit",
         "let the fleet know units without giving them to machines",
-        _UNITS,
+        _UNIT_ARGUMENTS,
         _START_FLAGS,
-        _FILES,
+        _UNIT_ARGUMENT_HELP,
         ("submit web@.service",),
     ),
     Command(
         "unload",
         "units:unload",
         "stop units and take them from their machines",
-        _UNITS,
+        _UNIT_ARGUMENTS,
         _STOP_FLAGS,
         examples=("unload web@1",),
     ),

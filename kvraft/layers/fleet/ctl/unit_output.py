@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Driver, UnitStatus, Write
     from kvraft.lib.cli.flags import Flags
 
-MACHINE_ID: Final = "/etc/machine-id"
+MACHINE_ID_FILE: Final = "/etc/machine-id"
 COMMAND_NOT_FOUND: Final = 127  # a shell's exit status for a missing command
-SIGNALLED: Final = 128  # plus the signal: a shell's exit status for a killed command
+SIGNAL_EXIT_BASE: Final = 128  # plus the signal: a shell's exit status for a killed command
 
 
-class _Found(NamedTuple):
+class _FleetdStatus(NamedTuple):
     """A fleetd that runs a unit, and the status that it returned."""
 
     driver: Driver
@@ -50,17 +50,17 @@ class OutputReader:
 
     def status(self, fleet: Fleet, unit: Unit) -> int:
         """Print the status of a unit; returns the exit status of `systemctl status`."""
-        with self._fleetd_with(fleet, unit) as found:
+        with self._find_fleetd(fleet, unit) as found:
             if found:
                 self._context.echo(found.status.text.removesuffix("\n"))
                 return found.status.code
-        return self._run_on_machine(fleet, unit, _status(unit))
+        return self._run_on_machine(fleet, unit, _status_command(unit))
 
     def status_text(self, fleet: Fleet, unit: Unit) -> str:
         """Return the status as text; "" if it is unavailable."""
         if text := self.fleetd_status(fleet, unit):
             return text
-        command = self._command_on_machine(fleet, unit, _status(unit))
+        command = self._command_on_machine(fleet, unit, _status_command(unit))
         try:
             ran = subprocess.run(
                 command, stdin=subprocess.DEVNULL, capture_output=True, check=False
@@ -71,7 +71,7 @@ class OutputReader:
 
     def fleetd_status(self, fleet: Fleet, unit: Unit) -> str:
         """Return the status from the unit's fleetd; "" if that is not kvraft's."""
-        with self._fleetd_with(fleet, unit) as found:
+        with self._find_fleetd(fleet, unit) as found:
             return found.status.text if found else ""
 
     def journal(
@@ -87,7 +87,7 @@ class OutputReader:
 
         With `write`, that gets it instead.
         """
-        with self._fleetd_with(fleet, unit) as found:
+        with self._find_fleetd(fleet, unit) as found:
             if found:
                 with on_driver_error(f"Error reading the journal of {unit.name}"):
                     found.driver.local_journal(unit.name, query, write or self._writer())
@@ -101,23 +101,23 @@ class OutputReader:
 
     def ssh(self, machine: Machine, words: Sequence[str], *, forward_agent: bool) -> int:
         """Run a command on a machine, or a shell; its exit status."""
-        return self._run(self._over_ssh(machine, words, forward_agent=forward_agent))
+        return self._run(self._ssh_command(machine, words, forward_agent=forward_agent))
 
     @contextmanager
-    def _fleetd_with(self, fleet: Fleet, unit: Unit) -> Iterator[_Found | None]:
+    def _find_fleetd(self, fleet: Fleet, unit: Unit) -> Iterator[_FleetdStatus | None]:
         """Yield the fleetd that runs a unit; None if it cannot be queried."""
-        with closing(self._fleetds(fleet.machines.get(unit.target))) as fleetds:
+        with closing(self._candidate_fleetds(fleet.machines.get(unit.target))) as fleetds:
             for driver in fleetds:
                 try:
                     status = driver.local_status(unit.name)
                 except DriverError:
                     continue  # the tools of systemd need no fleetd
-                if status and _is_from(status, unit):
-                    yield _Found(driver, status)
+                if status and _is_from_target(status, unit):
+                    yield _FleetdStatus(driver, status)
                     return
             yield None
 
-    def _fleetds(self, machine: Machine | None) -> Generator[Driver]:
+    def _candidate_fleetds(self, machine: Machine | None) -> Generator[Driver]:
         """The fleetd that the options name, then that of the machine."""
         yield self._context.driver
         # With a tunnel, the machine's address may lead somewhere else from here.
@@ -144,7 +144,7 @@ class OutputReader:
     ) -> int:
         command_line = self._command_on_machine(fleet, unit, command)
         code = self._run(command_line, write)
-        if code == ssh.FAILED and command_line[0] == ssh.PROGRAM:
+        if code == ssh.EXIT_CONNECTION_FAILED and command_line[0] == ssh.PROGRAM:
             self._context.warn(f"Unable to SSH to remote host: {unit.name} is there")
         return code
 
@@ -154,9 +154,9 @@ class OutputReader:
         """The command line that runs a command on the unit's machine."""
         if unit.target in _local_ids(self._context.environ):
             return command
-        return self._over_ssh(fleet.machines.get(unit.target), [shlex.join(command)])
+        return self._ssh_command(fleet.machines.get(unit.target), [shlex.join(command)])
 
-    def _over_ssh(
+    def _ssh_command(
         self, machine: Machine | None, words: Sequence[str], *, forward_agent: bool = False
     ) -> list[str]:
         if machine is None or not machine.public_ip:
@@ -182,7 +182,7 @@ class OutputReader:
         self._context.stdout.flush()
         try:
             code = (
-                _run_into(command, write)
+                _run_piped(command, write)
                 if write
                 else subprocess.run(command, check=False).returncode
             )
@@ -191,10 +191,10 @@ class OutputReader:
             raise Failure(
                 f"{command[0]}: {reason}; install it, or see PATH\n", COMMAND_NOT_FOUND
             ) from None
-        return code if code >= 0 else SIGNALLED - code
+        return code if code >= 0 else SIGNAL_EXIT_BASE - code
 
 
-def _run_into(command: Sequence[str], write: Write) -> int:
+def _run_piped(command: Sequence[str], write: Write) -> int:
     with subprocess.Popen(command, stdout=subprocess.PIPE) as program:
         assert program.stdout is not None
         for line in program.stdout:
@@ -202,14 +202,14 @@ def _run_into(command: Sequence[str], write: Write) -> int:
     return program.returncode
 
 
-def _is_from(status: UnitStatus, unit: Unit) -> bool:
+def _is_from_target(status: UnitStatus, unit: Unit) -> bool:
     """True if the unit's own machine responded: other machines have a global unit, too."""
     if not status.machine:
         return not unit.needs.is_global
     return status.machine == unit.target
 
 
-def _status(unit: Unit) -> list[str]:
+def _status_command(unit: Unit) -> list[str]:
     return ["systemctl", "status", "-l", unit.name]
 
 
@@ -218,7 +218,7 @@ def _local_ids(environ: Mapping[str, str]) -> list[str]:
     given = environ.get("FLEET_MACHINE_ID", "")
     if not given.strip():
         try:
-            with open(MACHINE_ID, encoding="utf-8") as file:
+            with open(MACHINE_ID_FILE, encoding="utf-8") as file:
                 given = file.read()
         except (OSError, ValueError):
             return []

@@ -21,9 +21,14 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, Final, ParamSpec, TypeVar
 
 from kvraft.layers.fleet import unit_file
-from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.backend import BAD_UNIT_STATE, NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.process import directives, jobs, lifecycle, service, status_text
-from kvraft.layers.fleet.process.journal import FOLLOW_S, SYSTEMD, Journal, JournalReader
+from kvraft.layers.fleet.process.journal import (
+    FOLLOW_INTERVAL_S,
+    SYSTEMD_AUTHOR,
+    Journal,
+    JournalReader,
+)
 from kvraft.layers.fleet.process.lifecycle import AT_REST
 from kvraft.layers.fleet.process.plan import Relations
 from kvraft.layers.fleet.process.service import this_host
@@ -44,12 +49,12 @@ STATUS_LINES: Final = 10  # of the journal below a status, as systemctl
 P = ParamSpec("P")
 T = TypeVar("T")
 
-PRESENT: Final = tuple(
+DEFAULT_PRESENT_UNITS: Final = tuple(
     "docker.service etcd.service etcd2.service flanneld.service fleet.service *.target *.socket "
     "*.mount *.path *.device *.slice".split()
 )
 """What units may depend on although the fleet does not run it."""
-_INHERITED: Final = ("PATH", "LANG", "HOME")  # what programs need, and systemd gives them
+_INHERITED_VARIABLES: Final = ("PATH", "LANG", "HOME")  # what programs need, and systemd gives them
 
 
 def _in_thread(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
@@ -68,12 +73,14 @@ class ProcessBackend:
     """A `UnitBackend` that keeps its units under a directory."""
 
     def __init__(
-        self, directory: str, machine_id: str, *, present: Iterable[str] = PRESENT
+        self, directory: str, machine_id: str, *, present: Iterable[str] = DEFAULT_PRESENT_UNITS
     ) -> None:
         self._directory = os.path.abspath(directory)
         self._host = this_host(machine_id, self._directory)
         self._present = tuple(map(Glob, present))
-        self._environ = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+        self._environ = {
+            name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ
+        }
         self._supervised: set[str] = set()  # units that have had a runner since this backend began
         self._plans_refreshed = False
 
@@ -81,24 +88,24 @@ class ProcessBackend:
     def units(self) -> dict[str, str]:
         self._refresh_plans()
         found = {}
-        for name in self._names():
+        for name in self._unit_names():
             unit = self._unit(name)
             with contextlib.suppress(FileNotFoundError):  # removed since
                 if not unit.is_loaded():
                     jobs.remove_forgotten(unit)
                 elif self._is_intact(unit):
-                    found[name] = _hash(unit.read(UNIT) or "")
+                    found[name] = _content_hash(unit.read(UNIT) or "")
         return found
 
     @_in_thread
     def load(self, name: str, file: UnitFile) -> None:
         """Load even a unit that can never run, as systemd does; its journal has the reason."""
         unit = self._unit(name)
-        lines = list(directives.without_effect(file))
+        lines = list(directives.ignored_warnings(file))
         with unit.locked(create=True):
-            rejection = self._plan(unit, file)
+            rejection = self._write_plan(unit, file)
             if unit.read(UNIT) != file.text:
-                _warn(unit, [rejection] if rejection else lines)
+                _log_warnings(unit, [rejection] if rejection else lines)
             unit.write(UNIT, file.text)
 
     @_in_thread
@@ -160,7 +167,7 @@ class ProcessBackend:
             for entry in found:
                 yield write(entry)
             while follow:
-                await asyncio.sleep(FOLLOW_S)
+                await asyncio.sleep(FOLLOW_INTERVAL_S)
                 for entry in reader.new():
                     yield write(entry)
         finally:
@@ -169,7 +176,7 @@ class ProcessBackend:
     def _unit(self, name: str) -> UnitDirectory:
         return UnitDirectory(self._directory, name)
 
-    def _names(self) -> list[str]:
+    def _unit_names(self) -> list[str]:
         """All directories; `.registry` and the like belong to the daemon."""
         try:
             return sorted(name for name in os.listdir(self._directory) if name[0] != ".")
@@ -198,7 +205,7 @@ class ProcessBackend:
             return True
         return unit.is_of_this_boot() and jobs.new_runner(unit, again=unit.name in self._supervised)
 
-    def _plan(self, unit: UnitDirectory, file: UnitFile) -> str:
+    def _write_plan(self, unit: UnitDirectory, file: UnitFile) -> str:
         """Write the plan; if the unit is rejected, write and return the reason."""
         try:
             plan = service.translate(unit.name, file, self._host, self._environ, self._is_present)
@@ -219,13 +226,13 @@ class ProcessBackend:
         """Rebuild other releases' plans, which may ignore what this one supports or rejects."""
         if self._plans_refreshed:
             return
-        for unit in map(self._unit, self._names()):
+        for unit in map(self._unit, self._unit_names()):
             with contextlib.suppress(FileNotFoundError, unit_file.UnitFileError):
                 text = unit.read(UNIT)
                 if text is not None and not unit.is_planned():
                     with unit.locked():
-                        if rejection := self._plan(unit, unit_file.parse(text)):
-                            _warn(unit, [rejection])
+                        if rejection := self._write_plan(unit, unit_file.parse(text)):
+                            _log_warnings(unit, [rejection])
         self._plans_refreshed = True
 
     def _state(self, name: str) -> RunState:
@@ -235,11 +242,11 @@ class ProcessBackend:
         self._ensure_runner(unit)
         state = unit.status().state
         if state in AT_REST and not unit.can_run():
-            return BAD
-        return RunState("loaded", lifecycle.ACTIVE[state], status_text.shown_state(state))
+            return BAD_UNIT_STATE
+        return RunState("loaded", lifecycle.ACTIVE_STATE[state], status_text.sub_state(state))
 
 
-def _hash(text: str) -> str:
+def _content_hash(text: str) -> str:
     """Return the hash of a unit file; "" for a corrupt one, so that it is loaded again."""
     try:
         return unit_file.parse(text).hash
@@ -247,10 +254,10 @@ def _hash(text: str) -> str:
         return ""
 
 
-def _warn(unit: UnitDirectory, lines: list[str]) -> None:
+def _log_warnings(unit: UnitDirectory, lines: list[str]) -> None:
     """Write warnings about a unit file to the unit's journal."""
     if lines:
         journal = Journal(unit.journal)
         encoded = [line.encode("utf-8", "replace") for line in lines]
-        journal.write(time.time(), SYSTEMD, os.getpid(), encoded)
+        journal.write(time.time(), SYSTEMD_AUTHOR, os.getpid(), encoded)
         journal.close()

@@ -28,7 +28,7 @@ class Children:
         self._mark = mark
         self._orphans = OrphanedProcesses(mark, poll)
         self._started: dict[int, Command] = {}
-        self._has_any = False
+        self._has_children = False
 
     def start(
         self, directive: str, command: Command, variables: Mapping[str, str], private: str
@@ -39,8 +39,8 @@ class Children:
         exec errors; see `execution.exec_program`.
         """
         plan = self._plan
-        environ = command_line.unset_variables({**self._environ(), **variables}, plan.unset)
-        environ[processes.MARK] = self._mark
+        environ = command_line.unset_variables({**self._build_environ(), **variables}, plan.unset)
+        environ[processes.MARK_VARIABLE] = self._mark
         words = command_line.arguments(command, environ)
         arguments = words[command.renamed :]
         program = execution.Program(
@@ -71,15 +71,15 @@ class Children:
             os.close(exec_errors_writer)
         self._outputs.add(output, plan.author or os.path.basename(words[0]), pid)
         self._started[pid] = command
-        self._has_any = True
+        self._has_children = True
         return pid, errors
 
-    def find(self, main: int, command: Command) -> bool:
+    def adopt(self, main: int, command: Command) -> bool:
         """Adopt the processes that a previous runner left, with their output.
 
         Returns whether the main process is among them.
         """
-        self._orphans.find()
+        self._orphans.adopt()
         for pipe, pid in self._orphans.outputs():
             with open(f"/proc/{pid}/comm", encoding="utf-8", errors="replace") as file:
                 self._outputs.add(pipe, self._plan.author or file.read().strip(), pid)
@@ -92,23 +92,23 @@ class Children:
         """Return the adopted process whose exit this descriptor signals, if any."""
         pid = self._orphans.ended(descriptor)
         if pid is not None:
-            self._orphans.find()  # its children are orphans now
+            self._orphans.adopt()  # its children are orphans now
             self._started.pop(pid, None)
         return pid
 
     def ended(self) -> Iterator[tuple[int, Command, Exit]]:
         """Yield the processes started here that have exited."""
         try:
-            for pid, how in processes.ended():
+            for pid, how in processes.reap_children():
                 if (command := self._started.pop(pid, None)) is not None:
                     yield pid, command, how
         except ChildProcessError:
-            self._has_any = False
+            self._has_children = False
 
     def notifiers(self, main: int) -> Collection[int]:
         """Return the processes whose notifications are accepted."""
         if self._plan.heard == "all":
-            return self._all()
+            return self._all_pids()
         return self._started if self._plan.heard == "exec" else (main,)
 
     def terminate(self) -> None:
@@ -116,7 +116,7 @@ class Children:
         plan = self._plan
         if plan.kill_mode == "none":
             return
-        for pid in self._all() if plan.kill_mode == "control-group" else list(self._started):
+        for pid in self._all_pids() if plan.kill_mode == "control-group" else list(self._started):
             processes.send(pid, plan.kill_signal)
             processes.send(pid, signal.SIGCONT)  # a stopped process could not handle it
             if plan.hangs_up:
@@ -131,7 +131,7 @@ class Children:
             for pid in self._started:
                 processes.send(pid, plan.final_signal)
         elif plan.final_signal != signal.SIGKILL:
-            for pid in self._all():
+            for pid in self._all_pids():
                 processes.send(pid, plan.final_signal)
         else:
             processes.kill_all(os.getpid())
@@ -142,13 +142,13 @@ class Children:
         """The processes that the KillMode names have ended."""
         if self._plan.kill_mode == "process":
             return not self._started
-        return self._plan.kill_mode == "none" or not (self._has_any or self._orphans)
+        return self._plan.kill_mode == "none" or not (self._has_children or self._orphans)
 
     def skips_grace_period(self) -> bool:
         """True if the rest is killed at once: `mixed` signals only processes started here."""
         return self._plan.kill_mode == "mixed" and not self._started
 
-    def _all(self) -> dict[int, None]:
+    def _all_pids(self) -> dict[int, None]:
         """Each once, and parents first."""
         return dict.fromkeys((*self._orphans, *processes.descendants(os.getpid())))
 
@@ -156,17 +156,17 @@ class Children:
         """All processes end with the unit."""
         return self._plan.kill_mode in ("control-group", "mixed") and bool(self._plan.final_signal)
 
-    def _environ(self) -> dict[str, str]:
+    def _build_environ(self) -> dict[str, str]:
         plan = self._plan
         found = {
             name: value
             for name, value in os.environ.items()
-            if name in plan.passed or name.startswith(processes.TRIGGER)
+            if name in plan.passed or name.startswith(processes.TRIGGER_PREFIX)
         }
         found |= plan.environ
         for pattern in plan.environ_files:
             try:
-                for path in _files(pattern.removeprefix("-")):
+                for path in _expand_file_pattern(pattern.removeprefix("-")):
                     with open(path, encoding="utf-8", errors="replace") as file:
                         found.update(command_line.read_environment_file(file.read()))
             except OSError:
@@ -175,6 +175,6 @@ class Children:
         return found
 
 
-def _files(path: str) -> list[str]:
+def _expand_file_pattern(path: str) -> list[str]:
     """The files that EnvironmentFile= names, in order; the pattern itself if there are none."""
     return (sorted(glob.glob(path)) if glob.has_magic(path) else []) or [path]

@@ -14,8 +14,8 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet.process.plan import Command
 
 _PREFIXES: Final = re.compile(r"[-@:+!]*")
-_CONTINUED: Final = re.compile(r"\\\r?\n(?:[ \t]*[#;][^\n]*(?:\n|$))*")
-_PIECE: Final = re.compile(
+_LINE_CONTINUATION: Final = re.compile(r"\\\r?\n(?:[ \t]*[#;][^\n]*(?:\n|$))*")
+_WORD_PIECE: Final = re.compile(
     r"""(?P<blank>\s+)|"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>(?:[^'\\]|\\.)*)'"""
     r"""|(?P<plain>(?:[^\s"'\\]|\\.|\\$)+)""",
     re.DOTALL,
@@ -25,19 +25,19 @@ _ESCAPE: Final = re.compile(
     r"|u(?P<short>[0-9a-fA-F]{4})|U(?P<long>00(?:0[0-9a-fA-F]|10)[0-9a-fA-F]{4})"
     r"|(?P<named>[abfnrtvs\\\"']))"
 )
-_NAMED: Final = dict(zip("abfnrtvs", "\a\b\f\n\r\t\v ", strict=True))
+_NAMED_ESCAPES: Final = dict(zip("abfnrtvs", "\a\b\f\n\r\t\v ", strict=True))
 _SPECIFIER: Final = re.compile(r"%(.)", re.DOTALL)
 _VARIABLE: Final = re.compile(r"\$(?:\$|\{([^}:]*)\})")
 _SEPARATOR: Final = ";"
 
-_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_VARIABLE_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _COMMENT: Final = re.compile(r"\s*[#;](?:\\.|[^\\\n])*", re.DOTALL)
 _KEY: Final = re.compile(r"\s*([^=\n]*)(=?)")
-_QUOTED: Final = re.compile(
+_QUOTED_VALUE: Final = re.compile(
     r"""[ \t\r]*(?:'(?P<single>[^']*)'?|"(?P<double>(?:\\.|[^"\\])*)"?)""", re.DOTALL
 )
 # Trailing spaces are dropped, unless a backslash escapes them.
-_PLAIN: Final = re.compile(r"[ \t\r]*((?:[ \t\r]*(?:\\.|[^\\\s]))*)[^\n]*", re.DOTALL)
+_UNQUOTED_VALUE: Final = re.compile(r"[ \t\r]*((?:[ \t\r]*(?:\\.|[^\\\s]))*)[^\n]*", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(?:\n|(.))", re.DOTALL)
 _ESCAPED_IN_QUOTES: Final = re.compile(r"\\(?:\n|([\"\\`$]))")
 
@@ -55,13 +55,13 @@ def parse(line: str, specifiers: Mapping[str, str]) -> list[Command]:
     """The commands of a line; those of one line are separated by a `;` that stands alone."""
     commands: list[Command] = []
     words: list[str] = []
-    for word, is_separator in _words(line):
+    for word, is_separator in _tokenize(line):
         if is_separator:
-            commands += _command(words, specifiers)
+            commands += _parse_command(words, specifiers)
             words = []
         else:
             words.append(word)
-    return commands + _command(words, specifiers)
+    return commands + _parse_command(words, specifiers)
 
 
 def arguments(command: Command, environ: Mapping[str, str]) -> list[str]:
@@ -77,58 +77,58 @@ def arguments(command: Command, environ: Mapping[str, str]) -> list[str]:
         if word.startswith("$") and word[1:2] not in ("$", "{"):
             found += split(environ.get(word[1:], ""))
         else:
-            found.append(_VARIABLE.sub(lambda at: _value(at, environ), word))
+            found.append(_VARIABLE.sub(lambda at: _variable_value(at, environ), word))
     return found
 
 
 def split(text: str) -> list[str]:
     """The words of a text, without their quotes."""
-    return [word for word, _ in _words(text)]
+    return [word for word, _ in _tokenize(text)]
 
 
-def _value(found: re.Match[str], environ: Mapping[str, str]) -> str:
+def _variable_value(found: re.Match[str], environ: Mapping[str, str]) -> str:
     return "$" if found[1] is None else environ.get(found[1], "")
 
 
-def _words(line: str) -> Iterator[tuple[str, bool]]:
+def _tokenize(line: str) -> Iterator[tuple[str, bool]]:
     """Each word, and whether it is the end of a command."""
-    line = _CONTINUED.sub(" ", line).strip()
+    line = _LINE_CONTINUATION.sub(" ", line).strip()
     word: str | None = None
     raw = at = 0
     while at < len(line):
-        piece = _PIECE.match(line, at)
+        piece = _WORD_PIECE.match(line, at)
         if piece is None:
             raise CommandLineError(f"a quotation mark is missing behind {line[at : at + 20]}")
         if piece.lastgroup == "blank":
             if word is not None:
-                yield _finished(word, line[raw:at])
+                yield _finish_word(word, line[raw:at])
             word, raw = None, piece.end()
         else:
-            word = (word or "") + _unescaped(piece[piece.lastgroup or 0])
+            word = (word or "") + _unescape(piece[piece.lastgroup or 0])
         at = piece.end()
     if word is not None:
-        yield _finished(word, line[raw:])
+        yield _finish_word(word, line[raw:])
 
 
-def _finished(word: str, raw: str) -> tuple[str, bool]:
+def _finish_word(word: str, raw: str) -> tuple[str, bool]:
     return (_SEPARATOR, False) if raw == r"\;" else (word, raw == _SEPARATOR)
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     """Unknown escapes stay as they are: regular expressions need them."""
-    return _ESCAPE.sub(_character, text) if "\\" in text else text
+    return _ESCAPE.sub(_decode_escape, text) if "\\" in text else text
 
 
-def _character(found: re.Match[str]) -> str:
+def _decode_escape(found: re.Match[str]) -> str:
     if named := found["named"]:
-        return _NAMED.get(named, named)
+        return _NAMED_ESCAPES.get(named, named)
     if code := found["hex"] or found["octal"]:
         number = int(code, 16 if found["hex"] else 8)
         return bytes((number,)).decode("utf-8", "surrogateescape")
     return chr(int(found["short"] or found["long"], 16))
 
 
-def _command(words: list[str], specifiers: Mapping[str, str]) -> list[Command]:
+def _parse_command(words: list[str], specifiers: Mapping[str, str]) -> list[Command]:
     if not words:
         return []
     found = _PREFIXES.match(words[0])
@@ -160,7 +160,9 @@ def _command(words: list[str], specifiers: Mapping[str, str]) -> list[Command]:
 def assignments(words: Iterable[str]) -> dict[str, str]:
     """The words `NAME=value` that are assignments."""
     pairs = (word.partition("=") for word in words)
-    return {name: value for name, equals, value in pairs if equals and _NAME.fullmatch(name)}
+    return {
+        name: value for name, equals, value in pairs if equals and _VARIABLE_NAME.fullmatch(name)
+    }
 
 
 def read_environment_file(text: str) -> dict[str, str]:
@@ -169,7 +171,9 @@ def read_environment_file(text: str) -> dict[str, str]:
     Lines that begin with `#` or `;` are comments. A value may begin with quoted parts, which may
     have several lines; after them quotes are nothing special. A backslash continues a line.
     """
-    return {name: value for name, value in _pairs(text) if _NAME.fullmatch(name)}
+    return {
+        name: value for name, value in _parse_assignments(text) if _VARIABLE_NAME.fullmatch(name)
+    }
 
 
 def unset_variables(environ: Mapping[str, str], unset: Iterable[str]) -> dict[str, str]:
@@ -182,7 +186,7 @@ def unset_variables(environ: Mapping[str, str], unset: Iterable[str]) -> dict[st
     }
 
 
-def _pairs(text: str) -> Iterator[tuple[str, str]]:
+def _parse_assignments(text: str) -> Iterator[tuple[str, str]]:
     text = text.removeprefix("\ufeff")
     at = 0
     while at < len(text):
@@ -200,14 +204,18 @@ def _pairs(text: str) -> Iterator[tuple[str, str]]:
 def _read_value(text: str, at: int) -> tuple[str, int]:
     """The value that begins there, and where its line ends."""
     value = ""
-    while quoted := _QUOTED.match(text, at):
+    while quoted := _QUOTED_VALUE.match(text, at):
         double = quoted["double"]
-        value += quoted["single"] if double is None else _ESCAPED_IN_QUOTES.sub(_kept, double)
+        value += (
+            quoted["single"]
+            if double is None
+            else _ESCAPED_IN_QUOTES.sub(_escaped_character, double)
+        )
         at = quoted.end()
-    plain = _PLAIN.match(text, at)
+    plain = _UNQUOTED_VALUE.match(text, at)
     assert plain is not None, "it matches the empty text, too"
-    return value + _ESCAPED.sub(_kept, plain[1]), plain.end()
+    return value + _ESCAPED.sub(_escaped_character, plain[1]), plain.end()
 
 
-def _kept(found: re.Match[str]) -> str:
+def _escaped_character(found: re.Match[str]) -> str:
     return found[1] or ""

@@ -59,7 +59,7 @@ def unmet(conditions: Iterable[Condition]) -> Condition | None:
 
 def _holds(condition: Condition) -> bool:
     try:
-        holds = TESTS[condition.test].holds(condition.value)
+        holds = CONDITION_TESTS[condition.test].holds(condition.value)
     except OSError:  # an inaccessible path counts as missing
         holds = False
     return holds is not condition.negated
@@ -77,7 +77,7 @@ def _has_content(path: str) -> bool:
     return os.path.isfile(path) and os.path.getsize(path) > 0
 
 
-def _is_program(path: str) -> bool:
+def _is_executable(path: str) -> bool:
     return os.path.isfile(path) and bool(os.stat(path).st_mode & 0o111)
 
 
@@ -99,7 +99,7 @@ def _is_on_command_line(text: str) -> bool:
     return text in words or ("=" not in text and any(w.startswith(f"{text}=") for w in words))
 
 
-def _is_set(text: str) -> bool:
+def _is_variable_set(text: str) -> bool:
     name, equals, value = text.partition("=")
     return name in os.environ and (not equals or os.environ[name] == value)
 
@@ -121,22 +121,22 @@ def _is_group(text: str) -> bool:
     return text in (entry.gr_name for entry in grp.getgrall() if entry.gr_gid in gids)
 
 
-def _compares(text: str, number: int) -> bool:
+def _satisfies_comparison(text: str, number: int) -> bool:
     found = _COMPARISON.fullmatch(text.strip())
     if found is None:
         raise ValueError("no comparison such as >=4")
-    return bool(_OPERATORS[found[1] or ">="](number, size(found[2] + found[3])))
+    return bool(_OPERATORS[found[1] or ">="](number, parse_size(found[2] + found[3])))
 
 
-def _cpus(text: str) -> bool:
-    return _compares(text, len(os.sched_getaffinity(0)))
+def _has_cpus(text: str) -> bool:
+    return _satisfies_comparison(text, len(os.sched_getaffinity(0)))
 
 
-def _memory(text: str) -> bool:
-    return _compares(text, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
+def _has_memory(text: str) -> bool:
+    return _satisfies_comparison(text, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
 
 
-def size(text: str) -> int:
+def parse_size(text: str) -> int:
     """A number of bytes such as `4G`. Raises ValueError."""
     found = _SIZE.fullmatch(text)
     if found is None:
@@ -144,30 +144,30 @@ def size(text: str) -> int:
     return int(found[1]) << 10 * "_KMGTPE".index(found[2] or "_")
 
 
-def absolute(text: str) -> str:
+def require_absolute_path(text: str) -> str:
     """Validate an absolute path. Raises ValueError."""
     if not text.startswith("/"):
         raise ValueError("no path from / on")
     return text
 
 
-TESTS: Final[Mapping[str, ConditionTest]] = {
-    "PathExists": ConditionTest(os.path.exists, absolute),
-    "PathExistsGlob": ConditionTest(lambda path: bool(glob.glob(path)), absolute),
-    "PathIsDirectory": ConditionTest(os.path.isdir, absolute),
-    "PathIsSymbolicLink": ConditionTest(os.path.islink, absolute),
-    "PathIsMountPoint": ConditionTest(os.path.ismount, absolute),
-    "PathIsReadWrite": ConditionTest(_is_writable, absolute),
-    "DirectoryNotEmpty": ConditionTest(_has_entries, absolute),
-    "FileNotEmpty": ConditionTest(_has_content, absolute),
-    "FileIsExecutable": ConditionTest(_is_program, absolute),
+CONDITION_TESTS: Final[Mapping[str, ConditionTest]] = {
+    "PathExists": ConditionTest(os.path.exists, require_absolute_path),
+    "PathExistsGlob": ConditionTest(lambda path: bool(glob.glob(path)), require_absolute_path),
+    "PathIsDirectory": ConditionTest(os.path.isdir, require_absolute_path),
+    "PathIsSymbolicLink": ConditionTest(os.path.islink, require_absolute_path),
+    "PathIsMountPoint": ConditionTest(os.path.ismount, require_absolute_path),
+    "PathIsReadWrite": ConditionTest(_is_writable, require_absolute_path),
+    "DirectoryNotEmpty": ConditionTest(_has_entries, require_absolute_path),
+    "FileNotEmpty": ConditionTest(_has_content, require_absolute_path),
+    "FileIsExecutable": ConditionTest(_is_executable, require_absolute_path),
     "Host": ConditionTest(_is_host, str),
     "Architecture": ConditionTest(_is_architecture, str),
     "KernelCommandLine": ConditionTest(_is_on_command_line, str),
-    "Environment": ConditionTest(_is_set, str),
+    "Environment": ConditionTest(_is_variable_set, str),
     "User": ConditionTest(_is_user, str),
     "Group": ConditionTest(_is_group, str),
-    "CPUs": ConditionTest(_cpus, _cpus),
-    "Memory": ConditionTest(_memory, _memory),
+    "CPUs": ConditionTest(_has_cpus, _has_cpus),
+    "Memory": ConditionTest(_has_memory, _has_memory),
 }
 """By the name after `Condition` or `Assert`."""

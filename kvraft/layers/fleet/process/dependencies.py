@@ -26,14 +26,14 @@ class Dependencies:
         """Units that are stopped when this one is started."""
         self.earlier: Mapping[str, dict[str, None]] = defaultdict(names)
         """Units that start before this one, and stop after it."""
-        self._stopped: Mapping[str, dict[str, None]] = defaultdict(names)
+        self._stop_propagation: Mapping[str, dict[str, None]] = defaultdict(names)
         for name, own in relations.items():
             for relation, others in (
                 (self.needed, (*own.binds_to, *own.requires)),
                 (self.wanted, own.wants),
                 (self.conflicting, own.conflicts),
                 (self.earlier, own.after),
-                (self._stopped, (*own.stops, *own.required_by)),
+                (self._stop_propagation, (*own.stops, *own.required_by)),
             ):
                 relation[name].update(dict.fromkeys(others))
             for relation, others in (
@@ -41,7 +41,10 @@ class Dependencies:
                 (self.wanted, own.wanted_by),
                 (self.conflicting, own.conflicts),
                 (self.earlier, own.before),
-                (self._stopped, (*own.requires, *own.requisite, *own.binds_to, *own.part_of)),
+                (
+                    self._stop_propagation,
+                    (*own.requires, *own.requisite, *own.binds_to, *own.part_of),
+                ),
             ):
                 for other in others:
                     relation[other][name] = None
@@ -76,7 +79,7 @@ class Dependencies:
         """
         found = [name]
         for each in found:
-            found += [other for other in self._stopped[each] if other not in found]
+            found += [other for other in self._stop_propagation[each] if other not in found]
         waits = {
             each: tuple(other for other in found if each in self.earlier[other] and other != each)
             for each in found

@@ -37,7 +37,7 @@ class Group(NamedTuple):
 
 
 _SUPPORTED, _IGNORED, _REJECTED = Support
-_SYSTEMD: Final = "give the unit to machines with systemd, by MachineMetadata="
+_USE_SYSTEMD_ADVICE: Final = "give the unit to machines with systemd, by MachineMetadata="
 
 GROUPS: Final = (
     # --- systemd.unit(5)
@@ -113,7 +113,7 @@ GROUPS: Final = (
         "Actions on the machine",
         _REJECTED,
         "JobTimeoutAction=none FailureAction=none SuccessAction=none StartLimitAction=none",
-        _SYSTEMD,
+        _USE_SYSTEMD_ADVICE,
     ),
     Group(
         "Unit",
@@ -148,7 +148,7 @@ GROUPS: Final = (
         _REJECTED,
         "Sockets OpenFile USBFunctionDescriptors USBFunctionStrings WatchdogSec=0|infinity "
         "ExitType=main RestartMode=normal",
-        _SYSTEMD,
+        _USE_SYSTEMD_ADVICE,
     ),
     Group(
         "Service",
@@ -162,7 +162,7 @@ GROUPS: Final = (
         "Actions on the machine",
         _REJECTED,
         "StartLimitAction=none FailureAction=none",
-        _SYSTEMD,
+        _USE_SYSTEMD_ADVICE,
     ),
     Group(
         "Service",
@@ -314,35 +314,35 @@ GROUPS: Final = (
     Group("Install", "What systemctl enable needs", _IGNORED, "Alias Also DefaultInstance"),
 )
 
-_NO: Final = frozenset(("", "no", "n", "0", "false", "f", "off"))
-_FOREIGN: Final = "X-"  # sections and directives for other programs
+_FALSE_VALUES: Final = frozenset(("", "no", "n", "0", "false", "f", "off"))
+_EXTENSION_PREFIX: Final = "X-"  # sections and directives for other programs
 
 
-class _Known(NamedTuple):
+class _Directive(NamedTuple):
     group: Group
     harmless: frozenset[str]
 
 
-def _by_name() -> Iterator[tuple[tuple[str, str], _Known]]:
+def _index_directives() -> Iterator[tuple[tuple[str, str], _Directive]]:
     for group in GROUPS:
         for word in group.names.split():
             name, _, values = word.partition("=")
-            yield (group.section, name), _Known(group, _NO | set(values.split("|")))
+            yield (group.section, name), _Directive(group, _FALSE_VALUES | set(values.split("|")))
 
 
-_KNOWN: Final = dict(_by_name())
+_DIRECTIVES: Final = dict(_index_directives())
 SECTIONS: Final = tuple(dict.fromkeys(group.section for group in GROUPS))
 
 
 def is_known(option: Option) -> bool:
     """Whether systemd has such a directive in this section."""
-    return option[:2] in _KNOWN
+    return option[:2] in _DIRECTIVES
 
 
 def rejections(file: UnitFile) -> Iterator[str]:
     """Yield an error with advice for each rejected directive of a unit."""
-    for option in _current(file):
-        known = _KNOWN.get(option[:2])
+    for option in _effective_options(file):
+        known = _DIRECTIVES.get(option[:2])
         if known is None or known.group.support is not _REJECTED:
             continue
         if option.value.lower() not in known.harmless:
@@ -352,12 +352,12 @@ def rejections(file: UnitFile) -> Iterator[str]:
             )
 
 
-def without_effect(file: UnitFile) -> Iterator[str]:
+def ignored_warnings(file: UnitFile) -> Iterator[str]:
     """Yield journal warnings for the ignored directives that make a difference."""
     for section, name in dict.fromkeys(option[:2] for option in file.options):
-        if section.startswith(_FOREIGN) or name.startswith(_FOREIGN):
+        if section.startswith(_EXTENSION_PREFIX) or name.startswith(_EXTENSION_PREFIX):
             continue
-        known = _KNOWN.get((section, name))
+        known = _DIRECTIVES.get((section, name))
         if section not in SECTIONS:
             yield f"Unknown section '{section}'. Ignoring."
         elif known is None:
@@ -366,6 +366,6 @@ def without_effect(file: UnitFile) -> Iterator[str]:
             yield f"{name}= in [{section}] has no effect without systemd: {known.group.advice}"
 
 
-def _current(file: UnitFile) -> Iterator[Option]:
+def _effective_options(file: UnitFile) -> Iterator[Option]:
     """Yield the last value of each directive: an empty one resets those before it."""
     yield from {option[:2]: option for option in file.options}.values()

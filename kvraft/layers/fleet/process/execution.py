@@ -19,26 +19,26 @@ from typing import Final, NamedTuple, NoReturn
 
 from kvraft.layers.fleet.process import mount_namespace
 from kvraft.layers.fleet.process.exit_status import CODES
-from kvraft.layers.fleet.process.plan import MAIN, PRIVATE_PATHS, Command, MountKind, Plan
+from kvraft.layers.fleet.process.plan import EXEC_START, PRIVATE_PATHS, Command, MountKind, Plan
 from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 
-_HOMELESS: Final = ("", "/", "/nonexistent")
-_NO_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false", "/usr/bin/false")
+_PLACEHOLDER_HOMES: Final = ("", "/", "/nonexistent")
+_NOLOGIN_SHELLS: Final = ("", "/usr/sbin/nologin", "/sbin/nologin", "/bin/false", "/usr/bin/false")
 
 # All signals that can be handled. Ignored signals stay ignored across exec: Python ignores some,
 # and nohup, for example, others.
-_RESTORED: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+_CATCHABLE_SIGNALS: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
 _PR_SET_KEEPCAPS: Final = 8
 _PR_CAPBSET_READ: Final = 23
 _PR_CAPBSET_DROP: Final = 24
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _PR_CAP_AMBIENT: Final = 47
 _PR_CAP_AMBIENT_RAISE: Final = 2
-_CAPABILITY_VERSION: Final = 0x20080522
-_SETS: Final = ("effective", "permitted", "inheritable")
-_CAPABILITIES: Final = 64  # as many as there can be
-_MODE: Final = 0o666  # of files for output, less the umask
-_OPEN_OUTPUT: Final = {
+_LINUX_CAPABILITY_VERSION_3: Final = 0x20080522
+_CAPABILITY_SETS: Final = ("effective", "permitted", "inheritable")
+_MAX_CAPABILITIES: Final = 64  # as many as there can be
+_OUTPUT_FILE_MODE: Final = 0o666  # of files for output, less the umask
+_OUTPUT_OPEN_FLAGS: Final = {
     "file": os.O_WRONLY | os.O_CREAT,
     "append": os.O_WRONLY | os.O_CREAT | os.O_APPEND,
     "truncate": os.O_WRONLY | os.O_CREAT | os.O_TRUNC,
@@ -76,9 +76,9 @@ def identity(plan: Plan) -> Identity:
     gid = group(plan.group) if plan.group else entry.pw_gid
     groups = os.getgrouplist(entry.pw_name, gid) if plan.user else [gid]
     variables = {"USER": entry.pw_name, "LOGNAME": entry.pw_name} if plan.user else {}
-    if plan.user and entry.pw_dir not in _HOMELESS:
+    if plan.user and entry.pw_dir not in _PLACEHOLDER_HOMES:
         variables["HOME"] = entry.pw_dir
-    if plan.user and entry.pw_shell not in _NO_SHELLS:
+    if plan.user and entry.pw_shell not in _NOLOGIN_SHELLS:
         variables["SHELL"] = entry.pw_shell
     own = (entry.pw_uid, gid) == (os.getuid(), os.getgid())
     return Identity(
@@ -138,7 +138,7 @@ class _Execution:
         if not command.unbound:
             set_limits(plan.limits)
         root = ""
-        if self._program.directive == MAIN or not plan.root_for_main:
+        if self._program.directive == EXEC_START or not plan.root_for_main:
             root = plan.root
         if not command.unbound:
             self._set_up_mounts(root)
@@ -168,25 +168,25 @@ class _Execution:
         path = os.devnull if source == "null" else source.partition(":")[2]
         os.dup2(os.open(path, os.O_RDONLY), 0)
         self.step = "STDOUT"
-        os.dup2(journal if output == "inherit" else _opened(output, journal), 1)
+        os.dup2(journal if output == "inherit" else _open_output(output, journal), 1)
         self.step = "STDERR"
-        os.dup2(1 if errors in ("inherit", output) else _opened(errors, journal), 2)
+        os.dup2(1 if errors in ("inherit", output) else _open_output(errors, journal), 2)
 
     def _set_up_mounts(self, root: str) -> None:
         self.step = "NAMESPACE"
         plan = self._plan
-        brings_kernel = bool(root) and plan.has_kernel_in_root
-        if plan.mounts or plan.own_mounts or brings_kernel:
+        mounts_api_filesystems = bool(root) and plan.has_kernel_in_root
+        if plan.mounts or plan.own_mounts or mounts_api_filesystems:
             mount_namespace.unshare_mounts()
             mount_namespace.apply(plan.mounts, self._program.private)
-            if brings_kernel:
+            if mounts_api_filesystems:
                 mount_namespace.mount_kernel(root)
 
     def _drop_capabilities(self) -> None:
         self.step = "CAPABILITIES"
         kept = self._plan.capabilities
         if kept is not None:
-            for number in range(_CAPABILITIES):
+            for number in range(_MAX_CAPABILITIES):
                 if number not in kept and LIBC.prctl(_PR_CAPBSET_READ, number, 0, 0, 0) == 1:
                     _prctl(_PR_CAPBSET_DROP, number)
 
@@ -199,16 +199,16 @@ def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
             resource.setrlimit(number, (soft, hard))
         except ValueError:  # Python's word for a hard limit that only root may raise
             highest = resource.getrlimit(number)[1]
-            resource.setrlimit(number, (_lower(soft, highest), _lower(hard, highest)))
+            resource.setrlimit(number, (_min_limit(soft, highest), _min_limit(hard, highest)))
 
 
-def _lower(one: int, other: int) -> int:
+def _min_limit(one: int, other: int) -> int:
     return min((each for each in (one, other) if each >= 0), default=resource.RLIM_INFINITY)
 
 
 def _reset_signals(*, ignores_sigpipe: bool) -> None:
     """Reset all signals to their defaults."""
-    for number in _RESTORED:
+    for number in _CATCHABLE_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
     if ignores_sigpipe:
         signal.signal(signal.SIGPIPE, signal.SIG_IGN)
@@ -216,11 +216,13 @@ def _reset_signals(*, ignores_sigpipe: bool) -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
 
 
-def _opened(stream: str, journal: int) -> int:
+def _open_output(stream: str, journal: int) -> int:
     kind, _, path = stream.partition(":")
     if kind == "null":
         return os.open(os.devnull, os.O_WRONLY)
-    return journal if kind == "journal" else os.open(path, _OPEN_OUTPUT[kind], _MODE)
+    return (
+        journal if kind == "journal" else os.open(path, _OUTPUT_OPEN_FLAGS[kind], _OUTPUT_FILE_MODE)
+    )
 
 
 def _change_directory(directory: str, home: str) -> None:
@@ -237,8 +239,8 @@ def _change_directory(directory: str, home: str) -> None:
 def _keep_capabilities(capabilities: Iterable[int]) -> None:
     """Keep these, also in the program, and no others. Raises OSError."""
     mask = sum(1 << number for number in capabilities)
-    parts = [part for part in (mask & 0xFFFFFFFF, mask >> 32) for _ in _SETS]
-    header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0)
+    parts = [part for part in (mask & 0xFFFFFFFF, mask >> 32) for _ in _CAPABILITY_SETS]
+    header = (ctypes.c_uint32 * 2)(_LINUX_CAPABILITY_VERSION_3, 0)
     if LIBC.capset(header, (ctypes.c_uint32 * len(parts))(*parts)):
         raise kernel_error()
     for number in capabilities:

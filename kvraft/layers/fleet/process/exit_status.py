@@ -7,7 +7,7 @@ import signal
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-_NAMED: Final = """
+_CODE_TABLE: Final = """
 0 SUCCESS FAILURE INVALIDARGUMENT NOTIMPLEMENTED NOPERMISSION NOTINSTALLED NOTCONFIGURED NOTRUNNING
 64 USAGE DATAERR NOINPUT NOUSER NOHOST UNAVAILABLE SOFTWARE OSERR OSFILE CANTCREAT IOERR TEMPFAIL
    PROTOCOL NOPERM CONFIG
@@ -21,10 +21,10 @@ _NAMED: Final = """
 """
 """Each number is followed by the names of the codes from there on."""
 MAX_CODE: Final = 255
-_REAL_TIME: Final = re.compile(r"RT(?P<end>MIN|MAX)(?P<offset>[+-][0-9]+)?")
+_REAL_TIME_SIGNAL: Final = re.compile(r"RT(?P<end>MIN|MAX)(?P<offset>[+-][0-9]+)?")
 
 
-def _read(table: str) -> dict[str, int]:
+def _parse_code_table(table: str) -> dict[str, int]:
     found: dict[str, int] = {}
     code = 0
     for word in table.split():
@@ -36,9 +36,9 @@ def _read(table: str) -> dict[str, int]:
     return found
 
 
-CODES: Final[Mapping[str, int]] = _read(_NAMED)
+CODES: Final[Mapping[str, int]] = _parse_code_table(_CODE_TABLE)
 """Names of exit codes."""
-_NAMES: Final = {code: name for name, code in CODES.items()}
+_CODE_NAMES: Final = {code: name for name, code in CODES.items()}
 
 
 class Exit(NamedTuple):
@@ -50,7 +50,7 @@ class Exit(NamedTuple):
     @property
     def code_name(self) -> str:
         """The value of `$EXIT_CODE`."""
-        if self == UNSEEN:
+        if self == UNKNOWN_EXIT:
             return ""
         if not self.signal:
             return "exited"
@@ -59,19 +59,19 @@ class Exit(NamedTuple):
     @property
     def status(self) -> str:
         """The value of `$EXIT_STATUS`."""
-        if self == UNSEEN:
+        if self == UNKNOWN_EXIT:
             return ""
         return signal_name(self.signal) if self.signal else str(self.code)
 
     def __str__(self) -> str:
-        if self == UNSEEN:
+        if self == UNKNOWN_EXIT:
             return "code=n/a, status=n/a"
         if self.signal:
             return f"code={self.code_name}, status={self.signal}/{self.status}"
-        return f"code=exited, status={self.code}/{_NAMES.get(self.code, 'n/a')}"
+        return f"code=exited, status={self.code}/{_CODE_NAMES.get(self.code, 'n/a')}"
 
 
-UNSEEN: Final = Exit(-1)
+UNKNOWN_EXIT: Final = Exit(-1)
 """The unknown exit of a process whose runner had been killed."""
 
 
@@ -90,7 +90,7 @@ def signal_number(text: str) -> int:
     name = text.removeprefix("SIG")
     if text.isdecimal():
         number = int(text)
-    elif found := _REAL_TIME.fullmatch(name):
+    elif found := _REAL_TIME_SIGNAL.fullmatch(name):
         number = signal.SIGRTMIN if found["end"] == "MIN" else signal.SIGRTMAX
         number += int(found["offset"] or 0)
     elif f"SIG{name}" in signal.Signals.__members__:

@@ -31,10 +31,10 @@ from kvraft.layers.fleet.process.unit_directory import (
     UnitDirectory,
 )
 
-_WITH_MAIN: Final = (State.START, State.START_POST, State.RUNNING)
-STARTER_S: Final = 90.0  # starting Python takes under a second; this is systemd's timeout
-_RUNNER: Final = "kvraft.layers.fleet.process.runner"
-_ERRORS: Final = "errors"  # the runner's stderr
+_STATES_WITH_MAIN_PROCESS: Final = (State.START, State.START_POST, State.RUNNING)
+SPAWN_TIMEOUT_S: Final = 90.0  # starting Python takes under a second; this is systemd's timeout
+_RUNNER_MODULE: Final = "kvraft.layers.fleet.process.runner"
+_STDERR_FILE: Final = "errors"  # the runner's stderr
 
 
 def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
@@ -46,9 +46,9 @@ def start(directory: str, name: str, trigger: Mapping[str, str] = {}) -> None:
         return _can_run(UnitDirectory(directory, other))
 
     if not can_run(name):
-        raise BackendError(_reason(UnitDirectory(directory, name)))
+        raise BackendError(_reason_without_plan(UnitDirectory(directory, name)))
     names = dependencies.started_with(name, can_run)
-    blocked = _blocked(directory, relations, dependencies, names)
+    blocked = _find_blocked_units(directory, relations, dependencies, names)
     if name in blocked:
         raise BackendError(f"Failed to start {name}: {blocked[name]}")
     names = [each for each in names if each not in blocked]
@@ -125,21 +125,23 @@ def _recover(unit: UnitDirectory) -> bool:
 
 def _spawn(unit: UnitDirectory, trigger: Mapping[str, str] = {}, *, found: bool = False) -> None:
     """Spawn a runner that starts the unit, or adopts what it has `found`. Needs the lock."""
-    words = (sys.executable, "-m", _RUNNER, unit.directory, unit.name, *["found"] * found)
+    words = (sys.executable, "-m", _RUNNER_MODULE, unit.directory, unit.name, *["found"] * found)
     environ = {
-        name: text for name, text in os.environ.items() if not name.startswith(processes.TRIGGER)
+        name: text
+        for name, text in os.environ.items()
+        if not name.startswith(processes.TRIGGER_PREFIX)
     }
-    path = f"{unit.path}/{_ERRORS}"
+    path = f"{unit.path}/{_STDERR_FILE}"
     with open(path, "w+b") as errors:
         try:
             ended = subprocess.run(
                 words,
-                env={**environ, **trigger, processes.MARK: unit.path},
+                env={**environ, **trigger, processes.MARK_VARIABLE: unit.path},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=errors,
                 start_new_session=True,
-                timeout=STARTER_S,
+                timeout=SPAWN_TIMEOUT_S,
                 check=False,
             )
         except subprocess.TimeoutExpired as error:
@@ -150,7 +152,7 @@ def _spawn(unit: UnitDirectory, trigger: Mapping[str, str] = {}, *, found: bool 
             raise BackendError(f"{unit.name} has no runner: {last or ended.returncode}")
 
 
-def _blocked(
+def _find_blocked_units(
     directory: str, relations: Mapping[str, Relations], dependencies: Dependencies, names: list[str]
 ) -> dict[str, str]:
     """Return the units whose dependencies are missing or rejected, with the reason."""
@@ -165,7 +167,7 @@ def _blocked(
                 if other in blocked:
                     blocked.setdefault(name, blocked[other])
                 elif not _can_run(unit) and (unit.is_loaded() or other not in own.present):
-                    blocked.setdefault(name, _reason(unit))
+                    blocked.setdefault(name, _reason_without_plan(unit))
     return blocked
 
 
@@ -173,7 +175,7 @@ def _can_run(unit: UnitDirectory) -> bool:
     return unit.is_loaded() and unit.can_run()
 
 
-def _reason(unit: UnitDirectory) -> str:
+def _reason_without_plan(unit: UnitDirectory) -> str:
     """Why a unit that has no plan cannot start."""
     if not unit.is_loaded():
         return f"Unit {unit.name} not found."
@@ -185,7 +187,7 @@ def _is_left_running(unit: UnitDirectory, before: Status) -> bool:
     if before.state is State.EXITED:
         return True
     main = before.main
-    if main is None or main.exit is not None or before.state not in _WITH_MAIN:
+    if main is None or main.exit is not None or before.state not in _STATES_WITH_MAIN_PROCESS:
         return False
     try:
         os.close(os.pidfd_open(main.pid))

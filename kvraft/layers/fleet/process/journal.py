@@ -21,10 +21,10 @@ from kvraft.lib.files import PosixFiles
 MAX_JOURNAL_BYTES: Final = 1 << 20  # some ten thousand lines; twice as much is kept at most
 MAX_LINE_BYTES: Final = 48 << 10  # longer lines are split, as by journald
 READ_BYTES: Final = 64 << 10  # the capacity of a pipe
-FOLLOW_S: Final = 0.2  # polling interval for new lines: feels immediate
-SYSTEMD: Final = "systemd"
-OLDER: Final = ".1"
-_LEVEL: Final = re.compile(rb"^<[0-7]>")  # the log level, see sd-daemon(3)
+FOLLOW_INTERVAL_S: Final = 0.2  # polling interval for new lines: feels immediate
+SYSTEMD_AUTHOR: Final = "systemd"
+ROTATED_SUFFIX: Final = ".1"
+_LEVEL_PREFIX: Final = re.compile(rb"^<[0-7]>")  # the log level, see sd-daemon(3)
 _FILE_MODE: Final = 0o600  # output may contain secrets
 
 
@@ -69,7 +69,7 @@ class Journal:
     def _rotate(self) -> None:
         full = self._descriptor
         with contextlib.suppress(FileNotFoundError):  # a previous attempt has renamed it
-            os.rename(self._path, self._path + OLDER)
+            os.rename(self._path, self._path + ROTATED_SUFFIX)
         self._open()
         os.close(full)
 
@@ -83,14 +83,14 @@ class LineSplitter:
     """Splits a stream of bytes into lines."""
 
     def __init__(self) -> None:
-        self._rest = b""
+        self._partial_line = b""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the complete lines; empty data means EOF, which completes the last one."""
-        *lines, self._rest = (self._rest + data).split(b"\n")
-        if self._rest and (not data or len(self._rest) >= MAX_LINE_BYTES):
-            lines.append(self._rest)
-            self._rest = b""
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        if self._partial_line and (not data or len(self._partial_line) >= MAX_LINE_BYTES):
+            lines.append(self._partial_line)
+            self._partial_line = b""
         return [
             line[at : at + MAX_LINE_BYTES]
             for line in lines
@@ -103,21 +103,21 @@ class JournalReader:
 
     def __init__(self, path: str) -> None:
         self._path = path
-        self._file = _opened(path)
-        self._rest = b""
+        self._file = _open_if_exists(path)
+        self._partial_line = b""
 
     def last(self, count: int) -> list[JournalEntry]:
         """The last entries; `new` continues after them."""
         found: list[JournalEntry] = []
-        with _opened(self._path + OLDER) or io.BytesIO() as older:
-            if self._file is None or not _is_at(self._file, self._path + OLDER):
-                found = _entries(older.read().split(b"\n"))
+        with _open_if_exists(self._path + ROTATED_SUFFIX) or io.BytesIO() as older:
+            if self._file is None or not _is_file_at(self._file, self._path + ROTATED_SUFFIX):
+                found = _parse_entries(older.read().split(b"\n"))
         found += self.new()
         return found[max(0, len(found) - count) :]
 
     def new(self) -> list[JournalEntry]:
-        *lines, self._rest = (self._rest + self._read()).split(b"\n")
-        return _entries(lines)
+        *lines, self._partial_line = (self._partial_line + self._read()).split(b"\n")
+        return _parse_entries(lines)
 
     def close(self) -> None:
         if self._file is not None:
@@ -125,9 +125,9 @@ class JournalReader:
 
     def _read(self) -> bytes:
         data = b"" if self._file is None else self._file.read()
-        if data or (self._file is not None and _is_at(self._file, self._path)):
+        if data or (self._file is not None and _is_file_at(self._file, self._path)):
             return data
-        following = _opened(self._path)
+        following = _open_if_exists(self._path)
         if following is None:
             return b""  # nothing yet, or the unit was forgotten
         if self._file is not None:
@@ -137,22 +137,22 @@ class JournalReader:
         return data + following.read()
 
 
-def _opened(path: str) -> BinaryIO | None:
+def _open_if_exists(path: str) -> BinaryIO | None:
     try:
         return open(path, "rb")
     except FileNotFoundError:
         return None
 
 
-def _is_at(file: BinaryIO, path: str) -> bool:
+def _is_file_at(file: BinaryIO, path: str) -> bool:
     return not PosixFiles().is_gone(path, file.fileno())
 
 
-def _entries(lines: list[bytes]) -> list[JournalEntry]:
-    return [entry for line in lines if (entry := _entry(line)) is not None]
+def _parse_entries(lines: list[bytes]) -> list[JournalEntry]:
+    return [entry for line in lines if (entry := _parse_entry(line)) is not None]
 
 
-def _entry(line: bytes) -> JournalEntry | None:
+def _parse_entry(line: bytes) -> JournalEntry | None:
     """Parse a line; None if it is corrupt."""
     parts = line.decode("utf-8", "replace").split(" ", 3)
     if len(parts) < 4 or not (parts[0].isdecimal() and parts[2].isdecimal()):
@@ -190,7 +190,7 @@ class OutputPipes:
             data = os.read(pipe, READ_BYTES)
         except BlockingIOError:
             return False
-        self._keep(source, data)
+        self._write_lines(source, data)
         if not data:
             self._close(pipe)
         return bool(data)
@@ -205,13 +205,13 @@ class OutputPipes:
         """Read what is there, and no more."""
         self.read_rest()
         for pipe, source in list(self._sources.items()):
-            self._keep(source, b"")
+            self._write_lines(source, b"")
             self._close(pipe)
 
-    def _keep(self, source: _Source, data: bytes) -> None:
+    def _write_lines(self, source: _Source, data: bytes) -> None:
         """Write lines to the journal as journald does: without blank ones, and without levels."""
         lines = (
-            _LEVEL.sub(b"", part.rstrip()) if self._has_levels else part.rstrip()
+            _LEVEL_PREFIX.sub(b"", part.rstrip()) if self._has_levels else part.rstrip()
             for line in source.lines.feed(data)
             for part in line.split(b"\0")
         )

@@ -80,7 +80,7 @@ class Restart(StrEnum):
     ON_WATCHDOG = "on-watchdog"  # which only systemd has
 
 
-ACTIVE: Final[Mapping[State, str]] = {
+ACTIVE_STATE: Final[Mapping[State, str]] = {
     State.WAITING: "inactive",
     State.CONDITION: "activating",
     State.START_PRE: "activating",
@@ -104,10 +104,12 @@ STARTING: Final = (State.CONDITION, State.START_PRE, State.START, State.START_PO
 AT_REST: Final = frozenset((State.DEAD, State.FAILED))
 """The unit has no runner any more."""
 
-ENDING: Final = AT_REST | {state for state, active in ACTIVE.items() if active == "deactivating"}
+ENDING: Final = AT_REST | {
+    state for state, active in ACTIVE_STATE.items() if active == "deactivating"
+}
 """The run is over, or will be soon."""
 
-_TABLE: Final = """
+_TRANSITION_TABLE: Final = """
               done          broken        ended kept   empty     timeout       stop
 waiting       condition     dead          .     .      .         .             dead
 condition     start-pre     stop-sigterm  .     .      .         stop-sigterm  stop-sigterm
@@ -127,7 +129,7 @@ failed        .             .             .     .      .         .             .
 """
 
 
-def _read(table: str) -> dict[tuple[State, Event], State]:
+def _parse_transitions(table: str) -> dict[tuple[State, Event], State]:
     """A dot means that the state stays."""
     header, *rows = (line.split() for line in table.strip().splitlines())
     return {
@@ -137,7 +139,7 @@ def _read(table: str) -> dict[tuple[State, Event], State]:
     }
 
 
-NEXT: Final[Mapping[tuple[State, Event], State]] = _read(_TABLE)
+TRANSITIONS: Final[Mapping[tuple[State, Event], State]] = _parse_transitions(_TRANSITION_TABLE)
 
 
 def end_state(result: Result, restart: Restart, *, final: bool, force: bool | None = None) -> State:
@@ -145,26 +147,26 @@ def end_state(result: Result, restart: Restart, *, final: bool, force: bool | No
 
     `force` if the way in which the main process ended decides about that, whatever `restart` is.
     """
-    if result in _NOT_STARTED:
+    if result in _SKIPPED_RESULTS:
         return State.DEAD
-    again = result in _RESTARTED[restart] if force is None else force
+    again = result in _RESTART_RESULTS[restart] if force is None else force
     if again and not final:
         return State.AUTO_RESTART
     return State.DEAD if result is Result.SUCCESS else State.FAILED
 
 
-_NOT_STARTED: Final = frozenset(
+_SKIPPED_RESULTS: Final = frozenset(
     (Result.DEPENDENCY, Result.CONDITION, Result.ASSERT, Result.EXEC_CONDITION)
 )
-FAILURES: Final = frozenset(Result) - _NOT_STARTED - {Result.SUCCESS}
+FAILURES: Final = frozenset(Result) - _SKIPPED_RESULTS - {Result.SUCCESS}
 """Results that a unit has failed with."""
-_AGAIN: Final = FAILURES - {Result.START_LIMIT}
-_RESTARTED: Final[Mapping[Restart, frozenset[Result]]] = {
+_RESTARTABLE_FAILURES: Final = FAILURES - {Result.START_LIMIT}
+_RESTART_RESULTS: Final[Mapping[Restart, frozenset[Result]]] = {
     Restart.NO: frozenset(),
-    Restart.ALWAYS: _AGAIN | {Result.SUCCESS},
+    Restart.ALWAYS: _RESTARTABLE_FAILURES | {Result.SUCCESS},
     Restart.ON_SUCCESS: frozenset((Result.SUCCESS,)),
-    Restart.ON_FAILURE: _AGAIN,
-    Restart.ON_ABNORMAL: _AGAIN - {Result.EXIT_CODE},
+    Restart.ON_FAILURE: _RESTARTABLE_FAILURES,
+    Restart.ON_ABNORMAL: _RESTARTABLE_FAILURES - {Result.EXIT_CODE},
     Restart.ON_ABORT: frozenset((Result.SIGNAL, Result.CORE_DUMP)),
     Restart.ON_WATCHDOG: frozenset(),
 }

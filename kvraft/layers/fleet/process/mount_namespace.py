@@ -21,13 +21,13 @@ from typing import Final
 from kvraft.layers.fleet.process.plan import Mount, MountKind
 from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 
-_NEW_MOUNTS: Final = 0x20000  # CLONE_NEWNS
-_READ_ONLY, _NO_SUID, _NO_DEVICES, _NO_PROGRAMS, _REMOUNT = 1, 2, 4, 8, 32  # of mount(2)
-_BIND, _RECURSIVE, _FROM_HOST = 4096, 16384, 1 << 19  # MS_SLAVE: the host's mounts propagate
-_FLAGS: Final = {
-    "nosuid": _NO_SUID,
-    "nodev": _NO_DEVICES,
-    "noexec": _NO_PROGRAMS,
+CLONE_NEWNS: Final = 0x20000  # CLONE_NEWNS
+MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32  # of mount(2)
+MS_BIND, MS_REC, MS_SLAVE = 4096, 16384, 1 << 19  # MS_SLAVE: the host's mounts propagate
+_OPTION_FLAGS: Final = {
+    "nosuid": MS_NOSUID,
+    "nodev": MS_NODEV,
+    "noexec": MS_NOEXEC,
     "noatime": 1024,
     "nodiratime": 2048,
     "relatime": 1 << 21,
@@ -41,14 +41,14 @@ _DEVICE_LINKS: Final = {
     "stderr": "/proc/self/fd/2",
     "ptmx": "pts/ptmx",
 }
-_CODE: Final = re.compile(r"\\([0-7]{3})")
+_OCTAL_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 
 
 def unshare_mounts() -> None:
     """Enter a new mount namespace, whose mounts no other process sees. Raises OSError."""
-    if LIBC.unshare(_NEW_MOUNTS):
+    if LIBC.unshare(CLONE_NEWNS):
         raise kernel_error("PrivateTmp=, RootDirectory= and the like need CAP_SYS_ADMIN")
-    _mount("", "/", flags=_FROM_HOST | _RECURSIVE)
+    _mount("", "/", flags=MS_SLAVE | MS_REC)
 
 
 def apply(mounts: Iterable[Mount], private: Mapping[str, str]) -> None:
@@ -57,17 +57,17 @@ def apply(mounts: Iterable[Mount], private: Mapping[str, str]) -> None:
     for mount in mounts:
         path = os.path.realpath(mount.path)
         if mount.kind == MountKind.BIND and os.path.exists(mount.source):
-            _make_target(path, mount.source)
+            _make_mount_point(path, mount.source)
         elif not os.path.exists(path) or mount.kind == MountKind.BIND:
             if mount.optional:
                 continue
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), mount.path)
-        _cover(mount, path, private)
+        _apply_mount(mount, path, private)
         read_only[path] = mount.kind == MountKind.READ_ONLY or "ro" in mount.options.split(",")
     for path, flags in mount_points().items():
         nearest = max((each for each in read_only if _is_below(path, each)), key=len, default=None)
         if nearest is not None and read_only[nearest]:
-            _restrict(path, flags | _READ_ONLY)
+            _remount(path, flags | MS_RDONLY)
 
 
 def mount_kernel(root: str) -> None:
@@ -76,36 +76,36 @@ def mount_kernel(root: str) -> None:
         with contextlib.suppress(FileExistsError):
             os.mkdir(f"{root}/{name}")
         if name != "run":
-            _mount(f"/{name}", f"{root}/{name}", flags=_BIND | _RECURSIVE)
-    _mount("tmpfs", f"{root}/run", "tmpfs", _NO_SUID | _NO_DEVICES, "mode=755")
+            _mount(f"/{name}", f"{root}/{name}", flags=MS_BIND | MS_REC)
+    _mount("tmpfs", f"{root}/run", "tmpfs", MS_NOSUID | MS_NODEV, "mode=755")
 
 
-def _cover(mount: Mount, path: str, private: Mapping[str, str]) -> None:
+def _apply_mount(mount: Mount, path: str, private: Mapping[str, str]) -> None:
     if mount.kind == MountKind.HIDDEN:
         _hide(path)
     elif mount.kind == MountKind.TMPFS:
         given = [each for each in mount.options.split(",") if "=" in each]
         options = ",".join(("mode=755", *given))  # the last one counts
-        _mount("tmpfs", path, "tmpfs", _NO_SUID | _NO_DEVICES, options)
+        _mount("tmpfs", path, "tmpfs", MS_NOSUID | MS_NODEV, options)
     elif mount.kind == MountKind.DEVICES:
-        _make_devices(path)
+        _make_private_dev(path)
     elif mount.kind == MountKind.PRIVATE:
-        _mount(private[mount.path], path, flags=_BIND)
+        _mount(private[mount.path], path, flags=MS_BIND)
     else:
-        deep = 0 if "norbind" in mount.options else _RECURSIVE
-        _mount(mount.source or path, path, flags=_BIND | deep)
+        recursive = 0 if "norbind" in mount.options else MS_REC
+        _mount(mount.source or path, path, flags=MS_BIND | recursive)
 
 
 def _hide(path: str) -> None:
     """Hide a path, even from root."""
     if os.path.isdir(path):
-        _mount("tmpfs", path, "tmpfs", _READ_ONLY | _NO_SUID | _NO_DEVICES | _NO_PROGRAMS, "mode=0")
+        _mount("tmpfs", path, "tmpfs", MS_RDONLY | MS_NOSUID | MS_NODEV | MS_NOEXEC, "mode=0")
     else:  # a device that cannot be opened, since the mount is nodev
-        _mount(os.devnull, path, flags=_BIND)
-        _restrict(path, _READ_ONLY | _NO_SUID | _NO_DEVICES | _NO_PROGRAMS)
+        _mount(os.devnull, path, flags=MS_BIND)
+        _remount(path, MS_RDONLY | MS_NOSUID | MS_NODEV | MS_NOEXEC)
 
 
-def _make_target(path: str, source: str) -> None:
+def _make_mount_point(path: str, source: str) -> None:
     """Make something that can be mounted over."""
     if os.path.isdir(source):
         os.makedirs(path, exist_ok=True)
@@ -114,15 +114,15 @@ def _make_target(path: str, source: str) -> None:
         os.close(os.open(path, os.O_CREAT | os.O_WRONLY, 0o644))
 
 
-def _make_devices(path: str) -> None:
+def _make_private_dev(path: str) -> None:
     """Make a /dev with harmless devices only, taken from the real one."""
     names = [name for name in (*_DEVICES, *_DEVICE_DIRECTORIES) if os.path.exists(f"{path}/{name}")]
     before = {name: os.open(f"{path}/{name}", os.O_PATH) for name in names}
-    _mount("tmpfs", path, "tmpfs", _NO_SUID | _NO_PROGRAMS, "mode=755")
+    _mount("tmpfs", path, "tmpfs", MS_NOSUID | MS_NOEXEC, "mode=755")
     for name, descriptor in before.items():
         source = f"/proc/self/fd/{descriptor}"
-        _make_target(f"{path}/{name}", source)
-        _mount(source, f"{path}/{name}", flags=_BIND | _RECURSIVE)
+        _make_mount_point(f"{path}/{name}", source)
+        _mount(source, f"{path}/{name}", flags=MS_BIND | MS_REC)
         os.close(descriptor)
     for name, target in _DEVICE_LINKS.items():
         os.symlink(target, f"{path}/{name}")
@@ -133,8 +133,8 @@ def mount_points() -> dict[str, int]:
     with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
         fields = [line.split() for line in file]
     return {
-        _CODE.sub(lambda found: chr(int(found[1], 8)), line[4]): sum(
-            _FLAGS.get(option, 0) for option in line[5].split(",")
+        _OCTAL_ESCAPE.sub(lambda found: chr(int(found[1], 8)), line[4]): sum(
+            _OPTION_FLAGS.get(option, 0) for option in line[5].split(",")
         )
         for line in fields
     }
@@ -144,9 +144,9 @@ def _is_below(path: str, other: str) -> bool:
     return path == other or path.startswith(f"{other.rstrip('/')}/")
 
 
-def _restrict(path: str, flags: int) -> None:
+def _remount(path: str, flags: int) -> None:
     try:
-        _mount("", path, flags=_REMOUNT | _BIND | flags)
+        _mount("", path, flags=MS_REMOUNT | MS_BIND | flags)
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.ENOENT):  # hidden by another mount
             raise

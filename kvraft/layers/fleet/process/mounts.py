@@ -6,18 +6,18 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.conditions import absolute
+from kvraft.layers.fleet.process.conditions import require_absolute_path
 from kvraft.layers.fleet.process.plan import PRIVATE_PATHS, Mount, MountKind, Plan
-from kvraft.layers.fleet.process.values import Values, boolean
+from kvraft.layers.fleet.process.values import Values, parse_boolean
 
-_SYSTEM: Final = ("/usr", "/boot", "/efi")
-_HOMES: Final = ("/home", "/root", "/run/user")
-_KERNEL: Final = ("/proc", "/sys", "/dev")
-_TUNABLES: Final = (
+_SYSTEM_PATHS: Final = ("/usr", "/boot", "/efi")
+_HOME_PATHS: Final = ("/home", "/root", "/run/user")
+_KERNEL_PATHS: Final = ("/proc", "/sys", "/dev")
+_TUNABLE_PATHS: Final = (
     "/proc/acpi /proc/asound /proc/bus /proc/fs /proc/irq /proc/latency_stats /proc/mtrr "
     "/proc/scsi /proc/sys /proc/sysrq-trigger /proc/timer_stats /sys"
 ).split()
-_LISTS: Final = {
+_PATH_LIST_DIRECTIVES: Final = {
     "InaccessiblePaths": MountKind.HIDDEN,
     "InaccessibleDirectories": MountKind.HIDDEN,
     "ReadOnlyPaths": MountKind.READ_ONLY,
@@ -27,7 +27,7 @@ _LISTS: Final = {
 }
 _STRICTEST_FIRST: Final = tuple(MountKind)
 _TMPFS_OPTIONS: Final = ("mode=", "size=", "nr_inodes=", "uid=", "gid=")
-_CAPABILITIES: Final = {
+_DROPPED_CAPABILITIES: Final = {
     "ProtectKernelModules": (16,),  # CAP_SYS_MODULE
     "ProtectKernelLogs": (34,),  # CAP_SYSLOG
     "ProtectClock": (25, 35),  # CAP_SYS_TIME, CAP_WAKE_ALARM
@@ -38,7 +38,7 @@ _CAPABILITIES: Final = {
 def mounts(values: Values, plan: Plan) -> tuple[Mount, ...]:
     """The mounts, outer paths first. Raises BackendError."""
     found: dict[str, Mount] = {}
-    for mount in (*_protected(values), *_listed(values), *_bound(values)):
+    for mount in (*_protection_mounts(values), *_path_list_mounts(values), *_bind_mounts(values)):
         before = found.get(mount.path)
         if before is None or _strictness(mount) < _strictness(before):
             found[mount.path] = mount
@@ -51,9 +51,9 @@ def mounts(values: Values, plan: Plan) -> tuple[Mount, ...]:
     return tuple(found[path] for path in sorted(found))
 
 
-def lost_capabilities(values: Values) -> list[int]:
+def dropped_capabilities(values: Values) -> list[int]:
     """Capabilities, by number, with which a program could undo the view."""
-    lost = (numbers for name, numbers in _CAPABILITIES.items() if values.yes(name))
+    lost = (numbers for name, numbers in _DROPPED_CAPABILITIES.items() if values.boolean(name))
     return [number for numbers in lost for number in numbers]
 
 
@@ -61,59 +61,59 @@ def _strictness(mount: Mount) -> int:
     return _STRICTEST_FIRST.index(MountKind(mount.kind))
 
 
-def _protected(values: Values) -> Iterator[Mount]:
+def _protection_mounts(values: Values) -> Iterator[Mount]:
     """The directives that stand for many paths, of which some may be missing."""
     system = values.last_raw("ProtectSystem")
     if system == "strict":
         yield Mount(MountKind.READ_ONLY, "/")
-        for path in (*_KERNEL, *_HOMES):
+        for path in (*_KERNEL_PATHS, *_HOME_PATHS):
             yield Mount(MountKind.WRITABLE, path, optional=True)
-    elif system == "full" or values.parsed("ProtectSystem", boolean, False):
-        for path in (*_SYSTEM, *(["/etc"] if system == "full" else [])):
+    elif system == "full" or values.parse_last("ProtectSystem", parse_boolean, False):
+        for path in (*_SYSTEM_PATHS, *(["/etc"] if system == "full" else [])):
             yield Mount(MountKind.READ_ONLY, path, optional=True)
-    yield from _homes(values)
-    if values.yes("ProtectKernelTunables"):
-        for path in _TUNABLES:
+    yield from _home_mounts(values)
+    if values.boolean("ProtectKernelTunables"):
+        for path in _TUNABLE_PATHS:
             yield Mount(MountKind.READ_ONLY, path, optional=True)
         yield Mount(MountKind.HIDDEN, "/proc/kcore", optional=True)
-    if values.yes("ProtectControlGroups"):
+    if values.boolean("ProtectControlGroups"):
         yield Mount(MountKind.READ_ONLY, "/sys/fs/cgroup", optional=True)
-    if values.yes("ProtectKernelModules"):
+    if values.boolean("ProtectKernelModules"):
         yield Mount(MountKind.HIDDEN, "/usr/lib/modules", optional=True)
-    if values.yes("ProtectKernelLogs"):
+    if values.boolean("ProtectKernelLogs"):
         for path in ("/proc/kmsg", "/dev/kmsg"):
             yield Mount(MountKind.HIDDEN, path, optional=True)
-    if values.yes("PrivateDevices"):
+    if values.boolean("PrivateDevices"):
         yield Mount(MountKind.DEVICES, "/dev")
-    if values.yes("PrivateTmp"):
+    if values.boolean("PrivateTmp"):
         for path in PRIVATE_PATHS:
             yield Mount(MountKind.PRIVATE, path)
 
 
-def _homes(values: Values) -> Iterator[Mount]:
+def _home_mounts(values: Values) -> Iterator[Mount]:
     text = values.last_raw("ProtectHome")
     kinds = {"read-only": MountKind.READ_ONLY, "tmpfs": MountKind.TMPFS}
-    if text in kinds or values.parsed("ProtectHome", boolean, False):
-        for path in _HOMES:
+    if text in kinds or values.parse_last("ProtectHome", parse_boolean, False):
+        for path in _HOME_PATHS:
             yield Mount(kinds.get(text, MountKind.HIDDEN), path, options="ro", optional=True)
 
 
-def _listed(values: Values) -> Iterator[Mount]:
-    for name, kind in _LISTS.items():
+def _path_list_mounts(values: Values) -> Iterator[Mount]:
+    for name, kind in _PATH_LIST_DIRECTIVES.items():
         for word in values.words(name):
             path = word.removeprefix("-").removeprefix("+")
-            yield Mount(kind, _clean(values, name, path), optional=word.startswith("-"))
+            yield Mount(kind, _normalize_path(values, name, path), optional=word.startswith("-"))
     for word in values.words("TemporaryFileSystem"):
         path, _, text = word.partition(":")
         options = [option for option in text.split(",") if option]
         for option in options:
             if option not in ("ro", "rw") and not option.startswith(_TMPFS_OPTIONS):
                 raise BackendError(f"TemporaryFileSystem={word}: the option {option} is not known")
-        path = _clean(values, "TemporaryFileSystem", path)
+        path = _normalize_path(values, "TemporaryFileSystem", path)
         yield Mount(MountKind.TMPFS, path, options=",".join(options))
 
 
-def _bound(values: Values) -> Iterator[Mount]:
+def _bind_mounts(values: Values) -> Iterator[Mount]:
     for name, options in (("BindPaths", ""), ("BindReadOnlyPaths", "ro")):
         for word in values.words(name):
             source, _, rest = word.removeprefix("-").partition(":")
@@ -122,12 +122,12 @@ def _bound(values: Values) -> Iterator[Mount]:
                 raise BackendError(f"{name}={word}: {depth} is neither rbind nor norbind")
             yield Mount(
                 MountKind.BIND,
-                _clean(values, name, path or source),
-                _clean(values, name, source),
+                _normalize_path(values, name, path or source),
+                _normalize_path(values, name, source),
                 ",".join(filter(None, (options, depth))),
                 optional=word.startswith("-"),
             )
 
 
-def _clean(values: Values, name: str, path: str) -> str:
-    return values.parse(name, absolute, path).rstrip("/") or "/"
+def _normalize_path(values: Values, name: str, path: str) -> str:
+    return values.parse(name, require_absolute_path, path).rstrip("/") or "/"

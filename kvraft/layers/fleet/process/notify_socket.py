@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 _MESSAGE_BYTES: Final = 4096  # as systemd
-_SENDER: Final = struct.Struct("3i")  # process, user, group
+_UCRED: Final = struct.Struct("3i")  # process, user, group
 
 
 class NotifySocket:
@@ -37,14 +37,14 @@ class NotifySocket:
         """The messages from these processes, one assignment each: `READY=1`."""
         while True:
             try:
-                data, about, _, _ = self._socket.recvmsg(
-                    _MESSAGE_BYTES, socket.CMSG_SPACE(_SENDER.size)
+                data, ancillary, _, _ = self._socket.recvmsg(
+                    _MESSAGE_BYTES, socket.CMSG_SPACE(_UCRED.size)
                 )
             except BlockingIOError:
                 return
             pids = [
-                _SENDER.unpack(content)[0]
-                for level, kind, content in about
+                _UCRED.unpack(content)[0]
+                for level, kind, content in ancillary
                 if (level, kind) == (socket.SOL_SOCKET, socket.SCM_CREDENTIALS)
             ]
             if any(pid in senders for pid in pids):

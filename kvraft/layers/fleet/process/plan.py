@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 
 PRIVATE_PATHS: Final = ("/tmp", "/var/tmp")
 UMASK: Final = 0o022  # of programs, as systemd
-MAIN: Final = "ExecStart"
-FORMAT: Final = 2  # a plan in another format is rebuilt from the unit file
-_ENDING_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
+EXEC_START: Final = "ExecStart"
+PLAN_FORMAT: Final = 2  # a plan in another format is rebuilt from the unit file
+_CLEAN_EXIT_SIGNALS: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 
 
 class Command(NamedTuple):
@@ -45,7 +45,7 @@ class Condition(NamedTuple):
         return f"{'Assert' if self.asserts else 'Condition'}{self.test}={marks}{self.value}"
 
 
-class Exits(NamedTuple):
+class ExitStatusSet(NamedTuple):
     """Ways in which a process may end: exit codes, and numbers of signals."""
 
     codes: tuple[int, ...] = ()
@@ -127,9 +127,9 @@ class Plan(NamedTuple):
     restart_delay_s: float = 0.0
     start_limit: int = 0  # 0 for none
     start_limit_interval_s: float = 0.0
-    clean: Exits = Exits()  # these count as success
-    never_again: Exits = Exits()  # RestartPreventExitStatus=
-    always_again: Exits = Exits()  # RestartForceExitStatus=
+    clean: ExitStatusSet = ExitStatusSet()  # these count as success
+    never_again: ExitStatusSet = ExitStatusSet()  # RestartPreventExitStatus=
+    always_again: ExitStatusSet = ExitStatusSet()  # RestartForceExitStatus=
     # --- how it ends
     kill_mode: str = "control-group"
     kill_signal: int = signal.SIGTERM
@@ -170,7 +170,7 @@ class Plan(NamedTuple):
         if command.may_fail or self.clean.has(code, number):
             return True
         if number:
-            return main and not self.oneshot and number in _ENDING_SIGNALS
+            return main and not self.oneshot and number in _CLEAN_EXIT_SIGNALS
         return code == 0
 
     def to_json(self) -> str:
@@ -191,24 +191,24 @@ _DEFAULT_COMMAND: Final = Command(())
 def from_json(text: str) -> Plan:
     fields: dict[str, Any] = json.loads(text)
     fields["commands"] = {
-        directive: tuple(Command(**_known(command, Command._fields)) for command in commands)
+        directive: tuple(Command(**_known_fields(command, Command._fields)) for command in commands)
         for directive, commands in fields["commands"].items()
     }
     fields["relations"] = relations(fields.get("relations", {}))
-    found = Plan(**_known(fields, Plan._fields))
+    found = Plan(**_known_fields(fields, Plan._fields))
     return found._replace(
         conditions=tuple(Condition(*each) for each in found.conditions),
         folders=tuple(ManagedDirectory(*each) for each in found.folders),
         mounts=tuple(Mount(*each) for each in found.mounts),
         limits={name: (soft, hard) for name, (soft, hard) in found.limits.items()},
-        clean=_exits(found.clean),
-        never_again=_exits(found.never_again),
-        always_again=_exits(found.always_again),
+        clean=_decode_exits(found.clean),
+        never_again=_decode_exits(found.never_again),
+        always_again=_decode_exits(found.always_again),
     )
 
 
 def relations(fields: Mapping[str, Any]) -> Relations:
-    return Relations(**_known(fields, Relations._fields))
+    return Relations(**_known_fields(fields, Relations._fields))
 
 
 def _changed_fields(record: Any, default: Any) -> dict[str, Any]:
@@ -217,12 +217,12 @@ def _changed_fields(record: Any, default: Any) -> dict[str, Any]:
     return {name: value for (name, value), usual in pairs if value != usual}
 
 
-def _exits(fields: tuple[Any, ...]) -> Exits:
+def _decode_exits(fields: tuple[Any, ...]) -> ExitStatusSet:
     codes, signals = fields
-    return Exits(tuple(codes), tuple(signals))
+    return ExitStatusSet(tuple(codes), tuple(signals))
 
 
-def _known(fields: Mapping[str, Any], names: tuple[str, ...]) -> dict[str, Any]:
+def _known_fields(fields: Mapping[str, Any], names: tuple[str, ...]) -> dict[str, Any]:
     return {
         name: tuple(value) if isinstance(value, list) else value
         for name, value in fields.items()

@@ -25,23 +25,25 @@ from kvraft.lib.program.process_tree import (
     send,
 )
 
-KILL_S: Final = 30.0  # until what was killed is gone: milliseconds, longer on a machine that swaps
+KILL_TIMEOUT_S: Final = (
+    30.0  # until what was killed is gone: milliseconds, longer on a machine that swaps
+)
 
 # Re-exported: the other modules of this package handle processes through this one alone.
 __all__ = ["adopt_orphans", "descendants", "fork", "kill_all", "send"]
 
-MARK: Final = "KVRAFT_UNIT"
+MARK_VARIABLE: Final = "KVRAFT_UNIT"
 """The variable that names a unit's directory in the environment of all its processes. The runner
 has it, too: what it forks keeps the runner's environment until the program begins."""
-TRIGGER: Final = "MONITOR_"
+TRIGGER_PREFIX: Final = "MONITOR_"
 """The prefix of the variables that describe the unit whose exit triggered this one."""
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
-_KILL_STEP_S: Final = 0.005
+_KILL_INTERVAL_S: Final = 0.005
 
-_OUTPUTS: Final = (1, 2)  # the descriptors of stdout and stderr
+_OUTPUT_DESCRIPTORS: Final = (1, 2)  # the descriptors of stdout and stderr
 
 
-def ended() -> Iterator[tuple[int, Exit]]:
+def reap_children() -> Iterator[tuple[int, Exit]]:
     """The children that have ended since; raises ChildProcessError if no child is left."""
     for pid, how in reap():
         code = os.waitstatus_to_exitcode(how)
@@ -50,46 +52,46 @@ def ended() -> Iterator[tuple[int, Exit]]:
 
 def find_marked(mark: str) -> list[int]:
     """Return the processes of a unit, except this one."""
-    return list(_with_environment(_has(mark)))
+    return list(_find_by_environment(_mark_matcher(mark)))
 
 
 def kill_marked(mark: str) -> bool:
     """Kill the processes that a killed runner left; False if some survive."""
-    return kill_by_environment(_has(mark))
+    return kill_by_environment(_mark_matcher(mark))
 
 
-def _has(mark: str) -> Callable[[bytes], bool]:
-    wanted = f"{MARK}={mark}".encode()
-    return lambda environ: wanted in environ.split(b"\0")
+def _mark_matcher(mark: str) -> Callable[[bytes], bool]:
+    assignment = f"{MARK_VARIABLE}={mark}".encode()
+    return lambda environ: assignment in environ.split(b"\0")
 
 
-def kill_by_environment(is_meant: Callable[[bytes], bool]) -> bool:
+def kill_by_environment(matches: Callable[[bytes], bool]) -> bool:
     """Kill all other processes with such an environment, also those born meanwhile.
 
     False if some of them stay.
     """
-    deadline_s = time.monotonic() + KILL_S
-    while found := list(_with_environment(is_meant)):
+    deadline_s = time.monotonic() + KILL_TIMEOUT_S
+    while found := list(_find_by_environment(matches)):
         if time.monotonic() > deadline_s:
             return False
         for pid in found:
             send(pid, signal.SIGKILL)
-        time.sleep(_KILL_STEP_S)
+        time.sleep(_KILL_INTERVAL_S)
     return True
 
 
-def _with_environment(is_meant: Callable[[bytes], bool]) -> Iterator[int]:
+def _find_by_environment(matches: Callable[[bytes], bool]) -> Iterator[int]:
     for pid in all_pids():
         try:
             with open(f"/proc/{pid}/environ", "rb") as file:
-                if is_meant(file.read()) and pid != os.getpid():
+                if matches(file.read()) and pid != os.getpid():
                     yield pid
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             continue
 
 
 class OrphanedProcesses:
-    """The processes that a killed runner left, as seen by the next; none until `find` is called.
+    """The processes that a killed runner left, as seen by the next; none until `adopt` is called.
 
     They are not its children: the kernel reports when one exits, but not how. What they start is
     found by its mark. Each still holds its output pipe, which the new runner reopens.
@@ -106,7 +108,7 @@ class OrphanedProcesses:
     def __len__(self) -> int:
         return len(self._pids)
 
-    def find(self) -> None:
+    def adopt(self) -> None:
         """Look for new ones."""
         known = {*self._pids.values(), *descendants(os.getpid())}
         for pid in find_marked(self._mark):
@@ -119,7 +121,7 @@ class OrphanedProcesses:
             self._pids[descriptor] = pid
             self._poll.register(descriptor, select.POLLIN)
 
-    def ended(self, descriptor: int) -> int | None:
+    def reap_children(self, descriptor: int) -> int | None:
         """Return the process whose exit this descriptor signals, if any."""
         pid = self._pids.pop(descriptor, None)
         if pid is not None:
@@ -131,7 +133,7 @@ class OrphanedProcesses:
         """The pipes that they write to, each once, with a process that writes there."""
         seen = set()
         for pid in self:
-            for number in _OUTPUTS:
+            for number in _OUTPUT_DESCRIPTORS:
                 path = f"/proc/{pid}/fd/{number}"
                 try:
                     pipe = os.readlink(path)

@@ -14,11 +14,18 @@ from typing import Final
 
 from kvraft.layers.fleet.process import unit_directory
 from kvraft.layers.fleet.process.dependencies import Dependencies
-from kvraft.layers.fleet.process.lifecycle import ACTIVE, AT_REST, ENDING, STARTING, Result, State
+from kvraft.layers.fleet.process.lifecycle import (
+    ACTIVE_STATE,
+    AT_REST,
+    ENDING,
+    STARTING,
+    Result,
+    State,
+)
 from kvraft.layers.fleet.process.plan import Plan
-from kvraft.layers.fleet.process.unit_directory import LEFT, UnitDirectory
+from kvraft.layers.fleet.process.unit_directory import BOUND_UNIT_STOPPED, UnitDirectory
 
-_ACTIVE: Final = ("active", "activating")
+_ACTIVE_STATES: Final = ("active", "activating")
 _START_PREVENTED: Final = (Result.DEPENDENCY, Result.ASSERT)
 
 
@@ -30,7 +37,7 @@ class RelatedUnits:
         self._plan = plan
         self._poll = poll
         self._bound: dict[int, str] = {}  # by the pipes of their runners
-        self._to_end_first: dict[int, str] = {}  # those that have to end before this one
+        self._awaited_stops: dict[int, str] = {}  # those that have to end before this one
         self._dependencies = Dependencies({})
 
     def read_relations(self) -> None:
@@ -62,7 +69,10 @@ class RelatedUnits:
             ):
                 return True
         for name in self._plan.relations.requisite:
-            if self._own.other(name).is_loaded() and ACTIVE[self._state(name)] not in _ACTIVE:
+            if (
+                self._own.other(name).is_loaded()
+                and ACTIVE_STATE[self._state(name)] not in _ACTIVE_STATES
+            ):
                 return True
         return not self.watch_bound()
 
@@ -82,34 +92,34 @@ class RelatedUnits:
             if self._plan.name in relations.binds_to:
                 other = self._own.other(name)
                 with contextlib.suppress(FileNotFoundError), other.locked():
-                    other.send(LEFT, self._plan.name)
+                    other.send(BOUND_UNIT_STOPPED, self._plan.name)
 
     def wait_for_ends(self, names: Iterable[str]) -> None:
         """These have to end before this unit may."""
         for name in names:
-            self._watch(self._own.other(name), self._to_end_first)
+            self._watch(self._own.other(name), self._awaited_stops)
 
     @property
     def are_ending(self) -> bool:
         """A unit is left that has to end before this one."""
-        return bool(self._to_end_first)
+        return bool(self._awaited_stops)
 
     def ended(self, descriptor: int) -> str | None:
         """Return the unit whose stop this descriptor signals, if any; "" if it was awaited."""
-        if descriptor not in self._bound and descriptor not in self._to_end_first:
+        if descriptor not in self._bound and descriptor not in self._awaited_stops:
             return None
         self._poll.unregister(descriptor)
         os.close(descriptor)
         name = self._bound.pop(descriptor, "")
-        self._to_end_first.pop(descriptor, None)
+        self._awaited_stops.pop(descriptor, None)
         return name
 
     def close(self) -> None:
-        for descriptor in (*self._bound, *self._to_end_first):
+        for descriptor in (*self._bound, *self._awaited_stops):
             self._poll.unregister(descriptor)
             os.close(descriptor)
         self._bound.clear()
-        self._to_end_first.clear()
+        self._awaited_stops.clear()
 
     def _watch(self, other: UnitDirectory, among: dict[int, str]) -> bool:
         """Watch for its end; False if it has no runner."""

@@ -17,10 +17,10 @@ from typing import Final
 from kvraft.errors import KvraftError
 from kvraft.layers.fleet.process import conditions, execution, jobs, lifecycle, processes
 from kvraft.layers.fleet.process.children import Children
-from kvraft.layers.fleet.process.exit_status import UNSEEN, Exit
-from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD, Journal, OutputPipes
+from kvraft.layers.fleet.process.exit_status import UNKNOWN_EXIT, Exit
+from kvraft.layers.fleet.process.journal import READ_BYTES, SYSTEMD_AUTHOR, Journal, OutputPipes
 from kvraft.layers.fleet.process.lifecycle import (
-    ACTIVE,
+    ACTIVE_STATE,
     AT_REST,
     ENDING,
     STARTING,
@@ -30,11 +30,11 @@ from kvraft.layers.fleet.process.lifecycle import (
     State,
 )
 from kvraft.layers.fleet.process.notify_socket import NotifySocket
-from kvraft.layers.fleet.process.plan import MAIN, Command, Plan
-from kvraft.layers.fleet.process.processes import KILL_S
+from kvraft.layers.fleet.process.plan import EXEC_START, Command, Plan
+from kvraft.layers.fleet.process.processes import KILL_TIMEOUT_S
 from kvraft.layers.fleet.process.related_units import RelatedUnits
 from kvraft.layers.fleet.process.unit_directory import (
-    LEFT,
+    BOUND_UNIT_STOPPED,
     START,
     STATUS,
     STOP,
@@ -44,10 +44,12 @@ from kvraft.layers.fleet.process.unit_directory import (
     start_id,
 )
 
-POLL_S: Final = 0.1  # between checks of a unit that has to start first
-_CONDITION: Final = "ExecCondition"
-_UNMET: Final = range(1, 255)  # codes of ExecCondition that only say that the unit is not to run
-_AFTER_MAIN: Final = ("ExecStop", "ExecStopPost")
+DEPENDENCY_POLL_S: Final = 0.1  # between checks of a unit that has to start first
+_EXEC_CONDITION: Final = "ExecCondition"
+_SKIP_EXIT_CODES: Final = range(
+    1, 255
+)  # codes of ExecCondition that only say that the unit is not to run
+_STOP_DIRECTIVES: Final = ("ExecStop", "ExecStopPost")
 
 
 class Run:
@@ -56,8 +58,8 @@ class Run:
     def __init__(self, unit: UnitDirectory, plan: Plan, commands: int, signals: int) -> None:
         self._unit = unit
         self._plan = plan
-        self._commands = commands
-        self._signals = signals
+        self._command_pipe = commands
+        self._signal_pipe = signals
         self._poll = select.poll()
         self._poll.register(commands, select.POLLIN)
         self._poll.register(signals, select.POLLIN)
@@ -66,30 +68,32 @@ class Run:
         self._children = Children(plan, self._outputs, unit.path, self._poll)
         self._related = RelatedUnits(unit, plan, self._poll)
         self._status = Status(boot_id=start_id(), runner=os.getpid(), since=time.time())
-        self._saved = Status()
-        self._queue: list[tuple[str, Command]] = []  # still to be run in this state
-        self._control = 0  # the process that this state waits for
+        self._saved_status = Status()
+        self._pending_commands: list[tuple[str, Command]] = []  # still to be run in this state
+        self._control_pid = 0  # the process that this state waits for
         self._notify_socket: NotifySocket | None = None
-        self._loading = -1  # the pipe that reports whether the main program's exec succeeded
-        self._begun = False  # nothing has prevented the run
-        self._started = False  # the unit has been active
+        self._exec_error_pipe = (
+            -1
+        )  # the pipe that reports whether the main program's exec succeeded
+        self._passed_start_checks = False  # nothing has prevented the run
+        self._was_active = False  # the unit has been active
         self._hit_start_limit = False
         self._deadline_s: float | None = None
-        self._again = False  # another run is to follow
+        self._run_again = False  # another run is to follow
         self._on_enter: dict[State, Callable[[], Event | None]] = {
-            State.WAITING: self._wait_first,
+            State.WAITING: self._enter_waiting,
             State.CONDITION: self._begin_run,
-            State.START_PRE: lambda: self._run("ExecStartPre"),
+            State.START_PRE: lambda: self._run_commands("ExecStartPre"),
             State.START: self._start,
-            State.START_POST: lambda: self._run("ExecStartPost"),
-            State.RUNNING: self._running,
+            State.START_POST: lambda: self._run_commands("ExecStartPost"),
+            State.RUNNING: self._enter_running,
             State.EXITED: lambda: None,
-            State.STOP: lambda: self._run("ExecStop"),
+            State.STOP: lambda: self._run_commands("ExecStop"),
             State.STOP_SIGTERM: self._terminate,
             State.STOP_SIGKILL: self._kill,
-            State.STOP_POST: lambda: self._run("ExecStopPost"),
+            State.STOP_POST: lambda: self._run_commands("ExecStopPost"),
             State.FINAL_SIGKILL: self._kill,
-            State.AUTO_RESTART: self._restart,
+            State.AUTO_RESTART: self._schedule_restart,
             State.DEAD: lambda: None,
             State.FAILED: lambda: None,
         }
@@ -98,28 +102,28 @@ class Run:
         """Start the run; `before` is the last status of a previous runner."""
         starts_s = () if before.state in AT_REST else before.starts_s
         self._status = self._status._replace(state=State.WAITING, starts_s=starts_s)
-        self._save()  # before anything runs: the next runner has to know of it
+        self._save_status()  # before anything runs: the next runner has to know of it
         self._handle(self._enter(State.WAITING))
-        self._save()
+        self._save_status()
 
     def take_over(self, before: Status) -> None:
         """Adopt a unit that is running already; `before` is its previous runner's last status."""
-        self._begun = self._started = True
+        self._passed_start_checks = self._was_active = True
         state = before.state
         if state is not State.EXITED and not self._plan.oneshot:
             state = State.RUNNING
         self._status = before._replace(state=state, runner=os.getpid())
         self._log(f"{self._plan.name}: Found again, after its runner was killed.")
-        self._save()
+        self._save_status()
         self._deadline_s = self._deadline_of(state)
         main = before.main
         if main is not None and main.exit is None:
-            commands = self._plan.commands.get(MAIN, ())
-            at = _line_of(main, commands)
+            commands = self._plan.commands.get(EXEC_START, ())
+            at = _command_index(main, commands)
             if state is State.START:
-                self._control = main.pid
-                self._queue = [(MAIN, command) for command in commands[at + 1 :]]
-            if not self._children.find(main.pid, commands[at]):
+                self._control_pid = main.pid
+                self._pending_commands = [(EXEC_START, command) for command in commands[at + 1 :]]
+            if not self._children.adopt(main.pid, commands[at]):
                 self._orphan_ended(main.pid)
         self._related.read_relations()
         if not self._related.watch_bound():
@@ -129,7 +133,7 @@ class Run:
         """Work until the unit is at rest."""
         while self._status.state not in AT_REST:
             self._poll_once()
-            self._save()
+            self._save_status()
 
     def finish(self) -> bool:
         """Close everything; whether the unit is to be started again."""
@@ -137,22 +141,22 @@ class Run:
         self._outputs.close()
         self._journal.close()
         self._related.close()
-        return self._again
+        return self._run_again
 
-    def trigger(self) -> None:
+    def start_triggered_units(self) -> None:
         """Start the units of OnFailure= or OnSuccess=."""
         status, plan = self._status, self._plan
         names = plan.relations.on_failure
         if status.state is not State.FAILED:
             names = plan.relations.on_success
-        if not names or not self._begun:
+        if not names or not self._passed_start_checks:
             return
-        how = status.main.exit if status.main is not None else None
+        process_exit = status.main.exit if status.main is not None else None
         variables = {
-            f"{processes.TRIGGER}UNIT": plan.name,
-            f"{processes.TRIGGER}SERVICE_RESULT": str(status.result),
-            f"{processes.TRIGGER}EXIT_CODE": how.code_name if how else "",
-            f"{processes.TRIGGER}EXIT_STATUS": how.status if how else "",
+            f"{processes.TRIGGER_PREFIX}UNIT": plan.name,
+            f"{processes.TRIGGER_PREFIX}SERVICE_RESULT": str(status.result),
+            f"{processes.TRIGGER_PREFIX}EXIT_CODE": process_exit.code_name if process_exit else "",
+            f"{processes.TRIGGER_PREFIX}EXIT_STATUS": process_exit.status if process_exit else "",
         }
         for name in names:
             try:
@@ -167,12 +171,12 @@ class Run:
         if self._deadline_s is not None:
             timeout_ms = max(0.0, (self._deadline_s - time.monotonic()) * 1000)
         for descriptor, _ in self._poll.poll(timeout_ms):
-            if descriptor == self._commands:
+            if descriptor == self._command_pipe:
                 self._read_commands()
-            elif descriptor == self._signals:
+            elif descriptor == self._signal_pipe:
                 self._read_signals()
-            elif descriptor == self._loading:
-                self._check_loaded()
+            elif descriptor == self._exec_error_pipe:
+                self._check_exec_result()
             elif self._notify_socket is not None and descriptor == self._notify_socket.descriptor:
                 self._read_notifications(self._notify_socket)
             elif (name := self._related.ended(descriptor)) is not None:
@@ -182,12 +186,12 @@ class Run:
             else:
                 self._outputs.read(descriptor)
         if self._deadline_s is not None and time.monotonic() >= self._deadline_s:
-            self._expire()
+            self._on_deadline()
 
     def _handle(self, event: Event | None) -> None:
         """Go to the next state; its beginning may cause an event already."""
         while event is not None:
-            state = lifecycle.NEXT[self._status.state, event]
+            state = lifecycle.TRANSITIONS[self._status.state, event]
             if state is self._status.state:
                 return
             event = self._enter(state)
@@ -196,11 +200,11 @@ class Run:
         if state is State.DEAD:
             state = self._end_run()
         since = self._status.since
-        if ACTIVE[state] != ACTIVE[self._status.state]:
+        if ACTIVE_STATE[state] != ACTIVE_STATE[self._status.state]:
             since = time.time()
         self._status = self._status._replace(state=state, since=since)
         self._deadline_s = self._deadline_of(state)
-        self._queue, self._control = [], 0
+        self._pending_commands, self._control_pid = [], 0
         return self._on_enter[state]()
 
     def _deadline_of(self, state: State) -> float | None:
@@ -214,132 +218,139 @@ class Run:
         elif state is State.AUTO_RESTART:
             wait_s = plan.restart_delay_s
         elif state in (State.STOP_SIGKILL, State.FINAL_SIGKILL):
-            wait_s = KILL_S
-        elif ACTIVE[state] == "deactivating":
+            wait_s = KILL_TIMEOUT_S
+        elif ACTIVE_STATE[state] == "deactivating":
             wait_s = plan.stop_timeout_s
         return None if wait_s is None else time.monotonic() + wait_s
 
-    def _expire(self) -> None:
+    def _on_deadline(self) -> None:
         state = self._status.state
         if state is State.WAITING:
-            self._handle(self._wait())
+            self._handle(self._wait_for_dependencies())
             return
         if state is State.RUNNING:
             self._log(f"{self._plan.name}: Service reached runtime time limit. Stopping.")
-            self._fail(Result.TIMEOUT)
+            self._record_failure(Result.TIMEOUT)
         elif state is not State.AUTO_RESTART:
             self._log(f"{self._plan.name}: {state} operation timed out. Terminating.")
-            self._fail(Result.TIMEOUT)
+            self._record_failure(Result.TIMEOUT)
         self._handle(Event.TIMEOUT)
 
     def _read_commands(self) -> None:
         try:
-            lines = os.read(self._commands, READ_BYTES).decode().splitlines()
+            lines = os.read(self._command_pipe, READ_BYTES).decode().splitlines()
         except BlockingIOError:
             return
         for line in lines:
             command, *names = line.split()
             if command == STOP:
                 self._request_stop(names)
-            elif command == LEFT and names[0] in self._plan.relations.binds_to:
+            elif command == BOUND_UNIT_STOPPED and names[0] in self._plan.relations.binds_to:
                 self._related_ended(names[0])
             elif command == START and self._status.state is State.AUTO_RESTART:
                 self._handle(Event.TIMEOUT)  # the user does not want to wait
             elif command == START:
-                self._again = self._status.state in ENDING
+                self._run_again = self._status.state in ENDING
 
     def _request_stop(self, earlier: Iterable[str] = ()) -> None:
         """Stop as soon as these units have ended."""
-        self._again = False
+        self._run_again = False
         self._status = self._status._replace(asked=True)
         self._related.wait_for_ends(earlier)
         if self._related.are_ending:
             return
-        if ACTIVE[self._status.state] in ("active", "activating"):
+        if ACTIVE_STATE[self._status.state] in ("active", "activating"):
             self._log(f"Stopping {self._title()}...")
         self._handle(Event.STOP)
 
     def _read_signals(self) -> None:
         """A signal has arrived: a child has ended, or the machine shuts down."""
-        signals = os.read(self._signals, READ_BYTES)
+        signals = os.read(self._signal_pipe, READ_BYTES)
         if signal.SIGTERM in signals:
             self._request_stop()
-        self._check_loaded()
+        self._check_exec_result()
         self._outputs.read_rest()
         for ended in self._children.ended():
             self._child_ended(*ended)
-        self._handle(self._check_gone())
+        self._handle(self._check_all_exited())
 
-    def _child_ended(self, pid: int, command: Command, how: Exit) -> None:
+    def _child_ended(self, pid: int, command: Command, process_exit: Exit) -> None:
         """A process has ended that was started here."""
-        main = self._record(pid, how)
-        succeeded = self._plan.accepts(command, how.code, how.signal, main=main)
-        if not succeeded and self._is_unmet(pid, how):
-            self._log(f"{self._plan.name}: Skipped due to '{_CONDITION}='.")
-            self._fail(Result.EXEC_CONDITION)
+        main = self._record_exit(pid, process_exit)
+        succeeded = self._plan.accepts(command, process_exit.code, process_exit.signal, main=main)
+        if not succeeded and self._is_exec_condition_unmet(pid, process_exit):
+            self._log(f"{self._plan.name}: Skipped due to '{_EXEC_CONDITION}='.")
+            self._record_failure(Result.EXEC_CONDITION)
         elif not succeeded:
             who = "Main" if main else "Control"
-            self._log(f"{self._plan.name}: {who} process exited, {how}")
-            self._fail(_result(how))
-        if pid == self._control:
-            self._control = 0
+            self._log(f"{self._plan.name}: {who} process exited, {process_exit}")
+            self._record_failure(_failure_result(process_exit))
+        if pid == self._control_pid:
+            self._control_pid = 0
             if main and self._plan.heard:
-                self._fail(Result.PROTOCOL)
+                self._record_failure(Result.PROTOCOL)
                 succeeded = False
-            self._handle(self._next() if succeeded else Event.BROKEN)
+            self._handle(self._run_next_command() if succeeded else Event.BROKEN)
         elif main:
             self._main_ended()
 
-    def _is_unmet(self, pid: int, how: Exit) -> bool:
+    def _is_exec_condition_unmet(self, pid: int, process_exit: Exit) -> bool:
         state = self._status.state
-        return pid == self._control and state is State.CONDITION and how.code in _UNMET
+        return (
+            pid == self._control_pid
+            and state is State.CONDITION
+            and process_exit.code in _SKIP_EXIT_CODES
+        )
 
     def _main_ended(self) -> None:
         """The main process has ended, and no state has waited for that."""
         if self._status.state is State.RUNNING:
-            self._handle(self._without_main())
-        elif self._status.state is State.STOP_POST and not self._control:
+            self._handle(self._event_after_main_exit())
+        elif self._status.state is State.STOP_POST and not self._control_pid:
             self._handle(Event.DONE)
 
     def _orphan_ended(self, pid: int) -> None:
         """A process of an earlier runner has ended, and it is not known how."""
         main = self._status.main
         if main is not None and main.pid == pid and main.exit is None:
-            self._record(pid, UNSEEN)
+            self._record_exit(pid, UNKNOWN_EXIT)
             succeeded = self._status.state in ENDING or _may_fail(self._plan, main)
             if not succeeded:
                 self._log(f"{self._plan.name}: Main process has ended, and nobody saw how.")
-                self._fail(Result.LOST)
-            if pid == self._control:
-                self._control = 0
-                self._handle(self._next() if succeeded else Event.BROKEN)
+                self._record_failure(Result.LOST)
+            if pid == self._control_pid:
+                self._control_pid = 0
+                self._handle(self._run_next_command() if succeeded else Event.BROKEN)
             else:
                 self._main_ended()
-        self._handle(self._check_gone())
+        self._handle(self._check_all_exited())
 
-    def _record(self, pid: int, how: Exit) -> bool:
+    def _record_exit(self, pid: int, process_exit: Exit) -> bool:
         """Record the end of a process; whether it was the main process."""
         status = self._status
         if status.main is not None and status.main.pid == pid:
-            self._status = status._replace(main=status.main._replace(exit=how))
+            self._status = status._replace(main=status.main._replace(exit=process_exit))
             return True
-        others = (each._replace(exit=how) if each.pid == pid else each for each in status.processes)
+        others = (
+            each._replace(exit=process_exit) if each.pid == pid else each
+            for each in status.processes
+        )
         self._status = status._replace(processes=tuple(others))
         return False
 
-    def _check_loaded(self) -> None:
+    def _check_exec_result(self) -> None:
         """Find out whether the main program could be loaded, if that is known by now."""
-        if self._loading < 0:
+        if self._exec_error_pipe < 0:
             return
         with contextlib.suppress(BlockingIOError):
-            exec_errors = os.read(self._loading, READ_BYTES).decode(errors="replace")
-            self._poll.unregister(self._loading)
-            os.close(self._loading)
-            self._loading = -1
+            exec_errors = os.read(self._exec_error_pipe, READ_BYTES).decode(errors="replace")
+            self._poll.unregister(self._exec_error_pipe)
+            os.close(self._exec_error_pipe)
+            self._exec_error_pipe = -1
             if exec_errors:  # the process is about to end
                 self._log(exec_errors.rstrip())
             else:
-                self._control = 0
+                self._control_pid = 0
                 self._handle(Event.DONE)
 
     def _read_notifications(self, notify_socket: NotifySocket) -> None:
@@ -347,7 +358,7 @@ class Run:
         main = self._status.main
         senders = self._children.notifiers(main.pid if main is not None else 0)
         if "READY=1" in list(notify_socket.messages(senders)) and self._status.state is State.START:
-            self._control = 0
+            self._control_pid = 0
             self._handle(Event.DONE)
 
     def _related_ended(self, name: str) -> None:
@@ -359,22 +370,22 @@ class Run:
 
     # --- the actions of the states
 
-    def _wait_first(self) -> Event | None:
+    def _enter_waiting(self) -> Event | None:
         self._related.read_relations()
-        return self._wait()
+        return self._wait_for_dependencies()
 
-    def _wait(self) -> Event | None:
+    def _wait_for_dependencies(self) -> Event | None:
         """Wait for other units; then check all that may prevent a start."""
         if self._related.are_starting():
-            self._deadline_s = time.monotonic() + POLL_S
+            self._deadline_s = time.monotonic() + DEPENDENCY_POLL_S
             return None
-        return Event.BROKEN if self._is_prevented() else Event.DONE
+        return Event.BROKEN if self._is_start_prevented() else Event.DONE
 
-    def _is_prevented(self) -> bool:
+    def _is_start_prevented(self) -> bool:
         plan = self._plan
         if self._starts_too_often():
             self._log(f"{plan.name}: Start request repeated too quickly.")
-            self._fail(Result.START_LIMIT)
+            self._record_failure(Result.START_LIMIT)
             self._hit_start_limit = True
             return True
         self._status = self._status._replace(result=Result.SUCCESS)
@@ -384,15 +395,15 @@ class Run:
             else:
                 skipped = "was skipped because of an unmet condition check"
                 self._log(f"{self._title()} {skipped} ({unmet}).")
-            self._fail(Result.ASSERT if unmet.asserts else Result.CONDITION)
+            self._record_failure(Result.ASSERT if unmet.asserts else Result.CONDITION)
         elif self._related.prevent_start():
             self._log(f"Dependency failed for {self._title()}.")
-            self._fail(Result.DEPENDENCY)
+            self._record_failure(Result.DEPENDENCY)
         return self._status.result is not Result.SUCCESS
 
     def _begin_run(self) -> Event | None:
         """Create the unit's directories, and run ExecCondition=."""
-        self._begun = True
+        self._passed_start_checks = True
         self._log(f"Starting {self._title()}...")
         starts_s = (*self._status.starts_s, time.monotonic())
         self._status = self._status._replace(main=None, processes=(), starts_s=starts_s)
@@ -401,42 +412,42 @@ class Run:
             self._status = self._status._replace(private=execution.make_private_tmp(self._plan))
         except (OSError, KeyError) as error:
             self._log(f"{self._plan.name}: Failed to make its directories: {error}")
-            self._fail(Result.RESOURCES)
+            self._record_failure(Result.RESOURCES)
             return Event.BROKEN
-        return self._run(_CONDITION)
+        return self._run_commands(_EXEC_CONDITION)
 
     def _start(self) -> Event | None:
         if self._plan.heard and self._notify_socket is None:
             self._notify_socket = NotifySocket(self._poll)
-        event = self._run(MAIN)
-        if self._plan.oneshot or self._plan.heard or self._loading >= 0:
+        event = self._run_commands(EXEC_START)
+        if self._plan.oneshot or self._plan.heard or self._exec_error_pipe >= 0:
             return event
-        self._control = 0  # no state waits for its end
+        self._control_pid = 0  # no state waits for its end
         return event or Event.DONE
 
-    def _running(self) -> Event | None:
-        self._started = True
+    def _enter_running(self) -> Event | None:
+        self._was_active = True
         self._log(f"{'Finished' if self._plan.oneshot else 'Started'} {self._title()}.")
-        return None if self._has_main() else self._without_main()
+        return None if self._has_main() else self._event_after_main_exit()
 
     def _has_main(self) -> bool:
         main = self._status.main
         return main is not None and main.exit is None
 
-    def _without_main(self) -> Event:
+    def _event_after_main_exit(self) -> Event:
         if self._status.result is not Result.SUCCESS:
             return Event.BROKEN
         return Event.KEPT if self._plan.remain else Event.ENDED
 
     def _terminate(self) -> Event | None:
         self._children.terminate()
-        return self._check_gone()
+        return self._check_all_exited()
 
     def _kill(self) -> Event | None:
         self._children.kill()
-        return self._check_gone()
+        return self._check_all_exited()
 
-    def _check_gone(self) -> Event | None:
+    def _check_all_exited(self) -> Event | None:
         """An event if all processes have ended that had to."""
         if self._children.are_gone():
             return Event.EMPTY
@@ -456,7 +467,7 @@ class Run:
             force = True
         final = status.asked or self._hit_start_limit
         state = lifecycle.end_state(status.result, Restart(plan.restart), final=final, force=force)
-        if self._begun:
+        if self._passed_start_checks:
             execution.remove_directories(plan, restarts=state is State.AUTO_RESTART)
             execution.remove_private_tmp(status.private)
         self._log_end(state)
@@ -470,12 +481,12 @@ class Run:
             self._log(f"{plan.name}: Failed with result '{status.result}'.")
         if status.asked:
             self._log(f"Stopped {self._title()}.")
-        elif not self._started and state is not State.DEAD:
+        elif not self._was_active and state is not State.DEAD:
             self._log(f"Failed to start {self._title()}.")
 
-    def _restart(self) -> Event | None:
+    def _schedule_restart(self) -> Event | None:
         restarts = self._status.restarts + 1
-        self._started = False
+        self._was_active = False
         self._status = self._status._replace(restarts=restarts)
         self._log(f"{self._plan.name}: Scheduled restart job, restart counter is at {restarts}.")
         self._related.notify_bound()
@@ -490,17 +501,19 @@ class Run:
 
     # --- commands
 
-    def _run(self, directive: str) -> Event | None:
+    def _run_commands(self, directive: str) -> Event | None:
         """Run the commands of a directive, one after the other."""
-        self._queue = [(directive, each) for each in self._plan.commands.get(directive, ())]
-        return self._next()
+        self._pending_commands = [
+            (directive, each) for each in self._plan.commands.get(directive, ())
+        ]
+        return self._run_next_command()
 
-    def _next(self) -> Event | None:
-        if not self._queue:
+    def _run_next_command(self) -> Event | None:
+        if not self._pending_commands:
             # One that must not be killed gets the rest of the time.
             stays = self._status.state is State.STOP_POST and self._has_main()
             return None if stays else Event.DONE
-        directive, command = self._queue.pop(0)
+        directive, command = self._pending_commands.pop(0)
         self._deadline_s = self._deadline_of(self._status.state)
         try:
             pid, exec_errors = self._children.start(
@@ -508,20 +521,20 @@ class Run:
             )
         except (OSError, KeyError) as error:
             self._log(f"{self._plan.name}: Failed to run {directive}: {error}")
-            self._fail(Result.RESOURCES)
+            self._record_failure(Result.RESOURCES)
             return Event.BROKEN
-        if directive == MAIN and self._plan.awaits_exec:
+        if directive == EXEC_START and self._plan.awaits_exec:
             os.set_blocking(exec_errors, False)
-            self._loading = exec_errors
+            self._exec_error_pipe = exec_errors
             self._poll.register(exec_errors, select.POLLIN)
         else:
-            self._outputs.add(exec_errors, SYSTEMD, pid)
+            self._outputs.add(exec_errors, SYSTEMD_AUTHOR, pid)
         started = Process(directive, " ".join(command.words), pid)
-        if directive == MAIN:
+        if directive == EXEC_START:
             self._status = self._status._replace(main=started)
         else:
             self._status = self._status._replace(processes=(*self._status.processes, started))
-        self._control = pid
+        self._control_pid = pid
         return None
 
     def _variables(self, directive: str) -> dict[str, str]:
@@ -532,9 +545,9 @@ class Run:
         main = self._status.main
         if main is not None and main.exit is None:
             found["MAINPID"] = str(main.pid)
-        if directive in _AFTER_MAIN:
+        if directive in _STOP_DIRECTIVES:
             found["SERVICE_RESULT"] = str(self._status.result)
-            if main is not None and main.exit is not None and main.exit != UNSEEN:
+            if main is not None and main.exit is not None and main.exit != UNKNOWN_EXIT:
                 found |= {"EXIT_CODE": main.exit.code_name, "EXIT_STATUS": main.exit.status}
         return found
 
@@ -545,33 +558,35 @@ class Run:
         return f"{plan.name} - {plan.description}" if plan.description else plan.name
 
     def _log(self, text: str) -> None:
-        self._journal.write(time.time(), SYSTEMD, os.getpid(), [text.encode("utf-8", "replace")])
+        self._journal.write(
+            time.time(), SYSTEMD_AUTHOR, os.getpid(), [text.encode("utf-8", "replace")]
+        )
 
-    def _fail(self, result: Result) -> None:
+    def _record_failure(self, result: Result) -> None:
         """The first reason counts."""
         if self._status.result is Result.SUCCESS:
             self._status = self._status._replace(result=result)
 
-    def _save(self) -> None:
+    def _save_status(self) -> None:
         """On a full disk the next change tries again."""
-        if self._status != self._saved:
+        if self._status != self._saved_status:
             with contextlib.suppress(OSError):
                 self._unit.write(STATUS, self._status.to_json())
-                self._saved = self._status
+                self._saved_status = self._status
 
 
-def _line_of(process: Process, commands: Sequence[Command]) -> int:
+def _command_index(process: Process, commands: Sequence[Command]) -> int:
     """The index of the command that was started as this process."""
     lines = [" ".join(command.words) for command in commands]
     return lines.index(process.line) if process.line in lines else len(lines) - 1
 
 
 def _may_fail(plan: Plan, main: Process) -> bool:
-    commands = plan.commands.get(MAIN, ())
-    return commands[_line_of(main, commands)].may_fail
+    commands = plan.commands.get(EXEC_START, ())
+    return commands[_command_index(main, commands)].may_fail
 
 
-def _result(how: Exit) -> Result:
-    if not how.signal:
+def _failure_result(process_exit: Exit) -> Result:
+    if not process_exit.signal:
         return Result.EXIT_CODE
-    return Result.CORE_DUMP if how.code else Result.SIGNAL
+    return Result.CORE_DUMP if process_exit.code else Result.SIGNAL

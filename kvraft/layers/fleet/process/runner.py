@@ -22,7 +22,7 @@ from kvraft.layers.fleet.process.plan import UMASK
 from kvraft.layers.fleet.process.run import Run
 from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 
-FOUND: Final = "found"
+ADOPT_ARGUMENT: Final = "found"
 
 
 def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) -> None:
@@ -45,7 +45,7 @@ def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) ->
             ready = -1
         run.run()
         processes.adopt_orphans(False)  # units that start now are not part of this one
-        run.trigger()
+        run.start_triggered_units()
         with unit.locked():
             again = run.finish()
             if not again and not unit.is_loaded():
@@ -69,7 +69,7 @@ def main() -> None:
     os.close(waiting)
     os.umask(UMASK)
     os.chdir("/")
-    supervise(unit, commands, ready, found=found == [FOUND])
+    supervise(unit, commands, ready, found=found == [ADOPT_ARGUMENT])
 
 
 def _catch_signals() -> int:

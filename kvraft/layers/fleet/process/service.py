@@ -18,11 +18,15 @@ from typing import Final, NamedTuple
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process import command_line, directives, exit_status, mounts
-from kvraft.layers.fleet.process.conditions import ARCHITECTURES, TESTS, absolute
+from kvraft.layers.fleet.process.conditions import (
+    ARCHITECTURES,
+    CONDITION_TESTS,
+    require_absolute_path,
+)
 from kvraft.layers.fleet.process.lifecycle import Restart
 from kvraft.layers.fleet.process.plan import (
-    FORMAT,
-    MAIN,
+    EXEC_START,
+    PLAN_FORMAT,
     UMASK,
     Condition,
     ManagedDirectory,
@@ -33,19 +37,19 @@ from kvraft.layers.fleet.process.unit_directory import boot_id
 from kvraft.layers.fleet.process.values import ALL_CAPABILITIES, Values
 from kvraft.layers.fleet.unit_file import UnitFile
 
-TIMEOUT_S: Final = 90.0  # for each command of the start and of the end, as systemd
+DEFAULT_TIMEOUT_S: Final = 90.0  # for each command of the start and of the end, as systemd
 RESTART_DELAY_S: Final = 0.1  # before a unit is started again by itself, as systemd
 START_LIMIT: Final = 5  # starts within the interval; one more and the unit has failed, as systemd
 START_LIMIT_INTERVAL_S: Final = 10.0  # for START_LIMIT, as in systemd
-COMMANDS: Final = (
+EXEC_DIRECTIVES: Final = (
     "ExecCondition",
     "ExecStartPre",
-    MAIN,
+    EXEC_START,
     "ExecStartPost",
     "ExecStop",
     "ExecStopPost",
 )
-_TYPES: Final = ("simple", "exec", "idle", "oneshot", "notify")
+_SERVICE_TYPES: Final = ("simple", "exec", "idle", "oneshot", "notify")
 _KILL_MODES: Final = ("control-group", "mixed", "process", "none")
 _OUTPUTS: Final = {
     **dict.fromkeys(("journal", "syslog", "kmsg"), "journal"),
@@ -53,8 +57,8 @@ _OUTPUTS: Final = {
     "inherit": "inherit",
     "null": "null",
 }
-_ESCAPED: Final = re.compile(r"\\x([0-9a-fA-F]{2})")
-_FILES: Final = ("file", "append", "truncate")
+_HEX_ESCAPE: Final = re.compile(r"\\x([0-9a-fA-F]{2})")
+_FILE_STREAM_KINDS: Final = ("file", "append", "truncate")
 
 
 class Host(NamedTuple):
@@ -157,27 +161,29 @@ def translate(
     values = Values(file, specifiers(own, host))
     plan = Plan(
         name=name,
-        format=FORMAT,
-        description=values.expanded(file.description),
+        format=PLAN_FORMAT,
+        description=values.expand_specifiers(file.description),
         conditions=tuple(_conditions(file, values)),
     )
     plan = _with_commands(plan, values)
     plan = _with_timeouts(plan, values)
     plan = _with_exit(plan, values)
     plan = _with_environment(plan, values, host, environ)
-    plan = _with_rights(plan, values)
-    plan = plan._replace(mounts=mounts.mounts(values, plan), own_mounts=values.yes("PrivateMounts"))
+    plan = _with_privileges(plan, values)
+    plan = plan._replace(
+        mounts=mounts.mounts(values, plan), own_mounts=values.boolean("PrivateMounts")
+    )
     return plan._replace(relations=_relations(values, is_present))
 
 
 def _with_commands(plan: Plan, values: Values) -> Plan:
-    commands = {directive: values.commands(directive) for directive in COMMANDS}
-    remain = values.yes("RemainAfterExit")
-    starts = commands[MAIN]
+    commands = {directive: values.commands(directive) for directive in EXEC_DIRECTIVES}
+    remain = values.boolean("RemainAfterExit")
+    starts = commands[EXEC_START]
     default = "simple" if starts else "oneshot"
     if values.last_raw("BusName") and not values.last_raw("Type"):
         default = "dbus"
-    kind = values.choice("Type", _TYPES, default)
+    kind = values.choice("Type", _SERVICE_TYPES, default)
     if not starts and not (kind == "oneshot" and remain and commands["ExecStop"]):
         raise BackendError("the unit has no ExecStart= in [Service]")
     if len(starts) > 1 and kind != "oneshot":
@@ -185,8 +191,8 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
     heard = values.choice("NotifyAccess", ("none", "main", "exec", "all"), "none")
     if heard == "none":  # some sender must be accepted, or the unit would never be ready
         heard = "main"
-    if values.yes("PermissionsStartOnly"):
-        for directive in set(COMMANDS) - {MAIN}:
+    if values.boolean("PermissionsStartOnly"):
+        for directive in set(EXEC_DIRECTIVES) - {EXEC_START}:
             commands[directive] = tuple(
                 command._replace(as_runner=True, unbound=True) for command in commands[directive]
             )
@@ -200,7 +206,7 @@ def _with_commands(plan: Plan, values: Values) -> Plan:
 
 
 def _with_timeouts(plan: Plan, values: Values) -> Plan:
-    limit_s = values.seconds("TimeoutSec", TIMEOUT_S)
+    limit_s = values.seconds("TimeoutSec", DEFAULT_TIMEOUT_S)
     start_limit_s = None if plan.oneshot and not values.last_raw("TimeoutSec") else limit_s
     interval = "StartLimitIntervalSec"
     if not values.last_raw(interval):
@@ -211,7 +217,7 @@ def _with_timeouts(plan: Plan, values: Values) -> Plan:
         run_limit_s=values.seconds("RuntimeMaxSec", None) or None,
         run_limit_extra_s=values.seconds("RuntimeRandomizedExtraSec", None) or 0.0,
         restart_delay_s=values.seconds("RestartSec", RESTART_DELAY_S) or 0.0,
-        start_limit=values.parsed("StartLimitBurst", int, START_LIMIT),
+        start_limit=values.parse_last("StartLimitBurst", int, START_LIMIT),
         start_limit_interval_s=values.seconds(interval, START_LIMIT_INTERVAL_S) or 0.0,
     )
 
@@ -220,16 +226,18 @@ def _with_exit(plan: Plan, values: Values) -> Plan:
     restart = values.choice("Restart", tuple(Restart), Restart.NO)
     if plan.oneshot and restart in (Restart.ALWAYS, Restart.ON_SUCCESS):
         raise BackendError(f"Restart={restart} would never let a unit with Type=oneshot end")
-    last_signal = values.parsed("FinalKillSignal", exit_status.signal_number, int(signal.SIGKILL))
+    last_signal = values.parse_last(
+        "FinalKillSignal", exit_status.signal_number, int(signal.SIGKILL)
+    )
     return plan._replace(
         restart=restart,
         clean=values.exits("SuccessExitStatus"),
         never_again=values.exits("RestartPreventExitStatus"),
         always_again=values.exits("RestartForceExitStatus"),
         kill_mode=values.choice("KillMode", _KILL_MODES, "control-group"),
-        kill_signal=values.parsed("KillSignal", exit_status.signal_number, int(signal.SIGTERM)),
-        final_signal=last_signal if values.yes("SendSIGKILL", True) else 0,
-        hangs_up=values.yes("SendSIGHUP"),
+        kill_signal=values.parse_last("KillSignal", exit_status.signal_number, int(signal.SIGTERM)),
+        final_signal=last_signal if values.boolean("SendSIGKILL", True) else 0,
+        hangs_up=values.boolean("SendSIGHUP"),
     )
 
 
@@ -238,46 +246,46 @@ def _with_environment(plan: Plan, values: Values, host: Host, environ: Mapping[s
         environ = {name: value for name, value in environ.items() if name != "HOME"}
     if search := values.text("ExecSearchPath"):
         environ = {**environ, "PATH": search}
-    source = _stream(values, "StandardInput", "null")
+    source = _parse_stream(values, "StandardInput", "null")
     if source != "null" and not source.startswith("file:"):
         raise BackendError(f"StandardInput={source} needs systemd: use file:")
     return plan._replace(
         environ={**environ, **command_line.assignments(values.words("Environment"))},
-        environ_files=tuple(map(values.expanded, values.all("EnvironmentFile"))),
+        environ_files=tuple(map(values.expand_specifiers, values.all("EnvironmentFile"))),
         passed=values.words("PassEnvironment"),
         unset=values.words("UnsetEnvironment"),
-        directory=_directory(values),
-        folders=tuple(_directories(values, host)),
+        directory=_working_directory(values),
+        folders=tuple(_managed_directories(values, host)),
         streams=(
             source,
-            _stream(values, "StandardOutput", "journal"),
-            _stream(values, "StandardError", "inherit"),
+            _parse_stream(values, "StandardOutput", "journal"),
+            _parse_stream(values, "StandardError", "inherit"),
         ),
         author=values.text("SyslogIdentifier"),
-        has_levels=values.yes("SyslogLevelPrefix", True),
-        ignores_sigpipe=values.yes("IgnoreSIGPIPE", True),
+        has_levels=values.boolean("SyslogLevelPrefix", True),
+        ignores_sigpipe=values.boolean("IgnoreSIGPIPE", True),
     )
 
 
-def _directory(values: Values) -> str:
+def _working_directory(values: Values) -> str:
     found = values.text("WorkingDirectory")
     if found and found.removeprefix("-") != "~":
-        values.parse("WorkingDirectory", absolute, found.removeprefix("-"))
+        values.parse("WorkingDirectory", require_absolute_path, found.removeprefix("-"))
     return found
 
 
-def _stream(values: Values, name: str, default: str) -> str:
+def _parse_stream(values: Values, name: str, default: str) -> str:
     value = values.text(name) or default
     kind, _, path = value.partition(":")
-    if kind in _FILES:
-        values.parse(name, absolute, path)
+    if kind in _FILE_STREAM_KINDS:
+        values.parse(name, require_absolute_path, path)
         return value
     if value not in _OUTPUTS:
         raise BackendError(f"{name}={value} needs systemd: use file:, append: or null")
     return _OUTPUTS[value]
 
 
-def _directories(values: Values, host: Host) -> Iterator[ManagedDirectory]:
+def _managed_directories(values: Values, host: Host) -> Iterator[ManagedDirectory]:
     for kind, root in _DIRECTORY_ROOTS.items():
         directive = f"{kind}Directory"
         mode = values.mode(f"{directive}Mode", 0o755)
@@ -286,7 +294,7 @@ def _directories(values: Values, host: Host) -> Iterator[ManagedDirectory]:
             preserved = values.last_raw("RuntimeDirectoryPreserve")
             if preserved == "restart":
                 removed = "stop"
-            elif not values.yes("RuntimeDirectoryPreserve"):
+            elif not values.boolean("RuntimeDirectoryPreserve"):
                 removed = "always"
         for word in values.words(directive):
             if word.startswith("/") or ".." in word.split("/") or ":" in word:
@@ -296,24 +304,24 @@ def _directories(values: Values, host: Host) -> Iterator[ManagedDirectory]:
             )
 
 
-def _with_rights(plan: Plan, values: Values) -> Plan:
+def _with_privileges(plan: Plan, values: Values) -> Plan:
     kept = values.capabilities("CapabilityBoundingSet", ALL_CAPABILITIES)
-    kept -= frozenset(mounts.lost_capabilities(values))
+    kept -= frozenset(mounts.dropped_capabilities(values))
     given = values.capabilities("AmbientCapabilities", frozenset()) & kept
     root = values.text("RootDirectory")
     if root:
-        values.parse("RootDirectory", absolute, root)
+        values.parse("RootDirectory", require_absolute_path, root)
     return plan._replace(
         user=values.text("User"),
         group=values.text("Group"),
         groups=values.words("SupplementaryGroups"),
         root="" if root == "/" else root,
-        root_for_main=values.yes("RootDirectoryStartOnly"),
+        root_for_main=values.boolean("RootDirectoryStartOnly"),
         umask=values.mode("UMask", UMASK),
-        has_kernel_in_root=values.yes("MountAPIVFS", True),
+        has_kernel_in_root=values.boolean("MountAPIVFS", True),
         capabilities=None if kept == ALL_CAPABILITIES else tuple(sorted(kept)),
         given=tuple(sorted(given)),
-        no_new_privileges=values.yes("NoNewPrivileges"),
+        no_new_privileges=values.boolean("NoNewPrivileges"),
         limits=values.limits(),
     )
 
@@ -324,14 +332,17 @@ def _conditions(file: UnitFile, values: Values) -> Iterator[Condition]:
         found: list[Condition] = []
         for option in file.options:
             test = option.name.removeprefix(prefix)
-            if option.section != "Unit" or test == option.name or test not in TESTS:
+            if option.section != "Unit" or test == option.name or test not in CONDITION_TESTS:
                 continue
             if not option.value:
                 found = []
                 continue
             triggers, text = option.value.startswith("|"), option.value.removeprefix("|")
-            negated, text = text.startswith("!"), values.expanded(text.removeprefix("!").strip())
-            values.parse(option.name, TESTS[test].check, text)
+            negated, text = (
+                text.startswith("!"),
+                values.expand_specifiers(text.removeprefix("!").strip()),
+            )
+            values.parse(option.name, CONDITION_TESTS[test].check, text)
             found.append(Condition(test, text, negated, triggers, prefix == "Assert"))
         yield from found
 
@@ -342,9 +353,9 @@ def _relations(values: Values, is_present: Callable[[str], bool]) -> Relations:
         before=values.words("Before"),
         requires=values.words("Requires"),
         requisite=values.words("Requisite"),
-        binds_to=_both(values, "BindsTo", "BindTo"),
+        binds_to=_words_of_both(values, "BindsTo", "BindTo"),
         wants=values.words("Wants"),
-        part_of=_both(values, "PartOf", "StopPropagatedFrom"),
+        part_of=_words_of_both(values, "PartOf", "StopPropagatedFrom"),
         stops=values.words("PropagatesStopTo"),
         conflicts=values.words("Conflicts"),
         on_failure=values.words("OnFailure"),
@@ -356,7 +367,7 @@ def _relations(values: Values, is_present: Callable[[str], bool]) -> Relations:
     return found._replace(present=tuple(filter(is_present, dict.fromkeys(needed))))
 
 
-def _both(values: Values, name: str, other: str) -> tuple[str, ...]:
+def _words_of_both(values: Values, name: str, other: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*values.words(name), *values.words(other))))
 
 
@@ -368,12 +379,12 @@ def specifiers(own: names.UnitName, host: Host) -> dict[str, str]:
         "n": own.full,
         "N": own.stem,
         "p": own.prefix,
-        "P": _unescaped(own.prefix),
+        "P": _unescape_name(own.prefix),
         "i": instance,
-        "I": _unescaped(instance),
+        "I": _unescape_name(instance),
         "j": last,
-        "J": _unescaped(last),
-        "f": f"/{_unescaped(instance or own.prefix).removeprefix('/')}",
+        "J": _unescape_name(last),
+        "f": f"/{_unescape_name(instance or own.prefix).removeprefix('/')}",
         "y": f"{host.units}/{own.full}/unit",
         "Y": f"{host.units}/{own.full}",
         "m": host.machine_id,
@@ -406,7 +417,7 @@ def specifiers(own: names.UnitName, host: Host) -> dict[str, str]:
     }
 
 
-def _unescaped(text: str) -> str:
+def _unescape_name(text: str) -> str:
     """systemd writes paths in names with `-` for a slash, and `\\x2d` for what is none."""
-    codes = _ESCAPED.sub(lambda found: chr(int(found[1], 16)), text.replace("-", "/"))
+    codes = _HEX_ESCAPE.sub(lambda found: chr(int(found[1], 16)), text.replace("-", "/"))
     return codes.encode("latin-1", "replace").decode("utf-8", "replace") if codes != text else text

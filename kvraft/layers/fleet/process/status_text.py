@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.journal import SYSTEMD, JournalEntry
-from kvraft.layers.fleet.process.lifecycle import ACTIVE, Result, State
+from kvraft.layers.fleet.process.journal import SYSTEMD_AUTHOR, JournalEntry
+from kvraft.layers.fleet.process.lifecycle import ACTIVE_STATE, Result, State
 from kvraft.layers.fleet.process.unit_directory import Process, Status
 from kvraft.lib.quoting import visible
 
@@ -36,7 +36,7 @@ class Source(NamedTuple):
     unit: str
 
 
-def shown_state(state: State) -> str:
+def sub_state(state: State) -> str:
     """The state in systemd's words: a unit that only waits for others is dead there."""
     return str(State.DEAD if state is State.WAITING else state)
 
@@ -45,7 +45,7 @@ def describe(
     title: str, path: str, status: Status, now_s: float, rejection: str = ""
 ) -> tuple[str, int]:
     """The lines about a unit, and the exit code of `systemctl status`."""
-    active = ACTIVE[status.state]
+    active = ACTIVE_STATE[status.state]
     loaded = f"bad-setting (Reason: {rejection})" if rejection else f"loaded ({path})"
     rows = [("Loaded", loaded), ("Active", _active_text(status, now_s))]
     started = [*status.processes, *([status.main] if status.main else [])]
@@ -64,12 +64,12 @@ def describe(
     )
 
 
-def ago(seconds: float) -> str:
+def format_age(seconds: float) -> str:
     """A time in the past; the longer ago, the rougher."""
     whole = int(seconds)
     if whole >= _WEEK_S:
         weeks, days = divmod(whole // _DAY_S, 7)
-        return f"{_counted(weeks, 'week')} {_counted(days, 'day')} ago"
+        return f"{_pluralize(weeks, 'week')} {_pluralize(days, 'day')} ago"
     if whole >= 2 * _DAY_S:
         return f"{whole // _DAY_S} days ago"
     if whole >= _DAY_S + _HOUR_S:
@@ -87,21 +87,21 @@ def ago(seconds: float) -> str:
 
 def formatter(output: str, source: Source) -> Callable[[JournalEntry], str]:
     """A function that shows entries as `journalctl --output` does. Raises BackendError."""
-    if output not in _OUTPUTS:
-        raise BackendError(f"Unknown output format '{output}': choose {', '.join(_OUTPUTS)}")
-    write = _OUTPUTS[output]
+    if output not in _OUTPUT_FORMATS:
+        raise BackendError(f"Unknown output format '{output}': choose {', '.join(_OUTPUT_FORMATS)}")
+    write = _OUTPUT_FORMATS[output]
     return lambda entry: write(entry, source)
 
 
 def _active_text(status: Status, now_s: float) -> str:
-    text = f"{ACTIVE[status.state]} ({shown_state(status.state)})"
+    text = f"{ACTIVE_STATE[status.state]} ({sub_state(status.state)})"
     if status.result is not Result.SUCCESS:
         reason = f"(Result: {status.result})"
         text = f"failed {reason}" if status.state is State.FAILED else f"{text} {reason}"
     if not status.since:
         return text
     since = time.strftime("%a %Y-%m-%d %H:%M:%S %Z", time.localtime(status.since))
-    return f"{text} since {since}; {ago(now_s - status.since)}"
+    return f"{text} since {since}; {format_age(now_s - status.since)}"
 
 
 def _process_text(process: Process) -> str:
@@ -109,35 +109,35 @@ def _process_text(process: Process) -> str:
     return f"{process.pid} ({name if process.exit is None else process.exit})"
 
 
-def _counted(number: int, what: str) -> str:
+def _pluralize(number: int, what: str) -> str:
     return f"{number} {what}{'' if number == 1 else 's'}"
 
 
-def _line(entry: JournalEntry, source: Source, time_format: str, fraction: str = "") -> str:
+def _format_short(entry: JournalEntry, source: Source, time_format: str, fraction: str = "") -> str:
     when = time.strftime(time_format, time.localtime(entry.time_s)) + fraction
     return f"{when} {source.host} {entry.author}[{entry.pid}]: {visible(entry.text)}"
 
 
-def _precise(entry: JournalEntry, source: Source) -> str:
-    return _line(entry, source, _TIME_FORMAT, f".{entry.time_us % 1_000_000:06}")
+def _format_precise(entry: JournalEntry, source: Source) -> str:
+    return _format_short(entry, source, _TIME_FORMAT, f".{entry.time_us % 1_000_000:06}")
 
 
-def _json(entry: JournalEntry, source: Source) -> str:
+def _format_json(entry: JournalEntry, source: Source) -> str:
     fields: dict[str, str] = {
         "__REALTIME_TIMESTAMP": str(entry.time_us),
         "_HOSTNAME": source.host,
         "SYSLOG_IDENTIFIER": entry.author,
         "_PID": str(entry.pid),
-        "UNIT" if entry.author == SYSTEMD else "_SYSTEMD_UNIT": source.unit,
+        "UNIT" if entry.author == SYSTEMD_AUTHOR else "_SYSTEMD_UNIT": source.unit,
         "MESSAGE": entry.text,
     }
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
 
 
-_OUTPUTS: Final[Mapping[str, Callable[[JournalEntry, Source], str]]] = {
-    "short": lambda entry, source: _line(entry, source, _TIME_FORMAT),
-    "short-precise": _precise,
-    "short-iso": lambda entry, source: _line(entry, source, "%Y-%m-%dT%H:%M:%S%z"),
+_OUTPUT_FORMATS: Final[Mapping[str, Callable[[JournalEntry, Source], str]]] = {
+    "short": lambda entry, source: _format_short(entry, source, _TIME_FORMAT),
+    "short-precise": _format_precise,
+    "short-iso": lambda entry, source: _format_short(entry, source, "%Y-%m-%dT%H:%M:%S%z"),
     "cat": lambda entry, _source: visible(entry.text),
-    "json": _json,
+    "json": _format_json,
 }

@@ -36,7 +36,7 @@ from kvraft.lib.files import PosixFiles
 
 START: Final = "start"
 STOP: Final = "stop"  # the units named after it have to end before
-LEFT: Final = "left"  # the unit named after it has ended, and is about to start again
+BOUND_UNIT_STOPPED: Final = "left"  # the unit named after it has ended, and is about to start again
 UNIT: Final = "unit"
 PLAN: Final = "plan.json"
 RELATIONS: Final = "relations.json"
@@ -45,11 +45,11 @@ STATUS: Final = "status.json"
 _FILE_MODE: Final = 0o644
 _DIRECTORY_MODE: Final = 0o755
 _PIPE_MODE: Final = 0o600  # who can write to it can stop the unit
-_NEW: Final = ".new"
-_FILES: Final = frozenset(
+_TEMPORARY_SUFFIX: Final = ".new"
+_OWN_FILES: Final = frozenset(
     f"{UNIT} {PLAN} {RELATIONS} {REJECTION} {STATUS} control journal journal.1 errors".split()
 )
-_START_TIME: Final = 19  # of the fields after the name in /proc/PID/stat
+_START_TIME_FIELD: Final = 19  # of the fields after the name in /proc/PID/stat
 
 
 class Process(NamedTuple):
@@ -87,13 +87,13 @@ def status_from_json(text: str) -> Status:
     return Status(**known)._replace(
         state=State(known["state"]),
         result=Result(known["result"]),
-        main=None if main is None else _process(main),
-        processes=tuple(map(_process, known["processes"])),
+        main=None if main is None else _decode_process(main),
+        processes=tuple(map(_decode_process, known["processes"])),
         starts_s=tuple(known.get("starts_s", ())),
     )
 
 
-def _process(values: list[Any]) -> Process:
+def _decode_process(values: list[Any]) -> Process:
     directive, line, pid, ended = values
     return Process(directive, line, pid, None if ended is None else Exit(*ended))
 
@@ -109,7 +109,7 @@ def start_id() -> str:
     """Changes whenever the machine, or the container that stands for one, starts."""
     try:
         with open("/proc/1/stat", encoding="utf-8", errors="replace") as file:
-            began = file.read().rpartition(")")[2].split()[_START_TIME]
+            began = file.read().rpartition(")")[2].split()[_START_TIME_FIELD]
     except OSError:  # hidden from all but root
         began = ""
     return f"{boot_id()}-{began}"
@@ -168,10 +168,12 @@ class UnitDirectory:
     def write(self, name: str, text: str) -> None:
         """Write a file atomically."""
         path = f"{self.path}/{name}"
-        descriptor = os.open(path + _NEW, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, _FILE_MODE)
+        descriptor = os.open(
+            path + _TEMPORARY_SUFFIX, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, _FILE_MODE
+        )
         with open(descriptor, "w", encoding="utf-8") as file:
             file.write(text)
-        os.rename(path + _NEW, path)
+        os.rename(path + _TEMPORARY_SUFFIX, path)
 
     def read(self, name: str) -> str | None:
         """A file as it is now; None if there is none."""
@@ -194,10 +196,10 @@ class UnitDirectory:
     def is_left_over(self) -> bool:
         """True for the remains of a unit, as opposed to a user's own directory."""
         try:
-            names = {name.removesuffix(_NEW) for name in os.listdir(self.path)}
+            names = {name.removesuffix(_TEMPORARY_SUFFIX) for name in os.listdir(self.path)}
         except (FileNotFoundError, NotADirectoryError):
             return False
-        return PLAN in names and UNIT not in names and names <= _FILES
+        return PLAN in names and UNIT not in names and names <= _OWN_FILES
 
     def is_loaded(self) -> bool:
         return os.path.exists(f"{self.path}/{UNIT}")
@@ -216,7 +218,7 @@ class UnitDirectory:
     def is_planned(self) -> bool:
         """True if this release has translated or rejected the unit file."""
         if self.can_run():
-            return self.plan().format == plan.FORMAT
+            return self.plan().format == plan.PLAN_FORMAT
         return self.read(REJECTION) is not None
 
     def plan(self) -> Plan:

@@ -15,8 +15,8 @@ from typing import Final, TypeVar
 from kvraft.errors import CallerError
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process import command_line, directives, exit_status
-from kvraft.layers.fleet.process.conditions import size
-from kvraft.layers.fleet.process.plan import Command, Exits
+from kvraft.layers.fleet.process.conditions import parse_size
+from kvraft.layers.fleet.process.plan import Command, ExitStatusSet
 from kvraft.layers.fleet.unit_file import UnitFile
 
 T = TypeVar("T")
@@ -57,10 +57,10 @@ class Values:
 
     def __init__(self, file: UnitFile, specifiers: Mapping[str, str]) -> None:
         self._specifiers = specifiers
-        self._found: dict[str, list[str]] = {}
+        self._values_by_name: dict[str, list[str]] = {}
         for option in file.options:
             if directives.is_known(option):
-                self._found.setdefault(option.name, []).append(option.value)
+                self._values_by_name.setdefault(option.name, []).append(option.value)
 
     def all(self, name: str) -> list[str]:
         """All values in any section, since some have moved; an empty one resets the list."""
@@ -71,7 +71,7 @@ class Values:
 
     def raw(self, name: str) -> list[str]:
         """All values verbatim, for directives with their own rule for empty ones."""
-        return self._found.get(name, [])
+        return self._values_by_name.get(name, [])
 
     def last_raw(self, name: str) -> str:
         """The last value, unexpanded; "" for none."""
@@ -79,9 +79,9 @@ class Values:
 
     def text(self, name: str) -> str:
         """The last value, with its specifiers."""
-        return self.expanded(self.last_raw(name))
+        return self.expand_specifiers(self.last_raw(name))
 
-    def expanded(self, text: str) -> str:
+    def expand_specifiers(self, text: str) -> str:
         return command_line.expand(text, self._specifiers)
 
     def parse(self, name: str, read: Callable[[str], T], value: str) -> T:
@@ -91,20 +91,20 @@ class Values:
         except (ValueError, CallerError) as error:
             raise BackendError(f"{name}={value}: {error}") from None
 
-    def parsed(self, name: str, read: Callable[[str], T], default: T) -> T:
+    def parse_last(self, name: str, read: Callable[[str], T], default: T) -> T:
         value = self.last_raw(name)
         return self.parse(name, read, value) if value else default
 
-    def yes(self, name: str, default: bool = False) -> bool:
-        return self.parsed(name, boolean, default)
+    def boolean(self, name: str, default: bool = False) -> bool:
+        return self.parse_last(name, parse_boolean, default)
 
     def seconds(self, name: str, default: float | None) -> float | None:
         """None for no limit."""
-        return self.parsed(name, timespan, default)
+        return self.parse_last(name, parse_timespan, default)
 
     def mode(self, name: str, default: int) -> int:
         """The bits of a file's mode."""
-        return self.parsed(name, _octal, default)
+        return self.parse_last(name, _parse_mode, default)
 
     def choice(self, name: str, known: tuple[str, ...], default: str) -> str:
         value = self.last_raw(name) or default
@@ -117,9 +117,11 @@ class Values:
     def words(self, name: str) -> tuple[str, ...]:
         """The words of all values, with their specifiers, each once."""
         lists = [self.parse(name, command_line.split, value) for value in self.all(name)]
-        return tuple(dict.fromkeys(self.expanded(word) for words in lists for word in words))
+        return tuple(
+            dict.fromkeys(self.expand_specifiers(word) for words in lists for word in words)
+        )
 
-    def exits(self, name: str) -> Exits:
+    def exits(self, name: str) -> ExitStatusSet:
         """Exit codes and signals, by name or number."""
         codes, signals = [], []
         for word in self.words(name):
@@ -129,20 +131,20 @@ class Values:
                 codes.append(exit_status.CODES[word])
             else:
                 signals.append(self.parse(name, exit_status.signal_number, word))
-        return Exits(tuple(codes), tuple(signals))
+        return ExitStatusSet(tuple(codes), tuple(signals))
 
     def limits(self) -> dict[str, tuple[int, int]]:
         """The soft and the hard limit of `LimitNOFILE=` and the like, by `NOFILE`."""
         return {
-            name: self.parse(f"Limit{name}", partial(_limit, read), value)
-            for name, read in _LIMITS.items()
+            name: self.parse(f"Limit{name}", partial(_parse_limit, read), value)
+            for name, read in _LIMIT_PARSERS.items()
             if (value := self.last_raw(f"Limit{name}"))
         }
 
     def capabilities(self, name: str, default: frozenset[int]) -> frozenset[int]:
         """Their numbers."""
         found = self.raw(name)
-        return self.parse(name, lambda _: _capabilities(found, default), " ".join(found))
+        return self.parse(name, lambda _: _parse_capabilities(found, default), " ".join(found))
 
     def commands(self, name: str) -> tuple[Command, ...]:
         def parse(line: str) -> list[Command]:
@@ -152,20 +154,20 @@ class Values:
         return tuple(command for commands in lines for command in commands)
 
 
-def boolean(text: str) -> bool:
+def parse_boolean(text: str) -> bool:
     """Raises ValueError."""
     if text.lower() not in _BOOLEANS:
         raise ValueError("neither yes nor no")
     return _BOOLEANS[text.lower()]
 
 
-def _octal(text: str) -> int:
+def _parse_mode(text: str) -> int:
     if not re.fullmatch(r"[0-7]{1,4}", text):
         raise ValueError("no mode such as 0755")
     return int(text, 8)
 
 
-def timespan(text: str) -> float | None:
+def parse_timespan(text: str) -> float | None:
     """Seconds, None for no end. Raises ValueError."""
     if text.strip() == "infinity":
         return None
@@ -183,33 +185,35 @@ def timespan(text: str) -> float | None:
 # --- limits and capabilities --------------------------------------------------------------------
 
 
-def _seconds(text: str) -> int:
-    seconds = timespan(text)
+def _parse_seconds(text: str) -> int:
+    seconds = parse_timespan(text)
     return _INFINITE if seconds is None else -(-int(seconds * 1e6) // 10**6)
 
 
-def _microseconds(text: str) -> int:
+def _parse_microseconds(text: str) -> int:
     if text.isdecimal():
         return int(text)
-    seconds = timespan(text)
+    seconds = parse_timespan(text)
     return _INFINITE if seconds is None else int(seconds * 1e6)
 
 
-def _nice(text: str) -> int:
+def _parse_nice(text: str) -> int:
     """A nice level with its sign, or the number that the kernel has for it."""
     return 20 - int(text) if text[:1] in ("+", "-") else int(text)
 
 
-_LIMITS: Final[Mapping[str, Callable[[str], int]]] = {
-    "CPU": _seconds,
-    "RTTIME": _microseconds,
-    "NICE": _nice,
+_LIMIT_PARSERS: Final[Mapping[str, Callable[[str], int]]] = {
+    "CPU": _parse_seconds,
+    "RTTIME": _parse_microseconds,
+    "NICE": _parse_nice,
     **dict.fromkeys(("NOFILE", "NPROC", "SIGPENDING", "RTPRIO"), int),
-    **dict.fromkeys(("FSIZE", "DATA", "STACK", "CORE", "RSS", "AS", "MEMLOCK", "MSGQUEUE"), size),
+    **dict.fromkeys(
+        ("FSIZE", "DATA", "STACK", "CORE", "RSS", "AS", "MEMLOCK", "MSGQUEUE"), parse_size
+    ),
 }
 
 
-def _limit(read: Callable[[str], int], text: str) -> tuple[int, int]:
+def _parse_limit(read: Callable[[str], int], text: str) -> tuple[int, int]:
     """Parse a soft and a hard limit; a single number sets both."""
     soft, _, hard = text.partition(":")
     found = [
@@ -219,11 +223,11 @@ def _limit(read: Callable[[str], int], text: str) -> tuple[int, int]:
     return found[0], found[1]
 
 
-def _capabilities(values: Iterable[str], default: frozenset[int]) -> frozenset[int]:
+def _parse_capabilities(values: Iterable[str], default: frozenset[int]) -> frozenset[int]:
     """The first list replaces the default, later ones are added; `~` subtracts."""
     found = default
     for value in values:
-        named = frozenset(map(_capability, value.removeprefix("~").split()))
+        named = frozenset(map(_capability_number, value.removeprefix("~").split()))
         if not named or found == default:
             found = ALL_CAPABILITIES - named if value.startswith("~") else named
         else:
@@ -231,7 +235,7 @@ def _capabilities(values: Iterable[str], default: frozenset[int]) -> frozenset[i
     return found
 
 
-def _capability(word: str) -> int:
+def _capability_number(word: str) -> int:
     name = word.upper().removeprefix("CAP_")
     if name not in _CAPABILITIES:
         raise ValueError(f"there is no capability {word}")

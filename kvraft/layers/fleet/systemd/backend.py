@@ -28,11 +28,11 @@ from kvraft.lib.program.logs import logger
 _FILE_MODE: Final = 0o644
 
 STOPPING_INTERVAL_S: Final = 0.5  # between polls of stopping units, which may take long; one call
-_REPLACE: Final = "replace"  # job mode: replace a queued job of the unit
+_JOB_MODE_REPLACE: Final = "replace"  # job mode: replace a queued job of the unit
 
 STATUS_TIMEOUT_S: Final = 30.0  # systemctl searches the whole journal for the last lines
 MAX_LINE_BYTES: Final = 1 << 20  # ample: journald splits output at 48 KiB
-_SINCE: Final = "StateChangeTimestampMonotonic"
+_STATE_CHANGE_PROPERTY: Final = "StateChangeTimestampMonotonic"
 
 _log = logger("fleet")
 
@@ -45,7 +45,7 @@ class UnitFileDirectory:
 
     def __init__(self, directory: str) -> None:
         self._directory = os.path.abspath(directory)
-        self._foreign: set[str] = set()
+        self._foreign_files: set[str] = set()
 
     def path(self, name: str) -> str:
         return f"{self._directory}/{name}"
@@ -62,12 +62,12 @@ class UnitFileDirectory:
                 continue  # the daemon's own
             path = self.path(name)
             if name.rpartition(".")[2] in names.TYPES and os.path.isfile(path):
-                found[name] = _hash(path)
+                found[name] = _file_hash(path)
             else:
                 foreign.add(path)
-        for path in sorted(foreign - self._foreign):
+        for path in sorted(foreign - self._foreign_files):
             _log.warning("Found unrecognized file in %s, ignoring", path)
-        self._foreign = foreign
+        self._foreign_files = foreign
         return found
 
     def _names(self) -> list[str]:
@@ -88,7 +88,7 @@ class UnitFileDirectory:
             os.unlink(self.path(name))
 
 
-def _hash(path: str) -> str:
+def _file_hash(path: str) -> str:
     with open(path, "rb") as file:
         return hashlib.file_digest(file, lambda: hashlib.sha1(usedforsecurity=False)).hexdigest()
 
@@ -100,7 +100,7 @@ class SystemdBackend:
         self._files = UnitFileDirectory(directory)
         self._manager = Manager(user)
         self._user = user
-        self._changing = asyncio.Lock()  # held while the loaded units change
+        self._change_lock = asyncio.Lock()  # held while the loaded units change
         self._stopping: set[str] = set()  # unloaded, and not yet stopped
         self._cleanup: asyncio.Task[None] | None = None
 
@@ -115,10 +115,10 @@ class SystemdBackend:
         }
 
     async def load(self, name: str, file: UnitFile) -> None:
-        if not _can_run(name):
+        if not _is_runnable_name(name):
             raise BackendError(f"{name} cannot be loaded: no unit that runs has such a name")
         paths = [self._files.path(name)]
-        async with self._changing:
+        async with self._change_lock:
             self._stopping.discard(name)
             try:
                 self._files.write(name, file)
@@ -132,7 +132,7 @@ class SystemdBackend:
 
     async def unload(self, name: str) -> None:
         """See `UnitBackend.unload`. Units without a file here belong to the machine."""
-        async with self._changing:
+        async with self._change_lock:
             if not self._files.has(name):
                 return
             await self.stop(name)
@@ -144,19 +144,21 @@ class SystemdBackend:
         await self._manager.call("Reload")
 
     async def start(self, name: str) -> None:
-        await self._manager.call("StartUnit", "ss", name, _REPLACE)
+        await self._manager.call("StartUnit", "ss", name, _JOB_MODE_REPLACE)
 
     async def stop(self, name: str) -> None:
-        await self._if_known("StopUnit", "ss", name, _REPLACE)
+        await self._call_if_known("StopUnit", "ss", name, _JOB_MODE_REPLACE)
 
     async def states(self, names: Iterable[str]) -> dict[str, RunState]:
-        wanted = dict.fromkeys(names, NOT_FOUND)
-        valid = [name for name in wanted if _can_run(name)]  # one invalid name fails the call
+        defaults = dict.fromkeys(names, NOT_FOUND)
+        valid = [
+            name for name in defaults if _is_runnable_name(name)
+        ]  # one invalid name fails the call
         [units] = await self._manager.call("ListUnitsByNames", "as", valid)
-        return wanted | {unit[0]: RunState(*unit[2:5]) for unit in units}
+        return defaults | {unit[0]: RunState(*unit[2:5]) for unit in units}
 
     async def unchanged_for_s(self, name: str) -> float:
-        return time.monotonic() - await unchanged_since_s(name, self._user)
+        return time.monotonic() - await last_change_s(name, self._user)
 
     async def close(self) -> None:
         """See `UnitBackend.close`. systemd still completes the stops in progress."""
@@ -181,7 +183,7 @@ class SystemdBackend:
         """Forget each unit that was unloaded as soon as it has stopped."""
         while self._stopping:
             with contextlib.suppress(SystemdError):  # retry: systemd may be restarting
-                async with self._changing:
+                async with self._change_lock:
                     if await self._forget_stopped():
                         await self.reload()
             await asyncio.sleep(STOPPING_INTERVAL_S)
@@ -201,12 +203,12 @@ class SystemdBackend:
     async def _forget(self, name: str) -> None:
         """Remove every trace of a unit."""
         try:
-            await self._if_known("DisableUnitFiles", "asb", [name], True)
-            await self._if_known("ResetFailedUnit", "s", name)
+            await self._call_if_known("DisableUnitFiles", "asb", [name], True)
+            await self._call_if_known("ResetFailedUnit", "s", name)
         finally:
             self._files.remove(name)
 
-    async def _if_known(self, method: str, signature: str, *values: object) -> None:
+    async def _call_if_known(self, method: str, signature: str, *values: object) -> None:
         try:
             await self._manager.call(method, signature, *values)
         except SystemdError as error:
@@ -214,7 +216,7 @@ class SystemdBackend:
                 raise
 
 
-def _can_run(name: str) -> bool:
+def _is_runnable_name(name: str) -> bool:
     """Whether systemd can have a unit of this name."""
     try:
         names.check(name)
@@ -227,10 +229,10 @@ async def unit_status(name: str, user: bool) -> tuple[str, int]:
     return await _systemctl(user, "status", "--no-pager", "-l", "--", name)
 
 
-async def unchanged_since_s(name: str, user: bool) -> float:
+async def last_change_s(name: str, user: bool) -> float:
     """The time of a unit's last change, by `time.monotonic`; 0 if there was none."""
-    text, _ = await _systemctl(user, "show", f"--property={_SINCE}", "--", name)
-    since_us = text.strip().removeprefix(f"{_SINCE}=")
+    text, _ = await _systemctl(user, "show", f"--property={_STATE_CHANGE_PROPERTY}", "--", name)
+    since_us = text.strip().removeprefix(f"{_STATE_CHANGE_PROPERTY}=")
     if not since_us.isdecimal():
         raise BackendError(f"systemctl does not say since when {name} is so: {text.strip()}")
     return int(since_us) / 1_000_000
@@ -239,7 +241,7 @@ async def unchanged_since_s(name: str, user: bool) -> float:
 async def _systemctl(user: bool, *words: str) -> tuple[str, int]:
     """Returns its output and its exit status."""
     scope = ["--user"] if user else []
-    async with _running("systemctl", *scope, *words) as process:
+    async with _subprocess("systemctl", *scope, *words) as process:
         try:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
                 text, _ = await process.communicate()
@@ -256,7 +258,7 @@ async def unit_journal(
     words = [unit, "--no-pager", f"--lines={lines}", f"--output={output}"]
     if follow:
         words.append("--follow")
-    async with _running("journalctl", *words) as process:
+    async with _subprocess("journalctl", *words) as process:
         assert process.stdout is not None
         try:
             async for line in process.stdout:
@@ -267,7 +269,7 @@ async def unit_journal(
 
 
 @contextlib.asynccontextmanager
-async def _running(*command: str) -> AsyncIterator[Process]:
+async def _subprocess(*command: str) -> AsyncIterator[Process]:
     """Run a command, and kill it at the end of the block if necessary."""
     try:
         process = await asyncio.create_subprocess_exec(

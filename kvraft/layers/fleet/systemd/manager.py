@@ -46,16 +46,16 @@ class Manager:
 
     def __init__(self, user: bool) -> None:
         import_module("dbus_fast.aio")
-        self._fast: Any = import_module("dbus_fast")
+        self._dbus_fast: Any = import_module("dbus_fast")
         self._user = user
-        self._connecting = asyncio.Lock()
+        self._connect_lock = asyncio.Lock()
         self._bus: Any = None
-        self._ending: asyncio.Task[None] | None = None
+        self._disconnect_task: asyncio.Task[None] | None = None
 
     async def call(self, method: str, signature: str = "", *values: object) -> list[Any]:
         """Call a method of org.freedesktop.systemd1.Manager. Raises SystemdError."""
-        bus = await self._connected()
-        message = self._fast.Message(
+        bus = await self._ensure_connected()
+        message = self._dbus_fast.Message(
             destination=_SERVICE,
             path=_OBJECT,
             interface=f"{_SERVICE}.Manager",
@@ -71,35 +71,35 @@ class Manager:
             raise SystemdError(reason) from None
         except (OSError, EOFError) as error:
             raise SystemdError(f"the connection to systemd broke during {method}") from error
-        if reply.message_type is self._fast.MessageType.ERROR:
+        if reply.message_type is self._dbus_fast.MessageType.ERROR:
             raise _call_error(reply.error_name, reply.body)
         body: list[Any] = reply.body
         return body
 
     async def close(self) -> None:
         """Disconnect; a later call reconnects."""
-        if self._ending is not None:
+        if self._disconnect_task is not None:
             self._bus.disconnect()
-            await self._ending
+            await self._disconnect_task
 
-    async def _connected(self) -> Any:
-        async with self._connecting:
+    async def _ensure_connected(self) -> Any:
+        async with self._connect_lock:
             if self._bus is None or not self._bus.connected:
                 self._bus = await self._connect()
-                self._ending = asyncio.create_task(_ended(self._bus))
+                self._disconnect_task = asyncio.create_task(_wait_for_disconnect(self._bus))
             return self._bus
 
     async def _connect(self) -> Any:
         address = bus_address(self._user, os.environ)
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                return await self._fast.aio.MessageBus(bus_address=address).connect()
-        except (OSError, EOFError, self._fast.DBusFastError) as error:
+                return await self._dbus_fast.aio.MessageBus(bus_address=address).connect()
+        except (OSError, EOFError, self._dbus_fast.DBusFastError) as error:
             reason = str(error) or "no answer"
             raise SystemdError(f"cannot reach systemd by way of {address}: {reason}") from error
 
 
-async def _ended(bus: Any) -> None:
+async def _wait_for_disconnect(bus: Any) -> None:
     """Wait for the disconnect, so that asyncio does not log its cause as unretrieved."""
     with contextlib.suppress(OSError, EOFError):
         await bus.wait_for_disconnect()

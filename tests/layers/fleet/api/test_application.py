@@ -15,7 +15,7 @@ from kvraft.layers.fleet.api import application as api
 from kvraft.layers.fleet.api.application import MAX_BODY_BYTES
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.engine import EngineMetrics
-from kvraft.layers.fleet.live_fleet import LiveFleet
+from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.registry import Registry
 from kvraft.testing.fakekeys import FakeKeys, Fault
@@ -58,7 +58,7 @@ class World:
 
     def __init__(self):
         self.store = FakeKeys()
-        self.live = LiveFleet(self.store, KEYS)
+        self.live = RegistryCache(self.store, KEYS)
         self.metrics = EngineMetrics()
         self.backend = Outputs()
         registry = Registry(self.store, KEYS)
@@ -109,7 +109,7 @@ async def test_responses_look_like_those_of_fleetd(world):
 
 
 async def test_metadata_is_changed_in_the_order_given(world):
-    await world.store.set(KEYS.machine(MACHINE), records.write_machine(Machine(MACHINE)))
+    await world.store.set(KEYS.machine(MACHINE), records.encode_machine(Machine(MACHINE)))
     path = f"/{MACHINE}/metadata/role"
     changes = [
         {"op": "remove", "path": path},

@@ -7,7 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.layers.fleet.api.documents import PageError, paginate, read_token, write_token
+from kvraft.layers.fleet.api.documents import (
+    PageError,
+    decode_page_token,
+    encode_page_token,
+    paginate,
+)
 from kvraft.layers.fleet.api.resources import (
     ApiRequest,
     ApiResponse,
@@ -397,17 +402,17 @@ def test_any_document_gets_a_response_and_rejected_ones_change_nothing(document,
 
 
 def test_a_token_holds_limit_and_page():
-    assert write_token(2, 100) == "ZAACAA=="
+    assert encode_page_token(2, 100) == "ZAACAA=="
     for tokens, page in ((["ZAACAA=="], 2), ([""], 1), ([], 1)):
-        assert read_token(tokens, 100) == page
+        assert decode_page_token(tokens, 100) == page
 
 
 @pytest.mark.parametrize(
     ("tokens", "reason"),
     [
         (["ZAACAA==", "ZAACAA=="], "too many values for page token"),
-        ([write_token(2, 50)], "token limit must be 100"),
-        ([write_token(0, 100)], "token page must be greater than zero"),
+        ([encode_page_token(2, 50)], "token limit must be 100"),
+        ([encode_page_token(0, 100)], "token page must be greater than zero"),
         (["!"], "illegal base64 data at input byte 0"),
         (["ZAA!AA=="], "illegal base64 data at input byte 3"),
         (["ZAACA"], "illegal base64 data at input byte 4"),
@@ -417,7 +422,7 @@ def test_a_token_holds_limit_and_page():
 )
 def test_bad_tokens(tokens, reason):
     with pytest.raises(PageError) as error:
-        read_token(tokens, 100)
+        decode_page_token(tokens, 100)
     assert str(error.value) == reason
 
 
@@ -428,7 +433,7 @@ def test_bad_tokens(tokens, reason):
 def test_all_entries_are_on_one_page_each(count, sizes):
     pages, token = [], ""
     while not pages or token:
-        page, token = paginate(range(count), read_token([token], 10), 10)
+        page, token = paginate(range(count), decode_page_token([token], 10), 10)
         pages.append(list(page))
     assert [len(page) for page in pages] == sizes
     assert sum(pages, []) == list(range(count))

@@ -11,8 +11,8 @@ from kvraft.layers.fleet import records
 from kvraft.layers.fleet.ctl.api_driver import ApiDriver
 from kvraft.layers.fleet.ctl.connect import connect
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd
-from kvraft.layers.fleet.ctl.store_driver import newest
-from kvraft.layers.fleet.ctl.table import GLOBAL_FLAGS, OLD_FLAGS
+from kvraft.layers.fleet.ctl.store_driver import newer_version
+from kvraft.layers.fleet.ctl.table import GLOBAL_FLAGS, LEGACY_FLAGS
 from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.lib.cli.errors import TransportError
@@ -35,7 +35,7 @@ UNIT = {
 
 def at(endpoint):
     words = [f"--endpoint={endpoint}", "--request-timeout=5"]
-    return closing(connect(parse_flags((*GLOBAL_FLAGS, *OLD_FLAGS), words).flags, pytest.fail))
+    return closing(connect(parse_flags((*GLOBAL_FLAGS, *LEGACY_FLAGS), words).flags, pytest.fail))
 
 
 def test_all_pages_of_a_list():
@@ -171,7 +171,7 @@ def test_a_unit_in_the_registry(kvraft_server, tmp_path):
     assert on_store(url, "list-units") == (0, "UNIT\tMACHINE\tACTIVE\tSUB\n", "")
 
     machine = Machine("a" * 32, "10.0.0.1", {"role": "web"}, version="v9.1.0")
-    client.set(KEYS.machine(machine.id), records.write_machine(machine))
+    client.set(KEYS.machine(machine.id), records.encode_machine(machine))
     ran = on_store(url, "list-machines")
     assert ran.out.splitlines()[1:] == ["aaaaaaaa...\t10.0.0.1\trole=web"]
     assert f"fleetctl ({FLEET_VERSION}) is older than the latest registered" in ran.err
@@ -199,6 +199,6 @@ def test_a_store_that_is_not_there():
 
 
 def test_newer_machines():
-    assert newest([]) == ""
-    assert newest(["0.11.7", FLEET_VERSION, "unknown", ""]) == ""
-    assert newest(["1.0.1", "v1.10.0", "1.9.9"]) == "v1.10.0"
+    assert newer_version([]) == ""
+    assert newer_version(["0.11.7", FLEET_VERSION, "unknown", ""]) == ""
+    assert newer_version(["1.0.1", "v1.10.0", "1.9.9"]) == "v1.10.0"

@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from kvraft.layers.fleet.ctl.columns import label_of, tabulated
-from kvraft.layers.fleet.ctl.main import find
-from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, OLD_FLAGS
+from kvraft.layers.fleet.ctl.columns import format_table, machine_label
+from kvraft.layers.fleet.ctl.main import find_command
+from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, LEGACY_FLAGS
 from kvraft.layers.fleet.model import Machine
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl, run
 
@@ -66,7 +66,7 @@ def test_short_names_mean_the_commands_of_the_original_first(word, name):
     if name is None:
         assert len(fitting) > 1
     else:
-        assert find(word).name == name
+        assert find_command(word).name == name
 
 
 def test_help():
@@ -81,7 +81,7 @@ def test_help():
 
 
 def test_no_command_has_a_flag_of_the_program():
-    taken = {name for flag in (*GLOBAL_FLAGS, *OLD_FLAGS) for name in flag.names}
+    taken = {name for flag in (*GLOBAL_FLAGS, *LEGACY_FLAGS) for name in flag.names}
     for command in COMMANDS:
         own = [name for flag in command.flags for name in flag.names]
         assert len(set(own)) == len(own)
@@ -93,18 +93,20 @@ def test_no_command_has_a_flag_of_the_program():
 
 def test_columns_end_at_tab_stops():
     rows = [("UNIT", "HASH", "X"), ("1234567", "12345678", "long last cell"), ("é", "", "")]
-    assert tabulated(rows) == ("UNIT\tHASH\t\tX\n1234567\t12345678\tlong last cell\né\t\t\t\n")
-    assert tabulated([("a",), ("b",)]) == "a\nb\n"
-    assert tabulated([]) == ""
+    assert format_table(rows) == ("UNIT\tHASH\t\tX\n1234567\t12345678\tlong last cell\né\t\t\t\n")
+    assert format_table([("a",), ("b",)]) == "a\nb\n"
+    assert format_table([]) == ""
 
 
 def test_machines_are_shown_by_id_and_address():
     machines = {"a" * 32: Machine("a" * 32, "10.0.0.1"), "b" * 32: Machine("b" * 32)}
-    assert label_of("a" * 32, machines) == "aaaaaaaa.../10.0.0.1"
-    assert label_of("a" * 32, machines, full=True) == f"{'a' * 32}/10.0.0.1"
-    assert label_of("b" * 32, machines) == "bbbbbbbb..."
-    assert label_of("c" * 32, machines) == "cccccccc..."  # it is gone, and its units are not yet
-    assert label_of("", machines) == "-"
+    assert machine_label("a" * 32, machines) == "aaaaaaaa.../10.0.0.1"
+    assert machine_label("a" * 32, machines, full=True) == f"{'a' * 32}/10.0.0.1"
+    assert machine_label("b" * 32, machines) == "bbbbbbbb..."
+    assert (
+        machine_label("c" * 32, machines) == "cccccccc..."
+    )  # it is gone, and its units are not yet
+    assert machine_label("", machines) == "-"
 
 
 def test_json_has_all_that_is_known():

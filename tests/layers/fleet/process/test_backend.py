@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from kvraft.layers.fleet.backend import BAD, NOT_FOUND, BackendError, RunState
+from kvraft.layers.fleet.backend import BAD_UNIT_STATE, NOT_FOUND, BackendError, RunState
 from kvraft.layers.fleet.process.backend import ProcessBackend
 from kvraft.layers.fleet.process.lifecycle import Result, State
 from kvraft.layers.fleet.process.unit_directory import (
@@ -48,7 +48,10 @@ async def test_a_unit_that_can_never_run_is_loaded_and_says_why(backend):
         await backend.start("a.service")
     await backend.load("a.timer", SLEEPER)
     await backend.load("a.service", service("Type=forking", "ExecStart=/bin/true"))
-    assert await backend.states(["a.service", "a.timer"]) == {"a.service": BAD, "a.timer": BAD}
+    assert await backend.states(["a.service", "a.timer"]) == {
+        "a.service": BAD_UNIT_STATE,
+        "a.timer": BAD_UNIT_STATE,
+    }
     for name, reason in (("a.timer", "only services"), ("a.service", "Type=forking needs sys")):
         with pytest.raises(BackendError, match=reason):
             await backend.start(name)
@@ -98,7 +101,7 @@ async def test_plans_of_earlier_releases_are_rebuilt(tmp_path):
         unit_in(tmp_path, "a.service").write(PLAN, json.dumps({"name": "a", "commands": commands}))
         async with backend_in(tmp_path) as after:
             assert list(await after.units()) == ["a.service"]
-            assert await after.states(["a.service"]) == {"a.service": BAD}
+            assert await after.states(["a.service"]) == {"a.service": BAD_UNIT_STATE}
             with pytest.raises(BackendError, match="DynamicUser=yes in .* create a user"):
                 await after.start("a.service")
 

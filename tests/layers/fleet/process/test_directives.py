@@ -8,14 +8,14 @@ import pytest
 
 from jepsen_like.cluster import machines
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.conditions import TESTS
+from kvraft.layers.fleet.process.conditions import CONDITION_TESTS
 from kvraft.layers.fleet.process.directives import (
     GROUPS,
     SECTIONS,
     Support,
+    ignored_warnings,
     is_known,
     rejections,
-    without_effect,
 )
 from kvraft.layers.fleet.process.service import Host, translate
 from kvraft.layers.fleet.process.values import Values
@@ -51,7 +51,9 @@ def test_all_obeyed_directives_are_read(monkeypatch):
         if group.support is Support.SUPPORTED
         for name in group.names.split()
     }
-    conditions = {f"{prefix}{test}" for prefix in ("Condition", "Assert") for test in TESTS}
+    conditions = {
+        f"{prefix}{test}" for prefix in ("Condition", "Assert") for test in CONDITION_TESTS
+    }
     assert obeyed == (request | conditions) - {"BusName"}
     assert "BusName" in request, "it stands for a Type="
 
@@ -80,12 +82,12 @@ def test_directives_without_effect_are_listed_once():
         "[Service]\nExecReload=x\nCPUShares=9\nCPUShares=8\nX-Own=1\n"
         "Exec=z\n[Install]\nAlias=b\n[X-Fleet]\nC=d\n[Servce]\nE=f\n"
     )
-    assert list(without_effect(unit)) == [
+    assert list(ignored_warnings(unit)) == [
         SLOWER,
         "Unknown key name 'Exec' in section 'Service', ignoring.",
         "Unknown section 'Servce'. Ignoring.",
     ]
-    assert list(without_effect(service("ExecStart=/bin/true"))) == []
+    assert list(ignored_warnings(service("ExecStart=/bin/true"))) == []
 
 
 @pytest.mark.skipif(not machines.SYSTEMD.exists(), reason="there is no systemd here")

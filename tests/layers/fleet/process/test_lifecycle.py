@@ -5,10 +5,10 @@ from itertools import product
 import pytest
 
 from kvraft.layers.fleet.process.lifecycle import (
-    ACTIVE,
+    ACTIVE_STATE,
     AT_REST,
     ENDING,
-    NEXT,
+    TRANSITIONS,
     Event,
     Restart,
     Result,
@@ -18,33 +18,33 @@ from kvraft.layers.fleet.process.lifecycle import (
 
 
 def test_every_event_has_a_response_in_every_state():
-    assert set(NEXT) == set(product(State, Event))
-    assert set(ACTIVE) == set(State)
+    assert set(TRANSITIONS) == set(product(State, Event))
+    assert set(ACTIVE_STATE) == set(State)
 
 
 def test_a_start_is_kept_in_mind_only_while_a_unit_ends():
     going_on = ENDING ^ set(State)
-    assert {ACTIVE[state] for state in going_on - {State.WAITING}} == {"active", "activating"}
+    assert {ACTIVE_STATE[state] for state in going_on - {State.WAITING}} == {"active", "activating"}
     assert State.WAITING in going_on
 
 
 def test_a_unit_that_is_stopped_always_comes_to_rest():
     """Time alone leads there, from each state that a stop leads to."""
     for start in set(State) - AT_REST:
-        state = NEXT[start, Event.STOP]
+        state = TRANSITIONS[start, Event.STOP]
         seen = []
         while state not in AT_REST:
-            assert ACTIVE[state] == "deactivating", start
+            assert ACTIVE_STATE[state] == "deactivating", start
             assert state not in seen, start
             seen.append(state)
-            state = NEXT[state, Event.TIMEOUT]
+            state = TRANSITIONS[state, Event.TIMEOUT]
 
 
 def test_nothing_leads_back_from_the_end():
     order = {"inactive": 2, "failed": 2, "deactivating": 1}
-    for (state, event), following in NEXT.items():
-        if ACTIVE[state] in order and state is not State.WAITING:
-            assert order[ACTIVE[following]] >= order[ACTIVE[state]], (state, event)
+    for (state, event), following in TRANSITIONS.items():
+        if ACTIVE_STATE[state] in order and state is not State.WAITING:
+            assert order[ACTIVE_STATE[following]] >= order[ACTIVE_STATE[state]], (state, event)
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,10 @@ from kvraft.layers.fleet import names
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.conditions import unmet
 from kvraft.layers.fleet.process.plan import (
-    MAIN,
+    EXEC_START,
     Command,
     Condition,
-    Exits,
+    ExitStatusSet,
     ManagedDirectory,
     Mount,
     MountKind,
@@ -25,7 +25,7 @@ from kvraft.layers.fleet.process.plan import (
     from_json,
 )
 from kvraft.layers.fleet.process.service import Host, specifiers, translate
-from kvraft.layers.fleet.process.values import timespan
+from kvraft.layers.fleet.process.values import parse_timespan
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import service
 
@@ -55,8 +55,8 @@ VALUES = [
     ("KillSignal=SIGINT", "kill_signal", 2),
     ("KillSignal=3", "kill_signal", 3),
     ("KillSignal=RTMIN+3", "kill_signal", 37),
-    ("SuccessExitStatus=7 TEMPFAIL SIGKILL", "clean", Exits((7, 75), (9,))),
-    ("RestartPreventExitStatus=1\nRestartPreventExitStatus=\n", "never_again", Exits()),
+    ("SuccessExitStatus=7 TEMPFAIL SIGKILL", "clean", ExitStatusSet((7, 75), (9,))),
+    ("RestartPreventExitStatus=1\nRestartPreventExitStatus=\n", "never_again", ExitStatusSet()),
     ("SendSIGKILL=no", "final_signal", 0),
     ("RuntimeMaxSec=1month", "run_limit_s", 2629800),
     ("UMask=0077", "umask", 0o77),
@@ -254,13 +254,13 @@ def test_without_the_right_to_mount_the_error_names_it():
     ],
 )
 def test_spans_of_time(text, seconds):
-    assert timespan(text) == seconds
+    assert parse_timespan(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "soon", "5 apples", "-1", "5s x"])
 def test_bad_spans_of_time(text):
     with pytest.raises(ValueError, match="no span of time"):
-        timespan(text)
+        parse_timespan(text)
 
 
 # --- Conditions that prevent a start; `unitcases.txt` compares their tests with systemd -----------
@@ -294,10 +294,12 @@ def test_an_unreadable_path_does_not_meet_a_condition():
 
 
 COMMAND = Command(("/bin/a", "b c"))
-PLAN = Plan("a.service", commands={MAIN: (COMMAND,)}, relations=Relations(after=("b.service",)))
+PLAN = Plan(
+    "a.service", commands={EXEC_START: (COMMAND,)}, relations=Relations(after=("b.service",))
+)
 FULL = PLAN._replace(
     conditions=(Condition("PathExists", "/a", negated=True),),
-    clean=Exits((1,), (2,)),
+    clean=ExitStatusSet((1,), (2,)),
     folders=(ManagedDirectory("/run/a", "RUNTIME_DIRECTORY"),),
     limits={"NOFILE": (1, 2)},
     environ={"A": "1"},
@@ -309,11 +311,13 @@ def test_a_plan_survives_its_file():
 
 
 def test_a_plan_of_another_version_is_read():
-    fields = {"name": "a.service", "commands": {MAIN: [{"words": ["x"], "new": 1}]}, "new": 2}
-    assert from_json(json.dumps(fields)) == Plan("a.service", commands={MAIN: (Command(("x",)),)})
+    fields = {"name": "a.service", "commands": {EXEC_START: [{"words": ["x"], "new": 1}]}, "new": 2}
+    assert from_json(json.dumps(fields)) == Plan(
+        "a.service", commands={EXEC_START: (Command(("x",)),)}
+    )
 
 
-TOLERANT = PLAN._replace(clean=Exits((7,), (SIGKILL,)))
+TOLERANT = PLAN._replace(clean=ExitStatusSet((7,), (SIGKILL,)))
 ENDS = [
     (PLAN, 0, 0, True, True),
     (PLAN, 1, 0, True, False),

@@ -8,10 +8,16 @@ import time
 import pytest
 
 from kvraft.layers.fleet.backend import BackendError
-from kvraft.layers.fleet.process.exit_status import CODES, UNSEEN, Exit, signal_name, signal_number
+from kvraft.layers.fleet.process.exit_status import (
+    CODES,
+    UNKNOWN_EXIT,
+    Exit,
+    signal_name,
+    signal_number,
+)
 from kvraft.layers.fleet.process.journal import JournalEntry
 from kvraft.layers.fleet.process.lifecycle import Result, State
-from kvraft.layers.fleet.process.status_text import Source, ago, describe, formatter
+from kvraft.layers.fleet.process.status_text import Source, describe, format_age, formatter
 from kvraft.layers.fleet.process.unit_directory import Process, Status, status_from_json
 
 NOW_S = 1_795_197_635.5  # Fri 2026-11-20 18:00:35 UTC
@@ -88,7 +94,7 @@ def test_states(found, line):
     ],
 )
 def test_how_long_ago(seconds, text):
-    assert ago(seconds) == text
+    assert format_age(seconds) == text
 
 
 LINE = JournalEntry(1_795_197_633_042_417, "docker", 381, "Hello \x1b[1mWorld")
@@ -142,7 +148,7 @@ def test_ends_as_text():
         Exit(signal=15): ("code=killed, status=15/TERM", "killed", "TERM"),
         Exit(1, 6): ("code=dumped, status=6/ABRT", "dumped", "ABRT"),
         Exit(signal=37): ("code=killed, status=37/RTMIN+3", "killed", "RTMIN+3"),
-        UNSEEN: ("code=n/a, status=n/a", "", ""),
+        UNKNOWN_EXIT: ("code=n/a, status=n/a", "", ""),
     }
     assert {how: (str(how), how.code_name, how.status) for how in shown} == shown
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import pytest
 
 from jepsen_like.cluster import machines
-from kvraft.layers.fleet.process.lifecycle import ACTIVE, State
+from kvraft.layers.fleet.process.lifecycle import ACTIVE_STATE, State
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import PAUSE_S, backend_in, unit_in
 
@@ -38,7 +38,9 @@ os.execlp("sleep", "sleep", "1000")
     "end": "echo $1 $SERVICE_RESULT $EXIT_CODE $EXIT_STATUS\n",
 }
 SETTLE_S = 60.0  # on a machine that has others to do
-UNSETTLED = {state for state in State if ACTIVE[state].endswith("activating")} | {State.WAITING}
+UNSETTLED = {state for state in State if ACTIVE_STATE[state].endswith("activating")} | {
+    State.WAITING
+}
 
 
 class Unit(NamedTuple):

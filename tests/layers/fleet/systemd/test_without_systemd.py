@@ -40,10 +40,10 @@ async def test_the_status_comes_with_the_exit_status(programs):
 
 async def test_since_when_a_unit_is_what_it_is(programs):
     programs("systemctl", 'echo "StateChangeTimestampMonotonic=${#5}500000"')
-    assert await backend.unchanged_since_s("a.service", True) == 9.5
+    assert await backend.last_change_s("a.service", True) == 9.5
     programs("systemctl", "echo nothing")
     with pytest.raises(BackendError, match=r"since when a\.service is so: nothing"):
-        await backend.unchanged_since_s("a.service", False)
+        await backend.last_change_s("a.service", False)
 
 
 async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):

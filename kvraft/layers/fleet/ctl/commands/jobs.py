@@ -11,7 +11,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.fleet import names, requirements
 from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.ctl.polling import (
-    NOT_DONE,
+    EXIT_NOT_REACHED,
     Poller,
     ProgressLine,
     ProgressReports,
@@ -25,7 +25,7 @@ from kvraft.layers.fleet.ctl.polling import (
     wait_for_state,
 )
 from kvraft.layers.fleet.ctl.submission import new_files
-from kvraft.layers.fleet.ctl.unit_output import SIGNALLED, OutputReader
+from kvraft.layers.fleet.ctl.unit_output import SIGNAL_EXIT_BASE, OutputReader
 from kvraft.layers.fleet.model import DesiredState, Fleet
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
@@ -38,11 +38,13 @@ STATES: Final = frozenset(
     "active inactive failed activating deactivating reloading "
     "running exited dead waiting listening elapsed mounted".split()
 )
-REPORTED_S: Final = 3.0  # machines sample their units once a second; a job may be shorter
+STATE_REPORT_DELAY_S: Final = 3.0  # machines sample their units once a second; a job may be shorter
 STEADY_S: Final = 5.0  # a service with bad settings or a taken port exits sooner
 SIGNALS: Final = {number.name.removeprefix("SIG"): number for number in signal.Signals}
 _MAIN_PID: Final = re.compile(r"Main PID: ([0-9]+)")
-_ENDED: Final = re.compile(r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)")
+_MAIN_EXIT: Final = re.compile(
+    r"Main PID: .*\(code=(exited|killed|dumped), (?:status|signal)=(\w+)"
+)
 
 
 def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
@@ -62,7 +64,7 @@ def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
         lines = context.driver.tail(name)
     if lines is None:
         text = "it has not failed within the hour, or its fleetd has no --log-tail"
-        raise Failure(f"No lines are kept of {name}: {text}\n", NOT_DONE)
+        raise Failure(f"No lines are kept of {name}: {text}\n", EXIT_NOT_REACHED)
     context.echo(lines.removesuffix("\n"))
     return SUCCESS
 
@@ -76,7 +78,7 @@ def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure("Give the units to replace\n", OWN_USAGE)
     for argument in arguments:
         name = names.complete(argument)
-        if (file := _file(context, argument, replace=True)) is None:
+        if (file := _new_content(context, argument, replace=True)) is None:
             continue
         with on_driver_error(f"Error changing {name}"):
             context.driver.create(name, file, DesiredState.LAUNCHED)
@@ -85,7 +87,7 @@ def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     return SUCCESS
 
 
-def _file(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
+def _new_content(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
     """Return the new content of a unit; None to keep the current one. Raises Failure."""
     name = names.complete(argument)
     try:
@@ -97,7 +99,7 @@ def _file(context: Context, argument: str, *, replace: bool) -> UnitFile | None:
 def wait_until_steady(context: Context, flags: Flags, name: str, timeout_s: float) -> None:
     """Wait until a unit is active, and then has stayed so for some seconds. Raises Failure."""
     wait_for_state(context, name, "active", timeout_s)
-    processes = _processes(context, flags, name)
+    processes = _main_pids(context, flags, name)
     progress = ProgressLine(context)
     for fleet in Poller(context, STEADY_S).fleets("units", "states", only=[name]):
         progress.show("")
@@ -105,14 +107,14 @@ def wait_until_steady(context: Context, flags: Flags, name: str, timeout_s: floa
             raise wait_failed(context, name, "active no more")
         progress.show(f"{name} is active; for {STEADY_S:g} s it has to stay so")
     progress.show("")
-    later = _processes(context, flags, name)
+    later = _main_pids(context, flags, name)
     if any(later.get(machine, process) != process for machine, process in processes.items()):
         # machines report their units once a second, and a restart is quicker
         text = f"{name} has died and was started again within {STEADY_S:g} s\n"
-        raise Failure(text, NOT_DONE)
+        raise Failure(text, EXIT_NOT_REACHED)
 
 
-def _processes(context: Context, flags: Flags, name: str) -> dict[str, str]:
+def _main_pids(context: Context, flags: Flags, name: str) -> dict[str, str]:
     """Return the unit's main PID on each machine whose fleetd reports it."""
     fleet = read_fleet(context)
     reader = OutputReader(context, flags)
@@ -135,7 +137,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure(
             f"{name} is {before.desired} already: fleetctl destroy {name}\n", BAD_ARGUMENTS
         )
-    file = _file(context, arguments[0], replace=False)
+    file = _new_content(context, arguments[0], replace=False)
     if requirements.read(file or require_unit(fleet, name).file).is_global:
         raise Failure(f"{name} would run on every machine: leave out Global\n", BAD_ARGUMENTS)
     with on_driver_error(f"Error changing {name}"):
@@ -174,7 +176,9 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
         progress.show(f"{name} is {state.active} {state.sub}")
         over = state.active in ("inactive", "failed") or state.sub == "exited"
         has_run = has_run or not over
-        if over and (has_run or state.active != "inactive" or now_s >= launched_s + REPORTED_S):
+        if over and (
+            has_run or state.active != "inactive" or now_s >= launched_s + STATE_REPORT_DELAY_S
+        ):
             progress.show("")
             return
     progress.show("")
@@ -183,11 +187,11 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
 
 def _exit_status(fleet: Fleet, name: str, status: str) -> int:
     """Return the main process's status as a shell would; if unknown, whether the unit failed."""
-    if found := _ENDED.search(status):
+    if found := _MAIN_EXIT.search(status):
         how, what = found.groups()
         if how == "exited" and what.isdecimal():
             return int(what)
         if what in SIGNALS:
-            return SIGNALLED + SIGNALS[what]
+            return SIGNAL_EXIT_BASE + SIGNALS[what]
     state = fleet.states[name, fleet.units[name].target]
-    return NOT_DONE if state.active == "failed" or state.load != "loaded" else SUCCESS
+    return EXIT_NOT_REACHED if state.active == "failed" or state.load != "loaded" else SUCCESS

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 WHOLE_FILE: Final = 0
-_STARTING: Final = ("timer", "socket", "path")  # units that start a service
+_ACTIVATING_TYPES: Final = ("timer", "socket", "path")  # units that start a service
 _TRAILING_COMMENT: Final = re.compile(r"(^|\s)[#;]")
-SYSTEMD_S: Final = 20.0  # it loads the units of this machine, too
+VERIFY_TIMEOUT_S: Final = 20.0  # it loads the units of this machine, too
 
 
 class Finding(NamedTuple):
@@ -42,13 +42,13 @@ def lint(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure("Give the files to check\n", OWN_USAGE)
     clean = True
     for path in arguments:
-        for line, text in _findings(path):
+        for line, text in _lint_file(path):
             clean = False
             context.echo(f"{path}:{line}: {text}" if line != WHOLE_FILE else f"{path}: {text}")
     return SUCCESS if clean else BAD_ARGUMENTS
 
 
-def _findings(path: str) -> list[Finding]:
+def _lint_file(path: str) -> list[Finding]:
     directory, name = os.path.split(path)
 
     def text_of(other: str) -> str | None:
@@ -70,10 +70,10 @@ def _verify_with_systemd(path: str) -> list[Finding]:
     """Return the findings of `systemd-analyze`, if it is installed."""
     command = ["systemd-analyze", "--man=no", "verify", path]
     try:
-        ran = subprocess.run(command, capture_output=True, timeout=SYSTEMD_S, check=False)
+        ran = subprocess.run(command, capture_output=True, timeout=VERIFY_TIMEOUT_S, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return []
-    return from_systemd(path, ran.stderr.decode("utf-8", "replace").splitlines())
+    return parse_systemd_findings(path, ran.stderr.decode("utf-8", "replace").splitlines())
 
 
 # --- one file ---------------------------------------------------------------------------
@@ -94,10 +94,10 @@ def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[F
     try:
         requirements.check(file)
     except requirements.RequirementsError as error:
-        found.append(Finding(_section(text), str(error)))
+        found.append(Finding(_section_line(text), str(error)))
     for option, problem in _suspicious_options(file):
-        found.append(Finding(_line(text, option), problem))
-    found += _partner(name, file, other)
+        found.append(Finding(_option_line(text, option), problem))
+    found += _check_activated_unit(name, file, other)
     return sorted(found)
 
 
@@ -138,7 +138,7 @@ def _suspicious_options(file: UnitFile) -> Iterator[tuple[str, str]]:
 
 
 def _is_boolean(value: str) -> bool:
-    return value.strip('"').lower() in (*requirements.TRUE, "false", "no", "0", "off", "f")
+    return value.strip('"').lower() in (*requirements.TRUE_VALUES, "false", "no", "0", "off", "f")
 
 
 def _is_complete(name: str) -> bool:
@@ -146,11 +146,13 @@ def _is_complete(name: str) -> bool:
     return name.endswith(("*", "]", "%n")) or name.rpartition(".")[2] in names.TYPES
 
 
-def _partner(name: str, file: UnitFile, other: Callable[[str], str | None]) -> list[Finding]:
+def _check_activated_unit(
+    name: str, file: UnitFile, other: Callable[[str], str | None]
+) -> list[Finding]:
     """A timer does nothing without its service, and has to be on the same machine."""
     own = names.split(name)
     kind = name.rpartition(".")[2]
-    if kind not in _STARTING:
+    if kind not in _ACTIVATING_TYPES:
         return []
     given = file.values(kind.capitalize(), "Service" if kind == "socket" else "Unit")
     partner = given[-1] if given else f"{own.stem}.service"
@@ -186,21 +188,21 @@ def _are_together(mine: Requirements, theirs: Requirements, name: str, partner: 
 # --- line numbers -----------------------------------------------------------------------
 
 
-def _line(text: str, option: str) -> int:
+def _option_line(text: str, option: str) -> int:
     pattern = re.escape(option) + ("" if option.startswith("[") else r"\s*=")
-    return _line_of(text, pattern)
+    return _matching_line(text, pattern)
 
 
-def _section(text: str) -> int:
-    return _line_of(text, re.escape(f"[{SECTION}]"))
+def _section_line(text: str) -> int:
+    return _matching_line(text, re.escape(f"[{SECTION}]"))
 
 
-def _line_of(text: str, pattern: str) -> int:
+def _matching_line(text: str, pattern: str) -> int:
     found = re.search(rf"^\s*{pattern}", text, re.MULTILINE)
     return text.count("\n", 0, found.end()) + 1 if found else WHOLE_FILE
 
 
-def from_systemd(path: str, lines: Sequence[str]) -> list[Finding]:
+def parse_systemd_findings(path: str, lines: Sequence[str]) -> list[Finding]:
     """The lines of `systemd-analyze verify` about the file itself.
 
     The others are about this machine, where the unit may never run: a program that is not

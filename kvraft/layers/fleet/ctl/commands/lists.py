@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.layers.fleet.ctl.columns import (
-    NOTHING,
-    SHORT_HASH,
+    EMPTY_CELL,
+    SHORT_HASH_LENGTH,
     Columns,
-    label_of,
-    pairs,
+    format_metadata,
+    machine_label,
     print_list,
     short_id,
 )
@@ -24,76 +24,76 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
 
 
-class _Running(NamedTuple):
+class _StateRow(NamedTuple):
     """A unit on a machine."""
 
     state: UnitState
     machines: Mapping[str, Machine]
 
 
-class _Known(NamedTuple):
+class _UnitFileRow(NamedTuple):
     """A unit that was submitted."""
 
     unit: Unit
     fleet: Fleet
 
 
-def _hash(text: str, full: bool) -> str:
-    return (text if full else text[:SHORT_HASH]) or NOTHING
+def _format_hash(text: str, full: bool) -> str:
+    return (text if full else text[:SHORT_HASH_LENGTH]) or EMPTY_CELL
 
 
-def _target(row: _Known, full: bool) -> str:
+def _format_target(row: _UnitFileRow, full: bool) -> str:
     everywhere = row.unit.needs.is_global
-    return "global" if everywhere else label_of(row.unit.target, row.fleet.machines, full=full)
+    return "global" if everywhere else machine_label(row.unit.target, row.fleet.machines, full=full)
 
 
-_UNIT: Final[Columns[_Running]] = {
+_UNIT_COLUMNS: Final[Columns[_StateRow]] = {
     "unit": lambda row, _: row.state.unit,
-    "machine": lambda row, full: label_of(row.state.machine, row.machines, full=full),
-    "load": lambda row, _: row.state.load or NOTHING,
-    "active": lambda row, _: row.state.active or NOTHING,
-    "sub": lambda row, _: row.state.sub or NOTHING,
-    "hash": lambda row, full: _hash(row.state.hash, full),
+    "machine": lambda row, full: machine_label(row.state.machine, row.machines, full=full),
+    "load": lambda row, _: row.state.load or EMPTY_CELL,
+    "active": lambda row, _: row.state.active or EMPTY_CELL,
+    "sub": lambda row, _: row.state.sub or EMPTY_CELL,
+    "hash": lambda row, full: _format_hash(row.state.hash, full),
 }
-_FILE: Final[Columns[_Known]] = {
+_UNIT_FILE_COLUMNS: Final[Columns[_UnitFileRow]] = {
     "unit": lambda row, _: row.unit.name,
-    "hash": lambda row, full: _hash(row.unit.file.hash, full),
-    "dstate": lambda row, _: row.unit.desired or NOTHING,
-    "state": lambda row, _: row.fleet.current_state(row.unit) or NOTHING,
-    "target": _target,
-    "tmachine": _target,
+    "hash": lambda row, full: _format_hash(row.unit.file.hash, full),
+    "dstate": lambda row, _: row.unit.desired or EMPTY_CELL,
+    "state": lambda row, _: row.fleet.current_state(row.unit) or EMPTY_CELL,
+    "target": _format_target,
+    "tmachine": _format_target,
     "global": lambda row, _: "true" if row.unit.needs.is_global else "false",
-    "desc": lambda row, _: row.unit.file.description or NOTHING,
+    "desc": lambda row, _: row.unit.file.description or EMPTY_CELL,
 }
-_MACHINE: Final[Columns[Machine]] = {
+_MACHINE_COLUMNS: Final[Columns[Machine]] = {
     "machine": lambda machine, full: machine.id if full else short_id(machine.id),
-    "ip": lambda machine, _: machine.public_ip or NOTHING,
-    "metadata": lambda machine, _: pairs(machine.metadata),
+    "ip": lambda machine, _: machine.public_ip or EMPTY_CELL,
+    "metadata": lambda machine, _: format_metadata(machine.metadata),
 }
 
 
 def units(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
 
-    def read() -> list[_Running]:
+    def read() -> list[_StateRow]:
         fleet = read_fleet(context, "states", "machines")
-        return [_Running(state, fleet.machines) for _, state in sorted(fleet.states.items())]
+        return [_StateRow(state, fleet.machines) for _, state in sorted(fleet.states.items())]
 
-    def described(row: _Running) -> Mapping[str, object]:
+    def described(row: _StateRow) -> Mapping[str, object]:
         machine = row.machines.get(row.state.machine)
         return {**row.state._asdict(), "ip": machine.public_ip if machine else ""}
 
-    return print_list(context, flags, _UNIT, read, described)
+    return print_list(context, flags, _UNIT_COLUMNS, read, described)
 
 
 def unit_files(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
     if "tmachine" in flags.text("fields").split(","):
         context.warn('WARNING: The "tmachine" field is deprecated. Use "target" instead')
 
-    def read() -> list[_Known]:
+    def read() -> list[_UnitFileRow]:
         fleet = read_fleet(context)
-        return [_Known(unit, fleet) for _, unit in sorted(fleet.units.items())]
+        return [_UnitFileRow(unit, fleet) for _, unit in sorted(fleet.units.items())]
 
-    def described(row: _Known) -> Mapping[str, object]:
+    def described(row: _UnitFileRow) -> Mapping[str, object]:
         return {
             "unit": row.unit.name,
             "hash": row.unit.file.hash,
@@ -104,7 +104,7 @@ def unit_files(context: Context, flags: Flags, _arguments: Sequence[str]) -> int
             "desc": row.unit.file.description,
         }
 
-    return print_list(context, flags, _FILE, read, described)
+    return print_list(context, flags, _UNIT_FILE_COLUMNS, read, described)
 
 
 def machines(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
@@ -128,4 +128,4 @@ def machines(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
         metadata = dict(sorted(machine.metadata.items()))
         return {"machine": machine.id, "ip": machine.public_ip, "metadata": metadata}
 
-    return print_list(context, flags, _MACHINE, read, described)
+    return print_list(context, flags, _MACHINE_COLUMNS, read, described)

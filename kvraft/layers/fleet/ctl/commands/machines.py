@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.layers.fleet import names
 from kvraft.layers.fleet.ctl import ssh as ssh_commands
-from kvraft.layers.fleet.ctl.columns import label_of
+from kvraft.layers.fleet.ctl.columns import machine_label
 from kvraft.layers.fleet.ctl.polling import placed_copies, read_fleet, require_unit
 from kvraft.layers.fleet.ctl.unit_output import OutputReader
-from kvraft.layers.fleet.model import SHORT_ID, Fleet, Unit
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, Fleet, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 
 if TYPE_CHECKING:
@@ -62,13 +62,13 @@ def status(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     fleet = read_fleet(context) if units else Fleet()
     reader = OutputReader(context, flags)
     for number, name in enumerate(units):
-        found = _loaded(fleet, name, flags, "Unit {} does not appear to be loaded.")
+        found = _select_copies(fleet, name, flags, "Unit {} does not appear to be loaded.")
         codes: list[int] = []
         for copy in found:
             if number or codes:
                 context.echo("")
             if len(found) > 1:
-                context.echo(f"{name} on {label_of(copy.target, fleet.machines)}:")
+                context.echo(f"{name} on {machine_label(copy.target, fleet.machines)}:")
             codes.append(reader.status(fleet, copy))
         if code := next(filter(None, codes), SUCCESS):
             return code
@@ -80,7 +80,7 @@ def journal(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         raise Failure("One unit file must be provided.\n", BAD_ARGUMENTS)
     name = names.complete(arguments[0])
     fleet = read_fleet(context)
-    found = _loaded(fleet, name, flags, "Unit {} does not appear to be running.")
+    found = _select_copies(fleet, name, flags, "Unit {} does not appear to be running.")
     follow = flags.boolean("follow")
     query = {
         "lines": str(flags.number("lines")),
@@ -97,16 +97,17 @@ def journal(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
     marks = not query["output"].startswith(MACHINE_READABLE)
     readers = [
-        (f"{copy.target[:SHORT_ID]} | " if marks else "", partial(read, copy)) for copy in found
+        (f"{copy.target[:SHORT_ID_LENGTH]} | " if marks else "", partial(read, copy))
+        for copy in found
     ]
     return _print_merged(context, readers, at_once=follow)
 
 
-def _loaded(fleet: Fleet, name: str, flags: Flags, nowhere: str) -> list[Unit]:
+def _select_copies(fleet: Fleet, name: str, flags: Flags, unplaced_message: str) -> list[Unit]:
     """Return a unit's copies, or the one that `--machine` selects. Raises Failure for none."""
     found = placed_copies(fleet, require_unit(fleet, name))
     if not found:
-        raise Failure(nowhere.format(name) + "\n", BAD_ARGUMENTS)
+        raise Failure(unplaced_message.format(name) + "\n", BAD_ARGUMENTS)
     if not (word := flags.text("machine")):
         return found
     try:
@@ -115,7 +116,7 @@ def _loaded(fleet: Fleet, name: str, flags: Flags, nowhere: str) -> list[Unit]:
         raise Failure(f"{word}: {error}\n", BAD_ARGUMENTS) from None
     chosen = [copy for copy in found if copy.target == machine]
     if not chosen:
-        raise Failure(f"{name} is not on {machine[:SHORT_ID]}.\n", BAD_ARGUMENTS)
+        raise Failure(f"{name} is not on {machine[:SHORT_ID_LENGTH]}.\n", BAD_ARGUMENTS)
     return chosen
 
 
@@ -168,7 +169,7 @@ def _read_lines(context: Context, prefix: str, reader: Reader, found: Queue[str 
     """Put each whole line into the queue, and the exit status after the last."""
     rest = b""
 
-    def take(data: bytes) -> None:
+    def feed(data: bytes) -> None:
         nonlocal rest
         *lines, rest = (rest + data).split(b"\n")
         for line in lines:
@@ -176,9 +177,9 @@ def _read_lines(context: Context, prefix: str, reader: Reader, found: Queue[str 
 
     code = BAD_ARGUMENTS
     try:
-        code = reader(take)
+        code = reader(feed)
         if rest:
-            take(b"\n")
+            feed(b"\n")
     except Failure as failure:
         context.warn(prefix + failure.text.rstrip("\n"))
         code = failure.code

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 from kvraft.layers.fleet import constraints, scheduler
 from kvraft.layers.fleet.ctl import ssh
-from kvraft.layers.fleet.ctl.columns import label_of
+from kvraft.layers.fleet.ctl.columns import machine_label
 from kvraft.layers.fleet.ctl.commands.jobs import wait_until_steady
 from kvraft.layers.fleet.ctl.polling import (
-    NOT_DONE,
+    EXIT_NOT_REACHED,
     Poller,
     ProgressLine,
     on_driver_error,
@@ -21,7 +21,7 @@ from kvraft.layers.fleet.ctl.polling import (
     require_unit,
     single_unit,
 )
-from kvraft.layers.fleet.model import SHORT_ID, WEIGHTED, DesiredState, Fleet, Machine, Unit
+from kvraft.layers.fleet.model import SHORT_ID_LENGTH, WEIGHTED, DesiredState, Fleet, Machine, Unit
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, SUCCESS, Failure
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def why(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
         context.echo(line)
     if unit.needs.avoids:
         _warn_of_leader(context, fleet, "heeds Avoid")
-    return SUCCESS if unit.target or unit.needs.is_global else NOT_DONE
+    return SUCCESS if unit.target or unit.needs.is_global else EXIT_NOT_REACHED
 
 
 def reasons(fleet: Fleet, unit: Unit) -> list[str]:
@@ -49,20 +49,20 @@ def reasons(fleet: Fleet, unit: Unit) -> list[str]:
     if not fleet.machines:
         return ["the fleet has no machines"]
     found = []
-    against = constraints.rejection_reasons(fleet, unit)
+    rejections = constraints.rejection_reasons(fleet, unit)
     if unit.target and unit.target not in fleet.machines:
-        found.append(f"{unit.target[:SHORT_ID]} has it, and is gone")
+        found.append(f"{unit.target[:SHORT_ID_LENGTH]} has it, and is gone")
     for machine in sorted(fleet.machines):
         state = fleet.states.get((unit.name, machine))
         if machine == unit.target or (unit.needs.is_global and state):
             text = f"has it: {state.active} {state.sub}" if state else "has it, and is to start it"
-        elif reason := against.get(machine):
+        elif reason := rejections.get(machine):
             text = reason
         elif unit.target:
             text = "could take it"
         else:
             text = "can take it: the engine has not given it out yet"
-        found.append(f"{machine[:SHORT_ID]} {text}")
+        found.append(f"{machine[:SHORT_ID_LENGTH]} {text}")
     return found
 
 
@@ -70,7 +70,7 @@ def _warn_of_leader(context: Context, fleet: Fleet, what: str) -> None:
     """Warn if the leading engine is not kvraft's, since only that one has the feature."""
     leader = fleet.machines.get(fleet.leader)
     if leader and not leader.is_kvraft:
-        context.warn(f"{leader.id[:SHORT_ID]} leads: only kvraft-fleetd {what}")
+        context.warn(f"{leader.id[:SHORT_ID_LENGTH]} leads: only kvraft-fleetd {what}")
 
 
 # --- drain ------------------------------------------------------------------------------
@@ -85,10 +85,10 @@ def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     except ssh.SshError as error:
         raise Failure(f"{arguments[0]}: {error}\n", BAD_ARGUMENTS) from None
     undo = flags.boolean("undo")
-    with on_driver_error(f"Error changing the metadata of {machine.id[:SHORT_ID]}"):
+    with on_driver_error(f"Error changing the metadata of {machine.id[:SHORT_ID_LENGTH]}"):
         context.driver.set_metadata(machine.id, constraints.DRAIN, None if undo else "true")
     if undo:
-        context.echo(f"{machine.id[:SHORT_ID]} takes units again")
+        context.echo(f"{machine.id[:SHORT_ID_LENGTH]} takes units again")
         return SUCCESS
     _warn_of_leader(context, fleet, "moves units away")
     return _wait_until_empty(context, machine, Poller(context, flags.seconds("timeout")))
@@ -108,22 +108,24 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
             left.remove(name)
             poller.extend()
             if unit and unit.target:
-                context.echo(f"{name} is on {label_of(unit.target, fleet.machines)}")
+                context.echo(f"{name} is on {machine_label(unit.target, fleet.machines)}")
         left |= here
         if not left:
-            context.echo(f"{machine.id[:SHORT_ID]} is empty; drain --undo lets it take units again")
+            context.echo(
+                f"{machine.id[:SHORT_ID_LENGTH]} is empty; drain --undo lets it take units again"
+            )
             return SUCCESS
-        progress.show(f"{machine.id[:SHORT_ID]} still has {', '.join(sorted(left))}")
+        progress.show(f"{machine.id[:SHORT_ID_LENGTH]} still has {', '.join(sorted(left))}")
     progress.show("")
-    raise Failure(_stuck(fleet, machine.id, sorted(left)), NOT_DONE)
+    raise Failure(_format_stuck_units(fleet, machine.id, sorted(left)), EXIT_NOT_REACHED)
 
 
-def _stuck(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
+def _format_stuck_units(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
     """The units that are left, with the reasons against other machines."""
-    lines = [f"{machine[:SHORT_ID]} is not empty, and gets nothing new until drain --undo:"]
+    lines = [f"{machine[:SHORT_ID_LENGTH]} is not empty, and gets nothing new until drain --undo:"]
     for name in left:
-        against = constraints.rejection_reasons(fleet, fleet.units[name])
-        others = [f"{each[:SHORT_ID]} {reason}" for each, reason in against.items()]
+        rejections = constraints.rejection_reasons(fleet, fleet.units[name])
+        others = [f"{each[:SHORT_ID_LENGTH]} {reason}" for each, reason in rejections.items()]
         lines.append(f"  {name}: {'; '.join(others) or 'no engine has moved it yet'}")
     return "\n".join(lines) + "\n"
 
@@ -140,18 +142,18 @@ def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
     if not moves:
         context.echo("nothing to move")
     for move in moves:
-        where = f"{move.source[:SHORT_ID]} to {move.target[:SHORT_ID]}"
+        where = f"{move.source[:SHORT_ID_LENGTH]} to {move.target[:SHORT_ID_LENGTH]}"
         state = fleet.states.get((move.unit, move.source))
         if state is None or state.active != "active":
             context.echo(f"{move.unit} stays: it does not run, and would be started again")
             continue
         context.echo(f"{move.unit} from {where}")
         if not flags.boolean("dry-run"):
-            _move(context, flags, move.unit)
+            _move_unit(context, flags, move.unit)
     return SUCCESS
 
 
-def _move(context: Context, flags: Flags, name: str) -> None:
+def _move_unit(context: Context, flags: Flags, name: str) -> None:
     """Unload and restart a unit: any engine assigns it to the least loaded machine."""
     timeout_s = flags.seconds("wait")
     try:

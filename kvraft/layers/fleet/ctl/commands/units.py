@@ -51,8 +51,10 @@ def _activate(verb: _Verb, context: Context, flags: Flags, arguments: Sequence[s
         wait(context, created, _SUBMIT.goals, flags.number("block-attempts"))
     if verb is _SUBMIT:
         return SUCCESS
-    units = _read(verb, context, arguments)
-    _move(verb, context, flags, [unit for unit in units if unit.desired is not verb.goals[0]])
+    units = _read_units(verb, context, arguments)
+    _change_states(
+        verb, context, flags, [unit for unit in units if unit.desired is not verb.goals[0]]
+    )
     return SUCCESS
 
 
@@ -82,10 +84,12 @@ def _deactivate(
 ) -> int:
     if not arguments:
         return _warn_no_units(context)
-    units = _read(verb, context, arguments)
+    units = _read_units(verb, context, arguments)
     if verb is _STOP:
         _check_active(verb, units)
-    moved = _move(verb, context, flags, [unit for unit in units if unit.desired not in verb.goals])
+    moved = _change_states(
+        verb, context, flags, [unit for unit in units if unit.desired not in verb.goals]
+    )
     context.warn(f"Successfully {done} units [{' '.join(moved)}].")
     return SUCCESS
 
@@ -98,7 +102,7 @@ def restart(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     if not arguments:
         return _warn_no_units(context)
     verb = _Verb("restart", "restarting", _START.goals)
-    units = _read(verb, context, arguments)
+    units = _read_units(verb, context, arguments)
     _check_active(verb, units)
     for unit in units:
         if unit.needs.is_global:
@@ -125,8 +129,8 @@ def destroy(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
         return _warn_no_units(context)
     verb = _Verb("destroy", "destroying", ())
     with on_driver_error(f"Error {verb.participle} units"):
-        known = context.driver.fleet("units", names=_completed(arguments)).units
-        for name in _completed(arguments):
+        known = context.driver.fleet("units", names=_unit_names(arguments)).units
+        for name in _unit_names(arguments):
             if name in known:
                 context.driver.destroy(name)
                 context.echo(f"Destroyed {name}")
@@ -155,14 +159,14 @@ def _warn_no_units(context: Context) -> int:
     return SUCCESS
 
 
-def _completed(arguments: Sequence[str]) -> list[str]:
+def _unit_names(arguments: Sequence[str]) -> list[str]:
     """The names that arguments mean, each once."""
     return list(dict.fromkeys(map(names.complete, arguments)))
 
 
-def _read(verb: _Verb, context: Context, arguments: Sequence[str]) -> list[Unit]:
+def _read_units(verb: _Verb, context: Context, arguments: Sequence[str]) -> list[Unit]:
     """The units as the fleet has them. Raises Failure if one does not exist."""
-    given = _completed(arguments)
+    given = _unit_names(arguments)
     with on_driver_error(f"Error {verb.participle} units"):
         units = context.driver.fleet("units", names=given).units
     if missing := [name for name in given if name not in units]:
@@ -178,7 +182,7 @@ def _check_active(verb: _Verb, units: Sequence[Unit]) -> None:
             raise Failure(text, BAD_ARGUMENTS)
 
 
-def _move(verb: _Verb, context: Context, flags: Flags, units: Sequence[Unit]) -> list[str]:
+def _change_states(verb: _Verb, context: Context, flags: Flags, units: Sequence[Unit]) -> list[str]:
     """Set the desired state of units, and wait; return the names of the non-global ones."""
     for unit in units:
         _set_desired_state(verb, context, unit, verb.goals[0])

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.layers.fleet.ctl.commands.lint import Finding, findings, from_systemd
+from kvraft.layers.fleet.ctl.commands.lint import Finding, findings, parse_systemd_findings
 from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl
 
 SERVICE = "[Service]\nExecStart=/bin/true\n"
@@ -107,7 +107,7 @@ def test_findings_of_systemd_about_this_machine_do_not_count():
         "web.service: Command /usr/bin/docker is not executable: No such file or directory",
     ]
     finding = Finding(6, "Unknown key 'ExecStrat' in section [Service], ignoring.")
-    assert from_systemd("/tmp/web.service", output) == [finding]
+    assert parse_systemd_findings("/tmp/web.service", output) == [finding]
 
 
 PIECES = ("[X-Fleet]", "[x-fleet]", "[Timer]", "Unit=a", "Conflicts=", "MachineOf=", "Global=1")
