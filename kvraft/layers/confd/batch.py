@@ -34,7 +34,7 @@ SHOWN_ERRORS: Final = 10  # of one run, in one line
 
 
 class Change(NamedTuple):
-    """A file that has to be replaced, or without a stage file: removed."""
+    """A file to replace with its staged version, or to remove if `stage` is None."""
 
     resource: Resource
     dest: str
@@ -44,7 +44,7 @@ class Change(NamedTuple):
     """With `each`: the name of its key."""
 
     def replace(self) -> None:
-        """Raises FileError."""
+        """Rename the staged file, if any, to the destination. Raises FileError."""
         if self.stage:
             self.stage.replace()
 
@@ -90,7 +90,7 @@ class Batch(ExitStack):
                 self.changes.append(each)
 
     def apply(self) -> None:
-        """Raises FileError before any file has been replaced."""
+        """Update the manifests, then replace the files. Raises FileError only before replacing."""
         for made in self._made:
             made.update({each.dest for each in self.changes if each.stage})
         self.try_each(Change.replace, may_fail=True)

@@ -19,7 +19,7 @@ from typing import Final
 from kvraft.layers.confd.commands import SHELL, Commands
 from kvraft.layers.confd.logger import log
 
-HANDLER_S: Final = 10.0  # until a program that starts handles the signal for changes; most do soon
+HANDLER_S: Final = 10.0  # for a starting program to install its signal handler; most are quick
 HANDLER_POLL_S: Final = 0.05  # how often that is checked; it takes microseconds
 
 # Patterns of the shell's syntax; operators and assignments count outside of literal parts only.
@@ -77,9 +77,9 @@ class Child:
 
 
 def arguments(command: str) -> list[str]:
-    """The arguments that run a line of shell syntax.
+    """Convert a line of shell syntax to the arguments that run it.
 
-    Signals go to the first process, so a single command replaces the shell. Plain words do without
+    Signals go to the first process, so a single command replaces the shell. Plain words run without
     one, because a shell changes the environment and the signal mask.
     """
     command = command.strip()
@@ -94,7 +94,7 @@ def arguments(command: str) -> list[str]:
 
 
 def _handler(pid: int, number: int) -> int:
-    """The process that is ready for a signal to the command; 0 if there is none yet.
+    """Find the process of the command that is ready for the signal; 0 if there is none yet.
 
     The shell of `sh -c 'prepare; serve'` would die of the signal, which is meant for its child.
     """

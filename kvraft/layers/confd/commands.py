@@ -40,7 +40,7 @@ class CommandError(CallerError):
 
 
 class Commands:
-    """Runs commands; any thread may call."""
+    """Runs check and reload commands; thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -51,7 +51,7 @@ class Commands:
     def check(
         self, text: str, src: str, dest: str, timeout_s: float | None, name: str = ""
     ) -> None:
-        """Run a command without side effects. Raises CommandError, TemplateError.
+        """Run a check command, which has no side effects. Raises CommandError, TemplateError.
 
         `name` is the last part of a key of `each`. The whole key is not offered, as it is not
         shell-safe.
@@ -60,7 +60,7 @@ class Commands:
         self._run(Template.parse("checkcmd", text, {}).render(fields), timeout_s, is_check=True)
 
     def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
-        """Run a command with side effects; it is not killed when the program exits."""
+        """Run a reload command. It has side effects, so it is not killed when the program exits."""
         self._run(FILE_FIELD.sub(lambda _: dest, text), timeout_s, is_check=False)
 
     def end(self) -> None:
@@ -117,7 +117,7 @@ class Commands:
     def _wait(
         self, process: subprocess.Popen[bytes], timeout_s: float | None, is_check: bool
     ) -> int | None:
-        """The exit status; None if the command has taken too long."""
+        """Wait for the exit status; after the timeout, kill the command and return None."""
         import subprocess
 
         try:
@@ -151,7 +151,7 @@ def _tail(output: IO[bytes]) -> str:
 
 
 def _describe(status: int) -> str:
-    """An exit status or signal, in Go's wording."""
+    """Describe an exit status or signal in Go's wording."""
     if status >= 0:
         return f"exit status {status}"
     return f"signal: {(signal.strsignal(-status) or str(-status)).lower()}"

@@ -27,7 +27,7 @@ _WORDS: Final = {logging.CRITICAL: "FATAL"}
 
 
 class ConfdFormatter(logs.LineFormatter):
-    """The line that scripts around confd know; in UTC, without fractions."""
+    """Formats confd's log line, which scripts parse; times are UTC, in whole seconds."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -41,5 +41,5 @@ class ConfdFormatter(logs.LineFormatter):
 
 
 def configure(level: str) -> None:
-    """Write lines from this level on to standard error."""
+    """Log messages of this level and above to standard error."""
     logs.configure(LEVELS[level.lower()], formatter=ConfdFormatter())

@@ -176,7 +176,7 @@ def _watch(
 
 
 def _groups(given: ConfdSettings) -> tuple[list[Group], KvraftError | None]:
-    """The groups of all usable resources, and the last error of the others."""
+    """Load the resources; return the groups of the usable ones, and the last error, if any."""
     if not os.path.isdir(given.confdir):
         log.warning("Cannot load template resources: confdir '%s' does not exist", given.confdir)
         return [], None
@@ -221,7 +221,7 @@ def _show(present: str, new: str) -> None:
 
 
 def open_backend(given: ConfdSettings, environ: Mapping[str, str]) -> tuple[Backend, Lock | None]:
-    """The configured backend, and its lock function if it has one. Raises CallerError."""
+    """Open the backend; return it and its lock function, if any. Raises CallerError."""
     if given.backend == "env":
         from kvraft.layers.confd.backends.environment import Environment
 
@@ -241,7 +241,7 @@ def open_backend(given: ConfdSettings, environ: Mapping[str, str]) -> tuple[Back
 
 
 def _members(given: ConfdSettings) -> tuple[str, ...]:
-    """The members' URLs from DNS SRV records."""
+    """Look up the members' URLs in DNS SRV records."""
     from kvraft.lib.net.srv import ServicesUnknown, look_up
 
     try:

@@ -21,7 +21,7 @@ _NO_END: Final = "\n\\ No newline at end of file\n"
 
 
 def difference(present: str, new: str) -> str:
-    """A unified difference between the file `present`, which may not exist, and `new`."""
+    """Return a unified diff between the file `present`, which may not exist, and `new`."""
     lines = difflib.unified_diff(_lines(present), _lines(new), present, f"{present} (new)")
     return visible("".join(line if line.endswith("\n") else line + _NO_END for line in lines))
 
@@ -35,7 +35,7 @@ def _lines(path: str) -> list[str]:
 
 
 def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
-    """The keys that the template sees and lacks; and whether it can be rendered."""
+    """Report the keys that the template sees and lacks, and whether it can be rendered."""
     values: dict[str, str] = {}
     text = [f"{resource.file}: {resource.src} makes {resource.dest}\n"]
     complete = True
@@ -55,7 +55,7 @@ def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
 
 
 def _problem(resource: Resource, values: Mapping[str, str]) -> str:
-    """Why the template cannot be rendered with these keys; empty if it can."""
+    """Explain why the template cannot be rendered with these keys; empty if it can."""
     try:
         keys = Keys(values)
         if resource.each:
@@ -71,7 +71,7 @@ def _problem(resource: Resource, values: Mapping[str, str]) -> str:
 
 
 def _neighbours(key: str, backend: Backend) -> list[str]:
-    """The names in the nearest directory above a missing key that exists."""
+    """List the paths under the nearest existing directory above a missing key."""
     while key != "/":
         key = posixpath.dirname(key)
         try:

@@ -32,7 +32,7 @@ from kvraft.lib.go.template.values import to_bytes, to_text
 from kvraft.lib.program.optional_deps import need
 
 _JINJA_ENDING: Final = ".j2"
-_JINJA_SOURCE: Final = "<template>"  # what Jinja2 calls the file of a text
+_JINJA_SOURCE: Final = "<template>"  # Jinja2's file name for a template made from a string
 
 
 class RenderingError(CallerError):
@@ -87,18 +87,18 @@ def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | No
     except UnicodeDecodeError as error:
         reason = "a template that it includes is not UTF-8; save it in that encoding"
         raise RenderingError(f"template: {name}:{_line(error)}: {reason}") from None
-    except Exception as error:  # a template may do anything wrong that a program may
+    except Exception as error:  # a template can raise any exception
         raise RenderingError(f"template: {name}:{_line(error)}: {error}") from None
 
 
 def _line(error: Exception) -> int:
-    """The line of the template that raised this."""
+    """Find the number of the template line that raised the error."""
     frames = traceback.extract_tb(error.__traceback__)
     return next((frame.lineno or 0 for frame in frames[::-1] if frame.filename == _JINJA_SOURCE), 0)
 
 
 def functions(seen: Keys, host: Host) -> dict[str, Function]:
-    """The functions of confd, without those that every template has.
+    """Collect confd's template functions, without the built-in ones of Go templates.
 
     `cget` and the other functions for encrypted values are missing: confd has them only with a
     keyring, and nothing here reads one.

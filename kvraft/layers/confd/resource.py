@@ -109,7 +109,7 @@ Group = tuple[Resource, ...]
 
 
 def grouped(resources: Iterable[Resource]) -> list[Group]:
-    """The groups in the order of their first resources."""
+    """Group the resources by `reload_group`, in the order of each group's first resource."""
     found: dict[str | int, Group] = {}
     for each in resources:
         group = each.reload_group or len(found)
@@ -127,7 +127,7 @@ def check_group(group: Group) -> None:
 
 
 def find(confdir: str) -> list[str]:
-    """The paths of all resource files, sorted. Raises OSError."""
+    """List the paths of all resource files, sorted. Raises OSError."""
     top = posixpath.join(confdir, "conf.d")
     os.stat(top)
     return sorted(
@@ -139,7 +139,7 @@ def find(confdir: str) -> list[str]:
 
 
 def load(path: str, confdir: str, prefix: str) -> Resource:
-    """Read one file; `prefix` replaces its own if it is not empty. Raises ResourceError."""
+    """Load a resource file; a non-empty `prefix` overrides the file's. Raises ResourceError."""
     try:
         document = toml.load(path)
         resource = build(path, document, posixpath.join(confdir, "templates"), prefix)
@@ -164,7 +164,7 @@ def load(path: str, confdir: str, prefix: str) -> Resource:
 
 
 def build(path: str, document: Table, templates: str, prefix: str = "") -> Resource:
-    """The resource that a document describes. Raises TomlError."""
+    """Build the resource that a TOML document describes. Raises TomlError."""
     table = document.table("template")
     src = table.string("src")
     if not src:
@@ -199,7 +199,7 @@ def build(path: str, document: Table, templates: str, prefix: str = "") -> Resou
 
 
 def _each(table: Table) -> str:
-    """The pattern of `each`; empty if there is only one file."""
+    """Validate and return the pattern of `each`; empty if there is only one file."""
     text = table.string("each")
     directory, name = posixpath.split(table.string("dest"))
     if text and NAME_FIELD.search(directory):
@@ -217,7 +217,7 @@ def _each(table: Table) -> str:
 
 
 def _mode(table: Table) -> int | None:
-    """The permissions, in Go's syntax for numbers: without a leading 0 they are decimal."""
+    """Parse `mode` in Go's syntax for numbers: without a leading 0 it is decimal."""
     text = table.string("mode")
     if not text:
         return None
@@ -261,7 +261,7 @@ def _lock(table: Table) -> str:
 
 
 def matching(pattern: str, keys: Iterable[str]) -> list[str]:
-    """The keys and directories that get a file. Raises CallerError if there are too many."""
+    """List the keys and directories that get a file. Raises CallerError if there are too many."""
     depth, fits = pattern.count("/") + 1, translate(pattern).fullmatch
     found = sorted(filter(fits, {"/".join(key.split("/")[:depth]) for key in keys}))
     if len(found) > MAX_EACH:
@@ -276,7 +276,7 @@ def variables_of(key: str) -> dict[str, str]:
 
 
 def file_of(key: str, dest: str) -> str:
-    """The path of the key's file. Raises KeySkipped if its name cannot be that of a file."""
+    """Return the path of the key's file. Raises KeySkipped if its name is not a safe file name."""
     name = base(key)
     path = NAME_FIELD.sub(lambda _: name, dest)
     if not _USABLE.fullmatch(name):

@@ -74,7 +74,7 @@ Not in confd:
 
 
 class ConfdSettings(NamedTuple):
-    """The flags, by their names."""
+    """The parsed flags; each field is named after its flag."""
 
     remarks: tuple[str, ...]
     """Warnings about the config file, for the log."""

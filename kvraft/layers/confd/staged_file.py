@@ -23,7 +23,7 @@ class StagedFile(AtomicFile):
             log.info("Keeping staged file: %s", self.path)
 
     def differences(self) -> list[str]:
-        """How the destination differs, in confd's words; empty if it does not. Raises FileError."""
+        """List how the destination differs, in confd's words. Raises FileError."""
         wanted = _properties(self.path)
         present = _properties(self.dest)
         if present is None or wanted is None:
@@ -54,7 +54,7 @@ class ReloadMarker:
             return False
 
     def set(self) -> None:
-        """Raises FileError."""
+        """Create the marker file. Raises FileError."""
         os.close(_open_own(self._path, os.O_WRONLY | os.O_CREAT))
 
     def clear(self) -> None:
@@ -121,7 +121,7 @@ def _is_own(status: os.stat_result) -> bool:
 
 
 def _properties(path: str) -> tuple[object, ...] | None:
-    """Owner, group, mode and digest of a file; None if it does not exist. Raises FileError."""
+    """Read a file's owner, group, mode and digest; None if it is missing. Raises FileError."""
     try:
         with open(path, "rb", opener=_open_at_once) as file:
             status = os.fstat(file.fileno())

@@ -13,7 +13,7 @@ from typing import Final
 
 from kvraft.errors import CallerError
 
-MAX_FILE_BYTES: Final = 1 << 20  # settings and resources; the longest in use have some thousand
+MAX_FILE_BYTES: Final = 1 << 20  # real settings and resources have a few thousand bytes
 
 
 _TYPES: Final[dict[type, str]] = {
@@ -40,8 +40,8 @@ class Table:
     """One table of a document. A missing value is empty, or false."""
 
     def __init__(self, values: Mapping[str, object], text: str = "") -> None:
-        """`text` is the document, to find lines in."""
-        # Of two spellings the one in lower case counts.
+        """Wrap parsed values; `text` is the document's source, for line numbers in errors."""
+        # If two names differ only in case, the lower-case one wins.
         ordered = sorted(values.items(), key=lambda item: item[0] == item[0].lower())
         self._values = {name.lower(): value for name, value in ordered}
         self._text = text
@@ -76,7 +76,7 @@ class Table:
         return value
 
     def duration(self, name: str) -> str:
-        """A duration as text for `durations.py`; it may be written as a number of seconds."""
+        """Read a duration as text for `durations.py`; it may be written as a number of seconds."""
         value = self._get(name, "")
         return str(value) if type(value) in (int, float) else self.string(name)
 
@@ -96,13 +96,13 @@ class Table:
         return tuple(value)
 
     def unused(self) -> list[str]:
-        """The names in this table that have not been read."""
+        """List the names in this table that have not been read."""
         return sorted(self._values.keys() - self._used)
 
     def ignored(self, suggestions: Mapping[str, str], known: Collection[str] = ()) -> list[str]:
-        """A remark about each of these, with the name that was probably meant.
+        """Build a warning for each unused name, with the name that was probably meant.
 
-        `suggestions` maps common mistakes to right names; `known` are further right names.
+        `suggestions` maps common mistakes to valid names; `known` are further valid names.
         """
         texts = []
         for name in self.unused():
@@ -120,7 +120,7 @@ class Table:
         return self._values.get(name, default)
 
     def error(self, name: str, reason: str) -> TomlError:
-        """An error that names the line of this value."""
+        """Build an error that names the line of this setting."""
         found = re.search(rf"^[ \t]*[\"'\[]*{re.escape(name)}\b", self._text, re.MULTILINE | re.I)
         if found is None:
             return TomlError(f"{name}: {reason}")
@@ -134,7 +134,7 @@ class Table:
 
 
 def parse(data: bytes) -> Table:
-    """The top of a document. Raises TomlError, whose text begins with the line if it is known."""
+    """Parse a document into its root table. Raises TomlError, with the line if it is known."""
     try:
         text = data.removeprefix(_UTF8_MARK).decode()
     except UnicodeDecodeError as error:
@@ -155,7 +155,7 @@ def parse(data: bytes) -> Table:
 
 
 def _quoted(line: str) -> str:
-    """Advice for a line whose value is a text without quotes, such as `mode = 0644`."""
+    """Suggest quotes for a line with an unquoted string, such as `mode = 0644`."""
     found = _ASSIGNMENT.fullmatch(line)
     if found is None:
         return ""
@@ -170,7 +170,7 @@ def _quoted(line: str) -> str:
 
 
 def _in_quotes(value: str) -> str:
-    """A text, or a list of them, as TOML wants it."""
+    """Quote a string, or each item of a list, for TOML."""
     if value[0] == "[":
         items = (item.strip() for item in value.strip("[]").split(","))
         return f"[{', '.join(_in_quotes(item) for item in items if item)}]"

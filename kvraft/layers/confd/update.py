@@ -27,10 +27,10 @@ LOCK_TTL_S: Final = 30  # how long others may have to wait for a machine that ha
 
 
 class HeldLock(Protocol):
-    """A lock that is held, and may get lost."""
+    """A held lock, which may be lost."""
 
     def check(self) -> None:
-        """Raises LockLost."""
+        """Raise LockLost if the lock is no longer held."""
 
 
 Lock = Callable[[str, int], AbstractContextManager[HeldLock]]
@@ -50,11 +50,11 @@ class RunSettings(NamedTuple):
 
 
 def _no_lock() -> None:
-    """The `check_lock` of a group that needs no lock."""
+    """Do nothing: this is the `check_lock` of a group that needs no lock."""
 
 
 def read(backend: Backend, group: Group) -> tuple[list[Listing], int]:
-    """The keys of each resource, and the index up to which all are complete. Raises KvraftError."""
+    """Read each resource's keys, and the index up to which all are current. Raises KvraftError."""
     read_keys: Read = backend.read
     if group[0].reload_group:
         read_keys = backend.snapshot([key for each in group for key in each.store_keys])
@@ -110,10 +110,10 @@ class Updater:
     def _make(
         self, group: Group, listings: Sequence[Listing], check_lock: Callable[[], object] | None
     ) -> bool:
-        """Make the changes; False if there are some, but the lock that they need is not held.
+        """Apply the changes; return False if there are some, but their lock is not held.
 
-        Then `check_lock` is None. Otherwise it is called right before the changes, and raises if
-        the lock was lost.
+        `check_lock` is None if the lock is not held. Otherwise it is called right before the
+        changes, and raises if the lock was lost.
         """
         noop = self._settings.noop
         markers = [ReloadMarker(each.dest) for each in group if each.reload_retry_s]

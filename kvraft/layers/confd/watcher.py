@@ -45,7 +45,7 @@ class Progress(NamedTuple):
     """When to run next; None: when there is a change."""
 
     def wait_s(self, now_s: float) -> float | None:
-        """How long to wait for changes before the next run."""
+        """Return how long to wait for changes before the next run; None for no limit."""
         return None if self.due_s is None else max(0.0, self.due_s - now_s)
 
 
@@ -69,7 +69,7 @@ def after_run(
 
 
 class Watcher:
-    """All watched groups."""
+    """Runs a `GroupWatcher` thread for each group."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class Watcher:
         self._threads = [threading.Thread(target=each.run, daemon=True) for each in self._watched]
 
     def start(self) -> None:
-        """Start the threads, which make all files at once."""
+        """Start the threads, each of which renders its files immediately."""
         for thread in self._threads:
             thread.start()
 
@@ -106,7 +106,7 @@ class Watcher:
 
 
 class GroupWatcher:
-    """One group. All its waits end with `ended`, the backend or the commands."""
+    """Keeps one group up to date. Ending `ended`, the backend and the commands ends its waits."""
 
     def __init__(
         self, backend: Backend, updater: Updater, group: Group, ended: threading.Event, clock: Clock
@@ -136,7 +136,7 @@ class GroupWatcher:
                     log.error("%s", error, exc_info=None if known else error)
 
     def _begin(self) -> tuple[list[Listing] | None, int]:
-        """The keys (None if some are missing), and the index to watch from."""
+        """Read the keys (None if some are missing) and the index to watch from, with retries."""
         while True:
             try:
                 return read(self._backend, self._group)

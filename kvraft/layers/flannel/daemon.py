@@ -50,10 +50,10 @@ from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, writ
 from kvraft.lib.program.logs import DedupLogger, logger
 
 REPAIR_INTERVAL_S: Final = 10.0  # how long a removed route may be missing, as flanneld
-SETTLE_S: Final = 0.05  # after a change: when a hundred hosts join, few passes do for all of them
+SETTLE_S: Final = 0.05  # after a change, so that a few passes handle a hundred joining hosts
 RETRY_S: Final = 1.0  # while the configuration is missing or the store is down, as flanneld
 RENEW_RETRY_S: Final = 60.0  # after a renewal failed: an hour is left, as flanneld
-HOLD_S: Final = 10.0  # how long other hosts may need to take back what the store has lost
+HOLD_S: Final = 10.0  # how long other hosts may need to recreate leases that the store lost
 WAKE_S: Final = 60.0  # how late a renewal may be after the machine has slept
 
 _log = logger("flannel")
@@ -190,7 +190,7 @@ class Daemon:
                 return lease
 
     async def _keep_rules(self, subnet_file: SubnetFile, previous: SubnetFile | None) -> None:
-        """Have iptables let the packets through, and remove the rules of an earlier network."""
+        """Maintain the network's iptables rules, and remove those of an earlier network."""
         if not self._kernel.has_net_admin():
             await asyncio.Event().wait()
         old = []
@@ -242,7 +242,7 @@ class Daemon:
             leases = self._lost.counted(listing.leases, now_s)
             # A store without our lease may have lost those of others, too.
             if own in listing.taken:
-                # The daemon before this one may have known leases that are just being taken back.
+                # The previous daemon may have known leases that their hosts are still recreating.
                 await sync.apply(leases, keep_inherited=now_s < began_s + self._hold_s)
                 self.ready.set()
             # With a thousand hosts one pass takes a second; the loop has other work to do.
@@ -289,7 +289,7 @@ class Daemon:
                     due_s = self._clock() + RENEW_RETRY_S
 
     def _due_s(self, lease: Lease) -> float:
-        """When to renew the lease; a reservation is never renewed."""
+        """Compute when to renew the lease; a reservation is never renewed."""
         if lease.ttl is None:
             return float("inf")
         return self._clock() + max(0, lease.ttl - 60 * self._settings.subnet_lease_renew_margin)
@@ -322,7 +322,7 @@ class Daemon:
 
 
 async def _run_until_one_ends(*works: Coroutine[Any, Any, None]) -> None:
-    """Run all at once until one ends, and raise its exception."""
+    """Run the coroutines concurrently until one ends, and raise its exception, if any."""
     tasks = [asyncio.create_task(work) for work in works]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -101,7 +101,7 @@ def table(found: Collection[Row]) -> str:
 
 
 def faults(state: NetworkState) -> Iterator[Fault]:
-    """All faults of this host, the most basic first."""
+    """Yield all faults of this host, the most basic first."""
     here = state.here
     restart = "systemctl restart kvraft-flanneld"
     if here.subnet not in state.listing.taken:
@@ -134,7 +134,7 @@ def faults(state: NetworkState) -> Iterator[Fault]:
 
 
 def _route_faults(state: NetworkState) -> Iterator[Fault]:
-    """Other hosts that this one cannot reach through the network's interface."""
+    """Yield faults for hosts that cannot be reached through the network's interface."""
     if state.config.backend.kind == ALLOC:
         return
     hosts = defaultdict(list)
@@ -249,7 +249,7 @@ async def _read_state(given: FlannelSettings, store: KeyOperations, kernel: Kern
 
 
 def _tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
-    """The name of the daemon's device, found by its address; empty if there is none."""
+    """Find the name of the daemon's device by its address; empty if there is none."""
     own = file.subnet.network_address
     for interface in interfaces:
         if any(address.ip == own for address in interface.addresses):

@@ -20,7 +20,7 @@ _log = logger("flannel")
 
 
 async def serve(host: str, port: int) -> GuardedApplication:
-    """Serve until `cleanup` of the result. Raises CallerError."""
+    """Start the health server; `cleanup` of the result stops it. Raises CallerError."""
 
     async def healthy(_request: web.Request) -> web.Response:
         return web.Response(text="flanneld is running")

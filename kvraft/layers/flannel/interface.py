@@ -27,7 +27,7 @@ _CLASSES: Final = {
     "word": "0-9A-Za-z_",
     "xdigit": "0-9A-Fa-f",
 }
-"""The classes of characters that names and addresses can have."""
+"""The POSIX character classes that can match in interface names and addresses."""
 
 
 class NoInterface(CallerError):
@@ -43,11 +43,11 @@ class Interface:
     addresses: tuple[IPv4Interface, ...]
 
     def address(self) -> IPv4Interface | None:
-        """The address to use: a link-local one only if there is no other."""
+        """Choose the address to use: a link-local one only if there is no other."""
         return min(self.usable(), key=lambda one: one.is_link_local, default=None)
 
     def usable(self) -> list[IPv4Interface]:
-        """The addresses that other hosts may reach."""
+        """List the addresses that other hosts may reach."""
         return [one for one in self.addresses if not (one.is_loopback or one.is_multicast)]
 
 
@@ -58,10 +58,10 @@ def choose(
     patterns: Sequence[str] = (),
     public_ip: str = "",
 ) -> tuple[Interface, IPv4Interface]:
-    """The first interface that a name, an address or else a pattern fits.
+    """Choose the first interface that matches a name, an address or else a pattern.
 
-    Without any, the one that has the public IP, or else `default`: the interface of the default
-    route, empty if there is none. Raises NoInterface.
+    Without any, choose the one that has the public IP, or else `default`: the interface of the
+    default route, empty if there is none. Raises NoInterface.
     """
     if not (names or patterns):
         outside = [one for one in interfaces if one.name != _LOOPBACK]
@@ -95,7 +95,7 @@ def choose(
 
 
 def public_address(text: str, address: IPv4Interface) -> IPv4Address:
-    """The address for other hosts: `-public-ip`, or the interface's. Raises NoInterface."""
+    """Return the address to advertise: `-public-ip`, or the interface's. Raises NoInterface."""
     if not text:
         return address.ip
     try:
@@ -115,7 +115,7 @@ def _with_address(
 
 
 def _by_preference(interfaces: Sequence[Interface]) -> list[tuple[Interface, IPv4Interface]]:
-    """All usable addresses; first the preferred one of each interface."""
+    """List all usable addresses, the preferred one of each interface first."""
     found = [(each, address) for each in interfaces for address in each.usable()]
     return sorted(found, key=lambda pair: pair[1] != pair[0].address())
 
@@ -129,7 +129,7 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 
 
 def _without_classes(found: re.Match[str]) -> str:
-    """`[[:digit:]x]` as Python has it: `[0-9x]`."""
+    """Expand POSIX classes, which Python lacks: `[[:digit:]x]` becomes `[0-9x]`."""
     text = found[0]
     if text.startswith("\\"):
         return text

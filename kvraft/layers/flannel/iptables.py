@@ -55,7 +55,7 @@ def rule_sets(network: IPv4Network, subnet: IPv4Network, masquerade: bool) -> li
 
 
 def changes(rules: RuleSet, present: Sequence[str]) -> list[str]:
-    """The commands that install a set in a chain that has the rules `present`."""
+    """Compute the commands that install a rule set in a chain that has the rules `present`."""
     source_nat = (at for at, rule in enumerate(present) if _rewrites_source(rule, rules))
     before = present[: next(source_nat, len(present))]
     ours = tuple(rule for rule in present if rule in rules.rules)
@@ -93,7 +93,10 @@ def _is_outside(words: Sequence[str], network: IPv4Network) -> bool:
 
 
 async def keep(wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet] = ()) -> None:
-    """Restore these sets periodically; a repeated error is logged once."""
+    """Remove the `instead_of` rules, then restore the wanted ones periodically.
+
+    A repeated error is logged once.
+    """
     wanted, old, errors = tuple(wanted), tuple(instead_of), DedupLogger(_log, logging.ERROR)
     while True:
         try:
@@ -124,7 +127,7 @@ async def remove(rules: RuleSet) -> int:
 
 
 async def listed(chain: str) -> str:
-    """The rules of a chain as iptables shows them; empty if it fails."""
+    """Return the output of `iptables -S` for a chain; empty if the command fails."""
     try:
         return await _call(_PROGRAM, "-S", chain)
     except RuleError:
@@ -132,7 +135,7 @@ async def listed(chain: str) -> str:
 
 
 async def _read(rules: RuleSet) -> list[str]:
-    """All rules of the chain, without its name."""
+    """List all rules of the set's chain, without the `-A CHAIN` prefix."""
     text = await _call(_PROGRAM, "-t", rules.table, "-S", rules.chain)
     head = f"-A {rules.chain} "
     return [line.removeprefix(head) for line in text.splitlines() if line.startswith(head)]

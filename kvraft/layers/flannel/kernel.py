@@ -23,7 +23,7 @@ from kvraft.lib.program.optional_deps import missing
 
 LIST_TRIES: Final = 100  # starting and stopping containers interrupts dumps (a few ms each)
 
-# The kernel's constants for routes, neighbours and devices, and the right to change them.
+# Linux constants, named as in the kernel's headers.
 _MAIN_TABLE: Final = 254
 _UNICAST: Final = 1
 _BY_KERNEL: Final = 2
@@ -114,13 +114,13 @@ class Kernel:
         ]
 
     async def default_device(self) -> str:
-        """The interface of the default route; empty if there is none."""
+        """Return the interface of the default route; empty if there is none."""
         with self._translating_errors("Error reading the default route"):
             found = await self._dump("get_default_routes", family=socket.AF_INET)
         return next((_name(route.get("oif")) for route in found if route.get("oif")), "")
 
     async def device_to(self, host: IPv4Address) -> str:
-        """The interface that sends packets to a host; empty if there is no route."""
+        """Return the interface that sends packets to a host; empty if there is no route."""
         device = 0
         with self._translating_errors(f"Error reading the route to {host}", ignored=_NO_ROUTE):
             (found,) = await self._ip.route("get", dst=str(host))
@@ -130,9 +130,9 @@ class Kernel:
     # --- devices --------------------------------------------------------------------------------
 
     async def tunnel(self, name: str) -> Tunnel | None:
-        """The vxlan device of this name; None if there is no device.
+        """Read the vxlan device of this name; None if there is no device.
 
-        A device of another kind has a VNI of -1, so that it never fits.
+        A device of another kind gets a VNI of -1, so that it never matches.
         """
         index = _index(name)
         if not index:
@@ -204,10 +204,10 @@ class Kernel:
     # --- entries --------------------------------------------------------------------------------
 
     async def entries(self, here: Attachment) -> set[Entry]:
-        """The network's routes, neighbours and forwarding entries.
+        """Read the network's routes, neighbours and forwarding entries.
 
-        That is all on the tunnel's device, and the routes into the network through a gateway that
-        flanneld or an operator has made, but not those of routing daemons.
+        These are all entries on the tunnel's device, and the routes into the network through a
+        gateway that flanneld or an operator has added, but not those of routing daemons.
         """
         tunnel = _index(here.tunnel)
         found: set[Entry] = set()
@@ -294,7 +294,7 @@ class Kernel:
 
 
 def _route(message: Any, tunnel: int, here: Attachment) -> Route | None:
-    """The route in a message; None if it is not the network's."""
+    """Parse the route in a netlink message; None if it does not belong to the network."""
     if message.get("table") != _MAIN_TABLE or message["type"] != _UNICAST:
         return None
     length, device = message["dst_len"], message.get("oif")
@@ -314,7 +314,7 @@ def _address(message: Any) -> IPv4Interface:
 
 
 def _index(device: str) -> int:
-    """The interface index of a device; 0 if it does not exist."""
+    """Look up the interface index of a device; 0 if it does not exist."""
     try:
         return socket.if_nametoindex(device) if device else 0
     except OSError:

@@ -31,11 +31,11 @@ from kvraft.layers.flannel.udp import Forwarder
 from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("flannel")
-_PRIVATE_MAC: Final = 0x02  # in the first byte: no manufacturer's; its lowest bit, 0: for one host
+_PRIVATE_MAC: Final = 0x02  # in the first byte of a MAC: locally administered, unicast
 
 
 class KernelSync:
-    """The kernel's state for one network."""
+    """Keeps the kernel's devices and entries for one network in line with its leases."""
 
     def __init__(
         self,
@@ -147,7 +147,7 @@ class KernelSync:
         self._problems.update(*sorted(problems))
 
     def close(self) -> None:
-        """End, but leave the kernel's state as it is, so that a restart interrupts nothing."""
+        """Stop forwarding, but leave the kernel's state, so that a restart interrupts nothing."""
         if self._forwarder is not None:
             self._forwarder.close()
 
@@ -165,7 +165,7 @@ class KernelSync:
             )
             await self._kernel.remove_device(want.name)
         if rng is not None:
-            # Set by us, as service managers replace random ones that the kernel has set.
+            # Choose the MAC here, since service managers replace a random one set by the kernel.
             mac = bytes([rng.randrange(256) & 0xFC | _PRIVATE_MAC]) + rng.randbytes(5)
             want = replace(want, mac=mac.hex(":"))
         await self._kernel.make_tunnel(want)

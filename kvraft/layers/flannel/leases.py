@@ -44,7 +44,7 @@ class Attributes:
     mac: str = ""
 
     def to_json(self) -> str:
-        """The JSON text, in flanneld's order."""
+        """Encode the attributes as JSON, in flanneld's field order."""
         fields: dict[str, object] = {"PublicIP": str(self.public_ip)}
         if self.kind:
             fields["BackendType"] = self.kind
@@ -55,7 +55,7 @@ class Attributes:
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """One lease; `ttl` are the seconds left when it was read, None: it never ends."""
+    """A host's lease of a subnet. `ttl` is the seconds left when read; None if it is permanent."""
 
     subnet: IPv4Network
     attributes: Attributes
@@ -64,7 +64,7 @@ class Lease:
 
 
 class Listing(NamedTuple):
-    """All leases; `invalid` are keys that are no leases, with the reason.
+    """All leases; `invalid` maps each key that is not a valid lease to the reason.
 
     `taken` includes the subnets of unreadable leases.
     """
@@ -79,12 +79,12 @@ def attributes_of(public_ip: IPv4Address, kind: str, mac: str = "") -> Attribute
 
 
 def key_name(subnet: IPv4Network) -> str:
-    """The last part of a lease's key: `10.5.34.0-24`."""
+    """Format the last component of a lease's key: `10.5.34.0-24`."""
     return f"{subnet.network_address}-{subnet.prefixlen}"
 
 
 def subnet_of(key: str) -> IPv4Network | None:
-    """The subnet in a key; None if there is none."""
+    """Parse the subnet in a key's name; None if it is invalid."""
     found = _KEY_NAME.fullmatch(key.rpartition("/")[2])
     if found is None:
         return None
@@ -160,7 +160,7 @@ class Create(NamedTuple):
 def next_step(
     config: NetworkConfig, listing: Listing, public_ip: IPv4Address, previous: IPv4Network | None
 ) -> Take | Discard | Create:
-    """The next step of a host towards its lease. Raises LeaseError if there is none.
+    """Decide this host's next step towards a lease. Raises LeaseError if no subnet is free.
 
     `previous` is the subnet in this host's subnet file. The host takes it again if it is free, but
     never from another host: the file may have come with a copied disk.
@@ -189,10 +189,10 @@ def next_step(
 def free_subnets(
     config: NetworkConfig, taken: Iterable[IPv4Network], most: int = MAX_CANDIDATES
 ) -> list[IPv4Network]:
-    """The first free subnets, in order. None of them overlaps a taken one of any length."""
+    """List the first free subnets, in order. None overlaps a taken one of any length."""
     size = 1 << (32 - config.subnet_len)
     ranges = sorted((int(one.network_address), int(one.broadcast_address)) for one in taken)
-    ranges.append((1 << 32, 1 << 32))  # beyond all of them
+    ranges.append((1 << 32, 1 << 32))  # a sentinel beyond all addresses
     free: list[IPv4Network] = []
     at, last = int(config.subnet_min), int(config.subnet_max)
     for begin, end in ranges:
@@ -261,7 +261,7 @@ class Leases:
         return Lease(lease.subnet, attributes, ttl, written.node.modified_index)
 
     async def read(self, subnet: IPv4Network) -> Lease | None:
-        """The present lease of a subnet; None if there is none. Raises ValueError."""
+        """Read the current lease of a subnet; None if there is none. Raises ValueError."""
         try:
             node = (await self._store.get(self.key(subnet), quorum=True)).node
         except KeyNotFound:
@@ -282,7 +282,7 @@ class LostLeases:
         self._lost: dict[IPv4Network, tuple[Lease, float]] = {}  # with its expiry time
 
     def counted(self, leases: Sequence[Lease], now_s: float) -> list[Lease]:
-        """The present leases, and the ended ones that still count."""
+        """Record the current leases; return them plus the ended ones that are still held."""
         present = {lease.subnet: lease for lease in leases}
         for subnet, lease in self._present.items():
             if subnet not in present:

@@ -98,12 +98,12 @@ class FlannelServer(Server):
 
 
 async def start(given: FlannelSettings, shutdown: Shutdown) -> FlannelServer:
-    """See `program.daemon.Start`."""
+    """Start the daemon; this is the `Start` callback of `program.daemon`."""
     return FlannelServer(given, shutdown)
 
 
 def client(given: FlannelSettings) -> Client:
-    """A client of the store. Raises KvraftError for wrong endpoints and files."""
+    """Create a client of the store. Raises KvraftError for invalid endpoints or TLS files."""
     try:
         return given.access.client()
     except InvalidStoreSettings as error:

@@ -15,7 +15,7 @@ from typing import Final
 from kvraft.errors import CallerError
 from kvraft.lib.go import gojson
 
-MAX_CONFIG_BYTES: Final = 64 << 10  # a network configuration has some hundred
+MAX_CONFIG_BYTES: Final = 64 << 10  # a real configuration has a few hundred bytes
 
 UDP: Final = "udp"
 VXLAN: Final = "vxlan"
@@ -34,7 +34,7 @@ _UDP_PORT: Final = 8285
 
 
 class ConfigError(CallerError):
-    """The configuration is wrong; the daemon waits for a better one."""
+    """The configuration is invalid; the daemon waits for a valid one."""
 
 
 class BackendError(ConfigError):
@@ -43,7 +43,7 @@ class BackendError(ConfigError):
 
 @dataclass(frozen=True, slots=True)
 class Backend:
-    """How packets travel. A port of 0 is the kernel's own choice; the rest is for vxlan only."""
+    """The backend and its options. Port 0 is the kernel's default; the rest is for vxlan only."""
 
     kind: str = UDP
     port: int = 0
@@ -115,12 +115,12 @@ def _object(text: str) -> dict[str, object]:
 
 
 def lower_names(document: Mapping[str, object]) -> dict[str, object]:
-    """A document as Go reads it: the case of names does not matter, and null means absent."""
+    """Lower-case the names and drop nulls, to read a JSON object as Go does."""
     return {name.lower(): value for name, value in document.items() if value is not None}
 
 
 def _kind(value: object) -> str:
-    """Go's name for a JSON value of the wrong kind."""
+    """Return Go's name for the type of a JSON value, for error messages."""
     kind = gojson.kind(value)
     return f"{kind} {value}" if kind == "number" else kind
 

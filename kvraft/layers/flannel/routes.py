@@ -41,7 +41,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Neighbour:
-    """The MAC of a gateway on the tunnel's device."""
+    """An ARP entry: the MAC of a gateway on the tunnel's device."""
 
     address: IPv4Address
     mac: str
@@ -53,7 +53,7 @@ class Neighbour:
 
 @dataclass(frozen=True, slots=True)
 class Forwarding:
-    """The host that has a MAC on the tunnel's device."""
+    """A forwarding database (FDB) entry: the host that has a MAC on the tunnel's device."""
 
     mac: str
     host: IPv4Address
@@ -80,7 +80,7 @@ class Tunnel:
     mac: str = ""
 
     def conflict(self, present: Tunnel) -> str:
-        """How an existing device differs from this one; empty if it can be used."""
+        """Describe how an existing device differs from this one; empty if it can be used."""
         pairs = (
             ("vni", self.vni, present.vni),
             ("parent", self.parent, present.parent),
@@ -105,7 +105,7 @@ class Attachment:
 
 
 class Wanted(NamedTuple):
-    """The wanted entries, and the leases that cannot be reached, with the reason.
+    """The kernel entries that the leases call for, and the unreachable leases with the reason.
 
     `peers` is the table of the udp backend, for which the kernel has one route for all subnets.
     """
@@ -116,14 +116,14 @@ class Wanted(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """Entries to remove first, and entries to put in then, which may replace others."""
+    """Entries to remove first, and entries to add afterwards, which may replace others."""
 
     remove: tuple[Entry, ...]
     put: tuple[Entry, ...]
 
 
 def wanted(backend: Backend, here: Attachment, leases: Iterable[Lease]) -> Wanted:
-    """The entries that make every other host's subnet reachable."""
+    """Compute the entries that make every other host's subnet reachable."""
     entries: set[Entry] = set()
     peers: dict[IPv4Network, IPv4Address] = {}
     skipped: dict[Lease, str] = {}
@@ -154,9 +154,9 @@ def wanted(backend: Backend, here: Attachment, leases: Iterable[Lease]) -> Wante
 
 
 def _problem(backend: Backend, here: Attachment, lease: Lease) -> str:
-    """Why the subnet of another host cannot be reached; empty if it can.
+    """Explain why the subnet of another host cannot be reached; empty if it can.
 
-    A lease must not be able to draw packets that do not belong to the network.
+    A lease must not be able to attract packets that do not belong to the network.
     """
     if not lease.subnet.subnet_of(here.network):
         return f"it is outside of {here.network}"
@@ -171,7 +171,7 @@ def _problem(backend: Backend, here: Attachment, lease: Lease) -> str:
 
 
 def difference(want: Collection[Entry], have: Collection[Entry]) -> Difference:
-    """The changes from one state to the other, without any for entries that are right."""
+    """Compute the changes that turn `have` into `want`, leaving correct entries alone."""
     put = sorted(set(want) - set(have), key=_order)
     replaced = {_slot(entry) for entry in put}
     extra = (entry for entry in set(have) - set(want) if _slot(entry) not in replaced)
@@ -179,7 +179,7 @@ def difference(want: Collection[Entry], have: Collection[Entry]) -> Difference:
 
 
 def _slot(entry: Entry) -> IPv4Network | IPv4Address | str:
-    """An entry replaces another one with the same slot."""
+    """Return the kernel's key for an entry; adding an entry replaces one with the same key."""
     if isinstance(entry, Route):
         return entry.subnet
     return entry.address if isinstance(entry, Neighbour) else entry.mac

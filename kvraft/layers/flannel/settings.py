@@ -26,7 +26,7 @@ from kvraft.lib.program.flags import (
 )
 from kvraft.lib.program.logs import LogLine
 
-MAX_MARGIN_MIN: Final = 1439  # just below the TTL; more would renew the lease continuously
+MAX_MARGIN_MIN: Final = 1439  # just below the lease's TTL; more would renew continuously
 
 PREFIX: Final = "FLANNELD"
 _SYNTAX_STATUS: Final = 2
@@ -61,7 +61,7 @@ Each option can be a variable: FLANNELD_IP_MASQ=true for -ip-masq.
 
 
 class FlannelSettings(NamedTuple):
-    """The flags, by their names."""
+    """The parsed flags; each field is named after its flag."""
 
     lines: tuple[LogLine, ...]
     """Messages about variables and flags, for the log."""
@@ -102,7 +102,7 @@ class FlannelSettings(NamedTuple):
 
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> FlannelSettings | Exit:
-    """Read the settings; a flag beats its variable, and an empty variable counts as none."""
+    """Parse the settings; a flag overrides its variable, and an empty variable is ignored."""
     flags = FlagSet(known_flags())
     try:
         left = flags.parse(argv)
@@ -123,7 +123,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> FlannelSettings | 
 
 
 def known_flags() -> list[Flag]:
-    """All flags with their defaults."""
+    """List all flags with their defaults."""
     actions = ("status", "json", "check", "cleanup", "version")
     return [
         *flags_of(
@@ -143,7 +143,10 @@ def _read_endpoints(text: str) -> tuple[str, ...]:
 
 
 def _checked(given: FlannelSettings) -> FlannelSettings:
-    """The settings with a complete prefix. Raises what `parse` handles."""
+    """Validate the settings, and return them with `etcd_prefix` normalized.
+
+    Raises FlagValueError, FlagSyntaxError or ConfigError.
+    """
     if not 1 <= given.subnet_lease_renew_margin <= MAX_MARGIN_MIN:
         raise FlagValueError(
             "Invalid subnet-lease-renew-margin option, out of acceptable range: "

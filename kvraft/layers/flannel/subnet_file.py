@@ -16,7 +16,7 @@ _DIRECTORY_MODE: Final = 0o755
 
 
 class SubnetFile(NamedTuple):
-    """The content; `subnet` is that of this host."""
+    """The content of the subnet file; `subnet` is this host's."""
 
     network: IPv4Network
     subnet: IPv4Network
@@ -24,7 +24,7 @@ class SubnetFile(NamedTuple):
     masquerade: bool
 
     def text(self) -> str:
-        """The file's text, with the address of the host's bridge for the subnet."""
+        """Format the file; the subnet is written as the address of the host's bridge."""
         return (
             f"FLANNEL_NETWORK={self.network}\n"
             f"FLANNEL_SUBNET={self.subnet.network_address + 1}/{self.subnet.prefixlen}\n"
@@ -34,7 +34,7 @@ class SubnetFile(NamedTuple):
 
 
 def parse_subnet_file(text: str) -> SubnetFile:
-    """Read the text, which people may have edited. Raises ValueError."""
+    """Parse a subnet file, which may have been edited by hand. Raises ValueError."""
     lines = text.removeprefix("\ufeff").splitlines()
     pairs = (line.partition("=") for line in lines)
     fields = {name.strip(): value.strip().strip("\"'") for name, _, value in pairs}
@@ -68,5 +68,5 @@ def write_subnet_file(path: str, content: SubnetFile) -> bool:
 
 
 def remove_subnet_file(path: str) -> None:
-    """Forget the subnet. Raises OSError."""
+    """Delete the subnet file. Raises OSError."""
     Path(path).unlink()

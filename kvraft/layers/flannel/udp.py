@@ -24,7 +24,7 @@ _HEADER_BYTES: Final = 20
 _VERSION: Final = 4
 _TTL, _PROTOCOL, _CHECKSUM, _SOURCE, _DESTINATION = 8, 9, 10, 12, 16
 _ICMP: Final = 1
-_UNREACHABLE: Final = 3  # of these, code 0: the network
+_UNREACHABLE: Final = 3  # the ICMP type; its code 0 means network unreachable
 _REPLY_TTL: Final = 8
 _QUOTED_BYTES: Final = 8  # after the header: the ports, for the sender
 _FIRST_MULTICAST: Final = 224
@@ -47,7 +47,7 @@ class Switch:
         self._hosts = frozenset(map(str, peers.values()))
 
     def host_for(self, packet: bytes) -> str:
-        """The host for a packet from a container here; empty if there is none."""
+        """Look up the host for a packet from a local container; empty if there is none."""
         destination = int.from_bytes(packet[_DESTINATION : _DESTINATION + 4], "big")
         for mask, table in self._tables:
             host = table.get(destination & mask)
@@ -62,7 +62,7 @@ class Switch:
 
 
 def hop(packet: bytes) -> bytes:
-    """The packet with its TTL decremented; empty if the TTL has expired or it is not IPv4.
+    """Return the packet with its TTL decremented; empty if that has expired or it is not IPv4.
 
     The checksum is updated incrementally (RFC 1624).
     """
@@ -77,7 +77,7 @@ def hop(packet: bytes) -> bytes:
 
 
 def unreachable(packet: bytes, address: IPv4Address) -> bytes:
-    """The ICMP error from `address` for a packet to an unleased subnet; empty if none is due."""
+    """Build the ICMP error from `address` for a packet to an unleased subnet; empty if not due."""
     if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _VERSION:
         return b""
     later_fragment = (packet[6] & 0x1F) << 8 | packet[7]
@@ -104,7 +104,7 @@ def unreachable(packet: bytes, address: IPv4Address) -> bytes:
 
 
 def _checksum(data: bytes) -> bytes:
-    """The internet checksum of data whose checksum field is zero."""
+    """Compute the internet checksum of data whose checksum field is zero."""
     total: int = sum(struct.unpack(f"!{len(data) // 2}H", data[: len(data) // 2 * 2]))
     total += data[-1] << 8 if len(data) % 2 else 0
     while total >> 16:
@@ -121,10 +121,10 @@ _MAX_PACKET_BYTES: Final = 0xFFFF  # of an IPv4 packet
 
 
 class Forwarder:
-    """The device and the socket."""
+    """Forwards packets between the tun device and the UDP socket."""
 
     def __init__(self, address: IPv4Address, port: int) -> None:
-        """Opens both before the host has a lease. Raises KernelError."""
+        """Open the device and the socket, before the host has a lease. Raises KernelError."""
         self.device, self._tun = _open_tun()
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.setblocking(False)
@@ -155,7 +155,7 @@ class Forwarder:
         self._switch.learn(peers)
 
     def close(self) -> None:
-        """Close both, which removes the device."""
+        """Close the socket and the tun file, which removes the device."""
         if self._switch is not None:
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._tun)
