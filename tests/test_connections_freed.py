@@ -24,9 +24,9 @@ from kvraft.embedded.memory_client import connect_protocols
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.http.listener import listen
 from kvraft.server.transport.handshake import (
-    ACCEPTANCE,
     SNAPSHOT_PATH,
     STREAM_PATH,
+    UPGRADE_RESPONSE,
     HandshakeError,
     HandshakeParser,
     upgrade_request,
@@ -279,7 +279,7 @@ def test_greetings_among_members() -> None:
             b"HTTP/1.1 1",
             b"HTTP/1.1 410 Gone\r\n\r\n",
             b"what?\r\n\r\n",
-            ACCEPTANCE,
+            UPGRADE_RESPONSE,
         ):
             await assert_no_leak(repr(data), lambda data=data: answered(data))
 

@@ -23,7 +23,7 @@ from jepsen_like.faults.steps import check_no_storm, highest_term, until
 from kvraft.core.raft.message import Append, Vote
 from kvraft.server.frames import FRAME_NUMBERS
 from kvraft.server.transport.codec import FrameEncoder
-from kvraft.server.transport.handshake import REMOVED, STREAM_PATH, Hello, upgrade_request
+from kvraft.server.transport.handshake import STATUS_REMOVED, STREAM_PATH, Hello, upgrade_request
 
 FAR_TERM: Final = 1 << 40
 """No election gets there by itself."""
@@ -133,7 +133,7 @@ async def _removed(context: FaultContext) -> None:
         lambda: number not in cluster.running(),
         LEAVES_S,
     )
-    await call_all(context, ids, ids.cluster_id, old.members[number], REMOVED)
+    await call_all(context, ids, ids.cluster_id, old.members[number], STATUS_REMOVED)
     await check_term_stable(context, before)
 
 

@@ -57,7 +57,7 @@ WRAPPED: Final = (
     WrappedCall("snapshot begin", Storage, "snapshot_writer", fails=True),
     WrappedCall("snapshot finish", SnapshotFile, "finish", fails=True),
     WrappedCall("snapshot record", Wal, "record_snapshot", fails=True),
-    WrappedCall("snapshot transfer", Driver, "_start_transfer"),
+    WrappedCall("snapshot transfer", Driver, "_start_snapshot_transfer"),
     WrappedCall("snapshot seal", SnapshotWriter, "seal", fails=True),
     WrappedCall("snapshot adopt", Storage, "adopt_received", fails=True),
     WrappedCall("purge", Storage, "purge", fails=True),

@@ -107,7 +107,7 @@ def _trusts_index_and_term() -> list[Patch]:
 @replaces(Feeds, "poll")
 def _trusts_heartbeats(feeds: Feeds) -> None:
     if feeds._replica.core.leader:
-        feeds._polled(feeds._now_ns(), None)
+        feeds._on_poll_done(feeds._now_ns(), None)
 
 
 MUTANTS: Final = (

@@ -138,7 +138,7 @@ class Observer(Process):
             DOCUMENT_TIMEOUT_S * SECOND_NS, rejected
         )  # unless the source has responded by then
         if self.reaches(source.number):
-            verify = self.state.verification(last_resort=self._search.rounds > 1)
+            verify = self.state.checksum_and_clock(last_resort=self._search.rounds > 1)
             request = partial(self._request_feed, source, attempt, verify)
             delay_ns = 3 * self.delay_ns(source.number)  # a document and another connection
             source.deliver_after(delay_ns, request)
@@ -149,7 +149,7 @@ class Observer(Process):
             return
         replica = self.replica
         same_cluster = self.cluster_id == source.cluster_id or not replica.applied_index
-        self._search.identified(str(source.number), same_cluster=same_cluster)
+        self._search.record_cluster(str(source.number), same_cluster=same_cluster)
         feed: Feed | Sequence[str] = ()
         if same_cluster and not (isinstance(source, Observer) and not source.follows()):
             position = replica.applied_index, replica.applied_term

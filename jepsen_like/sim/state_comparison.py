@@ -191,7 +191,7 @@ class LogHistory(StateComparison):
 
 def claimed_ns(observer: Observer) -> int:
     """The time up to which the observer claims to have everything, less the error of clocks."""
-    behind_ns = int(observer.state.behind_s() * SECOND_NS)
+    behind_ns = int(observer.state.staleness_s() * SECOND_NS)
     return observer.world.now_ns - behind_ns - behind_ns // 100 - DRIFT_NS
 
 
@@ -204,7 +204,7 @@ def check_claim(observer: Observer) -> None:
         return
     cluster, applied = observer.cluster, observer.replica.applied_index
     time_ns = claimed_ns(observer)
-    claim = f"observer {observer.name} claims to be {observer.state.behind_s():.2f} s behind"
+    claim = f"observer {observer.name} claims to be {observer.state.staleness_s():.2f} s behind"
     if not cluster.histories:
         committed = bisect_right(cluster.agreed.entries, time_ns, key=lambda entry: entry.at_ns)
     else:

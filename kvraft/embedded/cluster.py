@@ -81,7 +81,7 @@ class Links:
         """Whether two running nodes reach each other in both directions."""
         network = self._network
         return network is None or all(
-            network.reach(*direction) for direction in self._directions(one, other, True)
+            network.reachable_port(*direction) for direction in self._directions(one, other, True)
         )
 
     def _directions(self, one: AnyNode, other: AnyNode, both: bool) -> list[tuple[int, int]]:
@@ -165,14 +165,14 @@ class Cluster:
         self._data_dir = data_dir
         self._sockets, self._peer_sockets = sockets, peer_sockets
         # With sockets, the real addresses are known only once they are bound.
-        founders = {name: memory_peer_url(name) for name in names}
+        initial_members = {name: memory_peer_url(name) for name in names}
         self.nodes: list[Node] = [
             self._make_node(
                 self._directory(name),
                 name=name,
                 client_url=client_url,
                 peer_url=peer_url,
-                initial_cluster=founders,
+                initial_cluster=initial_members,
             )
             for name, client_url, peer_url in zip(names, clients, peers, strict=True)
         ]
@@ -209,10 +209,10 @@ class Cluster:
     def _campaign(self) -> None:
         """Let the first member lead a new cluster; the others wait, so there is no contest."""
         running = [node for node in self.nodes if node.running]
-        founders = [node for node in running if node.running_member.founders]
+        initial_members = [node for node in running if node.running_member.initial_member_ids]
         in_memory = self._network is not None  # over sockets it may not reach the others yet
         for node in running:
-            if not in_memory or node not in founders[1:]:
+            if not in_memory or node not in initial_members[1:]:
                 node.campaign(first=in_memory)
 
     async def stop(self) -> None:

@@ -69,7 +69,7 @@ class InitialData(NamedTuple):
     identity: Identity
     entries: list[Entry]
     hard_state: HardState
-    founders: tuple[int, ...] = ()
+    initial_member_ids: tuple[int, ...] = ()
     known_members: tuple[MemberInfo, ...] = ()
 
 
@@ -77,8 +77,8 @@ def bootstrap_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> 
     """For a member that bootstraps a cluster: the same arguments produce the same log."""
     founding = replica_builder.new_cluster(urls, token, name)
     entries, hard_state = replica_builder.initial_entries(founding.members)
-    founders = tuple(member.id for member in founding.members)
-    return InitialData(founding.identity, entries, hard_state, founders)
+    initial_member_ids = tuple(member.id for member in founding.members)
+    return InitialData(founding.identity, entries, hard_state, initial_member_ids)
 
 
 def join_data(identity: Identity, members: Sequence[MemberInfo]) -> InitialData:
@@ -94,10 +94,10 @@ def open_storage(
         storage, recovered = Storage.open(files, data_dir, segment_bytes=segment_bytes)
         return _opened(files, data_dir, storage, recovered, (), initial.known_members)
     make_dirs(files, data_dir)
-    identity, entries, state, founders, known_members = initial
+    identity, entries, state, initial_member_ids, known_members = initial
     storage = Storage.create(files, data_dir, identity, entries, state, segment_bytes=segment_bytes)
     recovered = Recovered(identity, state, None, entries, [])
-    return _opened(files, data_dir, storage, recovered, founders, known_members)
+    return _opened(files, data_dir, storage, recovered, initial_member_ids, known_members)
 
 
 def reopen_storage(files: Files, data_dir: str) -> OpenedMember | None:
@@ -120,7 +120,7 @@ def _opened(
     data_dir: str,
     storage: Storage,
     recovered: Recovered,
-    founders: tuple[int, ...],
+    initial_member_ids: tuple[int, ...],
     known_members: tuple[MemberInfo, ...],
 ) -> OpenedMember:
     for remark in storage.remarks:
@@ -131,7 +131,7 @@ def _opened(
     except BaseException:
         storage.close()
         raise
-    return OpenedMember(storage, recovered, store, start, founders, known_members)
+    return OpenedMember(storage, recovered, store, start, initial_member_ids, known_members)
 
 
 class Sockets(NamedTuple):

@@ -29,15 +29,15 @@ class Announcer:
     def __init__(self, replica: Replica, cluster_id: int) -> None:
         self._replica = replica
         self._own_id = status_of(replica).member_id
-        self._own = format_id(self._own_id)
-        self._cluster = format_id(cluster_id)
-        self._seen: tuple[int, int, Role] = (0, 0, Role.FOLLOWER)
+        self._own_hex = format_id(self._own_id)
+        self._cluster_hex = format_id(cluster_id)
+        self._logged_leadership: tuple[int, int, Role] = (0, 0, Role.FOLLOWER)
         self._members: Mapping[int, MemberInfo] = {}
         self._learners: frozenset[int] = frozenset()
         self._version: str | None = None
-        self._setting_up = False
+        self._version_setup_logged = False
         self._published: MemberInfo | None = None
-        self._removed = False
+        self._removal_logged = False
 
     def log_changes(self) -> bool:
         """Log what has changed. Returns whether there is a new leader. Raises Downgrade."""
@@ -54,31 +54,31 @@ class Announcer:
 
     def log_removal(self) -> None:
         """Log, once, that this member has been removed."""
-        if not self._removed:
+        if not self._removal_logged:
             from kvraft.server.bootstrap.running_cluster import (
                 log_removal,  # a module for members that join
             )
 
-            self._removed = True
+            self._removal_logged = True
             log_removal()
 
     def _log_leadership(self, status: RaftStatus) -> bool:
-        term, previous_leader, _ = self._seen
+        term, previous_leader, _ = self._logged_leadership
         seen = (status.term, status.leader, status.role)
-        if seen == self._seen:
+        if seen == self._logged_leadership:
             return False
-        self._seen = (term, leader, role) = seen
+        self._logged_leadership = (term, leader, role) = seen
         if role in (Role.CANDIDATE, Role.PRE_CANDIDATE):
-            _raft_log.info("%s is starting a new election at term %d", self._own, term)
+            _raft_log.info("%s is starting a new election at term %d", self._own_hex, term)
         if leader == previous_leader:
             return False
         if leader == 0:
             old = format_id(previous_leader)
-            _raft_log.info("%s lost leader %s at term %d", self._own, old, term)
+            _raft_log.info("%s lost leader %s at term %d", self._own_hex, old, term)
             return False
         if role is Role.LEADER:
-            _raft_log.info("%s became leader at term %d", self._own, term)
-        _raft_log.info("%s elected leader %s at term %d", self._own, format_id(leader), term)
+            _raft_log.info("%s became leader at term %d", self._own_hex, term)
+        _raft_log.info("%s elected leader %s at term %d", self._own_hex, format_id(leader), term)
         return True
 
     def _log_member_changes(
@@ -95,10 +95,10 @@ class Announcer:
                 text = "updated %smember %s [%s] in cluster %s"
             else:
                 continue
-            _log.log(NOTICE, text, local, name, urls, self._cluster)
+            _log.log(NOTICE, text, local, name, urls, self._cluster_hex)
         for member_id in before.keys() - after.keys() - {self._own_id}:
             name = format_id(member_id)
-            _log.log(NOTICE, "removed member %s from cluster %s", name, self._cluster)
+            _log.log(NOTICE, "removed member %s from cluster %s", name, self._cluster_hex)
 
     def _log_promotions(self, status: RaftStatus) -> None:
         for member in self._learners.intersection(status.voters):
@@ -115,15 +115,18 @@ class Announcer:
         ):
             urls = " ".join(own.client_urls)
             _log.info(
-                "published {Name:%s ClientURLs:[%s]} to cluster %s", own.name, urls, self._cluster
+                "published {Name:%s ClientURLs:[%s]} to cluster %s",
+                own.name,
+                urls,
+                self._cluster_hex,
             )
         self._published = own
 
     def _log_cluster_version(self, status: RaftStatus) -> None:
         record = self._replica.store.get_record(membership.VERSION_RECORD)
         if record is None:
-            if status.is_leader and not self._setting_up:
-                self._setting_up = True
+            if status.is_leader and not self._version_setup_logged:
+                self._version_setup_logged = True
                 wanted = major_minor(self._replica.settings.cluster_version)
                 _log.info("setting up the initial cluster version to %s", wanted)
             return

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from kvraft.lib.output_file import OutputFile
 
 PROGRAM: Final = "kvraft"
-_ATTEMPTS: Final = 4
-_PAUSE_S: Final = 0.1
+_READ_ATTEMPTS: Final = 4
+_RETRY_PAUSE_S: Final = 0.1
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ class DataDirState(NamedTuple):
 
     recovered: Recovered
     replica: Replica  # everything that is certainly committed is applied
-    left_out: int  # later entries, which may or may not be committed
+    uncertain_entries: int  # later entries, which may or may not be committed
 
 
 def open_directory(files: Files, data_dir: str, wal_dir: str | None) -> DataDirState:
@@ -167,14 +167,14 @@ def backup_directory(
 def retry_on_corruption(attempt: Callable[[], T]) -> T:
     """Read files that a running member may be replacing: corruption must be seen twice."""
     last = ""
-    for number in range(_ATTEMPTS):
+    for number in range(_READ_ATTEMPTS):
         try:
             return attempt()
         except (Corrupt, ForeignData, CorruptSnapshot) as error:
-            if str(error) == last or number == _ATTEMPTS - 1:
+            if str(error) == last or number == _READ_ATTEMPTS - 1:
                 raise
             last = str(error)
-        time.sleep(_PAUSE_S)
+        time.sleep(_RETRY_PAUSE_S)
     raise AssertionError("unreachable")
 
 

@@ -41,7 +41,7 @@ def _wall_clock() -> datetime:
     return datetime.now(UTC)
 
 
-def ahead_s(there: datetime, began: datetime, ended: datetime, took_s: float) -> float | None:
+def ahead_s(remote_time: datetime, began: datetime, ended: datetime, took_s: float) -> float | None:
     """How far ahead a remote clock is that was read between `began` and `ended`.
 
     None if the response was slow: either process may have stalled before or after reading its
@@ -51,7 +51,7 @@ def ahead_s(there: datetime, began: datetime, ended: datetime, took_s: float) ->
     last = max(began + timedelta(seconds=took_s), ended)
     if (last - first).total_seconds() > MAX_PROBE_ROUND_TRIP_S:
         return None
-    return (there - first - (last - first) / 2).total_seconds()
+    return (remote_time - first - (last - first) / 2).total_seconds()
 
 
 class ClockProbe:
@@ -96,7 +96,7 @@ class ClockProbe:
         if not members:
             return
         for member_id in members:
-            url = self._hub.reached(member_id)
+            url = self._hub.last_working_url(member_id)
             probe = await self._probe(url) if url else None
             if probe is None:
                 self._metrics.probes.pop(member_id, None)
@@ -121,8 +121,8 @@ class ClockProbe:
                 )
             took_s = self._metrics.now_s() - began_s
             ended = self._wall_clock()
-            there = datetime.fromisoformat(json.loads(found.body)["Now"])
-            difference_s = ahead_s(there, began, ended, took_s)
+            remote_time = datetime.fromisoformat(json.loads(found.body)["Now"])
+            difference_s = ahead_s(remote_time, began, ended, took_s)
         except (HandshakeError, OSError):
             return None
         except (ValueError, KeyError, TypeError, RecursionError):

@@ -65,19 +65,19 @@ class _Comparison:
         self.expected = expected
         self.at = 0
         self.reports: dict[int, CheckReport] = {}
-        self._begun = asyncio.Event()
-        self._complete = asyncio.Event()
+        self._first_report = asyncio.Event()
+        self._all_reports = asyncio.Event()
 
     def add_report(self, report: CheckReport) -> None:
         if report.sender in self.expected:
             self.reports[report.sender] = report
-            self._begun.set()
+            self._first_report.set()
         if len(self.reports) == len(self.expected):
-            self._complete.set()
+            self._all_reports.set()
 
     def end(self) -> None:
-        self._begun.set()
-        self._complete.set()
+        self._first_report.set()
+        self._all_reports.set()
 
     async def wait(self) -> None:
         """Wait for all reports, but only briefly for a member that has stopped meanwhile."""
@@ -86,11 +86,11 @@ class _Comparison:
         ends_s = began_s + CHECK_TIMEOUT_S
         with contextlib.suppress(TimeoutError):  # late members are not compared
             async with asyncio.timeout_at(ends_s) as timeout:
-                await self._begun.wait()
+                await self._first_report.wait()
                 first_s = now_s()
                 grace_s = CHECK_GRACE_S + first_s - began_s
                 timeout.reschedule(min(ends_s, first_s + grace_s))
-                await self._complete.wait()
+                await self._all_reports.wait()
 
 
 class CorruptionCheck:
@@ -116,25 +116,27 @@ class CorruptionCheck:
         self._own_id = status_of(replica).member_id
         self._random = random.SystemRandom()
         self._comparison: _Comparison | None = None
-        self._digesting: asyncio.Task[None] | None = None
+        self._digest_task: asyncio.Task[None] | None = None
         self._timer: asyncio.Task[None] | None = None
-        self._latest: CheckReport | None = None  # this member's last report
+        self._last_report: CheckReport | None = None  # this member's last report
         replica.checks = self
 
     def start(self, interval_s: float) -> None:
         """Compare at this interval whenever this member is the leader."""
-        self._timer = asyncio.create_task(self._repeat(interval_s), name="corruption-check")
+        self._timer = asyncio.create_task(
+            self._compare_regularly(interval_s), name="corruption-check"
+        )
 
     async def stop(self) -> None:
         """Stop comparing, and cancel the digest in progress."""
-        running = [task for task in (self._timer, self._digesting) if task is not None]
+        running = [task for task in (self._timer, self._digest_task) if task is not None]
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
 
     # --- as the leader ----------------------------------------------------------------------
 
-    async def _repeat(self, interval_s: float) -> None:
+    async def _compare_regularly(self, interval_s: float) -> None:
         while True:
             await asyncio.sleep(interval_s)
             await self.compare()
@@ -155,9 +157,9 @@ class CorruptionCheck:
             await comparison.wait()
         finally:
             self._comparison = None
-        return self._conclude(comparison) if self._leads(comparison.term) else None
+        return self._conclude(comparison) if self._is_leader_in(comparison.term) else None
 
-    def _leads(self, term: int) -> bool:
+    def _is_leader_in(self, term: int) -> bool:
         status = status_of(self._replica)
         return status.is_leader and status.term == term
 
@@ -226,16 +228,16 @@ class CorruptionCheck:
     def reached(self, number: int, at: int, store: Store) -> None:
         if status_of(self._replica).leader == 0:
             return  # replayed from the log after a restart: no leader waits for it
-        if self._digesting is not None:
-            self._digesting.cancel()
+        if self._digest_task is not None:
+            self._digest_task.cancel()
         view = store.snapshot(comparable=True)
-        self._digesting = asyncio.create_task(
+        self._digest_task = asyncio.create_task(
             self._digest(number, at, view), name="corruption-digest"
         )
-        self._digesting.add_done_callback(lambda _: view.close())  # even if it has never begun
+        self._digest_task.add_done_callback(lambda _: view.close())  # even if it has never begun
 
     def leader_changed(self) -> None:
-        if self._comparison is not None and not self._leads(self._comparison.term):
+        if self._comparison is not None and not self._is_leader_in(self._comparison.term):
             self._comparison.end()
 
     async def _digest(self, number: int, at: int, view: SnapshotView) -> None:
@@ -251,7 +253,7 @@ class CorruptionCheck:
         report = CheckReport(
             status.leader, self._own_id, status.term, number, at, digest, self._version
         )
-        self._latest = report
+        self._last_report = report
         if status.leader == self._own_id:
             self.received(report)
         elif status.leader:
@@ -264,7 +266,7 @@ class CorruptionCheck:
                 self._comparison.add_report(frame)
             return
         status = status_of(self._replica)
-        own = self._latest
+        own = self._last_report
         if frame.sender != status.leader or frame.term != status.term or own is None:
             return
         if (frame.number, frame.at) != (own.number, own.at):

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from kvraft.server.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
 
-_PROGRESS = {
+_PROGRESS_STATE_NAMES = {
     ProgressState.PROBE: "ProgressStateProbe",
     ProgressState.REPLICATE: "ProgressStateReplicate",
     ProgressState.SNAPSHOT: "ProgressStateSnapshot",
@@ -53,11 +53,11 @@ class MemberDiagnostics:
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts
         # Imported lazily: prometheus_client is a fifth of the startup, and few members are scraped.
-        self._metricfamilies: Any = None
+        self._families_module: Any = None
 
     def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
         parts = self._parts
-        known = parts.metrics.delays.longest(began_s, ended_s, local)
+        known = parts.metrics.delays.main_cause(began_s, ended_s, local)
         if known is not None:
             cause, share_s = known
             return f"{cause.value} ({share_s:.3f}s)"
@@ -67,34 +67,34 @@ class MemberDiagnostics:
         if not status.is_leader:
             return f"waited for the leader {format_id(status.leader)} and a quorum"
         voters = status.voters
-        reached = len(parts.hub.connected().intersection(voters)) + 1
-        return f"waited for a quorum ({reached} of {len(voters)} members are connected)"
+        connected = len(parts.hub.connected().intersection(voters)) + 1
+        return f"waited for a quorum ({connected} of {len(voters)} members are connected)"
 
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
         loop = asyncio.get_running_loop()
-        if self._metricfamilies is None:
+        if self._families_module is None:
             loading = loop.run_in_executor(None, import_module, "kvraft.server.metric_families")
-            loading.add_done_callback(partial(self._loaded, http, done))
+            loading.add_done_callback(partial(self._on_module_loaded, http, done))
             return
-        families = self._metricfamilies.families(self._parts, http)
-        made = loop.run_in_executor(None, self._metricfamilies.text, families)
-        made.add_done_callback(partial(_deliver, done))
+        families = self._families_module.families(self._parts, http)
+        formatting = loop.run_in_executor(None, self._families_module.text, families)
+        formatting.add_done_callback(partial(_deliver, done))
 
-    def _loaded(
+    def _on_module_loaded(
         self,
         http: HttpMetrics,
         done: Callable[[bytes], None],
         loading: asyncio.Future[ModuleType],
     ) -> None:
         if not loading.cancelled():
-            self._metricfamilies = loading.result()
+            self._families_module = loading.result()
             self.metrics(http, done)
 
     def variables(self) -> dict[str, object]:
         return {
             "cmdline": [without_credentials(word) for word in sys.orig_argv],
             "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-            "memstats": _memory(),
+            "memstats": _memory_stats(),
             "raft.status": self.raft_status(),
         }
 
@@ -104,18 +104,18 @@ class MemberDiagnostics:
         progress: dict[str, object] = {}
         if status.is_leader:
             followers = self._parts.replica.core.progress
-            marks = {member: (p.match, p.next, p.state) for member, p in followers.items()}
+            positions = {member: (p.match, p.next, p.state) for member, p in followers.items()}
             # etcd lists the leader itself, too.
-            marks[status.member_id] = (
+            positions[status.member_id] = (
                 status.last_index,
                 status.last_index + 1,
                 ProgressState.PROBE,
             )
-            for member, (match, following, state) in sorted(marks.items()):
+            for member, (match, next_index, state) in sorted(positions.items()):
                 progress[format_id(member)] = {
                     "match": match,
-                    "next": following,
-                    "state": _PROGRESS[state],
+                    "next": next_index,
+                    "state": _PROGRESS_STATE_NAMES[state],
                 }
         return {
             "id": format_id(status.member_id),
@@ -137,12 +137,12 @@ class MemberDiagnostics:
         return True
 
 
-def _deliver(done: Callable[[bytes], None], made: asyncio.Future[bytes]) -> None:
-    if not made.cancelled():
-        done(made.result())
+def _deliver(done: Callable[[bytes], None], formatting: asyncio.Future[bytes]) -> None:
+    if not formatting.cancelled():
+        done(formatting.result())
 
 
-def _memory() -> dict[str, object]:
+def _memory_stats() -> dict[str, object]:
     """The fields of Go's `MemStats` that make sense here.
 
     The number of objects is omitted: counting them visits every one.

@@ -34,13 +34,13 @@ class DiskQueue:
 
     async def run(self, job: DiskJob) -> Any:
         """As `submit`, to be awaited."""
-        return await self._submitted(job)
+        return await self._submit_as_future(job)
 
     async def close(self) -> None:
         """Finish the submitted jobs, and accept no more."""
-        await self._submitted(lambda: None)
+        await self._submit_as_future(lambda: None)
 
-    def _submitted(self, job: DiskJob) -> asyncio.Future[Any]:
+    def _submit_as_future(self, job: DiskJob) -> asyncio.Future[Any]:
         future = self._loop.create_future()
 
         def finished(result: Any, error: BaseException | None) -> None:
@@ -77,7 +77,7 @@ class ThreadQueue(DiskQueue):
 
     async def close(self) -> None:
         if self._worker.is_alive():
-            last = self._submitted(lambda: None)
+            last = self._submit_as_future(lambda: None)
             self._jobs.put(None)
             await last
             self._worker.join()  # it has nothing more to do
@@ -85,7 +85,7 @@ class ThreadQueue(DiskQueue):
     def _work(self) -> None:
         while (item := self._jobs.get()) is not None:
             job, finished = item
-            result, error = _outcome_of(job)
+            result, error = _run_job(job)
             if self._loop.is_closed():
                 return
             self._loop.call_soon_threadsafe(finished, result, error)
@@ -99,11 +99,11 @@ class InlineQueue(DiskQueue):
         super().__init__(loop)
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
-        self._loop.call_soon(self._do, job, finished)
+        self._loop.call_soon(self._run_on_loop, job, finished)
 
     @staticmethod
-    def _do(job: DiskJob, finished: JobDone) -> None:
-        finished(*_outcome_of(job))
+    def _run_on_loop(job: DiskJob, finished: JobDone) -> None:
+        finished(*_run_job(job))
 
 
 class AdaptiveQueue(DiskQueue):
@@ -118,39 +118,41 @@ class AdaptiveQueue(DiskQueue):
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         super().__init__(loop)
         self._thread_queue = ThreadQueue(loop, name)
-        self._in_thread = 0  # unfinished jobs in the thread
-        self._on_loop = 0  # jobs scheduled on the loop
-        self._for_thread = 0  # future jobs that must go to the thread
+        self._jobs_in_thread = 0  # unfinished jobs in the thread
+        self._jobs_on_loop = 0  # jobs scheduled on the loop
+        self._jobs_to_offload = 0  # future jobs that must go to the thread
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
-        if self._on_loop or not (self._in_thread or self._for_thread):
-            self._on_loop += 1
-            self._loop.call_soon(self._do, job, finished)
+        if self._jobs_on_loop or not (self._jobs_in_thread or self._jobs_to_offload):
+            self._jobs_on_loop += 1
+            self._loop.call_soon(self._run_on_loop, job, finished)
             return
-        if self._for_thread:
-            self._for_thread -= 1
-        self._in_thread += 1
-        self._thread_queue.submit(job, partial(self._ended, finished))
+        if self._jobs_to_offload:
+            self._jobs_to_offload -= 1
+        self._jobs_in_thread += 1
+        self._thread_queue.submit(job, partial(self._on_thread_job_done, finished))
 
     async def close(self) -> None:
         await super().close()
         await self._thread_queue.close()
 
-    def _do(self, job: DiskJob, finished: JobDone) -> None:
+    def _run_on_loop(self, job: DiskJob, finished: JobDone) -> None:
         began_s = monotonic()
-        result, error = _outcome_of(job)
+        result, error = _run_job(job)
         took_s = monotonic() - began_s
         if took_s > FAST_SYNC_S:
-            self._for_thread = int(took_s * THREAD_JOBS_PER_SLOW_S)
-        self._on_loop -= 1
+            self._jobs_to_offload = int(took_s * THREAD_JOBS_PER_SLOW_S)
+        self._jobs_on_loop -= 1
         finished(result, error)
 
-    def _ended(self, finished: JobDone, result: Any, error: BaseException | None) -> None:
-        self._in_thread -= 1
+    def _on_thread_job_done(
+        self, finished: JobDone, result: Any, error: BaseException | None
+    ) -> None:
+        self._jobs_in_thread -= 1
         finished(result, error)
 
 
-def _outcome_of(job: DiskJob) -> tuple[Any, BaseException | None]:
+def _run_job(job: DiskJob) -> tuple[Any, BaseException | None]:
     try:
         return job(), None
     except BaseException as caught:  # reported on the loop, which decides

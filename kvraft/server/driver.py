@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 
 PATHS_CHECK_S: Final = 0.5  # between checks for moved files, which lose the writes until then
-PAUSED_BATCHES: Final = 4096  # of frames kept for a paused member: minutes of heartbeats
+MAX_PAUSED_BATCHES: Final = 4096  # of frames kept for a paused member: minutes of heartbeats
 
 P = ParamSpec("P")
 
@@ -97,21 +97,21 @@ class Driver:
         self._hub: PeerLinks | None = None
         self._members_seen: object = None
         self._leadership_seen: object = None
-        self._refused_seen: object = None
+        self._rejected_seen: object = None
         self._wal_queue = make_log_queue(self._loop, "kvraft-wal")
         self._snapshot_queue = make_queue(self._loop, "kvraft-snapshot")
         self._scheduled = False
         self._stopped = False
         self._halted = False  # stopped or paused
         self._deferred: list[Callable[[], None]] = []  # arrived during a pause, in order
-        self._backlog = False
+        self._has_apply_backlog = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._sending_snapshots: set[int] = set()
-        self._unsent_snapshots: dict[int, str] = {}  # why the last one did not arrive
+        self._snapshot_errors: dict[int, str] = {}  # why the last one did not arrive
         self._clock_differs = False
         self._skipped_command: tuple[int, str] | None = None
         self._tick_handle: asyncio.TimerHandle | None = None
-        self._tick_seconds = replica.settings.tick_ms / 1000
+        self._tick_s = replica.settings.tick_ms / 1000
         self.feeds: Feeds | None = None  # of observers, if there are any
 
     # --- start and stop -----------------------------------------------------------------
@@ -134,10 +134,10 @@ class Driver:
             return
         self._replica.transfer_leadership()
         self.wake()
-        deadline = self._loop.time() + self._tick_seconds * self._replica.settings.election_ticks
+        deadline = self._loop.time() + self._tick_s * self._replica.settings.election_ticks
         # The core has no events; this lasts a few milliseconds, once in a process.
         while core.role == Role.LEADER and self._loop.time() < deadline:  # noqa: ASYNC110
-            await asyncio.sleep(self._tick_seconds / 20)
+            await asyncio.sleep(self._tick_s / 20)
 
     def abort(self) -> None:
         """Stop sending, writing and acknowledging, and fail all pending requests."""
@@ -195,7 +195,7 @@ class Driver:
     @_fatal_on_error
     def receive_frames(self, frames: list[Frame]) -> None:
         if self._halted:
-            if not self._stopped and len(self._deferred) < PAUSED_BATCHES:
+            if not self._stopped and len(self._deferred) < MAX_PAUSED_BATCHES:
                 self._deferred.append(partial(self.receive_frames, frames))
             return
         self._stats.received(frames)
@@ -227,7 +227,7 @@ class Driver:
         self.pause()  # until `on_fatal` has stopped the member
 
     def _start_ticking(self) -> None:
-        self._next_tick = self._loop.time() + self._tick_seconds
+        self._next_tick = self._loop.time() + self._tick_s
         self._tick_handle = self._loop.call_at(self._next_tick, self._tick)
 
     @_fatal_on_error
@@ -236,11 +236,13 @@ class Driver:
         lag_s = max(0.0, now - self._next_tick)
         # Do not make up for a late tick: after a pause, messages that wait in the sockets must be
         # read before this member concludes that the leader is gone.
-        self._next_tick = now + self._tick_seconds
+        self._next_tick = now + self._tick_s
         self._tick_handle = self._loop.call_at(self._next_tick, self._tick)
         core = self._replica.core
-        self._metrics.ticked(lag_s, core.role is Role.LEADER and len(core.membership.voters) > 1)
-        self._metrics.starting(not self._replica.readiness.auth_is_current())
+        self._metrics.record_tick(
+            lag_s, core.role is Role.LEADER and len(core.membership.voters) > 1
+        )
+        self._metrics.record_starting(not self._replica.readiness.auth_is_current())
         self._replica.readiness.catch_up()
         self._replica.tick()
         self._compare_clocks()
@@ -296,19 +298,19 @@ class Driver:
             self.wake()
         if self.feeds is not None:
             self.feeds.advance()
-        if backlog or self._backlog:
-            self._backlog = backlog
-            self._metrics.applying(backlog)
+        if backlog or self._has_apply_backlog:
+            self._has_apply_backlog = backlog
+            self._metrics.record_apply_backlog(backlog)
         replica = self._replica
         leadership = (replica.core.term, replica.core.leader, replica.core.role)
         if (
             replica.members is not self._members_seen
             or leadership != self._leadership_seen
-            or replica.removals.rejected is not self._refused_seen
+            or replica.removals.rejected is not self._rejected_seen
         ):
-            self._refused_seen = replica.removals.rejected
+            self._rejected_seen = replica.removals.rejected
             self._leadership_seen = leadership
-            self._metrics.leadership(replica.core.leader)
+            self._metrics.record_leader(replica.core.leader)
             self._members_seen = replica.members
             self.follow_membership()
             self._on_change()
@@ -319,7 +321,7 @@ class Driver:
         assert self._hub is not None
         for frame in frames:
             if type(frame) is InstallSnapshot:
-                self._start_transfer(frame)
+                self._start_snapshot_transfer(frame)
         ordinary = [frame for frame in frames if type(frame) is not InstallSnapshot]
         if ordinary:
             began_ns = self._stats.now_ns()
@@ -376,12 +378,12 @@ class Driver:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _start_transfer(self, message: InstallSnapshot) -> None:
+    def _start_snapshot_transfer(self, message: InstallSnapshot) -> None:
         if message.to not in self._sending_snapshots:
             self._sending_snapshots.add(message.to)
-            self._spawn(self._transfer(message))
+            self._spawn(self._transfer_snapshot(message))
 
-    async def _transfer(self, message: InstallSnapshot) -> None:
+    async def _transfer_snapshot(self, message: InstallSnapshot) -> None:
         assert self._hub is not None
         ok = False
         began_ns = self._stats.now_ns()
@@ -391,19 +393,19 @@ class Driver:
             )
             ok = await self._hub.send_snapshot(message, chunks)
             if ok:
-                self._unsent_snapshots.pop(message.to, None)
+                self._snapshot_errors.pop(message.to, None)
                 _log.info(
                     "sent a snapshot at index %d to member %x", message.meta.index, message.to
                 )
         except (OSError, TimeoutError, HandshakeError, StorageError) as error:
-            if self._unsent_snapshots.get(message.to) != str(error):
-                self._unsent_snapshots[message.to] = str(error)
+            if self._snapshot_errors.get(message.to) != str(error):
+                self._snapshot_errors[message.to] = str(error)
                 _log.warning("cannot send a snapshot to member %x: %s", message.to, error)
         finally:
             # Also after an unexpected error: until the transfer is reported, the core sends this
             # member nothing else.
             self._sending_snapshots.discard(message.to)
-            self._stats.transferred(message.to, InstallSnapshot, began_ns, ok)
+            self._stats.record_transfer(message.to, InstallSnapshot, began_ns, ok)
             self._replica.core.report_snapshot(message.to, ok)
             self.wake()
 

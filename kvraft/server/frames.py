@@ -24,7 +24,7 @@ _CHECK_VERDICT = 69
 _REQUESTED_CHANGES = (ConfChangeKind.ADD_LEARNER, ConfChangeKind.UPDATE, ConfChangeKind.REMOVE)
 _MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES  # of a body after escaping
 _MAX_UINT64 = 2**64 - 1
-_INDEX = re.compile(rb"[0-9]{1,20}").fullmatch
+_match_index = re.compile(rb"[0-9]{1,20}").fullmatch
 _AUTH_FIELDS = 2  # the last fields, which the first release neither sends nor reads
 
 FRAME_NUMBERS: dict[type[Frame], int] = {
@@ -49,33 +49,33 @@ OLD_FIELD_COUNTS: dict[type[Frame], int] = {
 def frame_from_wire(number: object, fields: tuple[Any, ...]) -> Frame:
     """Build and validate a frame from its kind and fields. Raises MalformedFrame."""
     if number == _FORWARD:
-        return _forward(fields)
+        return _decode_forward(fields)
     if number == _FORWARD_REPLY:
-        return _forward_reply(fields)
+        return _decode_forward_reply(fields)
     if number == _CHANGE_REQUEST:
-        return _change_request(fields)
+        return _decode_change_request(fields)
     if number == _CHANGE_REPLY:
-        return _change_reply(fields)
+        return _decode_change_reply(fields)
     if number == _CHECK_REPORT:
-        return _check_report(fields)
+        return _decode_check_report(fields)
     if number == _CHECK_VERDICT:
-        return _check_verdict(fields)
+        return _decode_check_verdict(fields)
     try:
         return from_wire(number, fields)
     except MalformedMessage as error:
         raise MalformedFrame(str(error)) from error
 
 
-def _frame(kind: type[Any], fields: tuple[Any, ...], name: str) -> Any:
+def _build_frame(kind: type[Any], fields: tuple[Any, ...], name: str) -> Any:
     """A frame of this kind. Members of the first release send some without their last fields."""
     if len(fields) not in (OLD_FIELD_COUNTS.get(kind), len(kind._fields)):
         raise MalformedFrame(f"{name}: wrong number of fields")
     return kind(*fields)
 
 
-def _forward(fields: tuple[Any, ...]) -> Forward:
-    frame: Forward = _frame(Forward, fields, "forwarded batch")
-    _check_numbers(fields[:5] + fields[7:])
+def _decode_forward(fields: tuple[Any, ...]) -> Forward:
+    frame: Forward = _build_frame(Forward, fields, "forwarded batch")
+    _validate_numbers(fields[:5] + fields[7:])
     timed, payloads = fields[5:7]
     if type(timed) is not bool or type(payloads) is not tuple:
         raise MalformedFrame("forwarded batch: wrong kind of field")
@@ -84,17 +84,17 @@ def _forward(fields: tuple[Any, ...]) -> Forward:
     return frame
 
 
-def _forward_reply(fields: tuple[Any, ...]) -> ForwardReply:
-    frame: ForwardReply = _frame(ForwardReply, fields, "answer to a forwarded batch")
-    _check_numbers(fields)
+def _decode_forward_reply(fields: tuple[Any, ...]) -> ForwardReply:
+    frame: ForwardReply = _build_frame(ForwardReply, fields, "answer to a forwarded batch")
+    _validate_numbers(fields)
     if frame.verdict not in tuple(ForwardVerdict):
         raise MalformedFrame(f"answer to a forwarded batch: unknown verdict {frame.verdict}")
     return frame
 
 
-def _change_request(fields: tuple[Any, ...]) -> ChangeRequest:
-    frame: ChangeRequest = _frame(ChangeRequest, fields, "membership change")
-    _check_numbers(fields[:6] + fields[7:])
+def _decode_change_request(fields: tuple[Any, ...]) -> ChangeRequest:
+    frame: ChangeRequest = _build_frame(ChangeRequest, fields, "membership change")
+    _validate_numbers(fields[:6] + fields[7:])
     if frame.kind not in _REQUESTED_CHANGES or frame.member == 0:
         raise MalformedFrame("membership change of an impossible kind or member")
     context = fields[6]
@@ -103,39 +103,39 @@ def _change_request(fields: tuple[Any, ...]) -> ChangeRequest:
     return frame
 
 
-def _change_reply(fields: tuple[Any, ...]) -> ChangeReply:
-    frame: ChangeReply = _frame(ChangeReply, fields, "answer to a membership change")
-    _check_numbers(fields[:5])
+def _decode_change_reply(fields: tuple[Any, ...]) -> ChangeReply:
+    frame: ChangeReply = _build_frame(ChangeReply, fields, "answer to a membership change")
+    _validate_numbers(fields[:5])
     if frame.verdict not in CHANGE_VERDICTS or type(fields[5]) is not bytes:
         raise MalformedFrame("answer to a membership change: unknown verdict, or text no bytes")
-    if frame.verdict == ChangeVerdict.OUTDATED and not _INDEX(frame.text):
+    if frame.verdict == ChangeVerdict.OUTDATED and not _match_index(frame.text):
         raise MalformedFrame("answer to a membership change: no index where there has to be one")
     return frame
 
 
-def _check_report(fields: tuple[Any, ...]) -> CheckReport:
-    frame: CheckReport = _frame(CheckReport, fields, "digest of the data")
-    _check_numbers(fields[:5])
+def _decode_check_report(fields: tuple[Any, ...]) -> CheckReport:
+    frame: CheckReport = _build_frame(CheckReport, fields, "digest of the data")
+    _validate_numbers(fields[:5])
     for digest in fields[5:]:
-        _check_digest(digest)
+        _validate_digest(digest)
     return frame
 
 
-def _check_verdict(fields: tuple[Any, ...]) -> CheckVerdict:
-    frame: CheckVerdict = _frame(CheckVerdict, fields, "outcome of a comparison")
-    _check_numbers(fields[:5])
+def _decode_check_verdict(fields: tuple[Any, ...]) -> CheckVerdict:
+    frame: CheckVerdict = _build_frame(CheckVerdict, fields, "outcome of a comparison")
+    _validate_numbers(fields[:5])
     if type(fields[5]) is not bool:
         raise MalformedFrame("outcome of a comparison: wrong kind of field")
-    _check_digest(fields[6])
+    _validate_digest(fields[6])
     return frame
 
 
-def _check_digest(field: Any) -> None:
+def _validate_digest(field: Any) -> None:
     if type(field) is not bytes or len(field) > CHECK_DIGEST_BYTES:
         raise MalformedFrame("a digest or version that is too long or no bytes")
 
 
-def _check_numbers(fields: tuple[Any, ...]) -> None:
+def _validate_numbers(fields: tuple[Any, ...]) -> None:
     for field in fields:
         if type(field) is not int or not 0 <= field <= _MAX_UINT64:
             raise MalformedFrame("a number is out of range")

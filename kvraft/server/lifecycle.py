@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.server.bootstrap.settings import ServerSettings
 
-YOUNG_OBJECTS = 20_000  # collected at once: about 2 ms
-CHECK_SECONDS = 0.05
+GC_THRESHOLD_OBJECTS = 20_000  # collected at once: about 2 ms
+GC_CHECK_INTERVAL_S = 0.05
 
 _log = logs.logger("etcdserver")
 _main_log = logs.logger("etcdmain")
@@ -75,7 +75,7 @@ async def _start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
     from kvraft.server.observer.server import ObserverServer  # a plain proxy starts without it
 
     server = await start_proxy(settings, shutdown, ObserverServer)
-    Collector().start()  # until the process exits: it holds as many objects as a member
+    GarbageCollector().start()  # until the process exits: it holds as many objects as a member
     return server
 
 
@@ -91,7 +91,7 @@ class MemberServer(Server):
         self.certificates = certificates
         self.follow_up: asyncio.Task[None] | None = None
         self._running = running
-        self._collector = Collector(self.member.metrics.gc_pauses) if alone else None
+        self._collector = GarbageCollector(self.member.metrics.gc_pauses) if alone else None
 
     async def start(self) -> None:
         """Serve peers and clients. Raises OSError if another process listens there."""
@@ -151,10 +151,10 @@ async def start_member(
         certificates = Certificates(settings)
     except TlsError as error:
         raise refused(str(error)) from error
-    lock = process_kind.lock_held(PosixFiles(), settings.data_dir, settings.wal_dir)
+    lock = process_kind.find_held_lock(PosixFiles(), settings.data_dir, settings.wal_dir)
     if lock:  # checked first, or the error would be about its addresses
-        raise process_kind.in_use(f"{lock}: another process uses this data directory")
-    bound = await _take_addresses(settings)
+        raise process_kind.in_use_error(f"{lock}: another process uses this data directory")
+    bound = await _bind_addresses(settings)
     try:
         opened = await open_member(settings, certificates.peer.client_context)
         config = _member_config(settings, certificates)
@@ -174,7 +174,7 @@ async def start_member(
     return server
 
 
-async def _take_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
+async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
     """Bind the peer and client addresses.
 
     Clients that connect from now on are served once the member is ready. Peers are refused until
@@ -218,7 +218,7 @@ def _member_config(settings: ServerSettings, certificates: Certificates) -> Memb
 # --- garbage collection ---------------------------------------------------------------------
 
 
-class Collector:
+class GarbageCollector:
     """Replaces the automatic garbage collector, whose pauses would stall the event loop.
 
     A full collection visits every object: with a million keys that is most of a second, several
@@ -246,10 +246,12 @@ class Collector:
         gc.enable()
 
     def _schedule(self) -> None:
-        self._handle = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check)
+        self._handle = asyncio.get_running_loop().call_later(
+            GC_CHECK_INTERVAL_S, self._collect_if_due
+        )
 
-    def _check(self) -> None:
-        if gc.get_count()[0] > YOUNG_OBJECTS:
+    def _collect_if_due(self) -> None:
+        if gc.get_count()[0] > GC_THRESHOLD_OBJECTS:
             began_s = monotonic()
             gc.collect(0)
             gc.freeze()

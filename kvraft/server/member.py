@@ -56,7 +56,7 @@ from kvraft.server.status import status_of
 from kvraft.server.transport.codec import FrameEncoder, MalformedFrame
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
-from kvraft.server.transport.snapshot import confirm, received_parts
+from kvraft.server.transport.snapshot import acknowledge_snapshot, read_snapshot_parts
 
 if TYPE_CHECKING:
     from kvraft.core.replica.proposals import CommandDone, Done
@@ -135,7 +135,7 @@ class Member:
         )
         self._network = network
         self._clock_probe: ClockProbe | None = None
-        self._hub = self._links(identity, network)
+        self._hub = self._create_links(identity, network)
         self.diagnostics = MemberDiagnostics(
             MemberParts(identity.member_id, replica, self._hub, self._stats, self.metrics)
         )
@@ -148,25 +148,25 @@ class Member:
             on_fatal=on_fatal,
         )
         self.max_observers = 0  # the limit of observers that follow this member
-        self._campaigns: list[asyncio.TimerHandle] = []
+        self._campaign_timers: list[asyncio.TimerHandle] = []
         self._peer_servers: list[Listener] = []
         self._peer_connections: set[PeerConnection] = set()
         self._snapshot_receiver: asyncio.Task[object] | None = None
         self._no_space_logged = False
-        self._started = datetime.now(UTC)
-        self._leader_started = self._started
+        self._start_time = datetime.now(UTC)
+        self._leader_start_time = self._start_time
 
-    def _links(self, identity: Identity, network: MemoryNetwork | None) -> PeerLinks:
+    def _create_links(self, identity: Identity, network: MemoryNetwork | None) -> PeerLinks:
         if network is not None:
             return network.join(
-                self, on_unreachable=self._peer_unreachable, on_removed=self._on_removal_notice
+                self, on_unreachable=self._on_peer_unreachable, on_removed=self._on_removal_notice
             )
         hub = PeerHub(
             identity.cluster_id,
             identity.member_id,
             FrameEncoder(FRAME_NUMBERS, OLD_FIELD_COUNTS),
-            on_unreachable=self._peer_unreachable,
-            on_state=self._peer_state,
+            on_unreachable=self._on_peer_unreachable,
+            on_state=self._on_peer_state,
             on_removed=self._on_removal_notice,
             context=None if self._tls is None else self._tls.client_context,
         )
@@ -190,25 +190,27 @@ class Member:
             context = None if self._tls is None else self._tls.listener(url)
             self._peer_servers.append(await listen(loop, factory, sockets, context))
 
-    def campaign_early(self, founders: Sequence[int] = ()) -> None:
+    def campaign_early(self, initial_member_ids: Sequence[int] = ()) -> None:
         """Campaign before the election timeout where that disturbs no leader.
 
-        In a cluster that has never had one, the `founders` try one after the other, in the order of
+        In a cluster that has never had one, the `initial_member_ids` try one after the other, in the order of
         their ids: an election begins only once a majority has agreed to it. In any other cluster
         only its sole voter tries.
         """
         settings = self._replica.settings
         tick_s, ticks = settings.tick_ms / 1000, settings.election_ticks
-        if founders:
+        if initial_member_ids:
             campaign = self._campaign_if_leaderless
-            rank = sorted(founders).index(self.member_id)
-            delays_s = [(rank + attempt) * tick_s for attempt in range(0, ticks, len(founders))]
+            rank = sorted(initial_member_ids).index(self.member_id)
+            delays_s = [
+                (rank + attempt) * tick_s for attempt in range(0, ticks, len(initial_member_ids))
+            ]
         else:
             campaign = self._campaign_if_alone
             delays_s = [tick * tick_s / 10 for tick in range(1, ticks)]
         loop = asyncio.get_running_loop()
-        self._campaigns += [loop.call_later(delay_s, campaign) for delay_s in delays_s]
-        if len(founders) == 1:
+        self._campaign_timers += [loop.call_later(delay_s, campaign) for delay_s in delays_s]
+        if len(initial_member_ids) == 1:
             self._campaign_if_leaderless()
 
     async def transfer_leadership(self) -> None:
@@ -235,7 +237,7 @@ class Member:
 
     async def stop(self) -> None:
         """Leave the network and close the data directory."""
-        for campaign in self._campaigns:
+        for campaign in self._campaign_timers:
             campaign.cancel()
         await close_between_calls(self._peer_servers)
         for connection in list(self._peer_connections):
@@ -349,22 +351,22 @@ class Member:
 
     def health(self, done: Callable[[bool], None]) -> None:
         """Report whether this member accepts writes and completes a linearizable read in time."""
-        if self.write_refusal:
+        if self.write_rejection_reason:
             done(False)
             return
-        open_calls = [done]
+        pending_callbacks = [done]
 
         def finish(healthy: bool) -> None:
-            if open_calls:
+            if pending_callbacks:
                 timer.cancel()
-                open_calls.pop()(healthy)
+                pending_callbacks.pop()(healthy)
 
         loop = asyncio.get_running_loop()
         timer = loop.call_later(HEALTH_TIMEOUT_MS / 1000, finish, False)
         self.read_barrier(lambda outcome: finish(not isinstance(outcome, Unavailable)))
 
     @property
-    def write_refusal(self) -> str:
+    def write_rejection_reason(self) -> str:
         """The reason for rejecting all writes; empty if writes are accepted."""
         return DISK_FULL if self._replica.disk_full else ""
 
@@ -373,16 +375,16 @@ class Member:
         status = status_of(self._replica)
         own = self._replica.members.get(self.member_id)
         leader = status.leader
-        uptime = (datetime.now(UTC) - self._leader_started).total_seconds() if leader else 0.0
+        uptime = (datetime.now(UTC) - self._leader_start_time).total_seconds() if leader else 0.0
         return {
             "name": own.name if own is not None else self._replica.settings.name,
             "id": format_id(self.member_id),
             "state": status.state_name,
-            "startTime": _timestamp(self._started),
+            "startTime": _format_timestamp(self._start_time),
             "leaderInfo": {
                 "leader": format_id(leader) if leader else "",
                 "uptime": go_duration(uptime),
-                "startTime": _timestamp(self._leader_started),
+                "startTime": _format_timestamp(self._leader_start_time),
             },
             **self._stats.self_document(),
         }
@@ -412,10 +414,12 @@ class Member:
     async def receive_snapshot(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        if await self.take_snapshot(received_parts(reader, self.member_id, frame_from_wire)):
-            await confirm(writer)
+        if await self.receive_snapshot_parts(
+            read_snapshot_parts(reader, self.member_id, frame_from_wire)
+        ):
+            await acknowledge_snapshot(writer)
 
-    async def take_snapshot(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
+    async def receive_snapshot_parts(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
         """Write a snapshot to disk and load it into a new store. Returns whether that succeeded.
 
         To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
@@ -469,7 +473,7 @@ class Member:
         """The documents that joining members and proxies read from the peer port."""
         if path == "/members":
             members = go_json(membership.member_documents(self.members())) + b"\n"
-            return Document("application/json", members, names_cluster=True)
+            return Document("application/json", members, has_cluster_id_header=True)
         if path == "/version":
             version = {"etcdserver": SERVER_VERSION, "etcdcluster": self.cluster_version}
             version["etcdcluster"] = version["etcdcluster"] or "not_decided"
@@ -480,14 +484,14 @@ class Member:
         if path == LEADER_PATH:
             leader = status_of(self._replica).leader
             body = json.dumps({"leader": format_id(leader) if leader else ""})
-            return Document("application/json", body.encode(), names_cluster=True)
+            return Document("application/json", body.encode(), has_cluster_id_header=True)
         if path == "/raft/probing":
-            now = _timestamp(datetime.now(UTC))
+            now = _format_timestamp(datetime.now(UTC))
             body = json.dumps({"OK": True, "Now": now}, separators=(",", ":")) + "\n"
             return Document("text/plain; charset=utf-8", body.encode(), methods=())
         return None
 
-    def called_by(self, hello: Hello) -> None:
+    def on_peer_connected(self, hello: Hello) -> None:
         self._callers &= self._replica.members.keys()  # keeps the set small
         self._callers.add(hello.sender)
         if self._address_book.add_hint(hello.sender, hello.peer_urls):
@@ -518,16 +522,16 @@ class Member:
     def _on_cluster_change(self) -> None:
         try:
             if self._announcer.log_changes():
-                self._leader_started = datetime.now(UTC)
+                self._leader_start_time = datetime.now(UTC)
         except Downgrade as error:
             self._on_fatal(error)
             return
-        refused = self._replica.removals.rejected
+        rejected_members = self._replica.removals.rejected
         for connection in list(self._peer_connections):
-            if connection.sender in refused:
+            if connection.sender in rejected_members:
                 connection.abort()  # the handshake of its next connection reports the removal
         if self._network is not None:
-            self._network.notify_removed(self.member_id, refused)
+            self._network.notify_removed(self.member_id, rejected_members)
         if self._replica.removals.own_ns is not None:
             self._announcer.log_removal()
 
@@ -535,11 +539,11 @@ class Member:
         self._replica.removal_reported(by)
         self._announcer.log_removal()
 
-    def _peer_unreachable(self, member: int) -> None:
+    def _on_peer_unreachable(self, member: int) -> None:
         self._stats.failed(member)
         self._replica.core.report_unreachable(member)
 
-    def _peer_state(self, member: int, connected: bool, reason: str) -> None:
+    def _on_peer_state(self, member: int, connected: bool, reason: str) -> None:
         if connected:
             _peer_log.info("the connection with %s became active", format_id(member))
         else:
@@ -551,7 +555,7 @@ async def _cancel(task: asyncio.Task[object]) -> None:
     await asyncio.gather(task, return_exceptions=True)
 
 
-def _timestamp(moment: datetime) -> str:
+def _format_timestamp(moment: datetime) -> str:
     """RFC 3339 in UTC with the fraction's trailing zeros cut, as Go prints it."""
     text = moment.strftime("%Y-%m-%dT%H:%M:%S.%f").rstrip("0").rstrip(".")
     return text + "Z"

@@ -70,7 +70,7 @@ MESSAGE_NAMES: Final[dict[type[Any], str]] = {
 }
 """etcd's names of the messages; those of its later versions where 2.3 has none."""
 
-_WRITES: Final = (
+_WRITE_ACTIONS: Final = (
     ("set", "sets"),
     ("create", "create"),
     ("update", "update"),
@@ -96,10 +96,10 @@ def text(families: Iterable[Metric]) -> bytes:
     own = InfoMetricFamily("kvraft", "The version of this server, and how it was built.", about)
     written = generate_latest(_Families([*families, own, *process_collectors().collect()]))
     # The library writes every number as a float; etcd's are whole where they can be.
-    return _WHOLE.sub(b"\n", written)
+    return _ZERO_FRACTION.sub(b"\n", written)
 
 
-_WHOLE: Final = re.compile(rb"(?<=\d)\.0\n")
+_ZERO_FRACTION: Final = re.compile(rb"(?<=\d)\.0\n")
 
 
 class _Families(CollectorRegistry):
@@ -116,13 +116,13 @@ class _Families(CollectorRegistry):
 def families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
     """All metrics of a member at this moment; `http` are those of its client port."""
     return [
-        *_server(parts),
-        *_http(http),
-        *_sent(parts),
-        *_store(parts.replica.store.stats, http, parts),
-        *_own_consensus(parts),
-        *_own_peers(parts),
-        *_own_process(parts, http),
+        *_server_metrics(parts),
+        *_http_metrics(http),
+        *_sent_message_metrics(parts),
+        *_store_metrics(parts.replica.store.stats, http, parts),
+        *_consensus_metrics(parts),
+        *_peer_metrics(parts),
+        *_process_metrics(parts, http),
     ]
 
 
@@ -156,7 +156,7 @@ def _buckets(histogram: Histogram) -> tuple[list[tuple[str, float]], float]:
 # --- the names of etcd 2.3 ----------------------------------------------------------------
 
 
-def _server(parts: MemberParts) -> Iterator[Metric]:
+def _server_metrics(parts: MemberParts) -> Iterator[Metric]:
     metrics, proposals = parts.metrics, parts.replica.proposals
     yield _histogram(
         "etcd_server_proposal_durations_seconds",
@@ -200,7 +200,7 @@ def _server(parts: MemberParts) -> Iterator[Metric]:
     )
 
 
-def _http(http: HttpMetrics) -> Iterator[Metric]:
+def _http_metrics(http: HttpMetrics) -> Iterator[Metric]:
     received = CounterMetricFamily(
         "etcd_http_received_total",
         "Well-formed and permitted requests on keys, watches left out, by method.",
@@ -226,7 +226,7 @@ def _http(http: HttpMetrics) -> Iterator[Metric]:
     yield from _with_samples(received, durations, failed)
 
 
-def _sent(parts: MemberParts) -> Iterator[Metric]:
+def _sent_message_metrics(parts: MemberParts) -> Iterator[Metric]:
     latency = HistogramMetricFamily(
         "etcd_rafthttp_message_sent_latency_seconds",
         "Seconds to hand a message for another member to the network.",
@@ -237,7 +237,7 @@ def _sent(parts: MemberParts) -> Iterator[Metric]:
         "Messages that could not be handed to the network for another member.",
         labels=_SENT_LABELS,
     )
-    for member_id in _others(parts):
+    for member_id in _other_members(parts):
         for kind, sent in parts.peers.traffic(member_id).items():
             labels = (_sending_type(kind), format_id(member_id), message_name(kind))
             if sent.latency.count:
@@ -258,7 +258,7 @@ def _sending_type(kind: type[Any]) -> str:
     return "msgappv2" if kind is message.Append else "message"
 
 
-def _store(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Iterator[Metric]:
+def _store_metrics(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Iterator[Metric]:
     store = parts.replica.store
     reads = CounterMetricFamily(
         "etcd_store_reads_total",
@@ -274,7 +274,7 @@ def _store(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Iterator[Metr
         "Writes applied to the store of this member, failed ones included, by action.",
         labels=("action",),
     )
-    for action, name in _WRITES:
+    for action, name in _WRITE_ACTIONS:
         count = getattr(stats, f"{name}_success") + getattr(stats, f"{name}_fail")
         if count:
             writes.add_metric((action,), count)
@@ -295,7 +295,7 @@ def _with_samples(*metrics: Metric) -> Iterator[Metric]:
 # --- our own --------------------------------------------------------------------------------
 
 
-def _own_consensus(parts: MemberParts) -> Iterator[Metric]:
+def _consensus_metrics(parts: MemberParts) -> Iterator[Metric]:
     replica, metrics = parts.replica, parts.metrics
     status = status_of(replica)
     yield _gauge("kvraft_term", "The term of consensus.", status.term)
@@ -341,10 +341,10 @@ def _own_consensus(parts: MemberParts) -> Iterator[Metric]:
         "Snapshots received from a leader.",
         metrics.snapshots_received,
     )
-    yield from _corruption(metrics)
+    yield from _corruption_metrics(metrics)
 
 
-def _corruption(metrics: Metrics) -> Iterator[Metric]:
+def _corruption_metrics(metrics: Metrics) -> Iterator[Metric]:
     yield _counter(
         "kvraft_corrupt_check_total",
         "Comparisons of the members' data made by this member as the leader.",
@@ -362,7 +362,7 @@ def _corruption(metrics: Metrics) -> Iterator[Metric]:
     )
 
 
-def _own_peers(parts: MemberParts) -> Iterator[Metric]:
+def _peer_metrics(parts: MemberParts) -> Iterator[Metric]:
     labels = ("remoteID",)
     connected = GaugeMetricFamily(
         "kvraft_peer_connected", "1 if frames can be sent to this member.", labels=labels
@@ -385,12 +385,12 @@ def _own_peers(parts: MemberParts) -> Iterator[Metric]:
         "Bytes of frames received from this member.",
         labels=labels,
     )
-    reached = parts.hub.connected()
-    for member_id in _others(parts):
+    connected_members = parts.hub.connected()
+    for member_id in _other_members(parts):
         label = (format_id(member_id),)
         probe = parts.metrics.probes.get(member_id)
         seconds = parts.peers.round_trip_s(member_id) or (probe.round_trip_s if probe else 0.0)
-        connected.add_metric(label, float(member_id in reached))
+        connected.add_metric(label, float(member_id in connected_members))
         if seconds:
             round_trip.add_metric(label, seconds)
         if probe is not None:
@@ -400,11 +400,11 @@ def _own_peers(parts: MemberParts) -> Iterator[Metric]:
     yield from _with_samples(connected, round_trip, clock, sent, received)
 
 
-def _others(parts: MemberParts) -> list[int]:
+def _other_members(parts: MemberParts) -> list[int]:
     return [member_id for member_id in parts.replica.members if member_id != parts.member_id]
 
 
-def _own_process(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
+def _process_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
     metrics, store = parts.metrics, parts.replica.store
     queued = [len(watcher.events) for watcher in store.hub.watchers()]
     yield _gauge("kvraft_connections", "Connections of clients.", http.connections)

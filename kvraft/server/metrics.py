@@ -40,7 +40,7 @@ class DelayCause(Enum):
     LOOP = "the process was busy"
 
 
-_LOCAL: Final = frozenset((DelayCause.START, DelayCause.LOOP))
+_LOCAL_CAUSES: Final = frozenset((DelayCause.START, DelayCause.LOOP))
 """Causes that delay even a read of the local store."""
 
 
@@ -60,32 +60,34 @@ class Delays:
     """
 
     def __init__(self) -> None:
-        self._past: deque[_Interval] = deque(maxlen=DELAYS_KEPT)
-        self._open: dict[DelayCause, float] = {}
+        self._ended_intervals: deque[_Interval] = deque(maxlen=DELAYS_KEPT)
+        self._active_since_s: dict[DelayCause, float] = {}
 
     def record(self, cause: DelayCause, began_s: float, ended_s: float) -> None:
         """Record a delay between these times, unless it is short."""
         if ended_s - began_s >= MIN_DELAY_S:
-            self._past.append(_Interval(cause, began_s, ended_s))
+            self._ended_intervals.append(_Interval(cause, began_s, ended_s))
 
     def set(self, cause: DelayCause, active: bool, now_s: float) -> None:
         """Record whether a cause is active at this time."""
         if active:
-            self._open.setdefault(cause, now_s)
+            self._active_since_s.setdefault(cause, now_s)
             return
-        began_s = self._open.pop(cause, None)
+        began_s = self._active_since_s.pop(cause, None)
         if began_s is not None:
             self.record(cause, began_s, now_s)
 
-    def longest(
+    def main_cause(
         self, began_s: float, ended_s: float, local: bool
     ) -> tuple[DelayCause, float] | None:
         """The cause that covers most of this time, and how much; None if none covers enough."""
         covered: dict[DelayCause, float] = {}
-        running = [_Interval(cause, since_s, ended_s) for cause, since_s in self._open.items()]
-        for cause, first_s, last_s in (*self._past, *running):
+        running = [
+            _Interval(cause, since_s, ended_s) for cause, since_s in self._active_since_s.items()
+        ]
+        for cause, first_s, last_s in (*self._ended_intervals, *running):
             shared_s = min(last_s, ended_s) - max(first_s, began_s)
-            if shared_s > 0 and (not local or cause in _LOCAL):
+            if shared_s > 0 and (not local or cause in _LOCAL_CAUSES):
                 covered[cause] = covered.get(cause, 0.0) + shared_s
         if not covered:
             return None
@@ -119,7 +121,7 @@ class Metrics:
     def __init__(self, clock: Clock, tick_ms: int) -> None:
         self._clock = clock
         self._tick_s = tick_ms / 1000
-        self._warned_s = self._warned_sync_s = float("-inf")
+        self._heartbeat_warning_s = self._sync_warning_s = float("-inf")
         self.delays = Delays()
         self.started_s = self.now_s()
         # The log.
@@ -163,8 +165,8 @@ class Metrics:
             self.wal_last_index = entries[-1].index
         now_s = self.now_s()
         self.delays.set(DelayCause.DISK, False, now_s)
-        if took_s >= SLOW_SYNC_S and now_s - self._warned_sync_s >= 1:
-            self._warned_sync_s = now_s
+        if took_s >= SLOW_SYNC_S and now_s - self._sync_warning_s >= 1:
+            self._sync_warning_s = now_s
             _wal_log.warning("sync duration of %.3fs, expected less than %gs", took_s, SLOW_SYNC_S)
         if persist.snapshot is not None:
             _log.info("installed the leader's snapshot at index %d", persist.snapshot.index)
@@ -196,22 +198,22 @@ class Metrics:
 
     # --- events of the driver ------------------------------------------------------------
 
-    def applying(self, backlog: bool) -> None:
+    def record_apply_backlog(self, backlog: bool) -> None:
         """Record whether committed entries remain unapplied after a batch of work."""
         self.delays.set(DelayCause.APPLY, backlog, self.now_s())
 
-    def leadership(self, leader: int) -> None:
+    def record_leader(self, leader: int) -> None:
         """Record the current leader, 0 for none; calls may repeat."""
         self.delays.set(DelayCause.LEADER, not leader, self.now_s())
         if leader and leader != self._leader:
             self._leader = leader
             self.leader_changes += 1
 
-    def starting(self, active: bool) -> None:
+    def record_starting(self, active: bool) -> None:
         """Record whether requests are still held back after a start; calls may repeat."""
         self.delays.set(DelayCause.START, active, self.now_s())
 
-    def ticked(self, lag_s: float, heartbeats: bool) -> None:
+    def record_tick(self, lag_s: float, heartbeats: bool) -> None:
         """Record the lag of a tick; `heartbeats`: followers wait for what the tick sends."""
         self.loop_lag.observe(lag_s)
         self.loop_lag_max_s = max(self.loop_lag_max_s, lag_s)
@@ -219,8 +221,8 @@ class Metrics:
             return
         now_s = self.now_s()
         self.delays.record(DelayCause.LOOP, now_s - lag_s, now_s)
-        if heartbeats and lag_s > self._tick_s and now_s - self._warned_s >= 1:
-            self._warned_s = now_s
+        if heartbeats and lag_s > self._tick_s and now_s - self._heartbeat_warning_s >= 1:
+            self._heartbeat_warning_s = now_s
             exceeded_ms = (lag_s - self._tick_s) * 1000
             _log.warning(
                 "failed to send out heartbeat on time (deadline exceeded for %dms)", exceeded_ms

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Frame
     from kvraft.lib.clock import Clock
 
-_WINDOW = 200
+_RATE_WINDOW = 200
 _RATE_EXPIRY_NS = 10**9
 _NEVER_REACHED_MS = 9223372036854776000.0  # about 2**63, as in etcd 2.3
 SENT_BOUNDS_S: Final = doubling(0.0005, 13)
@@ -43,7 +43,7 @@ class _Rate:
 
     def __init__(self) -> None:
         self.count = 0
-        self._samples: deque[tuple[int, int]] = deque(maxlen=_WINDOW)
+        self._samples: deque[tuple[int, int]] = deque(maxlen=_RATE_WINDOW)
 
     def add(self, now_ns: int, size: int) -> None:
         self.count += 1
@@ -66,7 +66,7 @@ class _Follower:
         self.success = 0
         self.fail = 0
         self.failed_ns = -1  # when frames to it were last dropped
-        self.current = self.average = self._squares = self.maximum = 0.0
+        self.current = self.average = self._squared_deviations = self.maximum = 0.0
         self.minimum = _NEVER_REACHED_MS
         self.sample: tuple[int, int] | None = None
         self.sent: dict[type[Any], SentFrames] = {}
@@ -78,12 +78,12 @@ class _Follower:
         self.current = latency_ms
         delta = latency_ms - self.average
         self.average += delta / self.success
-        self._squares += delta * (latency_ms - self.average)
+        self._squared_deviations += delta * (latency_ms - self.average)
         self.minimum = min(self.minimum, latency_ms)
         self.maximum = max(self.maximum, latency_ms)
 
     def document(self) -> dict[str, object]:
-        deviation = math.sqrt(self._squares / self.success) if self.success else 0.0
+        deviation = math.sqrt(self._squared_deviations / self.success) if self.success else 0.0
         latency = {
             "current": self.current,
             "average": self.average,
@@ -99,8 +99,8 @@ class PeerStats:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._received = _Rate()
-        self._sent = _Rate()
+        self._receive_rate = _Rate()
+        self._send_rate = _Rate()
         self._followers: dict[int, _Follower] = {}
 
     def received(self, frames: Sequence[Frame]) -> None:
@@ -108,7 +108,7 @@ class PeerStats:
         now_ns = self._clock.monotonic_ns()
         for frame in frames:
             if isinstance(frame, Append):
-                self._received.add(now_ns, _size(frame))
+                self._receive_rate.add(now_ns, _payload_bytes(frame))
             elif isinstance(frame, AppendReply):
                 self._on_append_reply(frame, now_ns)
             elif isinstance(frame, HeartbeatReply):
@@ -133,13 +133,13 @@ class PeerStats:
                 continue
             sent.latency.observe(took_s)
             if isinstance(frame, Append):
-                self._sent.add(began_ns, _size(frame))
+                self._send_rate.add(began_ns, _payload_bytes(frame))
                 if follower.sample is None and frame.entries:
                     follower.sample = (frame.entries[-1].index, began_ns)
             elif kind is Heartbeat and follower.heartbeat_ns is None:
                 follower.heartbeat_ns = began_ns
 
-    def transferred(self, member: int, kind: type[Any], began_ns: int, ok: bool) -> None:
+    def record_transfer(self, member: int, kind: type[Any], began_ns: int, ok: bool) -> None:
         """A snapshot has been sent to a member, on a connection of its own."""
         sent = self._follower(member).sent.setdefault(kind, SentFrames())
         if ok:
@@ -158,11 +158,11 @@ class PeerStats:
     def self_document(self) -> dict[str, object]:
         """The counters of `/v2/stats/self`; rates that are zero are left out."""
         now_ns = self._clock.monotonic_ns()
-        received, sent = self._received.per_second(now_ns), self._sent.per_second(now_ns)
-        document: dict[str, object] = {"recvAppendRequestCnt": self._received.count}
+        received, sent = self._receive_rate.per_second(now_ns), self._send_rate.per_second(now_ns)
+        document: dict[str, object] = {"recvAppendRequestCnt": self._receive_rate.count}
         if received[0]:
             document |= {"recvPkgRate": received[0], "recvBandwidthRate": received[1]}
-        document["sendAppendRequestCnt"] = self._sent.count
+        document["sendAppendRequestCnt"] = self._send_rate.count
         if sent[0]:
             document |= {"sendPkgRate": sent[0], "sendBandwidthRate": sent[1]}
         return document
@@ -206,5 +206,5 @@ class PeerStats:
             follower.sample = None
 
 
-def _size(append: Append) -> int:
+def _payload_bytes(append: Append) -> int:
     return sum(len(entry.data) for entry in append.entries)

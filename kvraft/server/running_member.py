@@ -104,20 +104,22 @@ class RunningMember:
         )
         self.member.max_observers = config.max_observers
         self.client_port = _client_port(self.member, config)
-        self.founders = opened.founders  # empty unless this start bootstraps the cluster
+        self.initial_member_ids = (
+            opened.initial_member_ids
+        )  # empty unless this start bootstraps the cluster
         self.paused = False
         self.observer_url = ""  # set by `listen_for_observers`
-        self._peers = peers
-        self._clients = clients
+        self._peer_sockets = peers
+        self._client_sockets = clients
         self._listeners: list[Listener] = []
 
     async def start(self) -> None:
         """Serve peers and clients. Raises OSError; `stop` must be called even then."""
         config, port = self.config, self.client_port
-        await self.member.start(self._peers)
+        await self.member.start(self._peer_sockets)
         if config.corrupt_check_interval_s:
             self.member.corruption.start(config.corrupt_check_interval_s)
-        for url, sockets in self._clients.items():
+        for url, sockets in self._client_sockets.items():
             tls = None if config.certificates is None else config.certificates.client.listener(url)
             self._listeners.append(await listen(port.loop, port.connection, sockets, tls))
         port.start()
@@ -127,8 +129,8 @@ class RunningMember:
 
         `first`: the other founders are running already, and wait for this member.
         """
-        alone = first and self.founders
-        self.member.campaign_early((self.member.member_id,) if alone else self.founders)
+        alone = first and self.initial_member_ids
+        self.member.campaign_early((self.member.member_id,) if alone else self.initial_member_ids)
 
     def status(self) -> RaftStatus:
         return status_of(self.replica)
@@ -172,7 +174,7 @@ class RunningMember:
             listener.close()
         await self.client_port.drain(DRAIN_S)
         await self.member.stop()
-        addresses.close(self._peers, self._clients)
+        addresses.close(self._peer_sockets, self._client_sockets)
         for _ in range(2):  # event loops release sockets one or two iterations later
             await asyncio.sleep(0)
 

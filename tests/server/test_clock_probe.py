@@ -32,7 +32,7 @@ class FakeHub:
         self._url = url or ""
         self.context: Callable[[], ssl.SSLContext] | None = None
 
-    def reached(self, _member: int) -> str:
+    def last_working_url(self, _member: int) -> str:
         return self._url
 
 

@@ -205,7 +205,7 @@ async def test_only_the_current_leaders_verdict_counts(cluster: Cluster) -> None
     await leader.member.corruption.compare()
     follower = cluster.others(leader)[0]
     await until(lambda: follower.member.metrics.check_index > 0)
-    latest: Any = follower.member.corruption._latest
+    latest: Any = follower.member.corruption._last_report
     core = follower.replica.core
     verdict = CheckVerdict(
         core.member_id, core.leader, core.term, latest.number, latest.at, False, b"other"

@@ -144,7 +144,7 @@ async def test_a_full_disk_refuses_writes_keeps_reads_and_recovers(
     refusal = await member.propose("a", b"3")
     assert isinstance(refusal, Unavailable)
     assert refusal.definite
-    assert member.member.write_refusal == refusal.cause
+    assert member.member.write_rejection_reason == refusal.cause
     healthy: list[bool] = []
     member.member.health(healthy.append)
     assert healthy == [False], "said at once"
@@ -154,7 +154,7 @@ async def test_a_full_disk_refuses_writes_keeps_reads_and_recovers(
     assert isinstance(await waiting, Event)
     assert member.value("a") == b"2"
     await member.put("a", b"4")
-    assert not member.member.write_refusal
+    assert not member.member.write_rejection_reason
     assert not member.fatal
     await member.stop()
     await member.start()

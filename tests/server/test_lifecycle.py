@@ -9,7 +9,7 @@ import weakref
 import pytest
 
 from kvraft.server import lifecycle
-from kvraft.server.lifecycle import Collector
+from kvraft.server.lifecycle import GarbageCollector
 
 
 class Knot:
@@ -21,9 +21,9 @@ class Knot:
 
 @pytest.mark.asyncio
 async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lifecycle, "YOUNG_OBJECTS", 10)
-    monkeypatch.setattr(lifecycle, "CHECK_SECONDS", 0.001)
-    own = Collector()
+    monkeypatch.setattr(lifecycle, "GC_THRESHOLD_OBJECTS", 10)
+    monkeypatch.setattr(lifecycle, "GC_CHECK_INTERVAL_S", 0.001)
+    own = GarbageCollector()
     own.start()
     try:
         assert not gc.isenabled()
@@ -42,9 +42,9 @@ async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.M
 
 @pytest.mark.asyncio
 async def test_few_young_objects_are_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lifecycle, "YOUNG_OBJECTS", 1 << 30)
-    monkeypatch.setattr(lifecycle, "CHECK_SECONDS", 0.001)
-    own = Collector()
+    monkeypatch.setattr(lifecycle, "GC_THRESHOLD_OBJECTS", 1 << 30)
+    monkeypatch.setattr(lifecycle, "GC_CHECK_INTERVAL_S", 0.001)
+    own = GarbageCollector()
     own.start()
     frozen = gc.get_freeze_count()
     try:
@@ -56,5 +56,5 @@ async def test_few_young_objects_are_left_alone(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_stopping_what_was_never_started_is_harmless() -> None:
-    Collector().stop()
+    GarbageCollector().stop()
     assert gc.isenabled()

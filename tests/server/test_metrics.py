@@ -28,11 +28,11 @@ def delays() -> Delays:
     return Delays()
 
 
-def longest(
+def main_cause(
     delays: Delays, began_s: float, ended_s: float, *, local: bool
 ) -> tuple[DelayCause, float] | None:
     """As the method, with the time rounded."""
-    found = delays.longest(began_s, ended_s, local)
+    found = delays.main_cause(began_s, ended_s, local)
     return None if found is None else (found[0], round(found[1], 9))
 
 
@@ -51,8 +51,8 @@ def test_only_the_time_of_the_request_counts(delays: Delays) -> None:
 
 def test_a_short_delay_explains_nothing(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 10.0, 10.1)
-    assert delays.longest(10.0, 11.0, local=False) is None
-    assert delays.longest(20.0, 21.0, local=False) is None
+    assert delays.main_cause(10.0, 11.0, local=False) is None
+    assert delays.main_cause(20.0, 21.0, local=False) is None
 
 
 def test_other_members_do_not_delay_a_local_read(delays: Delays) -> None:
@@ -74,10 +74,10 @@ def test_short_and_old_ones_are_forgotten(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 1.0, 2.0)
     for _ in range(10 * DELAYS_KEPT):
         delays.record(DelayCause.LOOP, 3.0, 3.01)
-    assert delays.longest(1.0, 2.0, local=False) is not None
+    assert delays.main_cause(1.0, 2.0, local=False) is not None
     for _ in range(DELAYS_KEPT):
         delays.record(DelayCause.LOOP, 3.0, 4.0)
-    assert delays.longest(1.0, 2.0, local=False) is None
+    assert delays.main_cause(1.0, 2.0, local=False) is None
 
 
 MS = 10**6
@@ -151,26 +151,26 @@ def test_a_leader_whose_heartbeats_are_late_says_so(
     metrics: Metrics, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock.advance(2000 * MS)
-    metrics.ticked(0.09, heartbeats=True)
-    metrics.ticked(0.5, heartbeats=False)
+    metrics.record_tick(0.09, heartbeats=True)
+    metrics.record_tick(0.5, heartbeats=False)
     assert not caplog.records
-    metrics.ticked(0.223, heartbeats=True)
-    metrics.ticked(0.3, heartbeats=True)
+    metrics.record_tick(0.223, heartbeats=True)
+    metrics.record_tick(0.3, heartbeats=True)
     assert [record.getMessage() for record in caplog.records] == [
         "failed to send out heartbeat on time (deadline exceeded for 123ms)",
         "server is likely overloaded",
     ]
     clock.advance(1000 * MS)
-    metrics.ticked(0.3, heartbeats=True)
+    metrics.record_tick(0.3, heartbeats=True)
     assert len(caplog.records) == 4
     assert metrics.loop_lag.count == 5
     assert metrics.loop_lag_max_s == 0.5
-    assert metrics.delays.longest(1.5, 2.0, local=True) is not None
+    assert metrics.delays.main_cause(1.5, 2.0, local=True) is not None
 
 
 def test_leaders_are_counted_when_they_change(metrics: Metrics, clock: ManualClock) -> None:
     for leader in (0, 5, 5, 0, 5, 6):
-        metrics.leadership(leader)
+        metrics.record_leader(leader)
         clock.advance(1000 * MS)
     assert metrics.leader_changes == 2
     assert longest(metrics.delays, 3.0, 4.0, local=False) == (DelayCause.LEADER, 1.0)
@@ -181,9 +181,9 @@ def test_the_start_a_full_disk_and_a_backlog_explain_delays(
 ) -> None:
     for moment, (tell, cause) in enumerate(
         (
-            (metrics.starting, DelayCause.START),
+            (metrics.record_starting, DelayCause.START),
             (lambda full: metrics.disk_full(DiskFull("") if full else None), DelayCause.DISK_FULL),
-            (metrics.applying, DelayCause.APPLY),
+            (metrics.record_apply_backlog, DelayCause.APPLY),
         )
     ):
         tell(True)

@@ -129,7 +129,7 @@ class Service(Protocol):
         """Find out whether the cluster makes progress, and this member takes writes."""
 
     @property
-    def write_refusal(self) -> str:
+    def write_rejection_reason(self) -> str:
         """Why this member currently rejects all writes; empty if it does not."""
 
     def self_stats(self) -> dict[str, object]:

@@ -42,7 +42,7 @@ class StatusRoutes:
             if healthy:
                 plain_text(exchange, b'{"health": "true"}')
                 return
-            rejection = self._service.write_refusal
+            rejection = self._service.write_rejection_reason
             reason = b', "reason": %b' % go_json(rejection) if rejection else b""
             exchange.respond(503, PLAIN_ERROR, b'{"health": "false"%b}\n' % reason)
 

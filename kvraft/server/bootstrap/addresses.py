@@ -32,7 +32,9 @@ _WILDCARDS: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
 _Owner = tuple[int, str]
 """The number of a group, and a scheme."""
 _KEEP_ALIVE_S: Final = 30  # what etcd 2.3 sets
-_MISSING: Final = frozenset((errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT))
+_MISSING_ADDRESS_ERRNOS: Final = frozenset(
+    (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT)
+)
 """The errors for an address or address family that this machine does not have."""
 
 
@@ -82,23 +84,23 @@ async def bind_all(*groups: ListenGroup) -> list[dict[str, Sockets]]:
 
     Raises OSError with Go's message, which names the address.
     """
-    taken: list[dict[str, Sockets]] = [{} for _ in groups]
+    bound_groups: list[dict[str, Sockets]] = [{} for _ in groups]
     problem: OSError | None = None
-    for bound, outcomes in zip(taken, await try_bind(*groups), strict=True):
+    for bound, outcomes in zip(bound_groups, await try_bind(*groups), strict=True):
         for url, outcome in outcomes.items():
             if isinstance(outcome, OSError):
                 problem = problem or outcome
             else:
                 bound[url] = outcome
     if problem is not None:
-        close(*taken)
+        close(*bound_groups)
         raise problem
-    return taken
+    return bound_groups
 
 
 async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
     """Bind as many addresses as possible; returns the sockets or the error of each URL."""
-    found = [{url: await _look_up(address(url)) for url in group.urls} for group in groups]
+    found = [{url: await _resolve(address(url)) for url in group.urls} for group in groups]
     resolvable = (each for urls in found for each in urls.values() if not isinstance(each, OSError))
     named = [target for resolved in resolvable for target in resolved.named]
     holders: dict[_BindAddress, _Owner] = {}
@@ -118,15 +120,15 @@ async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
     return outcomes
 
 
-def close(*taken: SocketsByUrl) -> None:
+def close(*bound_groups: SocketsByUrl) -> None:
     """Close bound sockets; sockets that listen stay open."""
-    for bound in taken:
+    for bound in bound_groups:
         for sockets in bound.values():
             for sock in sockets:
                 sock.close()
 
 
-async def _look_up(where: Address) -> _UrlAddresses | OSError:
+async def _resolve(where: Address) -> _UrlAddresses | OSError:
     if where.port > MAX_PORT:  # the system would truncate it to 16 bits
         return OSError(errno.EINVAL, f"listen tcp: address {where.port}: invalid port")
     kind, flags = socket.SOCK_STREAM, socket.AI_PASSIVE
@@ -193,7 +195,7 @@ def _bind_existing(targets: Sequence[_BindAddress], backlog: int, *, needed: boo
                 sockets.append(_bind(target, backlog))
             except OSError as error:
                 named = target.error(error.errno)
-                if error.errno not in _MISSING:
+                if error.errno not in _MISSING_ADDRESS_ERRNOS:
                     raise named from error
                 missing = missing or named
         if missing and needed and not sockets:
@@ -219,14 +221,14 @@ def _bind(target: _BindAddress, backlog: int) -> socket.socket:
         sock.bind(where)
         if backlog:
             sock.listen(backlog)
-        _keep_alive(sock)
+        _enable_keep_alive(sock)
     except OSError:
         sock.close()
         raise
     return sock
 
 
-def _keep_alive(sock: socket.socket) -> None:
+def _enable_keep_alive(sock: socket.socket) -> None:
     """Enable TCP keep-alive, which accepted connections inherit."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):

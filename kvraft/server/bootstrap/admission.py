@@ -45,11 +45,11 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource, TlsFiles
 
-ADMISSION_S: Final = 60  # to be added to a cluster, which may add other members first
+ADMISSION_TIMEOUT_S: Final = 60  # to be added to a cluster, which may add other members first
 ADMISSION_ATTEMPTS: Final = 4  # of one change in a row: a balancer may have three joiners in turn
 NAME_RESERVATION_S: Final = 30  # from being added to publishing the name; below ADMISSION_S
 
-_TRANSIENT = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
+_TRANSIENT_ERRORS = (DidNotHappen, OutcomeUnknown, ReadFailed, MembershipError, IdError)
 _log = logger("etcdserver")
 
 T = TypeVar("T")
@@ -62,39 +62,39 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
     """
     why = "no response"
     try:
-        async with asyncio.timeout(ADMISSION_S):
+        async with asyncio.timeout(ADMISSION_TIMEOUT_S):
             while True:
                 try:
-                    async with _connected(settings, context) as client:
-                        return await _add(client, settings, context)
-                except _TRANSIENT as error:
+                    async with _connect(settings, context) as client:
+                        return await _add_member(client, settings, context)
+                except _TRANSIENT_ERRORS as error:
                     if str(error) != why:
                         why = str(error)
                         _log.info("waiting to be added to the cluster: %s", why)
                 await asyncio.sleep(limits.ADMISSION_PAUSE_S)
     except TimeoutError:
-        raise _failed(settings, f"not added within {ADMISSION_S} s: {why}") from None
+        raise _join_error(settings, f"not added within {ADMISSION_TIMEOUT_S} s: {why}") from None
     except KvraftError as error:
-        raise _failed(settings, error) from error
+        raise _join_error(settings, error) from error
 
 
 async def check_admission(settings: ServerSettings, context: ContextSource) -> str:
     """What `admit` would wait for, if anything; changes nothing. Raises JoinError as it does."""
     try:
-        async with _connected(settings, context) as client:
-            await _examine(client, settings, context)
+        async with _connect(settings, context) as client:
+            await _inspect_cluster(client, settings, context)
             await client.auth.users()  # requires the same role as a change of the members
-    except _TRANSIENT as error:
+    except _TRANSIENT_ERRORS as error:
         return str(error)
     except KvraftError as error:
-        raise _failed(settings, error) from error
+        raise _join_error(settings, error) from error
     return ""
 
 
 async def peer_urls(settings: ServerSettings, context: ContextSource) -> dict[str, tuple[str, ...]]:
     """The peer URLs of each member by its id; empty if no member responds."""
     try:
-        async with _connected(settings, context) as client:
+        async with _connect(settings, context) as client:
             return {member.id: member.peer_urls for member in await client.members()}
     except KvraftError:
         return {}
@@ -111,7 +111,7 @@ async def release_name(settings: ServerSettings, own_id: int, member: Service) -
     member.propose(request, lambda _: None)  # if this fails, the key expires
 
 
-def _failed(settings: ServerSettings, cause: object) -> JoinError:
+def _join_error(settings: ServerSettings, cause: object) -> JoinError:
     if isinstance(cause, Unauthorized) and settings.join_password_file:
         cause = f"{cause}: the password is wrong, or the user lacks the role root"
     elif isinstance(cause, Unauthorized):
@@ -123,7 +123,7 @@ def _failed(settings: ServerSettings, cause: object) -> JoinError:
 
 
 @asynccontextmanager
-async def _connected(settings: ServerSettings, context: ContextSource) -> AsyncIterator[Client]:
+async def _connect(settings: ServerSettings, context: ContextSource) -> AsyncIterator[Client]:
     """A client that has reached a member. Raises JoinError where waiting would not help."""
     own = {
         address(url)[1:] for url in (*settings.advertise_client_urls, *settings.listen_client_urls)
@@ -169,7 +169,7 @@ def _client(settings: ServerSettings, urls: list[str], identity: TlsFiles) -> Cl
 
 async def _reject_peer_urls(urls: list[str], context: ContextSource) -> None:
     for url in urls:
-        if remote := await running_cluster.describe(url, limits.BOOTSTRAP_PROBE_S, context):
+        if remote := await running_cluster.query_peer(url, limits.BOOTSTRAP_PROBE_S, context):
             if url not in (client_urls := remote.client_urls()) and client_urls:
                 raise JoinError(
                     f"{url} is a peer URL; give client URLs: --join {','.join(client_urls)}"
@@ -179,7 +179,7 @@ async def _reject_peer_urls(urls: list[str], context: ContextSource) -> None:
 # --- changing the members -------------------------------------------------------------------
 
 
-async def _examine(
+async def _inspect_cluster(
     client: Client, settings: ServerSettings, context: ContextSource
 ) -> tuple[RemoteCluster, list[MemberInfo]]:
     """The cluster, and the stopped members that this one replaces. Raises KvraftError."""
@@ -197,27 +197,35 @@ async def _examine(
     if remote.version is None:
         raise DidNotHappen("it has just been bootstrapped")
     running_cluster.require_compatible(remote)
-    same = [m for m in remote.members if m.name == settings.name != "" or {*urls} & {*m.peer_urls}]
-    for old in same:
+    replaced = [
+        m for m in remote.members if m.name == settings.name != "" or {*urls} & {*m.peer_urls}
+    ]
+    for old in replaced:
         if await running_cluster.already_bootstrapped(old.id, old.peer_urls, probe_s, context):
-            raise JoinError(f"{_describe(old)} runs: stop it, or give this one another --name")
-    return remote, same
+            raise JoinError(
+                f"{_describe_member(old)} runs: stop it, or give this one another --name"
+            )
+    return remote, replaced
 
 
-async def _add(client: Client, settings: ServerSettings, context: ContextSource) -> JoinedCluster:
+async def _add_member(
+    client: Client, settings: ServerSettings, context: ContextSource
+) -> JoinedCluster:
     """Try once to remove the member that this one replaces, and to add it. Raises KvraftError."""
-    await _examine(client, settings, context)  # a rejected process must change nothing
+    await _inspect_cluster(client, settings, context)  # a rejected process must change nothing
     await _reserve_name(client, settings)
-    remote, same = await _examine(client, settings, context)  # the last holder may have joined
-    for old in same:
-        await _retried(partial(client.remove_member, format_id(old.id)))
-        _log.info("removed %s, which this member replaces", _describe(old))
-    added = await _retried(partial(client.add_member, settings.initial_advertise_peer_urls))
-    others = tuple({*remote.members} - {*same})
+    remote, replaced = await _inspect_cluster(
+        client, settings, context
+    )  # the last holder may have joined
+    for old in replaced:
+        await _retry_change(partial(client.remove_member, format_id(old.id)))
+        _log.info("removed %s, which this member replaces", _describe_member(old))
+    added = await _retry_change(partial(client.add_member, settings.initial_advertise_peer_urls))
+    others = tuple({*remote.members} - {*replaced})
     return JoinedCluster(Identity(parse_id(added.id), remote.cluster_id), others)
 
 
-def _describe(member: MemberInfo) -> str:
+def _describe_member(member: MemberInfo) -> str:
     urls = ",".join(member.peer_urls)
     return f"member {format_id(member.id)} (name {member.name}, peer URLs {urls})"
 
@@ -232,15 +240,17 @@ async def _reserve_name(client: Client, settings: ServerSettings) -> None:
     key, holder = _reservation(settings)
     ttl_s = NAME_RESERVATION_S
     with suppress(KeyExists):
-        await _retried(partial(client.create, key, holder, ttl=ttl_s))
+        await _retry_change(partial(client.create, key, holder, ttl=ttl_s))
         return
     try:
-        await _retried(partial(client.compare_and_swap, key, holder, prev_value=holder, ttl=ttl_s))
+        await _retry_change(
+            partial(client.compare_and_swap, key, holder, prev_value=holder, ttl=ttl_s)
+        )
     except (CompareFailed, KeyNotFound):
         raise DidNotHappen(f"another process is joining with the name {settings.name}") from None
 
 
-async def _retried(change: Callable[[], Awaitable[T]]) -> T:
+async def _retry_change(change: Callable[[], Awaitable[T]]) -> T:
     """Make a change that is safe to repeat.
 
     A round-robin load balancer could otherwise send it to the same dead backend in every round.

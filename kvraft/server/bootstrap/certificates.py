@@ -54,12 +54,12 @@ class Certificates:
     def start(self) -> None:
         """Log current problems, and start watching the files."""
         self._problem_log.update(*self.problems())
-        if self._watched():
+        if self._watched_sides():
             self._task = asyncio.create_task(self._watch(), name="certificates")
 
     def reload(self) -> None:
         """Check the files soon; called on SIGHUP."""
-        if self._watched():
+        if self._watched_sides():
             _log.info("looking for changed TLS files")
         self._reload_requested.set()
 
@@ -68,7 +68,7 @@ class Certificates:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    def _watched(self) -> list[Tls]:
+    def _watched_sides(self) -> list[Tls]:
         return [tls for tls in (self.peer, self.client) if tls.files.paths]
 
     async def _watch(self) -> None:
@@ -77,12 +77,12 @@ class Certificates:
                 async with asyncio.timeout(CERTIFICATE_CHECK_S):
                     await self._reload_requested.wait()
             self._reload_requested.clear()
-            for tls in self._watched():
+            for tls in self._watched_sides():
                 await asyncio.to_thread(tls.reload_if_changed)
             self._problem_log.update(*self.problems())
 
 
-def proxy_peer_port(settings: ServerSettings) -> tuple[str, ...]:
+def proxy_peer_urls(settings: ServerSettings) -> tuple[str, ...]:
     """The peer URLs at which a proxy listens: only an observer does, and only on request."""
     listens = settings.proxy == "observe" and "listen-peer-urls" in settings.given
     return settings.listen_peer_urls if listens else ()

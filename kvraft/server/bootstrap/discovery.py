@@ -42,7 +42,7 @@ _DELETE_ACTIONS: Final = frozenset(("delete", "expire", "compareAndDelete"))
 _WRITE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap"))
 
 
-class _Full(RequestFailed):
+class _NoFreeSlot(RequestFailed):
     """Other members hold all slots."""
 
     def __init__(self) -> None:
@@ -77,8 +77,8 @@ async def join_cluster(
     try:
         async with DiscoveryClient(url, proxy_url(proxy), timing.request_timeout_s) as client:
             members = await _Discovery(client, own, timing).join(value)
-        cluster = _cluster(members)
-    except _Full:
+        cluster = _parse_registrations(members)
+    except _NoFreeSlot:
         raise errors.ClusterFull(url) from None
     except RequestRejected as refused:
         if refused.code == KEY_EXISTS:
@@ -101,7 +101,7 @@ async def get_cluster(url: str, proxy: str, *, timing: Timing | None = None) -> 
     try:
         async with DiscoveryClient(url, proxy_url(proxy), timing.request_timeout_s) as client:
             members = await _Discovery(client, "", timing).wait_for_members()
-        cluster = _cluster(members)
+        cluster = _parse_registrations(members)
     except RequestFailed as failure:
         raise errors.fatal(failure.text) from None
     if cluster is None:
@@ -136,16 +136,16 @@ class _Discovery:
 
     def __init__(self, client: DiscoveryClient, own: str, timing: Timing) -> None:
         self._client = client
-        self._own = own
+        self._own_id_hex = own
         self._sleep = timing.sleep
         self._retries = 0
 
     async def join(self, value: str) -> tuple[Registration, ...]:
         """Check, register, confirm, check again, wait."""
-        self._require_slot(await self._check())
-        index = await self._client.register(self._own, value)
+        self._require_slot(await self._read_token())
+        index = await self._client.register(self._own_id_hex, value)
         try:
-            await self._client.wait_for_own(self._own, index)
+            await self._client.wait_for_own(self._own_id_hex, index)
         except RequestFailed as failure:
             # The registration exists, and giving up would waste its slot. The next check detects an
             # unusable service, and retries.
@@ -155,7 +155,7 @@ class _Discovery:
     async def wait_for_members(self) -> tuple[Registration, ...]:
         """Wait until all slots are taken, however often the service is unreachable."""
         while True:
-            state = await self._check()
+            state = await self._read_token()
             self._require_slot(state)
             members = await self._wait(state)
             if members is not None:
@@ -165,28 +165,28 @@ class _Discovery:
     def _require_slot(self, state: _TokenState) -> None:
         """Raise _Full if other members hold all slots."""
         members = state.listing.registrations[: state.size]
-        if self._own and len(members) == state.size and not self._is_among(members):
-            raise _Full
+        if self._own_id_hex and len(members) == state.size and not self._is_among(members):
+            raise _NoFreeSlot
 
     def _is_among(self, members: Sequence[Registration]) -> bool:
-        return any(member.id_hex == self._own for member in members)
+        return any(member.id_hex == self._own_id_hex for member in members)
 
     # --- check -------------------------------------------------------------------------
 
-    async def _check(self) -> _TokenState:
+    async def _read_token(self) -> _TokenState:
         while True:
             try:
                 return _TokenState(await self._client.size(), await self._client.listing())
             except ServiceUnreachable as error:
                 await self._back_off("cluster status check", error)
 
-    async def _back_off(self, doing: str, error: ServiceUnreachable) -> None:
+    async def _back_off(self, operation: str, error: ServiceUnreachable) -> None:
         self._retries += 1
         delay_s = min(2**self._retries, DISCOVERY_MAX_BACKOFF_S)
         _log.error("error #0: %s", error.text)
         _log.info(
             "%s: error connecting to %s, retrying in %s",
-            doing,
+            operation,
             self._client.base,
             go_duration(delay_s),
         )
@@ -199,7 +199,7 @@ class _Discovery:
         size, listing = state
         known = {item.id_hex: item for item in listing.registrations[:size]}
         for item in known.values():
-            self._announce(item.id_hex)
+            self._log_found(item.id_hex)
         index = listing.store_index + 1
         while len(known) < size:
             missing = size - len(known)
@@ -210,10 +210,10 @@ class _Discovery:
             ):
                 return None
             index = event.modified_index + 1
-            self._count(event, listing.directory, known)
+            self._apply_event(event, listing.directory, known)
         members = tuple(sorted(known.values(), key=lambda item: item.created_index))
-        if self._own and not self._is_among(members):
-            raise _Full
+        if self._own_id_hex and not self._is_among(members):
+            raise _NoFreeSlot
         return members
 
     async def _next_event(self, index: int) -> Event | None:
@@ -232,7 +232,7 @@ class _Discovery:
                 return event
             await self._sleep(DISCOVERY_EMPTY_WAIT_PAUSE_S)
 
-    def _count(self, event: Event, directory: str, known: dict[str, Registration]) -> None:
+    def _apply_event(self, event: Event, directory: str, known: dict[str, Registration]) -> None:
         """Add or remove the member that an event names; other events are ignored."""
         parent, _, id_hex = event.key.rpartition("/")
         if parent != directory or event.is_directory:
@@ -242,18 +242,18 @@ class _Discovery:
                 _log.warning("peer %s has been removed from the token", id_hex)
         elif event.action in _WRITE_ACTIONS:
             if id_hex not in known:
-                self._announce(id_hex)
+                self._log_found(id_hex)
             known[id_hex] = Registration(id_hex, event.value, event.created_index)
 
-    def _announce(self, id_hex: str) -> None:
-        who = "self" if id_hex == self._own else "peer"
+    def _log_found(self, id_hex: str) -> None:
+        who = "self" if id_hex == self._own_id_hex else "peer"
         _log.log(logs.NOTICE, "found %s %s in the cluster", who, id_hex)
 
 
 # --- the result ------------------------------------------------------------------------
 
 
-def _cluster(members: Sequence[Registration]) -> dict[str, tuple[str, ...]] | None:
+def _parse_registrations(members: Sequence[Registration]) -> dict[str, tuple[str, ...]] | None:
     """The members by name; None for a duplicate name. Raises RequestFailed for a bad value."""
     try:
         cluster = parse_cluster(",".join(member.value for member in members))

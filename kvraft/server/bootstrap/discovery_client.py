@@ -54,12 +54,12 @@ from kvraft.server.bootstrap import limits
 
 BAD_ENDPOINT: Final = "discovery: bad discovery endpoint"
 UNAVAILABLE: Final = "client: etcd cluster is unavailable or misconfigured"
-DEADLINE: Final = "context deadline exceeded"
+DEADLINE_EXCEEDED: Final = "context deadline exceeded"
 KEY_EXISTS: Final = 105
 HISTORY_CLEARED: Final = 401
 
 _HEADERS: Final = (("User-Agent", "Go-http-client/1.1"), ("Accept-Encoding", "gzip"))
-_GO_SIZE: Final = re.compile(r"[+-]?[0-9]{1,20}").fullmatch
+_match_go_int: Final = re.compile(r"[+-]?[0-9]{1,20}").fullmatch
 
 
 class RequestFailed(Exception):
@@ -124,7 +124,7 @@ class DiscoveryClient:
         self.base = f"{parts.scheme}://{parts.netloc}"
         self._prefix = "/".join(["", *filter(None, parts.path.split("/"))])
         self._proxy = proxy
-        self._limit_s = request_timeout_s or limits.DISCOVERY_REQUEST_S
+        self._request_timeout_s = request_timeout_s or limits.DISCOVERY_REQUEST_S
         self._pool: Pool | None = None
 
     async def __aenter__(self) -> Self:
@@ -149,7 +149,7 @@ class DiscoveryClient:
     async def size(self) -> int:
         """The size of the cluster."""
         text = (await self._request("GET", "/_config/size", read_query())).node.value
-        if not _GO_SIZE(text) or int(text) < 1:
+        if not _match_go_int(text) or int(text) < 1:
             raise RequestFailed("discovery: size key is bad")
         return int(text)
 
@@ -160,7 +160,7 @@ class DiscoveryClient:
             raise RequestFailed(BAD_ENDPOINT)
         found = [
             Registration(child.key.rpartition("/")[2], child.value, child.created_index)
-            for child in (_checked(child) for child in children if not child.dir)
+            for child in (_validate_node(child) for child in children if not child.dir)
         ]
         found.sort(key=lambda item: item.created_index)
         return Listing(index, node.key, tuple(found))
@@ -173,7 +173,7 @@ class DiscoveryClient:
         except ServiceUnreachable:
             # The place may be taken, and a second try would find it taken by this member.
             raise RequestFailed(UNAVAILABLE) from None
-        return _checked(result.node).created_index
+        return _validate_node(result.node).created_index
 
     async def wait_for_own(self, id_hex: str, index: int) -> None:
         """Wait until the member that serves reads has applied the registration at `index`."""
@@ -188,8 +188,8 @@ class DiscoveryClient:
             return None
         if status == HTTPStatus.OK and not body.strip():
             return None
-        action, node, _, _ = _result(status, body)
-        if not action or _checked(node).modified_index < 1:
+        action, node, _, _ = _parse_response(status, body)
+        if not action or _validate_node(node).modified_index < 1:
             raise RequestFailed(BAD_ENDPOINT)
         return Event(
             action, node.key, node.dir, node.value, node.created_index, node.modified_index
@@ -201,10 +201,12 @@ class DiscoveryClient:
         self, method: str, path: str, query: Pairs, body: str | None = None
     ) -> KeysResponse:
         try:
-            status, index, raw = await self._send(method, path, query, body, self._limit_s)
+            status, index, raw = await self._send(
+                method, path, query, body, self._request_timeout_s
+            )
         except TimeoutError:
-            raise RequestFailed(DEADLINE) from None
-        result = _result(status, raw)
+            raise RequestFailed(DEADLINE_EXCEEDED) from None
+        result = _parse_response(status, raw)
         if not index.isascii() or not index.isdigit() or len(index) > limits.MAX_INDEX_DIGITS:
             raise RequestFailed(BAD_ENDPOINT)
         return result._replace(etcd_index=int(index))
@@ -230,7 +232,7 @@ class DiscoveryClient:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")
         if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise ServiceUnreachable(server_error_text(self.base, response.status))
-        return response.status, response.headers.get(INDEX_HEADER), _unpacked(response)
+        return response.status, response.headers.get(INDEX_HEADER), _decompress_body(response)
 
     async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Response:
         """Never repeats a PUT: it would find its own key, and take it for another member's."""
@@ -238,10 +240,10 @@ class DiscoveryClient:
         parts = urlsplit(url)
         endpoint = f"{parts.scheme}://{parts.netloc}"
         target = url.removeprefix(endpoint)
-        headers = [("Host", host_header(url)), *_HEADERS, *_login(endpoint)]
+        headers = [("Host", host_header(url)), *_HEADERS, *_auth_headers(endpoint)]
         if self._proxy and parts.scheme == "http":
             endpoint, target = self._proxy, url
-            headers += _login(self._proxy, "Proxy-Authorization")
+            headers += _auth_headers(self._proxy, "Proxy-Authorization")
         if body is not None:
             headers.append(("Content-Type", FORM))
         request = encode_request(method, target, headers, None if body is None else body.encode())
@@ -257,10 +259,10 @@ class DiscoveryClient:
                 endpoint, request, limit_s=limit_s, max_bytes=0, safe=body is None, receive=receive
             )
         except (ConnectError, ConnectionLost) as error:
-            late = isinstance(error.__cause__, TimeoutError)
-            if late and (isinstance(error, ReadTimeout) or limit_s == self._limit_s):
+            timed_out = isinstance(error.__cause__, TimeoutError)
+            if timed_out and (isinstance(error, ReadTimeout) or limit_s == self._request_timeout_s):
                 raise TimeoutError from None
-            raise ServiceUnreachable(_reason(error, endpoint)) from None
+            raise ServiceUnreachable(_describe_failure(error, endpoint)) from None
         return response._replace(body=bytes(pieces) or response.body)
 
     async def _dial_by_proxy(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
@@ -273,7 +275,7 @@ class DiscoveryClient:
             proxy, _ConnectResponse, limits.DISCOVERY_REQUEST_S, context
         )
         try:
-            headers = [("Host", address.header), *_login(self._proxy, "Proxy-Authorization")]
+            headers = [("Host", address.header), *_auth_headers(self._proxy, "Proxy-Authorization")]
             transport.write(encode_request("CONNECT", address.header, headers))
             status_line = await reader.status_line
             if status_line.split()[1:2] != ["200"]:
@@ -307,23 +309,23 @@ class _ConnectResponse(asyncio.Protocol):
             self.status_line.set_exception(OSError("the proxy has closed the connection"))
 
 
-def _login(url: str, header: str = "Authorization") -> Pairs:
+def _auth_headers(url: str, header: str = "Authorization") -> Pairs:
     """The header for name and password of a URL, if it has any."""
     user, at, _ = urlsplit(url).netloc.rpartition("@")
     return [(header, basic_auth(unquote(user)))] if at else []
 
 
-def _unpacked(response: Response) -> bytes:
+def _decompress_body(response: Response) -> bytes:
     if response.headers.get("Content-Encoding") != "gzip":
         return response.body
     try:
-        unpacking = zlib.decompressobj(zlib.MAX_WBITS | 16)
-        return unpacking.decompress(response.body, limits.DISCOVERY_MAX_RESPONSE_BYTES)
+        decompressor = zlib.decompressobj(zlib.MAX_WBITS | 16)
+        return decompressor.decompress(response.body, limits.DISCOVERY_MAX_RESPONSE_BYTES)
     except zlib.error:
         raise RequestFailed(BAD_ENDPOINT) from None
 
 
-def _reason(error: ConnectError | ConnectionLost, endpoint: str) -> str:
+def _describe_failure(error: ConnectError | ConnectionLost, endpoint: str) -> str:
     """A failed connection in the words of a Go program."""
     address, cause = server_address(endpoint), error.__cause__
     if isinstance(cause, socket.gaierror):
@@ -337,7 +339,7 @@ def _reason(error: ConnectError | ConnectionLost, endpoint: str) -> str:
     return "EOF" if isinstance(error, ConnectionLost) and cause is None else str(error)
 
 
-def _result(status: int, body: bytes) -> KeysResponse:
+def _parse_response(status: int, body: bytes) -> KeysResponse:
     """Parse a response. Raises RequestRejected for an error with a code, else RequestFailed."""
     error, _ = parse_error(body)
     if error.code:
@@ -348,7 +350,7 @@ def _result(status: int, body: bytes) -> KeysResponse:
     return result
 
 
-def _checked(node: Node) -> Node:
+def _validate_node(node: Node) -> Node:
     """Raise RequestFailed unless the node has a key and an index."""
     if not node.key or node.created_index < 1:
         raise RequestFailed(BAD_ENDPOINT)

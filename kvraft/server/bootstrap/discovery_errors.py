@@ -18,7 +18,7 @@ from typing import Final
 from kvraft.errors import KvraftError
 from kvraft.lib.program.logs import LogLine
 
-FULL: Final = "discovery: cluster is full"
+CLUSTER_FULL: Final = "discovery: cluster is full"
 
 
 class DiscoveryError(KvraftError):
@@ -34,7 +34,7 @@ class ClusterFull(DiscoveryError):
     """Other members hold all slots of the token."""
 
     def __init__(self, url: str) -> None:
-        super().__init__(FULL, failure(url, FULL))
+        super().__init__(CLUSTER_FULL, join_failure_lines(url, CLUSTER_FULL))
 
 
 class DuplicateId(DiscoveryError):
@@ -68,7 +68,7 @@ class SrvFailed(DiscoveryError):
 
 def failed_to_join(url: str, text: str) -> DiscoveryFailed:
     """The usual error of a member's attempt: the reason, and the advice."""
-    return DiscoveryFailed(text, failure(url, text))
+    return DiscoveryFailed(text, join_failure_lines(url, text))
 
 
 def fatal(text: str) -> DiscoveryFailed:
@@ -90,7 +90,7 @@ def duplicate_name(url: str) -> DiscoveryFailed:
     )
 
 
-def failure(url: str, text: str) -> tuple[LogLine, ...]:
+def join_failure_lines(url: str, text: str) -> tuple[LogLine, ...]:
     """The lines of a failed attempt to join by a token."""
     return (
         _error(f"failed to join discovery cluster ({text})"),

@@ -80,7 +80,7 @@ async def force_new_cluster(
     others = [info for member, info in members.items() if member != own_id]
     active = await probe(recovered.identity.cluster_id, others)
     if active:
-        raise ClusterNotLost(_advice(own_id, active))
+        raise ClusterNotLost(_not_lost_message(own_id, active))
     forced = forced_log(recovered, store, peer_urls)
     entries = forced.entries[len(recovered.entries) :]
     loop = asyncio.get_running_loop()
@@ -108,7 +108,7 @@ def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> 
     before = members_at(recovered, store, index)
     term = recovered.hard_state.term + 1
     entries = list(recovered.entries)
-    for payload in _changes(before, own_id, peer_urls):
+    for payload in _membership_changes(before, own_id, peer_urls):
         index += 1
         if isinstance(payload, Request):
             entries.append(Entry(term, index, EntryKind.NORMAL, encode_request(0, payload)))
@@ -122,7 +122,9 @@ def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> 
     return forced
 
 
-def _changes(before: Replica, own_id: int, peer_urls: Sequence[str]) -> list[ConfChange | Request]:
+def _membership_changes(
+    before: Replica, own_id: int, peer_urls: Sequence[str]
+) -> list[ConfChange | Request]:
     """The membership changes in a valid order: the cluster never loses its last voter, and no two
     members share an address.
     """
@@ -134,8 +136,8 @@ def _changes(before: Replica, own_id: int, peer_urls: Sequence[str]) -> list[Con
             changes.append(Request.delete_record(membership.removal_record(own_id)))
         for member in others:
             if not set(before.members[member].peer_urls).isdisjoint(peer_urls):
-                changes.append(_change(ConfChangeKind.UPDATE, member, ()))
-        changes.append(_change(ConfChangeKind.ADD_LEARNER, own_id, peer_urls))
+                changes.append(_conf_change(ConfChangeKind.UPDATE, member, ()))
+        changes.append(_conf_change(ConfChangeKind.ADD_LEARNER, own_id, peer_urls))
     if own_id not in voters:
         changes.append(ConfChange(ConfChangeKind.PROMOTE, own_id, b""))
     changes += [ConfChange(ConfChangeKind.REMOVE, member, b"") for member in others]
@@ -169,11 +171,11 @@ async def _probe(
         return None
 
 
-def _change(kind: ConfChangeKind, member: int, peer_urls: Sequence[str]) -> ConfChange:
+def _conf_change(kind: ConfChangeKind, member: int, peer_urls: Sequence[str]) -> ConfChange:
     return ConfChange(kind, member, membership.encode_context(ChangeContext(tuple(peer_urls))))
 
 
-def _advice(own_id: int, active: Sequence[ActiveMember]) -> str:
+def _not_lost_message(own_id: int, active: Sequence[ActiveMember]) -> str:
     where = ", ".join(f"{format_id(found.member)} ({found.url})" for found in active)
     leader = format_id(active[0].leader)
     own = format_id(own_id)

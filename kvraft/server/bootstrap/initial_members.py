@@ -44,10 +44,10 @@ async def with_initial_members(settings: ServerSettings) -> ServerSettings:
             raise
         except DiscoveryError as error:
             raise StartRefused(*error.lines) from error
-        return _with(settings, parse_cluster(text), settings.discovery)
+        return _with_cluster(settings, parse_cluster(text), settings.discovery)
     if settings.discovery_srv:
-        cluster = await _from_dns(settings, proxy=False)
-        return _with(settings, cluster, settings.initial_cluster_token)
+        cluster = await _cluster_from_dns(settings, proxy=False)
+        return _with_cluster(settings, cluster, settings.initial_cluster_token)
     return settings
 
 
@@ -62,11 +62,11 @@ async def initial_peer_urls(settings: ServerSettings) -> tuple[str, ...]:
         except DiscoveryError as error:
             raise StartRefused(*error.lines) from error
     elif settings.discovery_srv:
-        cluster = await _from_dns(settings, proxy=True)
+        cluster = await _cluster_from_dns(settings, proxy=True)
     return tuple(sorted(url for urls in cluster.values() for url in urls))
 
 
-async def _from_dns(settings: ServerSettings, *, proxy: bool) -> dict[str, tuple[str, ...]]:
+async def _cluster_from_dns(settings: ServerSettings, *, proxy: bool) -> dict[str, tuple[str, ...]]:
     from kvraft.server.bootstrap.srv import srv_cluster
 
     urls = settings.initial_advertise_peer_urls
@@ -80,7 +80,7 @@ async def _from_dns(settings: ServerSettings, *, proxy: bool) -> dict[str, tuple
         raise refused(f"error setting up initial cluster: {error}") from error
 
 
-def _with(
+def _with_cluster(
     settings: ServerSettings, cluster: dict[str, tuple[str, ...]], token: str
 ) -> ServerSettings:
     return settings._replace(initial_cluster=MappingProxyType(cluster), initial_cluster_token=token)

@@ -53,7 +53,7 @@ _log = logs.logger("etcdserver")
 class OpenedMember(NamedTuple):
     """The initial state of a member.
 
-    `founders` is set if this start creates the cluster, `known_members` if it joins one.
+    `initial_member_ids` is set if this start creates the cluster, `known_members` if it joins one.
     `follow_up` is the part of startup that must wait until the member runs.
     """
 
@@ -61,7 +61,7 @@ class OpenedMember(NamedTuple):
     recovered: Recovered
     store: Store
     start: int
-    founders: tuple[int, ...]
+    initial_member_ids: tuple[int, ...]
     known_members: tuple[MemberInfo, ...]
     follow_up: FollowUp | None = None
 
@@ -71,7 +71,7 @@ class _OpenedStorage(NamedTuple):
 
     storage: Storage
     recovered: Recovered
-    founders: tuple[int, ...] = ()
+    initial_member_ids: tuple[int, ...] = ()
     known_members: tuple[MemberInfo, ...] = ()
     follow_up: FollowUp | None = None
 
@@ -86,7 +86,7 @@ async def open_member(
     try:
         return await _open(PosixFiles() if files is None else files, settings, context)
     except Locked as error:
-        raise process_kind.in_use(str(error)) from error
+        raise process_kind.in_use_error(str(error)) from error
     except StorageError as error:
         raise refused(str(error), "etcdserver") from error
 
@@ -107,13 +107,13 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
         found = await _create_cluster(files, settings, context)
     else:
         found = await _join(files, settings, context)
-    storage, recovered, founders, known_members, follow_up = found
+    storage, recovered, initial_member_ids, known_members, follow_up = found
     for remark in storage.remarks:
         _log.warning("%s", remark)
     try:
         store = restore(storage, recovered)
         if settings.force_new_cluster:
-            recovered = await _force(settings, storage, recovered, store, context)
+            recovered = await _force_new_cluster(settings, storage, recovered, store, context)
         elif exists and recovered.snapshot is None and not recovered.entries:
             from kvraft.server.bootstrap import admission, running_cluster
 
@@ -139,7 +139,9 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
     except BaseException:
         storage.close()
         raise
-    return OpenedMember(storage, recovered, store, start, founders, known_members, follow_up)
+    return OpenedMember(
+        storage, recovered, store, start, initial_member_ids, known_members, follow_up
+    )
 
 
 # --- a restarting member --------------------------------------------------------------------
@@ -212,7 +214,7 @@ def restore(storage: Storage, recovered: Recovered) -> Store:
         raise storage.unreadable(meta, str(error)) from error
 
 
-async def _force(
+async def _force_new_cluster(
     settings: ServerSettings,
     storage: Storage,
     recovered: Recovered,
@@ -276,7 +278,7 @@ async def _create_cluster(
         if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
             raise refused(str(seen.data_lost(own_id)))
     entries, hard_state = replica_builder.initial_entries(cluster.members)
-    storage = _create(files, settings, cluster.identity, entries, hard_state)
+    storage = _create_storage(files, settings, cluster.identity, entries, hard_state)
     recovered = Recovered(cluster.identity, hard_state, None, entries, [])
     return _OpenedStorage(storage, recovered, tuple(member.id for member in cluster.members))
 
@@ -293,19 +295,19 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
             joined = await admit(settings, context)
             follow_up = partial(release_name, settings, joined.identity.member_id)
         else:
-            settings = await _with_members(settings)
+            settings = await _joining_settings(settings)
             joined = await running_cluster.join(settings.initial_cluster, settings.name, context)
     except running_cluster.RemovedError as error:
         running_cluster.log_removal()
         raise StartRefused(code=0) from error
     except running_cluster.JoinError as error:
         raise refused(str(error)) from error
-    storage = _create(files, settings, joined.identity, [], NO_STATE)
+    storage = _create_storage(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])
     return _OpenedStorage(storage, recovered, known_members=joined.members, follow_up=follow_up)
 
 
-async def _with_members(settings: ServerSettings) -> ServerSettings:
+async def _joining_settings(settings: ServerSettings) -> ServerSettings:
     """The validated settings of a member that was added before it was started."""
     if settings.discovery:
         raise refused("discovery URL should not be set when joining existing initial cluster")
@@ -314,7 +316,7 @@ async def _with_members(settings: ServerSettings) -> ServerSettings:
     return settings
 
 
-def _create(
+def _create_storage(
     files: Files,
     settings: ServerSettings,
     identity: Identity,

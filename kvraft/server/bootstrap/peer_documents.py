@@ -85,12 +85,14 @@ def read_members(body: bytes) -> tuple[MemberInfo, ...]:
         name = item.get("name", "")
         if not 0 < item["id"] < 1 << 64 or not isinstance(name, str):
             raise ValueError("a member with an impossible id or name")
-        peer_urls = _urls(item.get("peerURLs"))
-        members.append(MemberInfo(item["id"], name, peer_urls, _urls(item.get("clientURLs"))))
+        peer_urls = _parse_url_list(item.get("peerURLs"))
+        members.append(
+            MemberInfo(item["id"], name, peer_urls, _parse_url_list(item.get("clientURLs")))
+        )
     return tuple(sorted(members))
 
 
-def _urls(value: object) -> tuple[str, ...]:
+def _parse_url_list(value: object) -> tuple[str, ...]:
     if value in (None, []):
         return ()
     if not isinstance(value, list) or not all(isinstance(url, str) for url in value):

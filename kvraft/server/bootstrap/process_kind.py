@@ -21,9 +21,9 @@ from kvraft.lib.program.process import StartRefused, refused
 if TYPE_CHECKING:
     from kvraft.core.storage import Files
 
-_PROBE: Final = ".touch"
+_PROBE_FILE: Final = ".touch"
 # Other names that a data directory may contain: created by mkfs, or by kvraft.
-_EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE, INCOMPLETE))
+_EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE_FILE, INCOMPLETE))
 
 
 class ProcessKind(Enum):
@@ -83,31 +83,33 @@ def name_warning(directory: str) -> str:
 
 def make_data_dir(files: Files, data_dir: str) -> None:
     """Create the directory if it is missing, and try to write there. Raises StartRefused."""
-    _make(files, data_dir, "cannot access data directory")
+    _make_writable_dir(files, data_dir, "cannot access data directory")
 
 
 def make_wal_dir(files: Files, wal_dir: str) -> None:
     """As `make_data_dir`, for a log with a directory of its own. Raises StartRefused."""
-    _make(files, wal_dir, "cannot write to WAL directory")
+    _make_writable_dir(files, wal_dir, "cannot write to WAL directory")
 
 
-def _make(files: Files, directory: str, prefix: str) -> None:
+def _make_writable_dir(files: Files, directory: str, prefix: str) -> None:
     try:
         make_dirs(files, posixpath.normpath(directory))
     except OSError as error:
         path = error.filename or directory
-        raise refused(f"{prefix}: mkdir {path}: {_go_reason(error)}") from None
-    _probe(files, directory, prefix)
+        raise refused(f"{prefix}: mkdir {path}: {_go_error_text(error)}") from None
+    _probe_writable(files, directory, prefix)
 
 
 def check_writable(files: Files, data_dir: str, wal_dir: str | None) -> None:
     """Raise StartRefused unless the directories of an existing member are writable."""
     member = posixpath.join(data_dir, ProcessKind.MEMBER.value)
-    _probe(files, member, "cannot write to member directory")
-    _probe(files, wal_dir or posixpath.join(member, "wal"), "cannot write to WAL directory")
+    _probe_writable(files, member, "cannot write to member directory")
+    _probe_writable(
+        files, wal_dir or posixpath.join(member, "wal"), "cannot write to WAL directory"
+    )
 
 
-def lock_held(files: Files, data_dir: str, wal_dir: str | None) -> str:
+def find_held_lock(files: Files, data_dir: str, wal_dir: str | None) -> str:
     """The path of another process's lock on these directories; empty if there is none."""
     paths = Paths.of(data_dir, wal_dir)
     for path in (paths.lock, f"{paths.wal}/lock"):
@@ -121,7 +123,7 @@ def lock_held(files: Files, data_dir: str, wal_dir: str | None) -> str:
     return ""
 
 
-def in_use(detail: str) -> StartRefused:
+def in_use_error(detail: str) -> StartRefused:
     """The error for directories that another process has locked."""
     return StartRefused(
         # The first line is etcd's; the second has the path.
@@ -130,15 +132,15 @@ def in_use(detail: str) -> StartRefused:
     )
 
 
-def _probe(files: Files, directory: str, prefix: str) -> None:
-    path = posixpath.join(directory, _PROBE)
+def _probe_writable(files: Files, directory: str, prefix: str) -> None:
+    path = posixpath.join(directory, _PROBE_FILE)
     try:
         files.close(files.create(path))
         files.remove(path)
     except OSError as error:
         if not isinstance(disk_error(path, error), DiskFull):  # temporary, unlike permissions
-            raise refused(f"{prefix}: open {path}: {_go_reason(error)}") from None
+            raise refused(f"{prefix}: open {path}: {_go_error_text(error)}") from None
 
 
-def _go_reason(error: OSError) -> str:
+def _go_error_text(error: OSError) -> str:
     return (error.strerror or str(error)).lower()

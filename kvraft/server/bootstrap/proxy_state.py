@@ -18,12 +18,12 @@ from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.net.urls import UrlError, parse_urls
 
 DIRECTORY: Final = "proxy"
-_NAME: Final = "cluster"
+_FILE_NAME: Final = "cluster"
 _ADVICE: Final = "remove it to let the proxy look for the members again"
 
 
 def cluster_file(data_dir: str) -> str:
-    return posixpath.join(data_dir, DIRECTORY, _NAME)
+    return posixpath.join(data_dir, DIRECTORY, _FILE_NAME)
 
 
 def load(data_dir: str, files: Files | None = None) -> tuple[str, ...] | None:

@@ -29,11 +29,11 @@ from kvraft.lib.versions import SERVER_VERSION, release
 from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, NotServed, fetch, read_members
 from kvraft.server.transport.handshake import (
-    REMOVED,
+    STATUS_REMOVED,
     STREAM_PATH,
     HandshakeError,
     Hello,
-    read_acceptance,
+    read_upgrade_response,
     upgrade_request,
 )
 
@@ -101,7 +101,7 @@ async def fetch_members(
     `timeout_s` is the connect timeout of each. Raises JoinError if none responds.
     """
     for url in sorted(urls):
-        found = await describe(url, timeout_s, context)
+        found = await query_peer(url, timeout_s, context)
         if found is not None:
             return found
     raise JoinError("could not retrieve cluster information from the given urls")
@@ -116,7 +116,7 @@ async def already_bootstrapped(
     down refuses the connection immediately, and only an unresponsive one takes the whole timeout.
     """
     responses = await asyncio.gather(
-        *(describe(url, timeout_s, context) for url in sorted(set(urls)))
+        *(query_peer(url, timeout_s, context) for url in sorted(set(urls)))
     )
     return next((found for found in responses if found and found.has_seen(own_id)), None)
 
@@ -136,7 +136,7 @@ async def join(
     initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
 ) -> JoinedCluster:
     """Get this member's identity from the cluster that it was added to. Raises JoinError."""
-    remote, own = await _find_own(initial_cluster, own_name, context)
+    remote, own = await _find_own_member(initial_cluster, own_name, context)
     if own.client_urls:
         # It has run before: votes and entries that others rely on were lost with its disk.
         raise remote.data_lost(own.id)
@@ -158,7 +158,7 @@ def require_compatible(remote: RemoteCluster) -> None:
         )
 
 
-async def _find_own(
+async def _find_own_member(
     initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
 ) -> tuple[RemoteCluster, MemberInfo]:
     """The view of a peer that lists this member, and this member's record. Raises JoinError.
@@ -167,12 +167,14 @@ async def _find_own(
     """
     rejection: JoinError | None = None
     for url in sorted(other_urls(initial_cluster, own_name)):
-        remote = await describe(url, limits.JOIN_TIMEOUT_S, context)
+        remote = await query_peer(url, limits.JOIN_TIMEOUT_S, context)
         if remote is None:
             continue
         try:
             # Resolving host names can block for an unbounded time.
-            own = await asyncio.to_thread(_match, initial_cluster, own_name, remote, resolve_host)
+            own = await asyncio.to_thread(
+                _match_own_member, initial_cluster, own_name, remote, resolve_host
+            )
         except JoinError as error:
             rejection = rejection or error
         else:
@@ -202,7 +204,7 @@ async def members_to_dial(
     return remote.members if remote.cluster_id == cluster_id else ()
 
 
-def _match(
+def _match_own_member(
     initial_cluster: Mapping[str, Sequence[str]],
     own_name: str,
     remote: RemoteCluster,
@@ -211,7 +213,7 @@ def _match(
     """This member's record; each member must have the URLs that the flags name."""
 
     def rejection(why: str) -> JoinError:
-        return JoinError(f"error validating peerURLs {_in_go_syntax(remote)}: {why}")
+        return JoinError(f"error validating peerURLs {_format_go_syntax(remote)}: {why}")
 
     if len(initial_cluster) != len(remote.members):
         raise rejection("member count is unequal")
@@ -228,7 +230,7 @@ def _match(
     return own
 
 
-def _in_go_syntax(remote: RemoteCluster) -> str:
+def _format_go_syntax(remote: RemoteCluster) -> str:
     members = " ".join(
         f"&{{ID:{format_id(one.id)} RaftAttributes:{{PeerURLs:[{' '.join(one.peer_urls)}]}} "
         f"Attributes:{{Name:{one.name} ClientURLs:[{' '.join(one.client_urls)}]}}}}"
@@ -240,22 +242,22 @@ def _in_go_syntax(remote: RemoteCluster) -> str:
 # --- querying one peer -------------------------------------------------------------------
 
 
-async def describe(
+async def query_peer(
     url: str, timeout_s: float, context: ContextSource | None
 ) -> RemoteCluster | None:
     """This peer's view of its cluster; None if it is unreachable or its response is invalid."""
     try:
-        if not await _listens(url, timeout_s):
+        if not await _is_listening(url, timeout_s):
             return None
         # The peer is up. Its response may stop a member that has lost its data from voting again,
         # so a slow response is worth waiting for.
         async with asyncio.timeout(max(timeout_s, MEMBERS_RESPONSE_S)):
-            return await _documents(url, context)
+            return await _fetch_documents(url, context)
     except (OSError, HandshakeError, ValueError, RecursionError):
         return None
 
 
-async def _listens(url: str, timeout_s: float) -> bool:
+async def _is_listening(url: str, timeout_s: float) -> bool:
     try:
         _, writer = await connect_streams(server_address(url), timeout_s)
     except OSError:
@@ -264,7 +266,7 @@ async def _listens(url: str, timeout_s: float) -> bool:
     return True
 
 
-async def _documents(url: str, context: ContextSource | None) -> RemoteCluster:
+async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteCluster:
     """Raises the errors of `fetch`, and ValueError for malformed documents."""
     listed = await fetch(url, "/members", context, limits.MAX_MEMBERS_BYTES)
     version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
@@ -310,7 +312,7 @@ async def _require_not_removed(
             try:
                 await _try_stream(url, hello, context)
             except HandshakeError as error:
-                if error.status == REMOVED:
+                if error.status == STATUS_REMOVED:
                     raise RemovedError("the member has been permanently removed") from None
             except (OSError, TimeoutError):
                 continue
@@ -323,7 +325,7 @@ async def serves_at(identity: Identity, urls: Iterable[str], context: ContextSou
     hello = Hello(identity.cluster_id, identity.member_id, identity.member_id)
     for url in urls:
         with suppress(OSError, HandshakeError):
-            if await _listens(url, limits.BOOTSTRAP_PROBE_S):
+            if await _is_listening(url, limits.BOOTSTRAP_PROBE_S):
                 await _try_stream(url, hello, context)
                 return True
     return False
@@ -337,7 +339,7 @@ async def _try_stream(url: str, hello: Hello, context: ContextSource | None) -> 
     try:
         writer.write(upgrade_request(STREAM_PATH, address.header, hello))
         async with asyncio.timeout(limits.JOIN_TIMEOUT_S):
-            await read_acceptance(reader)
+            await read_upgrade_response(reader)
     finally:
         writer.close()
 

@@ -272,15 +272,15 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
 )
 
 # The preview of the v3 API is known to etcd 2.3; it is not served here.
-_EXPERIMENTAL: Final = (
+_EXPERIMENTAL_FLAGS: Final = (
     _boolean("experimental-v3demo", "Refused."),
     _text("experimental-gRPC-addr", "Without effect.", "127.0.0.1:2378"),
     _number("experimental-auto-compaction-retention", 0, "Without effect."),
 )
-_V3_NAMES: Final = tuple(flag.name for flag in _EXPERIMENTAL)
-_OLD_ADDRESSES: Final = ("addr", "bind-addr", "peer-addr", "peer-bind-addr")
-_REMOVED: Final = ("peers", "peers-file")
-_IGNORED: Final = (
+_V3_NAMES: Final = tuple(flag.name for flag in _EXPERIMENTAL_FLAGS)
+_OLD_ADDRESS_FLAGS: Final = ("addr", "bind-addr", "peer-addr", "peer-bind-addr")
+_REMOVED_FLAGS: Final = ("peers", "peers-file")
+_IGNORED_FLAGS: Final = (
     "cluster-active-size",
     "cluster-remove-delay",
     "cluster-sync-interval",
@@ -298,19 +298,21 @@ _IGNORED: Final = (
 
 
 _OBSOLETE_HELP: Final = (
-    ("flags of etcd 0.4 that stand for a URL each (deprecated)", _OLD_ADDRESSES),
-    ("flags of etcd 0.4 that are ignored", _IGNORED),
-    ("flags of etcd 0.4 that are refused", _REMOVED),
+    ("flags of etcd 0.4 that stand for a URL each (deprecated)", _OLD_ADDRESS_FLAGS),
+    ("flags of etcd 0.4 that are ignored", _IGNORED_FLAGS),
+    ("flags of etcd 0.4 that are refused", _REMOVED_FLAGS),
     ("flags for etcd's preview of the v3 API, which is not served", _V3_NAMES),
 )
 
 
 def new_flag_set() -> FlagSet:
     known = [flag for _title, group in _GROUPS for flag in group]
-    known += _EXPERIMENTAL
-    known += (Flag(name, flags.read_ip_port, "") for name in _OLD_ADDRESSES)
-    known += (Flag(name, flags.reject_removed(name), "") for name in _REMOVED)
-    known += (Flag(name, flags.read_text, "", boolean=True, ignored=True) for name in _IGNORED)
+    known += _EXPERIMENTAL_FLAGS
+    known += (Flag(name, flags.read_ip_port, "") for name in _OLD_ADDRESS_FLAGS)
+    known += (Flag(name, flags.reject_removed(name), "") for name in _REMOVED_FLAGS)
+    known += (
+        Flag(name, flags.read_text, "", boolean=True, ignored=True) for name in _IGNORED_FLAGS
+    )
     return FlagSet(known)
 
 
@@ -320,16 +322,16 @@ def help_text() -> str:
     for title, group in _GROUPS:
         parts.append(f"\n{title} flags:\n")
         for flag in group:
-            parts.append(f"  --{flag.name}{_shown_default(flag.default)}\n")
-            parts.append(_filled(flag.help))
+            parts.append(f"  --{flag.name}{_format_default(flag.default)}\n")
+            parts.append(_wrap_help(flag.help))
     for title, names in _OBSOLETE_HELP:
         parts.append(f"\n{title}:\n")
-        parts.append(_filled(", ".join(f"--{name}" for name in names)))
+        parts.append(_wrap_help(", ".join(f"--{name}" for name in names)))
     parts.append("\n" + EXAMPLES)
     return "".join(parts)
 
 
-def _filled(text: str) -> str:
+def _wrap_help(text: str) -> str:
     lines = textwrap.wrap(
         text,
         _HELP_WIDTH,
@@ -340,7 +342,7 @@ def _filled(text: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _shown_default(default: object) -> str:
+def _format_default(default: object) -> str:
     if isinstance(default, bool):
         return "=true" if default else ""
     if isinstance(default, tuple):

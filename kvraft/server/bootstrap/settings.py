@@ -125,14 +125,14 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
         return Exit(2, stderr=f"{error}\n{server_flags.USAGE}", lines=tuple(flags.lines))
     try:
         if left:
-            raise _unverified(f"'{left[0]}' is not a valid flag.")
+            raise _flag_error(f"'{left[0]}' is not a valid flag.")
         if flags.boolean("version"):
             return Exit(0, stdout=version_text(), lines=tuple(flags.lines))
         try:
             flags.read_environment(environ, "ETCD")
         except FlagValueError as error:
             raise refused(str(error)) from None
-        return _build(flags)
+        return _build_settings(flags)
     except StartRefused as error:
         lines = (*flags.lines, *error.lines)
         return Exit(1, lines=lines, log_format=flags.text("log-format"))
@@ -212,8 +212,8 @@ def format_cluster(cluster: Mapping[str, Iterable[str]]) -> str:
 # --- from flags to settings ------------------------------------------------------------
 
 
-def _build(flags: FlagSet) -> ServerSettings:
-    _check_sources(flags)
+def _build_settings(flags: FlagSet) -> ServerSettings:
+    _check_bootstrap_flags(flags)
     peer_tls, client_tls = _has_tls(flags, "peer-"), _has_tls(flags, "")
     listen_peer = _urls(flags, "listen-peer-urls", "peer-bind-addr", peer_tls)
     advertise_peer = _urls(flags, "initial-advertise-peer-urls", "peer-addr", peer_tls)
@@ -255,18 +255,18 @@ def _build(flags: FlagSet) -> ServerSettings:
     return ServerSettings(**fields, lines=tuple(flags.lines))
 
 
-def _check_sources(flags: FlagSet) -> None:
+def _check_bootstrap_flags(flags: FlagSet) -> None:
     if len(flags.given & {"initial-cluster", "discovery", "discovery-srv"}) > 1:
-        raise _unverified(
+        raise _flag_error(
             "multiple discovery or bootstrap flags are set. "
             'Choose one of "initial-cluster", "discovery" or "discovery-srv".'
         )
     if flags.items("join"):
         for name in ("initial-cluster", "discovery", "discovery-srv", "proxy"):
             if name in flags.given and flags.text(name) != "off":
-                raise _unverified(f"--join finds the others by itself: leave out --{name}.")
+                raise _flag_error(f"--join finds the others by itself: leave out --{name}.")
         if not flags.given & {"initial-advertise-peer-urls", "peer-addr"}:
-            raise _unverified("--join needs --initial-advertise-peer-urls: the others call there.")
+            raise _flag_error("--join needs --initial-advertise-peer-urls: the others call there.")
     for old, bind in (("peer-addr", "peer-bind-addr"), ("addr", "bind-addr")):
         if old in flags.given and bind not in flags.given:
             _host, _colon, port = flags.text(old).rpartition(":")
@@ -282,7 +282,7 @@ def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
     """One side's TLS files; the deprecated CA flag also requires client certificates."""
     old, trusted = flags.text(f"{prefix}ca-file"), flags.text(f"{prefix}trusted-ca-file")
     if old and trusted and old != trusted:
-        raise _unverified(f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file.")
+        raise _flag_error(f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file.")
     from kvraft.server.transport.tls import TlsFiles  # `kvraft --version` need not load ssl
 
     return TlsFiles(
@@ -298,7 +298,7 @@ def _urls(flags: FlagSet, name: str, old_name: str, tls: bool) -> tuple[str, ...
     if old_name not in flags.given:
         return flags.items(name)
     if name in flags.given:
-        raise _unverified(f"Set only one of flags -{name} and -{old_name}.")
+        raise _flag_error(f"Set only one of flags -{name} and -{old_name}.")
     return (f"{'https' if tls else 'http'}://{flags.text(old_name)}",)
 
 
@@ -312,7 +312,7 @@ def _check_advertised(flags: FlagSet) -> None:
             "When listening on specific address(es), this etcd process must advertise "
             "accessible url(s) to each connected client."
         )
-        raise _unverified(
+        raise _flag_error(
             "-advertise-client-urls is required when -listen-client-urls is set explicitly.",
             LogLine(logging.ERROR, "etcdmain", hint),
         )
@@ -322,14 +322,14 @@ def _timing(flags: FlagSet) -> tuple[int, int]:
     heartbeat_ms = flags.number("heartbeat-interval")
     election_ms = flags.number("election-timeout")
     if heartbeat_ms == 0:
-        raise _unverified("-heartbeat-interval[0ms] should be greater than 0ms.")
+        raise _flag_error("-heartbeat-interval[0ms] should be greater than 0ms.")
     if election_ms < MIN_ELECTION_HEARTBEATS * heartbeat_ms:
-        raise _unverified(
+        raise _flag_error(
             f"-election-timeout[{election_ms}ms] should be at least as "
             f"{MIN_ELECTION_HEARTBEATS} times as -heartbeat-interval[{heartbeat_ms}ms]."
         )
     if election_ms > MAX_ELECTION_MS:
-        raise _unverified(
+        raise _flag_error(
             f"-election-timeout[{election_ms}ms] is too long, "
             f"and should be set less than {MAX_ELECTION_MS}ms."
         )
@@ -398,10 +398,10 @@ def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> 
     advertised = settings.initial_advertise_peer_urls
     if same_urls(advertised, settings.initial_cluster[settings.name], resolve):
         return
-    wanted = format_cluster({settings.name: advertised})
+    expected = format_cluster({settings.name: advertised})
     given = ",".join(advertised)
     texts = [
-        f"--initial-cluster must include {wanted} given --initial-advertise-peer-urls={given}",
+        f"--initial-cluster must include {expected} given --initial-advertise-peer-urls={given}",
     ]
     if "initial-cluster" not in settings.given:
         texts.append("forgot to set --initial-cluster flag?")
@@ -417,6 +417,6 @@ def _check_duplicates(settings: ServerSettings) -> None:
         raise refused(f"initial cluster {cluster} has duplicate url")
 
 
-def _unverified(reason: str, *more: LogLine) -> StartRefused:
+def _flag_error(reason: str, *more: LogLine) -> StartRefused:
     text = f"error verifying flags, {reason} {_SEE_HELP}"
     return StartRefused(LogLine(logging.ERROR, "etcdmain", text), *more)

@@ -94,7 +94,7 @@ async def srv_cluster(
             _log.warning("error querying DNS SRV records for _%s %s", service, failure)
             continue
         for target in targets:
-            resolved = await _resolved(target, resolver)
+            resolved = await _resolve_target(target, resolver)
             if resolved is None:
                 continue
             if resolved in own:
@@ -126,7 +126,7 @@ async def _own_addresses(urls: Sequence[str], resolver: Resolver) -> set[tuple[s
     return found
 
 
-async def _resolved(target: SrvTarget, resolver: Resolver) -> tuple[str, int] | None:
+async def _resolve_target(target: SrvTarget, resolver: Resolver) -> tuple[str, int] | None:
     """The address and port of a record; None if the host has none."""
     try:
         return await resolver.address(target.host), target.port

@@ -34,7 +34,7 @@ from kvraft.lib.http.slots import accept_slack, usual_backlog
 from kvraft.lib.http.user_gate import ProtocolFactory, gated
 from kvraft.lib.net.urls import join_host_port
 from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES
-from kvraft.server.transport.tls import ContextSource, handshaking
+from kvraft.server.transport.tls import ContextSource, handshaking_socket
 
 TLS_WAITING: Final = 1024  # connections without a hello; beyond it the oldest is dropped
 TLS_QUEUE: Final = 256  # complete hellos waiting their turn: half a second of work
@@ -390,7 +390,7 @@ class TlsListener:
 
     async def _handshake(self, pending: _PendingConnection) -> None:
         pending.begun = True
-        handshaking.set(pending.sock)
+        handshaking_socket.set(pending.sock)
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,

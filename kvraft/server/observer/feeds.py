@@ -27,7 +27,7 @@ from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.server.observer.protocol import (
     FRAME_NUMBERS,
     SOURCE_SILENCE_S,
-    UNKNOWN,
+    UNKNOWN_CHECKSUM,
     Notice,
     NoticeKind,
     log_checksum,
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
 AHEAD_MARGIN_S: Final = 1  # before an observer ahead of its source is rejected: clocks drift
 
 # All observers get the same bytes, as if from one leader to one member.
-_OBSERVER = 1
-_SOURCE = 2
+_OBSERVER_ID = 1
+_SOURCE_ID = 2
 _STALE_NS = SOURCE_SILENCE_S * 10**9
 _AHEAD_MARGIN_NS = AHEAD_MARGIN_S * 10**9
 
@@ -76,15 +76,17 @@ class Feed:
         self.urls = urls
         self.paused = False  # it reads slowly
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
-        self.due = False  # the next piece of the snapshot is about to be sent
+        self.piece_scheduled = False  # the next piece of the snapshot is about to be sent
         self.branch = Branch()
         self.admitted_ns = admitted_ns
-        self.unverified: int | None = None  # its log checksum, until that has been compared
+        self.unverified_checksum: int | None = (
+            None  # its log checksum, until that has been compared
+        )
         self.clock_offset_ns: int | None = None  # from the source's clock; None: release 0.3.0
 
     def is_open(self) -> bool:
         """Whether entries and heartbeats may be sent now."""
-        return not self.paused and self.snapshot is None and self.unverified is None
+        return not self.paused and self.snapshot is None and self.unverified_checksum is None
 
 
 class Feeds:
@@ -98,8 +100,8 @@ class Feeds:
         self.proven = True  # False: the source may be stale, so an observer may be ahead of it
         self._replica = replica
         self._max_feeds = max_feeds
-        self._led_term = 0  # the latest one whose leader was known during a call
-        self._soon = soon
+        self._last_term_with_leader = 0  # the latest one whose leader was known during a call
+        self._call_soon = soon
         self._encoder = FrameEncoder(FRAME_NUMBERS)
         self._now_ns = replica.clock.monotonic_ns
         self._polling = False
@@ -121,7 +123,7 @@ class Feeds:
         if verify is not None:
             checksum, clock_ns = verify
             # An empty observer waits for a current source, too, unless it sends no checksum.
-            feed.unverified = checksum if index or checksum != UNKNOWN else None
+            feed.unverified_checksum = checksum if index or checksum != UNKNOWN_CHECKSUM else None
             feed.clock_offset_ns = clock_ns - feed.admitted_ns
         return feed
 
@@ -132,7 +134,7 @@ class Feeds:
         if feed.clock_offset_ns is None:
             self.tick()
         else:
-            link.write(self._notice(NoticeKind.CURRENT, 0))
+            link.write(self._encode_notice(NoticeKind.CURRENT, 0))
         self.advance()
 
     def end(self, feed: Feed) -> None:
@@ -173,13 +175,13 @@ class Feeds:
         """On a member, at each tick: compare the applied index with the leader's commit index."""
         if self._feeds and not self._polling:
             self._polling = True
-            self._replica.read_barrier(partial(self._polled, self._now_ns()))
+            self._replica.read_barrier(partial(self._on_poll_done, self._now_ns()))
 
-    def _polled(self, began_ns: int, problem: Unavailable | None) -> None:
+    def _on_poll_done(self, began_ns: int, problem: Unavailable | None) -> None:
         self._polling = False
         if problem is None:
             self._replica.current_ns = began_ns
-            self._soon(self.tick)
+            self._call_soon(self.tick)
 
     def tick(self) -> None:
         """The source is confirmed as current: verify new observers, and send heartbeats."""
@@ -189,11 +191,11 @@ class Feeds:
         # A source that was last current before an observer connected may have an obsolete history.
         confirmed = [feed for feed in self._feeds if replica.current_ns >= feed.admitted_ns]
         for feed in confirmed:
-            if feed.unverified is not None:
+            if feed.unverified_checksum is not None:
                 self._verify(feed)
         self.advance()
         context = replica.log_time.known_ns()
-        beat = Heartbeat(_OBSERVER, _SOURCE, self._term(), 0, self.distance, context)
+        beat = Heartbeat(_OBSERVER_ID, _SOURCE_ID, self._term(), 0, self.distance, context)
         data = self._encoder.encode([beat])
         for feed in self._feeds:
             if not feed.is_open():
@@ -204,7 +206,7 @@ class Feeds:
                     self._begin_snapshot(feed)
             elif replica.current_ns >= feed.admitted_ns:
                 current_ns = min(max(0, replica.current_ns + feed.clock_offset_ns), MAX_ID)
-                feed.link.write(self._notice(NoticeKind.CURRENT, current_ns) + data)
+                feed.link.write(self._encode_notice(NoticeKind.CURRENT, current_ns) + data)
 
     def advance(self) -> None:
         """Send what has been applied since; called after each step of the replica."""
@@ -214,11 +216,11 @@ class Feeds:
         for feed in self._feeds:
             while feed.position.index < applied and feed.is_open():
                 if feed.position not in encoded:
-                    made = self._next(feed.position)
-                    if made is None:
+                    batch = self._encode_next_entries(feed.position)
+                    if batch is None:
                         self._begin_snapshot(feed)
                         break
-                    encoded[feed.position] = made
+                    encoded[feed.position] = batch
                 feed.position, data = encoded[feed.position]
                 feed.link.write(data)
 
@@ -238,18 +240,18 @@ class Feeds:
         index, term = feed.position
         if index > replica.applied_index:
             if self.proven and replica.current_ns >= feed.admitted_ns + _AHEAD_MARGIN_NS:
-                feed.link.write(self._notice(NoticeKind.REPLACED, replica.applied_index))
+                feed.link.write(self._encode_notice(NoticeKind.REPLACED, replica.applied_index))
             return
-        checksums = {feed.unverified, log_checksum(replica, index)}
+        checksums = {feed.unverified_checksum, log_checksum(replica, index)}
         other_term = replica.core.log.term_at(index) not in (term, UNKNOWN_TERM)
-        if other_term or len(checksums - {UNKNOWN}) > 1:
-            feed.link.write(self._notice(NoticeKind.REPLACED, replica.applied_index))
+        if other_term or len(checksums - {UNKNOWN_CHECKSUM}) > 1:
+            feed.link.write(self._encode_notice(NoticeKind.REPLACED, replica.applied_index))
             return
-        feed.unverified = None
-        if UNKNOWN in checksums:
+        feed.unverified_checksum = None
+        if UNKNOWN_CHECKSUM in checksums:
             self._begin_snapshot(feed)  # what cannot be verified is replaced as a whole
 
-    def _notice(self, kind: NoticeKind, value: int) -> bytes:
+    def _encode_notice(self, kind: NoticeKind, value: int) -> bytes:
         return self._encoder.encode([Notice(kind, value)])
 
     def _term(self) -> int:
@@ -260,8 +262,8 @@ class Feeds:
         """
         core = self._replica.core
         if core.leader:
-            self._led_term = core.term
-        return max(self._led_term, self._replica.applied_term)
+            self._last_term_with_leader = core.term
+        return max(self._last_term_with_leader, self._replica.applied_term)
 
     def _is_foreign(self, position: Position) -> bool:
         """Whether this cluster has never had that entry, as terms never fall along a log.
@@ -271,7 +273,7 @@ class Feeds:
         replica = self._replica
         return position.index > replica.applied_index and position.term < replica.applied_term
 
-    def _next(self, position: Position) -> tuple[Position, bytes] | None:
+    def _encode_next_entries(self, position: Position) -> tuple[Position, bytes] | None:
         """The entries after a position, as many as one frame takes; None if the log lacks them."""
         core, applied = self._replica.core, self._replica.applied_index
         index, term = position
@@ -279,7 +281,7 @@ class Feeds:
             return None
         last = core.log.fit(index + 1, applied, MAX_APPEND_BYTES)
         entries = core.log.slice(index + 1, last)
-        append = Append(_OBSERVER, _SOURCE, self._term(), index, term, last, entries, 0)
+        append = Append(_OBSERVER_ID, _SOURCE_ID, self._term(), index, term, last, entries, 0)
         return Position(last, entries[-1].term), self._encoder.encode([append])
 
     # --- snapshots ----------------------------------------------------------------------
@@ -290,12 +292,16 @@ class Feeds:
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
         feed.position = Position(meta.index, meta.term)
         if feed.clock_offset_ns is not None:
-            feed.link.write(self._notice(NoticeKind.CHECKSUM, log_checksum(replica, meta.index)))
-        feed.snapshot = self._pieces(InstallSnapshot(_OBSERVER, _SOURCE, self._term(), meta))
+            feed.link.write(
+                self._encode_notice(NoticeKind.CHECKSUM, log_checksum(replica, meta.index))
+            )
+        feed.snapshot = self._snapshot_pieces(
+            InstallSnapshot(_OBSERVER_ID, _SOURCE_ID, self._term(), meta)
+        )
         feed.link.write(next(feed.snapshot))  # at once, so that the keys are frozen as they are
         self._send_piece_soon(feed)
 
-    def _pieces(self, message: InstallSnapshot) -> Generator[bytes]:
+    def _snapshot_pieces(self, message: InstallSnapshot) -> Generator[bytes]:
         view = self._replica.store.snapshot()
         try:
             yield self._encoder.encode([message])
@@ -307,12 +313,12 @@ class Feeds:
 
     def _send_piece_soon(self, feed: Feed) -> None:
         """One piece per event loop iteration, since each blocks the loop briefly."""
-        if not feed.due:
-            feed.due = True
-            self._soon(partial(self._send_piece, feed))
+        if not feed.piece_scheduled:
+            feed.piece_scheduled = True
+            self._call_soon(partial(self._send_piece, feed))
 
     def _send_piece(self, feed: Feed) -> None:
-        feed.due = False
+        feed.piece_scheduled = False
         if feed.snapshot is None or feed.paused:
             return
         piece = next(feed.snapshot, None)

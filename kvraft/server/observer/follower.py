@@ -20,8 +20,8 @@ from kvraft.server.status import status_of
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import (
     OBSERVE_PATH,
-    POSITION,
-    VERIFY,
+    POSITION_HEADER,
+    VERIFY_HEADER,
     HandshakeError,
     HandshakeParser,
     Hello,
@@ -38,8 +38,8 @@ DOCUMENT_TIMEOUT_S: Final = 2  # for a source's member list, and for connecting 
 
 _FAILURES = (OSError, ValueError, HandshakeError, MalformedFrame, MalformedMessage, CorruptSnapshot)
 _READ_BYTES = 256 << 10
-_FULL = 503
-_UNKNOWN = 404
+_STATUS_SOURCE_FULL = 503
+_STATUS_NOT_FOUND = 404
 
 _log = logger("observer")
 
@@ -71,15 +71,17 @@ class SourceFollower:
             current_ns = self._state.replica.current_ns
             problems: dict[str, Exception] = {}
             while (url := search.next()) is not None:
-                if problem := await self._try(url):
+                if problem := await self._try_source(url):
                     problems[url] = problem
-            reasons = "; ".join(sorted(f"{url}: {_describe(why)}" for url, why in problems.items()))
+            reasons = "; ".join(
+                sorted(f"{url}: {_describe_failure(why)}" for url, why in problems.items())
+            )
             if search.found_other_cluster() and self._state.replica.current_ns == current_ns:
                 raise ClusterReplaced(f"another cluster has taken the place of this one: {reasons}")
             self._warn_once("" if search.followed else reasons)
             await asyncio.sleep(search.pause_s())
 
-    async def _try(self, url: str) -> Exception | None:
+    async def _try_source(self, url: str) -> Exception | None:
         """Follow one source until it fails. Returns the error if it never accepted us."""
         problem = None
         suggested: list[str] = []
@@ -88,7 +90,9 @@ class SourceFollower:
         except _FAILURES as error:
             suggested = _suggested_sources(error)
             if self.search.url:
-                _log.warning("lost %s, which this observer followed: %s", url, _describe(error))
+                _log.warning(
+                    "lost %s, which this observer followed: %s", url, _describe_failure(error)
+                )
             else:
                 problem = error
         finally:
@@ -104,11 +108,11 @@ class SourceFollower:
     async def _follow(self, url: str) -> None:
         """Follow one source until it fails. Raises one of `_FAILURES`."""
         async with asyncio.timeout(DOCUMENT_TIMEOUT_S):
-            about = await fetch(url, "/members", self._context, MAX_MEMBERS_BYTES)
-        cluster_id = int(about.cluster_id or "0", 16)
+            members_document = await fetch(url, "/members", self._context, MAX_MEMBERS_BYTES)
+        cluster_id = int(members_document.cluster_id or "0", 16)
         replica = self._state.replica
         same_cluster = self.cluster_id == cluster_id or not replica.applied_index
-        self.search.identified(url, same_cluster=same_cluster)
+        self.search.record_cluster(url, same_cluster=same_cluster)
         if not same_cluster:
             raise ValueError(f"it belongs to cluster {cluster_id:x}, not {self.cluster_id:x}")
         address = server_address(url)
@@ -116,9 +120,9 @@ class SourceFollower:
         reader, writer = await connect_streams(address, DOCUMENT_TIMEOUT_S, context)
         try:
             hello = Hello(cluster_id, status_of(replica).member_id, 0, self.search.own_urls)
-            position = f"{POSITION}: {replica.applied_index}-{replica.applied_term}"
-            checksum, clock_ns = self._state.verification(last_resort=self.search.rounds > 1)
-            verify = f"{VERIFY}: {checksum}-{clock_ns}"
+            position = f"{POSITION_HEADER}: {replica.applied_index}-{replica.applied_term}"
+            checksum, clock_ns = self._state.checksum_and_clock(last_resort=self.search.rounds > 1)
+            verify = f"{VERIFY_HEADER}: {checksum}-{clock_ns}"
             writer.write(upgrade_request(OBSERVE_PATH, address.header, hello, position, verify))
             await self._receive(url, cluster_id, reader, writer.write)
         finally:
@@ -150,13 +154,13 @@ class SourceFollower:
 
 def _suggested_sources(error: Exception) -> list[str]:
     """The alternatives that a full source suggests."""
-    if not isinstance(error, HandshakeError) or error.status != _FULL:
+    if not isinstance(error, HandshakeError) or error.status != _STATUS_SOURCE_FULL:
         return []
     return [word for word in str(error).split() if word.startswith(("http://", "https://"))]
 
 
-def _describe(error: Exception) -> str:
-    if isinstance(error, HandshakeError) and error.status == _UNKNOWN:
+def _describe_failure(error: Exception) -> str:
+    if isinstance(error, HandshakeError) and error.status == _STATUS_NOT_FOUND:
         return "a member of an earlier version, which feeds no observers"
     if isinstance(error, TimeoutError):
         return "timed out: it is unreachable, or not current itself"

@@ -90,7 +90,7 @@ class ObserverPeers:
         if path != "/members":
             return None
         documents = membership.member_documents(self._state.replica.members.values())
-        return Document("application/json", go_json(documents) + b"\n", names_cluster=True)
+        return Document("application/json", go_json(documents) + b"\n", has_cluster_id_header=True)
 
     def warn(self, text: str) -> None:
         _log.warning("%s", text)
@@ -106,8 +106,8 @@ class ObserverPeers:
     ) -> None:
         raise NotImplementedError
 
-    def called_by(self, hello: Hello) -> None:
-        """See `PeerPort.called_by`."""
+    def on_peer_connected(self, hello: Hello) -> None:
+        """See `PeerPort.on_peer_connected`."""
 
     def is_removed(self, member_id: int) -> bool:
         return False

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 SOURCE_SILENCE_S: Final = 3  # a source is replaced if silent or stale: longer than an election
 
-_NOTICE: Final = 128  # the frames between members have lower numbers
-_CLOCK: Final = Struct("<xQ")  # starts with a zero byte, unlike the JSON of a report
+_NOTICE_FRAME_NUMBER: Final = 128  # the frames between members have lower numbers
+_CLOCK_RECORD: Final = Struct("<xQ")  # starts with a zero byte, unlike the JSON of a report
 
 
 class NoticeKind(IntEnum):
@@ -57,13 +57,13 @@ class Notice(NamedTuple):
 
 FRAME_NUMBERS: Final[dict[type[Frame], int]] = {
     **{kind: number for number, kind in enumerate(MESSAGE_KINDS)},
-    Notice: _NOTICE,
+    Notice: _NOTICE_FRAME_NUMBER,
 }
 
 
 def frame_from_wire(number: int, fields: tuple[Any, ...]) -> Frame:
     """A checked notice or Raft frame. Raises MalformedMessage."""
-    if number != _NOTICE:
+    if number != _NOTICE_FRAME_NUMBER:
         return from_wire(number, fields)
     if len(fields) != 2 or not all(type(field) is int and 0 <= field <= MAX_ID for field in fields):
         raise MalformedMessage("a notice does not consist of two numbers")
@@ -72,33 +72,35 @@ def frame_from_wire(number: int, fields: tuple[Any, ...]) -> Frame:
 
 def encode_clock(now_ns: int) -> bytes:
     """A reading of the observer's clock, as it is sent to the source."""
-    body = _CLOCK.pack(now_ns)
+    body = _CLOCK_RECORD.pack(now_ns)
     return record_header(body) + body
 
 
 def decode_clock(body: bytes) -> int | None:
     """The clock reading in a record from an observer; None for any other record."""
-    return _CLOCK.unpack(body)[0] if len(body) == _CLOCK.size and not body[0] else None
+    return (
+        _CLOCK_RECORD.unpack(body)[0] if len(body) == _CLOCK_RECORD.size and not body[0] else None
+    )
 
 
-UNKNOWN: Final = 0
-_ORIGIN: Final = 1  # before the first entry that a checksum covers
+UNKNOWN_CHECKSUM: Final = 0
+_INITIAL_CHECKSUM: Final = 1  # before the first entry that a checksum covers
 _CHECKSUM_BYTES: Final = 8
 
 
 def log_checksum(replica: Replica, index: int) -> int:
     """The checksum of the log up to `index`; UNKNOWN if the necessary entries are not in memory."""
     log = replica.core.log
-    known = {0: _ORIGIN, **replica.snapshot_checksums}
+    known = {0: _INITIAL_CHECKSUM, **replica.snapshot_checksums}
     tail: list[Entry] = []
     while index not in known:
         if not log.first <= index <= log.last:
-            return UNKNOWN
+            return UNKNOWN_CHECKSUM
         tail += log.slice(index, index)
         index = 0 if _is_unique(tail[-1]) else index - 1
     checksum = known[index]
-    if checksum == UNKNOWN:
-        return UNKNOWN
+    if checksum == UNKNOWN_CHECKSUM:
+        return UNKNOWN_CHECKSUM
     for entry in reversed(tail):
         digest = sha256(b"%d %d %d %d " % (checksum, entry.term, entry.index, entry.kind))
         digest.update(entry.data)

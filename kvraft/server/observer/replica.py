@@ -21,14 +21,14 @@ from kvraft.errors import StorageError
 from kvraft.lib import limits as shared_limits
 from kvraft.server.observer.protocol import (
     SOURCE_SILENCE_S,
-    UNKNOWN,
+    UNKNOWN_CHECKSUM,
     Notice,
     NoticeKind,
     encode_clock,
     frame_from_wire,
     log_checksum,
 )
-from kvraft.server.transport.codec import RecordDecoder, frame_of
+from kvraft.server.transport.codec import RecordDecoder, decode_frame
 
 if TYPE_CHECKING:
     from kvraft.core.raft.core import Randomness
@@ -93,23 +93,23 @@ class ObserverState:
         )
         nameless = settings._replace(name="")  # so it publishes nothing
         self.replica = Replica(nameless, core, Store(), clock, 1, NullMachine())
-        self._waiting: dict[Callable[[], None], tuple[int, int]] = {}
+        self._apply_waiters: dict[Callable[[], None], tuple[int, int]] = {}
         self.feeds: Feeds | None = None  # of observers that follow this one
         self.confirmed = False  # it has been current at least once
         self.serves_unconfirmed = True  # False if the staleness of reads is limited
 
-    def behind_s(self) -> float:
+    def staleness_s(self) -> float:
         """The time since this copy last had all committed entries; until then, since the start."""
         return (self.replica.clock.monotonic_ns() - self.replica.current_ns) / 1e9
 
     def accepting(self) -> bool:
         """Whether clients may read. If no source is current at the start, a stale copy will do."""
         return self.replica.applied_index > 0 and (
-            self.confirmed or (self.serves_unconfirmed and self.behind_s() >= SOURCE_SILENCE_S)
+            self.confirmed or (self.serves_unconfirmed and self.staleness_s() >= SOURCE_SILENCE_S)
         )
 
     def is_healthy(self) -> bool:
-        return self.accepting() and self.behind_s() < SOURCE_SILENCE_S
+        return self.accepting() and self.staleness_s() < SOURCE_SILENCE_S
 
     def confirm(self, current_ns: int, *, proven: bool = True) -> None:
         """This copy has all that was committed at this time of its clock.
@@ -122,7 +122,7 @@ class ObserverState:
             if self.feeds is not None:
                 self.feeds.proven = proven
 
-    def verification(self, *, last_resort: bool = False) -> tuple[int, int]:
+    def checksum_and_clock(self, *, last_resort: bool = False) -> tuple[int, int]:
         """The log checksum and the clock, for the request to a source.
 
         `last_resort`: no source was current so far, so an empty observer accepts a stale copy. It
@@ -131,7 +131,7 @@ class ObserverState:
         replica = self.replica
         checksum = log_checksum(replica, replica.applied_index)
         if last_resort and not replica.applied_index:
-            checksum = UNKNOWN
+            checksum = UNKNOWN_CHECKSUM
         return checksum, replica.clock.monotonic_ns()
 
     def receive(self, frame: Any) -> None:
@@ -150,7 +150,7 @@ class ObserverState:
             self.feeds.distance = frame.read_round + 1
             self.feeds.tick()
 
-    def expect(self, message: InstallSnapshot) -> None:
+    def check_snapshot_message(self, message: InstallSnapshot) -> None:
         """Check the announcement of a snapshot. Raises ClusterReplaced."""
         meta, replica = message.meta, self.replica
         if meta.index < replica.applied_index and meta.term > replica.applied_term:
@@ -178,14 +178,14 @@ class ObserverState:
         if self._has_applied(index, key_index):
             call()
         else:
-            self._waiting[call] = index, key_index
+            self._apply_waiters[call] = index, key_index
 
     def _has_applied(self, index: int, key_index: int) -> bool:
         return index <= self.replica.applied_index and key_index <= self.replica.store.index
 
-    def forget(self, call: Callable[[], None]) -> None:
+    def cancel_once_applied(self, call: Callable[[], None]) -> None:
         """Cancel a call of `once_applied`."""
-        self._waiting.pop(call, None)
+        self._apply_waiters.pop(call, None)
 
     def apply(self, committed: list[Entry]) -> None:
         """Apply entries of a source."""
@@ -201,8 +201,10 @@ class ObserverState:
         if self.feeds is not None:
             self.feeds.advance()
         self._drop_old_entries()
-        for call in [call for call, wanted in self._waiting.items() if self._has_applied(*wanted)]:
-            del self._waiting[call]
+        for call in [
+            call for call, wanted in self._apply_waiters.items() if self._has_applied(*wanted)
+        ]:
+            del self._apply_waiters[call]
             call()
 
     def _drop_old_entries(self) -> None:
@@ -229,8 +231,8 @@ class SourceFrames:
         )
         self._restorer: Restorer | None = None
         self._message: InstallSnapshot | None = None
-        self._checksum = UNKNOWN  # of the snapshot that is being received
-        self._verifies = False  # a source of release 0.3.0 does not
+        self._checksum = UNKNOWN_CHECKSUM  # of the snapshot that is being received
+        self._source_verifies = False  # a source of release 0.3.0 does not
         self._now_ns = state.replica.clock.monotonic_ns
         self._clock_sent_ns = self._now_ns()
 
@@ -243,7 +245,7 @@ class SourceFrames:
         for body in self._records.feed(data):
             complete = True
             if self._restorer is None or self._message is None:
-                frame = frame_of(body, frame_from_wire)
+                frame = decode_frame(body, frame_from_wire)
                 if type(frame) is Notice:
                     self._on_notice(frame)
                 else:
@@ -259,21 +261,21 @@ class SourceFrames:
     def _on_frame(self, frame: Any) -> None:
         state = self._state
         if type(frame) is InstallSnapshot:
-            state.expect(frame)
+            state.check_snapshot_message(frame)
         term = state.replica.core.term
         if frame.term < term:
-            if not self._verifies:
+            if not self._source_verifies:
                 raise UnusableSource("it has not heard of the latest leader")
             frame = frame._replace(term=term)  # the later leader left no entry in this history
         if type(frame) is InstallSnapshot:
             self._message, self._restorer = frame, Restorer()
             return
-        if type(frame) is Heartbeat and not self._verifies:
+        if type(frame) is Heartbeat and not self._source_verifies:
             state.confirm(self._now_ns(), proven=False)
         state.receive(frame)
 
     def _on_notice(self, notice: Notice) -> None:
-        self._verifies = True
+        self._source_verifies = True
         if notice.kind == NoticeKind.REPLACED:
             raise ClusterReplaced.at(notice.value, self._state.replica.applied_index)
         if notice.kind == NoticeKind.CHECKSUM:

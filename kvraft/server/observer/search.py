@@ -47,7 +47,7 @@ class SourceSearch:
                 return url
         return None
 
-    def identified(self, url: str, *, same_cluster: bool) -> None:
+    def record_cluster(self, url: str, *, same_cluster: bool) -> None:
         """This source has reported its cluster id."""
         if url in self._same_cluster:
             self._same_cluster[url] = same_cluster

@@ -48,7 +48,7 @@ class ObserverServer(ProxyServer):
     follower: SourceFollower
     _follower_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
-    _reclaiming: asyncio.Task[None] | None = None
+    _reclaim_task: asyncio.Task[None] | None = None
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class ObserverServer(ProxyServer):
     async def _serve(self, upstream: Pool, checks: HealthChecker) -> None:
         """Serve clients, and observers at the peer port if there is one."""
         await super()._serve(upstream, checks)
-        self._reclaiming = asyncio.create_task(
+        self._reclaim_task = asyncio.create_task(
             reclaim_regularly(self.state.replica, self._on_fatal)
         )
         if not self.listen_peer_urls:
@@ -109,7 +109,7 @@ class ObserverServer(ProxyServer):
             state, search, context, partial(self._report, state)
         )
         self._peers = ObserverPeers(state, follower, self._settings.max_observers)
-        self._follow()
+        self._start_following()
         metrics = ObserverMetrics(state, follower)
         service = ObserverService(state, follower, metrics)
         upstream = ObserverUpstream(
@@ -121,7 +121,7 @@ class ObserverServer(ProxyServer):
         state.once_applied(1, port.refresh_headers)  # the first read needs the cluster id
         return port
 
-    def _follow(self) -> None:
+    def _start_following(self) -> None:
         self._follower_task = asyncio.create_task(self.follower.run())
         self._follower_task.add_done_callback(self._ended)
 
@@ -178,7 +178,7 @@ class ObserverServer(ProxyServer):
         await self._refresh(self._upstream)
         if self.follower.search.url not in self._sources():
             await self._stop_following()
-            self._follow()
+            self._start_following()
 
     def pause(self) -> None:
         """Stall like a process after SIGSTOP, but disconnect from the source."""
@@ -208,6 +208,6 @@ class ObserverServer(ProxyServer):
         await self._stop_following()
         if self._follower_task is not None:
             self._peers.feeds.close()
-        if self._reclaiming is not None:
-            self._reclaiming.cancel()
+        if self._reclaim_task is not None:
+            self._reclaim_task.cancel()
         await super().stop()

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
 
-_FOR_MEMBERS = Unavailable("this is for a member, not for an observer", definite=True)
+_NEEDS_MEMBER = Unavailable("this is for a member, not for an observer", definite=True)
 
 
 class ObserverMetrics(ProxyMetrics):
@@ -42,7 +42,7 @@ class ObserverMetrics(ProxyMetrics):
         yield GaugeMetricFamily(
             "kvraft_observer_behind_seconds",
             "Time since this observer last had all committed entries; usually below 1.",
-            self._state.behind_s(),
+            self._state.staleness_s(),
         )
         yield GaugeMetricFamily(
             "kvraft_observer_applied_index",
@@ -110,20 +110,20 @@ class ObserverService:
 
     # --- operations that need a member ---------------------------------------------------
 
-    write_refusal = ""
+    write_rejection_reason = ""
 
     def propose(
         self, request: Request, done: WriteDone, authorizer: Authorizer | None = None
     ) -> None:
-        done(_FOR_MEMBERS)
+        done(_NEEDS_MEMBER)
 
     def read_barrier(self, done: BarrierDone) -> None:
-        done(_FOR_MEMBERS)
+        done(_NEEDS_MEMBER)
 
     def change_membership(
         self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
-        done(_FOR_MEMBERS)
+        done(_NEEDS_MEMBER)
 
     def leader(self) -> None:
         """See `Service.leader`."""

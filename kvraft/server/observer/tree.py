@@ -18,9 +18,15 @@ from typing import Any, Final, NamedTuple
 from kvraft.server.observer.protocol import decode_clock
 from kvraft.server.transport.codec import RecordDecoder, record_header
 
-REPORT_S: Final = 1  # between two reports of an observer, so that many cost a source little
-REPORT_BYTES: Final = 8 << 10  # per second: longer reports come less often, for the same reason
-MAX_REPORTED: Final = 256  # listed in a report: more than people read; the rest is counted
+REPORT_INTERVAL_S: Final = (
+    1  # between two reports of an observer, so that many cost a source little
+)
+REPORT_BYTES_PER_S: Final = (
+    8 << 10
+)  # per second: longer reports come less often, for the same reason
+MAX_REPORTED_OBSERVERS: Final = (
+    256  # listed in a report: more than people read; the rest is counted
+)
 MAX_TEXT_BYTES: Final = 128  # of a name or a URL in a report: people do not read longer ones
 MAX_URLS: Final = 3  # client URLs of one observer
 MAX_REPORT_BYTES: Final = 1 << 20  # the longest that these limits allow, each character escaped
@@ -61,7 +67,7 @@ def merge_trees(trees: Iterable[Tree]) -> Tree:
 
 def _truncate(observers: Sequence[Observer], more: int) -> Tree:
     """Drop the deepest observers if there are too many, so that all others keep their source."""
-    excess = len(observers) - MAX_REPORTED
+    excess = len(observers) - MAX_REPORTED_OBSERVERS
     if excess <= 0:
         return Tree(observers, more)
     nearest = sorted(range(len(observers)), key=lambda index: observers[index].level)
@@ -74,23 +80,23 @@ class Reporter:
     def __init__(self, report: Callable[[], bytes], write: Callable[[bytes], None]) -> None:
         self._report = report
         self._write = write
-        self._last = b""
+        self._last_report = b""
         self._due_s = -math.inf
 
     def send_if_due(self, now_s: float) -> None:
-        """May be called often: `_pause_s` limits the rate."""
+        """May be called often: `_report_interval_s` limits the rate."""
         if now_s < self._due_s:
             return
         report = self._report()
-        self._due_s = now_s + _pause_s(report)
-        if report != self._last:
-            self._last = report
+        self._due_s = now_s + _report_interval_s(report)
+        if report != self._last_report:
+            self._last_report = report
             self._write(record_header(report) + report)
 
 
-def _pause_s(report: bytes) -> float:
+def _report_interval_s(report: bytes) -> float:
     """The time until the next report, as each costs the source something."""
-    return REPORT_S * max(1, len(report) / REPORT_BYTES)
+    return REPORT_INTERVAL_S * max(1, len(report) / REPORT_BYTES_PER_S)
 
 
 def own_entry(name: str, client_urls: Iterable[str], watchers: int, clients: int) -> Observer:
@@ -112,8 +118,8 @@ class Branch:
     def __init__(self) -> None:
         self._records = RecordDecoder(MAX_REPORT_BYTES)
         self._tree = Tree((), 1)  # an observer of an earlier release never reports
-        self._applied = self._applied_above = 0
-        self._next_s = -math.inf  # when another report should have come
+        self._applied = self._source_applied = 0
+        self._report_deadline_s = -math.inf  # when another report should have come
 
     def receive(self, data: bytes, applied: int, now_s: float) -> int | None:
         """Read reports; `applied`: the source's applied index. Raises ValueError or MalformedFrame.
@@ -126,14 +132,17 @@ class Branch:
                 clock_ns = reading_ns
                 continue
             self._applied, self._tree = _decode_report(body)
-            self._applied_above, self._next_s = applied, now_s + 2 * _pause_s(body)
+            self._source_applied, self._report_deadline_s = (
+                applied,
+                now_s + 2 * _report_interval_s(body),
+            )
         return clock_ns
 
     def tree(self, applied: int, now_s: float) -> Tree:
         """The observer at level 1, and all below it."""
         # A busy log has grown since the report, and the observer has kept up, unless its next
         # report is overdue.
-        above = self._applied_above if now_s < self._next_s else applied
+        above = self._source_applied if now_s < self._report_deadline_s else applied
         behind = max(0, above - self._applied)
         observers = [
             each._replace(level=each.level + 1, behind=each.behind + behind)
@@ -146,33 +155,33 @@ def _decode_report(body: bytes) -> tuple[int, Tree]:
     """The last entry that the observer has applied, and its tree."""
     try:
         found = json.loads(body)
-        applied, more = _number(found["applied"]), _number(found["more"])
-        observers = [_observer(each) for each in found["observers"]]
+        applied, more = _parse_count(found["applied"]), _parse_count(found["more"])
+        observers = [_parse_observer(each) for each in found["observers"]]
     except (KeyError, TypeError, RecursionError) as error:
         raise ValueError("not a report of an observer") from error
     levels = [observer.level for observer in observers]
-    if not 0 < len(levels) <= MAX_REPORTED or levels[0] != 0:
+    if not 0 < len(levels) <= MAX_REPORTED_OBSERVERS or levels[0] != 0:
         raise ValueError("a report of nobody, or of too many")
     if not all(0 < level <= above + 1 for above, level in pairwise(levels)):
         raise ValueError("an observer that follows nobody")
     return applied, Tree(observers, more)
 
 
-def _observer(found: Any) -> Observer:
-    urls = [_text(url) for url in found["clientURLs"]]
+def _parse_observer(found: Any) -> Observer:
+    urls = [_parse_text(url) for url in found["clientURLs"]]
     if len(urls) > MAX_URLS or not all(url.startswith(("http://", "https://")) for url in urls):
         raise ValueError("client URLs that are too many, or none")
-    numbers = (_number(found[name]) for name in ("behind", "watchers", "clients"))
-    return Observer(_number(found["level"]), _text(found["name"]), urls, *numbers)
+    numbers = (_parse_count(found[name]) for name in ("behind", "watchers", "clients"))
+    return Observer(_parse_count(found["level"]), _parse_text(found["name"]), urls, *numbers)
 
 
-def _number(found: object) -> int:
+def _parse_count(found: object) -> int:
     if type(found) is not int or found < 0:
         raise ValueError("a number that counts nothing")
     return min(found, _MAX_INTEGER)
 
 
-def _text(found: object) -> str:
+def _parse_text(found: object) -> str:
     """A string with any characters: whatever displays it must escape them."""
     if type(found) is not str or len(found.encode()) > MAX_TEXT_BYTES:
         raise ValueError("a text that is too long, or none")

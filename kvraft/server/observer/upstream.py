@@ -22,16 +22,18 @@ if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.proxy.forwarder import ProxyContext
 
-OWN_WRITE_S: Final = 3  # a write waits this long to be applied here; clients time out after 5 s
-OWN_WRITE_CUT_OFF_S: Final = 0.5  # without a source: enough to find one; etcdctl waits for 1 s
+OWN_WRITE_TIMEOUT_S: Final = (
+    3  # a write waits this long to be applied here; clients time out after 5 s
+)
+OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5  # without a source: enough to find one; etcdctl waits for 1 s
 REPORTED_STALENESS_S: Final = 1  # responses from a staler copy report their age
 
-_KEYS: Final = b"/v2/keys"
+_KEYS_PATH: Final = b"/v2/keys"
 _LOCAL_PATHS: Final = frozenset((b"/health", b"/metrics"))
-_LINEARIZABLE: Final = re.compile(rb"(?:^|&)quorum=(?!false)").search
-_RAFT_INDEX: Final = re.compile(rb"X-Raft-Index: (\d+)\r\n").search
-_ETCD_INDEX: Final = re.compile(rb"X-Etcd-Index: (\d+)\r\n").search
-_COMMIT_INDEX: Final = re.compile(rb'(?m)^"raft\.status": .*?"commit":(\d+)').search
+_find_quorum_param: Final = re.compile(rb"(?:^|&)quorum=(?!false)").search
+_find_raft_index: Final = re.compile(rb"X-Raft-Index: (\d+)\r\n").search
+_find_etcd_index: Final = re.compile(rb"X-Etcd-Index: (\d+)\r\n").search
+_find_commit_index: Final = re.compile(rb'(?m)^"raft\.status": .*?"commit":(\d+)').search
 
 
 class ObserverUpstream:
@@ -47,23 +49,23 @@ class ObserverUpstream:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
         self._state = state
         self._max_behind_s = max_behind_s or math.inf
-        self._members = ReverseProxy(
+        self._proxy = ReverseProxy(
             parts, readonly=False, forwarding=partial(_ReadYourWritesForwarding, state, follower)
         )
 
     def forward(self, exchange: Exchange) -> None:
         exchange.path, _, exchange.query = exchange.target.partition(b"?")
         if not self._reject_if_stale(exchange):
-            self._members.forward(exchange)
+            self._proxy.forward(exchange)
 
     def try_forward(self, exchange: Exchange) -> bool:
         path = exchange.path
         if path in _LOCAL_PATHS:
             return False
         if path == CONFIG_PATH:
-            self._members.serve(exchange)
+            self._proxy.serve(exchange)
         elif not _is_read(exchange):
-            self._members.forward(exchange)
+            self._proxy.forward(exchange)
         else:
             return self._reject_if_stale(exchange)
         return True
@@ -72,24 +74,24 @@ class ObserverUpstream:
         """Respond with 503 to a read if the copy is too stale. Returns whether it did."""
         if self.is_current() or not _is_read(exchange):
             return False
-        behind_s = self._state.behind_s()
+        behind_s = self._state.staleness_s()
         text = f"this observer is {behind_s:.0f} s behind the cluster, beyond --max-behind"
         exchange.respond_message(503, text)
         return True
 
     def is_current(self) -> bool:
-        return self._state.behind_s() <= self._max_behind_s
+        return self._state.staleness_s() <= self._max_behind_s
 
     def age_header(self) -> bytes:
-        behind_s = self._state.behind_s()
+        behind_s = self._state.staleness_s()
         return b"X-Kvraft-Behind: %d\r\n" % behind_s if behind_s > REPORTED_STALENESS_S else b""
 
 
 def _is_read(exchange: Exchange) -> bool:
     """Whether the request can be served from the local copy."""
     path = exchange.path
-    about_keys = path == _KEYS or path.startswith(_KEYS + b"/")
-    return about_keys and exchange.method in SAFE and not _LINEARIZABLE(exchange.query)
+    about_keys = path == _KEYS_PATH or path.startswith(_KEYS_PATH + b"/")
+    return about_keys and exchange.method in SAFE and not _find_quorum_param(exchange.query)
 
 
 class _ReadYourWritesForwarding(ForwardedRequest):
@@ -118,7 +120,7 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
         response = partial(super().on_headers, status, headers, sized, body, complete)
-        raft_index, key_index = _RAFT_INDEX(headers), _ETCD_INDEX(headers)
+        raft_index, key_index = _find_raft_index(headers), _find_etcd_index(headers)
         has_index = raft_index is not None or key_index is not None
         # The response to a change of users or members has no index.
         if not has_index and (status[:1] != b"2" or self._exchange.method in SAFE):
@@ -147,9 +149,9 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         """How long the response may wait: the write has succeeded even if it is not applied here,
         so the client must not time out."""
         if not self._follower.search.url:
-            return OWN_WRITE_CUT_OFF_S
-        elapsed_s = max(time.perf_counter() - self._start_s, self._state.behind_s())
-        return max(OWN_WRITE_S - elapsed_s, OWN_WRITE_CUT_OFF_S)
+            return OWN_WRITE_MIN_TIMEOUT_S
+        elapsed_s = max(time.perf_counter() - self._start_s, self._state.staleness_s())
+        return max(OWN_WRITE_TIMEOUT_S - elapsed_s, OWN_WRITE_MIN_TIMEOUT_S)
 
     async def _query_commit_index(self, endpoint: str) -> None:
         """Wait for the commit index of the member that responded; if unknown, for the timeout.
@@ -157,8 +159,8 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         The route needs no credentials, since the change may have invalidated those of the client.
         """
         with suppress(ConnectError, ConnectionLost):
-            reply = await get(self._parts.upstream, endpoint, "/debug/vars", OWN_WRITE_S)
-            if (commit := _COMMIT_INDEX(reply.body)) and self._held_response is not None:
+            reply = await get(self._parts.upstream, endpoint, "/debug/vars", OWN_WRITE_TIMEOUT_S)
+            if (commit := _find_commit_index(reply.body)) and self._held_response is not None:
                 self._state.once_applied(int(commit[1]), self._release_response)
 
     def _release_response(self) -> None:
@@ -181,4 +183,4 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         if self._held_response is not None:
             self._held_response = None
             self._timeout.cancel()
-            self._state.forget(self._release_response)
+            self._state.cancel_once_applied(self._release_response)

@@ -33,7 +33,7 @@ from kvraft.lib.quoting import quote
 from kvraft.server.api.member_connection import ForwardingConnection
 from kvraft.server.bootstrap import addresses, process_kind, proxy_state
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
-from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warning, proxy_peer_port
+from kvraft.server.bootstrap.certificates import Certificates, open_proxy_warning, proxy_peer_urls
 from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members
 from kvraft.server.http.listener import Listener, listen
@@ -88,7 +88,7 @@ class ProxyServer(Server):
         Reads the certificates; raises TlsError.
         """
         self._settings = settings
-        self.listen_peer_urls = proxy_peer_port(settings)
+        self.listen_peer_urls = proxy_peer_urls(settings)
         self.certificates = Certificates(settings._replace(listen_peer_urls=self.listen_peer_urls))
         self._peer_urls = tuple(peer_urls)
         self._on_fatal = on_fatal

@@ -46,13 +46,13 @@ class RecordDecoder:
     def __init__(self, max_bytes: int = shared_limits.MAX_FRAME_BYTES) -> None:
         self._max_bytes = max_bytes
         self._parts: list[bytes] = []  # of an incomplete record
-        self._missing = 0  # bytes needed before decoding can continue
+        self._missing_bytes = 0  # bytes needed before decoding can continue
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """The bodies completed by `data`. Raises MalformedFrame."""
         self._parts.append(data)
-        self._missing -= len(data)
-        if self._missing > 0:
+        self._missing_bytes -= len(data)
+        if self._missing_bytes > 0:
             return
         data = b"".join(self._parts)
         start, end = 0, _HEADER.size
@@ -72,7 +72,7 @@ class RecordDecoder:
             end = start + _HEADER.size
             yield body
         self._parts = [data[start:]]
-        self._missing = end - len(data)
+        self._missing_bytes = end - len(data)
 
 
 class FrameEncoder:
@@ -111,10 +111,10 @@ class FrameDecoder:
     def feed(self, data: bytes) -> Iterator[Frame]:
         """The frames completed by `data`. Raises MalformedFrame."""
         for body in self._records.feed(data):
-            yield frame_of(body, self._from_wire)
+            yield decode_frame(body, self._from_wire)
 
 
-def frame_of(body: bytes, from_wire: FromWire) -> Frame:
+def decode_frame(body: bytes, from_wire: FromWire) -> Frame:
     """Decode a record's frame; maps, strings and extensions are invalid. Raises MalformedFrame."""
     try:
         fields = msgpack.unpackb(

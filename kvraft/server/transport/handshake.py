@@ -17,19 +17,19 @@ import httptools
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-UPGRADE = "kvraft-raft/1"
+UPGRADE_PROTOCOL = "kvraft-raft/1"
 STREAM_PATH = "/raft/stream"
 SNAPSHOT_PATH = "/raft/snapshot"
 OBSERVE_PATH = "/raft/observe"
-REMOVED: Final = 410
+STATUS_REMOVED: Final = 410
 """The status by which a member learns that it has been removed."""
 _MAX_URLS: Final = 64
-POSITION: Final = "X-Raft-Position"
+POSITION_HEADER: Final = "X-Raft-Position"
 """With `OBSERVE_PATH`: index and term of the last entry that the caller has, joined by a dash."""
-VERIFY: Final = "X-Raft-Verify"
+VERIFY_HEADER: Final = "X-Raft-Verify"
 """Likewise: the checksum of the caller's log, and its clock. Release 0.3.0 does not send it."""
-_PAIR: Final = re.compile(rb"(\d{1,20})-(\d{1,20})").fullmatch
-_WHOLE_FRAMES: Final = b"X-Raft-Frames"
+_match_pair: Final = re.compile(rb"(\d{1,20})-(\d{1,20})").fullmatch
+_WHOLE_FRAMES_HEADER: Final = b"X-Raft-Frames"
 """In an acceptance: this member reads all fields. The first release does not send it."""
 
 
@@ -59,7 +59,7 @@ def upgrade_request(path: str, host: str, hello: Hello, *more: str) -> bytes:
         f"GET {path} HTTP/1.1",
         f"Host: {host}",
         "Connection: Upgrade",
-        f"Upgrade: {UPGRADE}",
+        f"Upgrade: {UPGRADE_PROTOCOL}",
         f"X-Etcd-Cluster-ID: {hello.cluster_id:x}",
         f"X-Server-From: {hello.sender:x}",
         f"X-Raft-To: {hello.to:x}",
@@ -85,14 +85,14 @@ def hello_from_headers(headers: dict[bytes, bytes]) -> Hello | None:
 
 
 def pair_from_headers(headers: dict[bytes, bytes], name: str) -> tuple[int, int] | None:
-    """The two numbers of `POSITION` or `VERIFY`; None if missing or malformed."""
-    pair = _PAIR(headers.get(name.lower().encode(), b""))
+    """The two numbers of `POSITION_HEADER` or `VERIFY_HEADER`; None if missing or malformed."""
+    pair = _match_pair(headers.get(name.lower().encode(), b""))
     return None if pair is None else (int(pair[1]), int(pair[2]))
 
 
-ACCEPTANCE = (
-    f"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: {UPGRADE}\r\n"
-    f"{_WHOLE_FRAMES.decode()}: whole\r\n\r\n"
+UPGRADE_RESPONSE = (
+    f"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: {UPGRADE_PROTOCOL}\r\n"
+    f"{_WHOLE_FRAMES_HEADER.decode()}: whole\r\n\r\n"
 ).encode("ascii")
 
 
@@ -105,7 +105,7 @@ def rejection_of(
     if hello.to != member_id:
         return 412, f"to field mismatch (got {hello.to:x} want {member_id:x})"
     if is_removed(hello.sender):
-        return REMOVED, "removed member"
+        return STATUS_REMOVED, "removed member"
     return None
 
 
@@ -118,7 +118,7 @@ class _Response:
         self.reads_whole_frames = False
 
     def on_header(self, name: bytes, _value: bytes) -> None:
-        if name.lower() == _WHOLE_FRAMES.lower():
+        if name.lower() == _WHOLE_FRAMES_HEADER.lower():
             self.reads_whole_frames = True
 
     def on_body(self, body: bytes) -> None:
@@ -156,7 +156,7 @@ class HandshakeParser:
         return None
 
 
-async def read_acceptance(reader: StreamReader) -> None:
+async def read_upgrade_response(reader: StreamReader) -> None:
     """Wait until the upgrade is accepted; the caller sets the timeout. Raises HandshakeError."""
     parser = HandshakeParser()
     while data := await reader.read(1 << 16):

@@ -81,11 +81,11 @@ class PeerHub:
             self._own_urls = own_urls
             for member_id, peer in self._peers.items():
                 peer.hello = self.hello(member_id)
-        wanted = {m: tuple(u) for m, u in urls_by_member.items() if m != self._member_id and u}
+        desired = {m: tuple(u) for m, u in urls_by_member.items() if m != self._member_id and u}
         for member_id, peer in list(self._peers.items()):
-            if wanted.get(member_id) != peer.urls:
-                self._close(self._peers.pop(member_id))
-        for member_id, urls in wanted.items():
+            if desired.get(member_id) != peer.urls:
+                self._close_in_background(self._peers.pop(member_id))
+        for member_id, urls in desired.items():
             if member_id not in self._peers:
                 self._peers[member_id] = Peer(
                     urls,
@@ -100,10 +100,10 @@ class PeerHub:
     def hello(self, member_id: int) -> Hello:
         return Hello(self._cluster_id, self._member_id, member_id, self._own_urls)
 
-    def reached(self, member_id: int) -> str:
+    def last_working_url(self, member_id: int) -> str:
         """The URL at which the member last responded, else its first; empty if it is unknown."""
         peer = self._peers.get(member_id)
-        return "" if peer is None else peer.reached or peer.urls[0]
+        return "" if peer is None else peer.last_working_url or peer.urls[0]
 
     def sent_bytes(self, member_id: int) -> int:
         """The bytes sent to this member at its present addresses."""
@@ -126,7 +126,7 @@ class PeerHub:
 
     async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> bool:
         """See `PeerLinks.send_snapshot`; over a connection of its own."""
-        url = self.reached(message.to)
+        url = self.last_working_url(message.to)
         if not url:
             return False
         hello = self.hello(message.to)
@@ -139,7 +139,7 @@ class PeerHub:
         self._peers.clear()
         await asyncio.gather(*peers, *self._closing)
 
-    def _close(self, peer: Peer) -> None:
+    def _close_in_background(self, peer: Peer) -> None:
         task = asyncio.create_task(peer.close())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)

@@ -21,12 +21,12 @@ from kvraft.lib.clock import http_date
 from kvraft.server.transport import limits
 from kvraft.server.transport.codec import FrameDecoder, MalformedFrame
 from kvraft.server.transport.handshake import (
-    ACCEPTANCE,
     OBSERVE_PATH,
-    POSITION,
+    POSITION_HEADER,
     SNAPSHOT_PATH,
     STREAM_PATH,
-    VERIFY,
+    UPGRADE_RESPONSE,
+    VERIFY_HEADER,
     Hello,
     hello_from_headers,
     pair_from_headers,
@@ -37,10 +37,10 @@ if TYPE_CHECKING:
     from kvraft.server.transport.codec import Frame, FromWire
 
 
-_PLAIN_ERROR: Final = (
+_PLAIN_ERROR_HEADERS: Final = (
     "Content-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n"
 )
-_BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})").search
+_find_bad_escape: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})").search
 
 
 class Document(NamedTuple):
@@ -49,7 +49,7 @@ class Document(NamedTuple):
     content_type: str
     body: bytes
     methods: tuple[bytes, ...] = (b"GET",)
-    names_cluster: bool = False  # whether the response has the cluster ID header
+    has_cluster_id_header: bool = False  # whether the response has the cluster ID header
 
 
 def request_path(target: bytes) -> str | None:
@@ -58,7 +58,7 @@ def request_path(target: bytes) -> str | None:
         _, scheme, rest = target.partition(b"://")
         target = b"/" + rest.partition(b"/")[2] if scheme else b""
     path = target.partition(b"?")[0]
-    if not path or _BAD_ESCAPE(path):
+    if not path or _find_bad_escape(path):
         return None
     return unquote_to_bytes(path).decode("utf-8", "replace")
 
@@ -86,14 +86,14 @@ class PeerPort(Protocol):
     def document(self, path: str) -> Document | None:
         """The document at this path."""
 
-    def called_by(self, hello: Hello) -> None:
+    def on_peer_connected(self, hello: Hello) -> None:
         """A member of the cluster has opened a stream."""
 
     def feed(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
         """The feed for an observer that has the log up to this entry, and can be followed at these
-        URLs itself. If there is no room, the URLs of other sources. `verify`: see `VERIFY`."""
+        URLs itself. If there is no room, the URLs of other sources. `verify`: see `VERIFY_HEADER`."""
 
     def is_removed(self, member_id: int) -> bool:
         """Whether this member was permanently removed from the cluster, and may be notified."""
@@ -195,14 +195,14 @@ class PeerConnection(asyncio.Protocol):
             self._reject(400, "400 Bad Request")
             return
         if document is None:
-            status, headers, body = 404, _PLAIN_ERROR, b"404 page not found\n"
+            status, headers, body = 404, _PLAIN_ERROR_HEADERS, b"404 page not found\n"
         elif document.methods and method not in document.methods:
             allowed = b",".join(document.methods).decode()
-            status, headers = 405, f"Allow: {allowed}\r\n{_PLAIN_ERROR}"
+            status, headers = 405, f"Allow: {allowed}\r\n{_PLAIN_ERROR_HEADERS}"
             body = b"Method Not Allowed\n"
         else:
             status, headers = 200, f"Content-Type: {document.content_type}\r\n"
-            if document.names_cluster:
+            if document.has_cluster_id_header:
                 headers += f"X-Etcd-Cluster-Id: {self._port.cluster_id:x}\r\n"
             body = document.body
         self._respond(status, headers, body, head_only=method == b"HEAD", keep_alive=keep_alive)
@@ -231,7 +231,7 @@ class PeerConnection(asyncio.Protocol):
         hello = hello_from_headers(self._headers)
         path = self._url.decode("latin-1")
         if path == OBSERVE_PATH:
-            self._observe(hello)
+            self._accept_observer(hello)
             return
         rejection = self._rejection(hello, path)
         if rejection is not None:
@@ -242,8 +242,8 @@ class PeerConnection(asyncio.Protocol):
         assert self._transport is not None
         self._cancel_timeout()
         self.sender = hello.sender
-        self._transport.write(ACCEPTANCE)
-        self._port.called_by(hello)
+        self._transport.write(UPGRADE_RESPONSE)
+        self._port.on_peer_connected(hello)
         if path == STREAM_PATH:
             self._decoder = FrameDecoder(self._from_wire)
             if rest:
@@ -251,13 +251,15 @@ class PeerConnection(asyncio.Protocol):
         else:
             self._start_snapshot(rest)
 
-    def _observe(self, hello: Hello | None) -> None:
+    def _accept_observer(self, hello: Hello | None) -> None:
         """Start a feed for an observer, which is not a member and may follow any member."""
-        position = pair_from_headers(self._headers, POSITION)
+        position = pair_from_headers(self._headers, POSITION_HEADER)
         if hello is None or position is None or hello.cluster_id != self._port.cluster_id:
             self._reject(412, "an observer of another cluster, or without a position")
             return
-        feed = self._port.feed(*position, hello.peer_urls, pair_from_headers(self._headers, VERIFY))
+        feed = self._port.feed(
+            *position, hello.peer_urls, pair_from_headers(self._headers, VERIFY_HEADER)
+        )
         if not isinstance(feed, asyncio.Protocol):
             self._reject(503, "\n".join(["it feeds no further observers", *feed]))
             return
@@ -265,7 +267,7 @@ class PeerConnection(asyncio.Protocol):
         assert transport is not None
         self._cancel_timeout()
         self._connections.discard(self)
-        transport.write(ACCEPTANCE)
+        transport.write(UPGRADE_RESPONSE)
         transport.set_protocol(feed)
         feed.connection_made(transport)
 
@@ -330,9 +332,9 @@ class PeerConnection(asyncio.Protocol):
         if rest:
             reader.feed_data(rest)
         writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
-        self._task = asyncio.create_task(self._take_snapshot(reader, writer))
+        self._task = asyncio.create_task(self._receive_snapshot(reader, writer))
 
-    async def _take_snapshot(
+    async def _receive_snapshot(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         try:

@@ -39,7 +39,7 @@ class MemoryPort(Protocol):
     def is_removed(self, member_id: int) -> bool:
         """Whether this member was permanently removed from the cluster, and may be notified."""
 
-    async def take_snapshot(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
+    async def receive_snapshot_parts(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
         """Receive a snapshot's message and chunks; returns whether it was accepted."""
 
 
@@ -78,7 +78,7 @@ class MemoryNetwork:
         """Notify members of their removal. On a network they learn of it when they reconnect."""
         loop = asyncio.get_running_loop()
         for member_id in removed:
-            if self.reach(by, member_id) is not None:
+            if self.reachable_port(by, member_id) is not None:
                 loop.call_soon(self._on_removed[member_id], by)
 
     def block(self, sender: int, to: int) -> None:
@@ -92,7 +92,7 @@ class MemoryNetwork:
     def heal(self) -> None:
         self._blocked.clear()
 
-    def reach(self, sender: int, to: int) -> MemoryPort | None:
+    def reachable_port(self, sender: int, to: int) -> MemoryPort | None:
         """The recipient, if the sender can reach it."""
         return None if (sender, to) in self._blocked else self._ports.get(to)
 
@@ -118,8 +118,8 @@ class MemoryLinks:
         self._own_id = port.member_id
         self._on_unreachable = on_unreachable
         self._on_removed = on_removed
-        self._in_flight: dict[int, int] = {}  # bytes that have not arrived, by member
-        self._sent: dict[int, int] = {}
+        self._in_flight_bytes: dict[int, int] = {}  # bytes that have not arrived, by member
+        self._sent_bytes: dict[int, int] = {}
         self._closed = False
 
     def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
@@ -133,22 +133,22 @@ class MemoryLinks:
             self._send(member_id, batch)
 
     def _send(self, member_id: int, batch: list[Frame]) -> None:
-        waiting = self._in_flight.get(member_id, 0)
+        waiting = self._in_flight_bytes.get(member_id, 0)
         if (
             self._closed
-            or self._network.reach(self._own_id, member_id) is None
+            or self._network.reachable_port(self._own_id, member_id) is None
             or waiting > limits.MAX_PEER_BACKLOG_BYTES
         ):
             self._on_unreachable(member_id)
             return
-        size = sum(map(_size, batch))
-        self._in_flight[member_id] = waiting + size
-        self._sent[member_id] = self._sent.get(member_id, 0) + size
+        size = sum(map(_frame_bytes, batch))
+        self._in_flight_bytes[member_id] = waiting + size
+        self._sent_bytes[member_id] = self._sent_bytes.get(member_id, 0) + size
         self._loop.call_soon(self._deliver, member_id, batch, size)
 
     def _deliver(self, member_id: int, batch: list[Frame], size: int) -> None:
-        self._in_flight[member_id] -= size
-        port = self._network.reach(self._own_id, member_id)
+        self._in_flight_bytes[member_id] -= size
+        port = self._network.reachable_port(self._own_id, member_id)
         if self._closed or port is None:
             return
         if port.is_removed(self._own_id):
@@ -158,29 +158,29 @@ class MemoryLinks:
         port.receive_frames(batch)
 
     async def send_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> bool:
-        port = self._network.reach(self._own_id, message.to)
+        port = self._network.reachable_port(self._own_id, message.to)
         if port is None:
             return False
         # A separate task, so that the receiver can cancel it without cancelling the sender.
-        parts = self._parts(port, message, chunks)
-        taking = asyncio.ensure_future(port.take_snapshot(parts))
+        parts = self._snapshot_parts(port, message, chunks)
+        receiver = asyncio.ensure_future(port.receive_snapshot_parts(parts))
         try:
-            await asyncio.wait((taking,))
+            await asyncio.wait((receiver,))
         finally:
-            if not taking.done():
-                taking.cancel()
-                await asyncio.gather(taking, return_exceptions=True)
+            if not receiver.done():
+                receiver.cancel()
+                await asyncio.gather(receiver, return_exceptions=True)
             await parts.aclose()
-        if taking.cancelled() or not taking.result():
+        if receiver.cancelled() or not receiver.result():
             raise HandshakeError("the member could not take the snapshot")
         return True
 
-    async def _parts(
+    async def _snapshot_parts(
         self, port: MemoryPort, message: InstallSnapshot, chunks: AsyncIterator[bytes]
     ) -> AsyncGenerator[InstallSnapshot | bytes, None]:
         yield message
         async for chunk in chunks:
-            if self._closed or self._network.reach(self._own_id, message.to) is not port:
+            if self._closed or self._network.reachable_port(self._own_id, message.to) is not port:
                 raise ConnectionError("the snapshot broke off")
             yield chunk
 
@@ -188,14 +188,14 @@ class MemoryLinks:
         return self._network.reachable(self._own_id)
 
     def sent_bytes(self, member_id: int) -> int:
-        return self._sent.get(member_id, 0)
+        return self._sent_bytes.get(member_id, 0)
 
     async def close(self) -> None:
         self._closed = True
         self._network.leave(self._port)
 
 
-def _size(frame: Frame) -> int:
+def _frame_bytes(frame: Frame) -> int:
     if type(frame) is Append:
         return FRAME_BYTES + sum(len(entry.data) for entry in frame.entries)
     return FRAME_BYTES

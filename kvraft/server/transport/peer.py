@@ -19,7 +19,7 @@ from kvraft.lib.net.sockets import connect
 from kvraft.lib.net.tls import remote_alert
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import (
-    REMOVED,
+    STATUS_REMOVED,
     STREAM_PATH,
     HandshakeError,
     HandshakeParser,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from kvraft.server.transport.tls import ContextSource
 
 
-_Dialled = TypeVar("_Dialled", bound=asyncio.Protocol)
+_ProtocolT = TypeVar("_ProtocolT", bound=asyncio.Protocol)
 
 
 class _StreamProtocol(asyncio.Protocol):
@@ -40,7 +40,7 @@ class _StreamProtocol(asyncio.Protocol):
 
     def __init__(self, request: bytes) -> None:
         self._request = request
-        self._reader: HandshakeParser | None = HandshakeParser()
+        self._handshake_parser: HandshakeParser | None = HandshakeParser()
         loop = asyncio.get_running_loop()
         self.accepted: asyncio.Future[None] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
@@ -55,12 +55,12 @@ class _StreamProtocol(asyncio.Protocol):
         transport.write(self._request)
 
     def data_received(self, data: bytes) -> None:
-        if self._reader is None:
+        if self._handshake_parser is None:
             return
         try:
-            if self._reader.feed(data) is not None:
-                self.reads_whole_frames = self._reader.reads_whole_frames
-                self._reader = None
+            if self._handshake_parser.feed(data) is not None:
+                self.reads_whole_frames = self._handshake_parser.reads_whole_frames
+                self._handshake_parser = None
                 if not self.accepted.done():
                     self.accepted.set_result(None)
         except HandshakeError as error:
@@ -97,7 +97,7 @@ class Peer:
         self.urls = tuple(urls)
         self.hello = hello  # may be replaced: the next connection begins with it
         self.sent_bytes = 0
-        self.reached = ""
+        self.last_working_url = ""
         """The URL that last worked: of several, some may be unreachable from here."""
         self._encoder = encoder
         self._on_unreachable = on_unreachable
@@ -106,7 +106,7 @@ class Peer:
         self._transport: asyncio.Transport | None = None
         self._whole_frames = False
         self._context = context
-        self._reported: set[str] = set()
+        self._reported_failures: set[str] = set()
         self._task = asyncio.create_task(self._keep_connected(), name=f"peer-{hello.to:x}")
 
     @property
@@ -144,7 +144,7 @@ class Peer:
                 if isinstance(error, HandshakeError):
                     # The cached address may belong to another machine by now.
                     DNS_CACHE.mark_stale(server_address(url).host)
-                    if error.status == REMOVED:
+                    if error.status == STATUS_REMOVED:
                         self._on_removed(self.member_id)
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)
 
@@ -156,8 +156,8 @@ class Peer:
                 await protocol.accepted
             self._transport = protocol.transport
             self._whole_frames = protocol.reads_whole_frames
-            self.reached = url
-            self._reported.clear()
+            self.last_working_url = url
+            self._reported_failures.clear()
             self._on_state(self.member_id, True, url)
             await protocol.closed
             self._report_failure(f"{url}: connection closed")
@@ -171,8 +171,11 @@ class Peer:
         Reasons may alternate: a rejected certificate appears as an alert, or as a reset that
         overtakes the alert.
         """
-        if reason not in self._reported and len(self._reported) < limits.MAX_REPORTED_FAILURES:
-            self._reported.add(reason)
+        if (
+            reason not in self._reported_failures
+            and len(self._reported_failures) < limits.MAX_REPORTED_FAILURES
+        ):
+            self._reported_failures.add(reason)
             self._on_state(self.member_id, False, reason)
 
 
@@ -200,9 +203,9 @@ async def dial(
     url: str,
     path: str,
     hello: Hello,
-    factory: Callable[[bytes], _Dialled],
+    factory: Callable[[bytes], _ProtocolT],
     source: ContextSource | None = None,
-) -> _Dialled:
+) -> _ProtocolT:
     """Open a connection to a member's peer URL and send the opening request.
 
     Raises OSError, TimeoutError or HandshakeError. With https the member has to show a

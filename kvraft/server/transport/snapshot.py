@@ -16,11 +16,11 @@ from kvraft.lib import limits as shared_limits
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.server.transport import limits
-from kvraft.server.transport.codec import MalformedFrame, RecordDecoder, frame_of, record_header
+from kvraft.server.transport.codec import MalformedFrame, RecordDecoder, decode_frame, record_header
 from kvraft.server.transport.handshake import (
     SNAPSHOT_PATH,
     HandshakeError,
-    read_acceptance,
+    read_upgrade_response,
     upgrade_request,
 )
 from kvraft.server.transport.peer import context_for
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from kvraft.server.transport.handshake import Hello
     from kvraft.server.transport.tls import ContextSource
 
-_RECEIVED = b"\x01"
+_ACK = b"\x01"
 _READ_BYTES = 256 << 10
-_TIMEOUT = limits.SNAPSHOT_TRANSFER_TIMEOUT_MS / 1000
+_TIMEOUT_S = limits.SNAPSHOT_TRANSFER_TIMEOUT_MS / 1000
 
 
 async def send_snapshot(
@@ -52,20 +52,20 @@ async def send_snapshot(
     reader, writer = await connect_streams(address, limit_s, context_for(url, source))
     try:
         writer.write(upgrade_request(SNAPSHOT_PATH, address.header, hello))
-        async with asyncio.timeout(_TIMEOUT):
-            await read_acceptance(reader)
+        async with asyncio.timeout(_TIMEOUT_S):
+            await read_upgrade_response(reader)
         writer.write(encoder.encode([message]))
         async for chunk in chunks:
             if chunk:  # an empty record marks the end
                 _require_open(writer)
                 writer.write(record_header(chunk) + chunk)
-                async with asyncio.timeout(_TIMEOUT):
+                async with asyncio.timeout(_TIMEOUT_S):
                     await writer.drain()
         _require_open(writer)
         writer.write(record_header(b""))
-        async with asyncio.timeout(_TIMEOUT):
+        async with asyncio.timeout(_TIMEOUT_S):
             response = await reader.read(1)
-        if response != _RECEIVED:
+        if response != _ACK:
             raise HandshakeError("the member could not take the snapshot")
     finally:
         writer.close()
@@ -82,24 +82,24 @@ async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
 
     Raises MalformedFrame, TimeoutError, or ConnectionError if the stream is truncated.
     """
-    found = RecordDecoder(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES)
+    decoder = RecordDecoder(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES)
     while True:
-        async with asyncio.timeout(_TIMEOUT):
+        async with asyncio.timeout(_TIMEOUT_S):
             data = await reader.read(_READ_BYTES)
         if not data:
             raise ConnectionError("the snapshot broke off")
-        for body in found.feed(data):
+        for body in decoder.feed(data):
             if not body:
                 return
             yield body
 
 
-async def received_parts(
+async def read_snapshot_parts(
     reader: asyncio.StreamReader, member_id: int, from_wire: FromWire
 ) -> AsyncIterator[InstallSnapshot | bytes]:
     """The message and the chunks of a snapshot for this member. Raises as `read_records` does."""
     stream = read_records(reader)
-    message = frame_of(await anext(stream, b""), from_wire)
+    message = decode_frame(await anext(stream, b""), from_wire)
     if type(message) is not InstallSnapshot or message.to != member_id:
         raise MalformedFrame("this is no snapshot for this member")
     yield message
@@ -115,8 +115,8 @@ async def read_chunks(
         yield chunk
 
 
-async def confirm(writer: asyncio.StreamWriter) -> None:
+async def acknowledge_snapshot(writer: asyncio.StreamWriter) -> None:
     """Acknowledge the snapshot to the sender."""
-    writer.write(_RECEIVED)
-    async with asyncio.timeout(_TIMEOUT):
+    writer.write(_ACK)
+    async with asyncio.timeout(_TIMEOUT_S):
         await writer.drain()

@@ -32,7 +32,9 @@ from kvraft.lib.net.tls import (
 from kvraft.server.transport.limits import CERTIFICATE_NOTICE_S
 
 ContextSource = Callable[[], ssl.SSLContext]
-handshaking: Final[ContextVar[socket.socket | None]] = ContextVar("handshaking", default=None)
+handshaking_socket: Final[ContextVar[socket.socket | None]] = ContextVar(
+    "handshaking", default=None
+)
 """The accepted socket that the current task is about to give to the event loop."""
 
 _log = logging.getLogger("kvraft.tls")
@@ -130,12 +132,12 @@ class _ServerContext(ssl.SSLContext):
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
         """See `ssl.SSLContext.wrap_bio`; called by event loops."""
-        made = super().wrap_bio(incoming, outgoing, server_side, server_hostname, session)
-        assert isinstance(made, _ServerObject)
-        made.incoming = incoming
-        made.outgoing = outgoing
-        made.socket = handshaking.get()
-        return made
+        connection = super().wrap_bio(incoming, outgoing, server_side, server_hostname, session)
+        assert isinstance(connection, _ServerObject)
+        connection.incoming = incoming
+        connection.outgoing = outgoing
+        connection.socket = handshaking_socket.get()
+        return connection
 
 
 class Validity(NamedTuple):
@@ -146,7 +148,7 @@ class Validity(NamedTuple):
     end_s: float
 
 
-class _Loaded(NamedTuple):
+class _LoadedContexts(NamedTuple):
     """The contexts and dates built from one version of the files."""
 
     server: ssl.SSLContext | None
@@ -163,7 +165,7 @@ class Tls:
         self.files = files
         self.side = "peer" if peer else "client"
         self._fingerprints: object = None  # of the loaded files, to detect changes
-        self._loaded: _Loaded | None = None
+        self._loaded: _LoadedContexts | None = None
 
     @classmethod
     def load(cls, files: TlsFiles, *, peer: bool) -> Tls:
@@ -241,7 +243,7 @@ class Tls:
         if self._loaded is None or self._loaded.server is None:
             return ""
         try:
-            _decoded(self.files, both_roles=False, host=certified_name(host))
+            _decode_certificate(self.files, both_roles=False, host=certified_name(host))
         except ssl.SSLCertVerificationError as error:
             return error.verify_message
         return ""
@@ -293,7 +295,7 @@ def prepare(files: TlsFiles, urls: Sequence[str], *, peer: bool) -> tuple[Tls, l
 # --- from files to contexts ----------------------------------------------------------------
 
 
-def _load(files: TlsFiles, peer: bool) -> _Loaded:
+def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
     if bool(files.cert_file) != bool(files.key_file):
         raise TlsError(
             "KeyFile and CertFile must both be present"
@@ -309,9 +311,11 @@ def _load(files: TlsFiles, peer: bool) -> _Loaded:
         server = _server_context()
         for context in (server, client):
             load_certificate(context, files.cert_file, files.key_file)
-        remarks += _key_remarks(files.key_file)
+        remarks += _key_file_warnings(files.key_file)
         try:
-            dates += _validity(f"the certificate in {files.cert_file}", _decoded(files, peer))
+            dates += _parse_validity(
+                f"the certificate in {files.cert_file}", _decode_certificate(files, peer)
+            )
         except ssl.SSLError as error:
             remarks.append(
                 f"the certificate in {files.cert_file} will not do: {reason(error)}"
@@ -323,8 +327,8 @@ def _load(files: TlsFiles, peer: bool) -> _Loaded:
         trust(server, files.trusted_ca_file)
     if files.trusted_ca_file:
         for authority in client.get_ca_certs():
-            dates += _validity(f"a certificate in {files.trusted_ca_file}", authority)
-    return _Loaded(server, client, tuple(dates), tuple(remarks))
+            dates += _parse_validity(f"a certificate in {files.trusted_ca_file}", authority)
+    return _LoadedContexts(server, client, tuple(dates), tuple(remarks))
 
 
 def _server_context() -> ssl.SSLContext:
@@ -336,7 +340,7 @@ def _server_context() -> ssl.SSLContext:
     return context
 
 
-def _key_remarks(path: str) -> list[str]:
+def _key_file_warnings(path: str) -> list[str]:
     if _files.mode(path) & _OTHERS_MAY_READ:
         return [f"every user of this machine may read the private key: run chmod 600 {path}"]
     return []
@@ -345,7 +349,7 @@ def _key_remarks(path: str) -> list[str]:
 # --- the view of others --------------------------------------------------------------------
 
 
-def _decoded(files: TlsFiles, both_roles: bool, host: str = "") -> dict[str, Any]:
+def _decode_certificate(files: TlsFiles, both_roles: bool, host: str = "") -> dict[str, Any]:
     """Decode our certificate, as seen by a client that trusts it and ignores its dates.
 
     With a host, the client also verifies that name or address. The standard library decodes
@@ -362,9 +366,9 @@ def _decoded(files: TlsFiles, both_roles: bool, host: str = "") -> dict[str, Any
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
     if both_roles:
         server.verify_mode = ssl.CERT_REQUIRED
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    named = client.wrap_bio(back, there, server_hostname=host or None)
-    sides = [named, server.wrap_bio(there, back, server_side=True)]
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_end = client.wrap_bio(to_client, to_server, server_hostname=host or None)
+    sides = [client_end, server.wrap_bio(to_server, to_client, server_side=True)]
     waiting = list(sides)
     while waiting:
         for side in list(waiting):
@@ -376,7 +380,7 @@ def _decoded(files: TlsFiles, both_roles: bool, host: str = "") -> dict[str, Any
     return sides[0].getpeercert() or {}
 
 
-def _validity(what: str, certificate: dict[str, Any]) -> list[Validity]:
+def _parse_validity(what: str, certificate: dict[str, Any]) -> list[Validity]:
     try:
         begin, end = certificate["notBefore"], certificate["notAfter"]
         return [Validity(what, ssl.cert_time_to_seconds(begin), ssl.cert_time_to_seconds(end))]
@@ -387,12 +391,12 @@ def _validity(what: str, certificate: dict[str, Any]) -> list[Validity]:
 def _date_problems(dates: Sequence[Validity], now_s: float) -> Iterator[str]:
     for what, begin_s, end_s in dates:
         if now_s < begin_s:
-            yield f"{what} is not valid before {_date(begin_s)}: others will refuse it until then"
+            yield f"{what} is not valid before {_format_date(begin_s)}: others will refuse it until then"
         elif now_s >= end_s:
-            yield f"{what} expired on {_date(end_s)}: others refuse it"
+            yield f"{what} expired on {_format_date(end_s)}: others refuse it"
         elif now_s >= end_s - CERTIFICATE_NOTICE_S:
-            yield f"{what} expires on {_date(end_s)}: others will refuse it from then on"
+            yield f"{what} expires on {_format_date(end_s)}: others will refuse it from then on"
 
 
-def _date(seconds: float) -> str:
+def _format_date(seconds: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))

@@ -43,13 +43,13 @@ from kvraft.server.bootstrap import (
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.addresses import ListenGroup
-from kvraft.server.bootstrap.admission import ADMISSION_S
+from kvraft.server.bootstrap.admission import ADMISSION_TIMEOUT_S
 from kvraft.server.bootstrap.certificates import (
     open_proxy_warning,
     peer_port_warnings,
-    proxy_peer_port,
+    proxy_peer_urls,
 )
-from kvraft.server.bootstrap.process_kind import ProcessKind, lock_held, name_warning
+from kvraft.server.bootstrap.process_kind import ProcessKind, find_held_lock, name_warning
 from kvraft.server.bootstrap.running_cluster import JoinError
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
@@ -126,7 +126,7 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
         if line.level > NOTICE:
             yield warning(f"{line.text}.")
     if kind is ProcessKind.PROXY:
-        settings = settings._replace(listen_peer_urls=proxy_peer_port(settings))
+        settings = settings._replace(listen_peer_urls=proxy_peer_urls(settings))
     yield from asyncio.run(_listening(settings))
     if kind is not ProcessKind.PROXY:
         yield from _advertised(settings)
@@ -343,7 +343,7 @@ def _admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
     if obstacle:
         return warning(
             f"The cluster at {urls} cannot add this member now ({obstacle}); a start retries for "
-            f"{ADMISSION_S} s."
+            f"{ADMISSION_TIMEOUT_S} s."
         )
     return ok(f"A start has the cluster at {urls} add this member.")
 
@@ -510,7 +510,7 @@ def _content(
             urls = " ".join(saved or ())
             yield ok(f"{paths.data} belongs to a proxy that knows the members {urls or '-'}.")
         elif Storage.exists(files, settings.data_dir, settings.wal_dir):
-            lock = lock_held(files, settings.data_dir, settings.wal_dir)
+            lock = find_held_lock(files, settings.data_dir, settings.wal_dir)
             if lock:
                 yield error(
                     f"Another process works on {paths.data} (it holds {lock}); stop it first, or "

@@ -295,7 +295,7 @@ def _backup_offline(flags: argparse.Namespace) -> int:
     report(
         f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}"
     )
-    if found.left_out:
+    if found.uncertain_entries:
         report(f"left out {_uncommitted_entries(found)}")
     return 0
 
@@ -316,7 +316,7 @@ def _backup_directory(flags: argparse.Namespace) -> int:
 
 def _uncommitted_entries(found: DataDirState) -> str:
     return (
-        f"the last {found.left_out} of the log's entries, which this member alone cannot know to be"
+        f"the last {found.uncertain_entries} of the log's entries, which this member alone cannot know to be"
         " committed; a backup of the running cluster has them if they are"
     )
 
@@ -368,7 +368,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     )
     for remark in found.remarks:
         _print(f"note: {remark}")
-    if state.left_out:
+    if state.uncertain_entries:
         _print(f"note: not counted are {_uncommitted_entries(state)}")
     if not found.problems:
         _print("whole and readable")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.faults.foreign_peers import MISMATCH, NO_RESPONSE, call_as_peer
-from kvraft.server.transport.handshake import REMOVED, Hello
+from kvraft.server.transport.handshake import STATUS_REMOVED, Hello
 from tests.server.transport.members import CLUSTER, HELLO, PEER, SELF, FakeMember, listening
 from tests.support.loops import until
 
@@ -24,7 +24,7 @@ async def test_a_call_of_a_removed_member_is_refused_unheard() -> None:
     member = FakeMember()
     member.removed.add(PEER)
     async with listening(member) as port:
-        assert await call_as_peer(port.url, HELLO) == REMOVED
+        assert await call_as_peer(port.url, HELLO) == STATUS_REMOVED
     assert member.frames == []
 
 

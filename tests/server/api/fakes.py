@@ -76,7 +76,7 @@ class FakeService:
         self.clock = clock
         self.ready = True
         self.healthy = True
-        self.write_refusal = ""
+        self.write_rejection_reason = ""
         self.leads = True
         self.unavailable: Unavailable | None = None
         self.held: list[tuple[Request, WriteDone]] | None = None

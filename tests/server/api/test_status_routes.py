@@ -115,7 +115,7 @@ def test_health(wire, client):
     wire.service.healthy = False
     ill = client.request(get(b"/health"))
     assert (ill.status, ill.body) == (503, b'{"health": "false"}\n')
-    wire.service.write_refusal = "no space"
+    wire.service.write_rejection_reason = "no space"
     full = client.request(get(b"/health"))
     assert (full.status, full.body) == (503, b'{"health": "false", "reason": "no space"}\n')
     assert ill.headers[b"X-Content-Type-Options"] == b"nosniff"

@@ -9,7 +9,7 @@ import pytest
 
 from kvraft.client.http import basic
 from kvraft.server.bootstrap import admission, limits
-from kvraft.server.bootstrap.admission import ADMISSION_ATTEMPTS, ADMISSION_S
+from kvraft.server.bootstrap.admission import ADMISSION_ATTEMPTS, ADMISSION_TIMEOUT_S
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH
 from kvraft.server.bootstrap.running_cluster import JoinError
@@ -149,7 +149,7 @@ def _one_round(monkeypatch):
 
     def noted(limit_s):
         timer = timeout(limit_s)
-        if limit_s == ADMISSION_S:
+        if limit_s == ADMISSION_TIMEOUT_S:
             timers.append(timer)
         return timer
 

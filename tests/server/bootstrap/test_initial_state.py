@@ -39,11 +39,11 @@ async def _refusal(given):
 async def test_a_founder_and_its_restart(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     first = await _open(_settings(tmp_path))
-    assert first.founders == (first.recovered.identity.member_id,)
+    assert first.initial_member_ids == (first.recovered.identity.member_id,)
     assert any(text.startswith("starting member") for text in caplog.messages)
     caplog.clear()
     again = await _open(_settings(tmp_path))
-    assert again.founders == ()
+    assert again.initial_member_ids == ()
     assert again.recovered.identity == first.recovered.identity
     assert again.start > first.start
     texts = caplog.messages

@@ -23,7 +23,7 @@ from kvraft.server.bootstrap.running_cluster import (
     already_bootstrapped,
     members_to_dial,
 )
-from kvraft.server.transport.handshake import ACCEPTANCE
+from kvraft.server.transport.handshake import UPGRADE_RESPONSE
 from tests.support.scripted import Scripted, answer, breaks, head, says, sends
 
 pytestmark = pytest.mark.asyncio
@@ -39,7 +39,7 @@ class FakePeer(Scripted):
         super().__init__(sends(self.answer))
         self.members = []
         self.version = "2.3.0"
-        self.stream = ACCEPTANCE
+        self.stream = UPGRADE_RESPONSE
         self.callers = []
         self.silent = False
         self.is_kvraft = True
@@ -151,7 +151,7 @@ async def test_the_refusal_shows_what_the_cluster_looks_like():
     )
     remote = RemoteCluster(CLUSTER, members, None)
     with pytest.raises(JoinError) as raised:
-        running_cluster._match({"x": ("http://x:1",)}, "x", remote, str)
+        running_cluster._match_own_member({"x": ("http://x:1",)}, "x", remote, str)
     assert str(raised.value) == (
         "error validating peerURLs {ClusterID:c1 Members:[&{ID:ab RaftAttributes:{PeerURLs:"
         "[http://a:1 http://a:3]} Attributes:{Name:a ClientURLs:[http://a:2]}} &{ID:cd "

@@ -11,7 +11,7 @@ from kvraft.server.observer.feeds import AHEAD_MARGIN_S, Feed, Feeds
 from kvraft.server.observer.protocol import (
     FRAME_NUMBERS,
     SOURCE_SILENCE_S,
-    UNKNOWN,
+    UNKNOWN_CHECKSUM,
     frame_from_wire,
     log_checksum,
 )
@@ -33,7 +33,7 @@ class Link:
     def __init__(self, source: Source, state: ObserverState, *, last_resort: bool = False) -> None:
         assert source.feeds is not None
         feeds, replica = source.feeds, state.replica
-        verify = state.verification(last_resort=last_resort)
+        verify = state.checksum_and_clock(last_resort=last_resort)
         feed = feeds.admit(replica.applied_index, replica.applied_term, (), verify)
         assert isinstance(feed, Feed)
         self._feeds, self._feed = feeds, feed
@@ -141,7 +141,7 @@ def test_a_history_that_cannot_be_verified_is_reloaded(later: str) -> None:
     source.abort()
     member = site.member("xyz" + same_events + later)
     member.forget_log()
-    assert log_checksum(member.replica, state.replica.applied_index) == UNKNOWN
+    assert log_checksum(member.replica, state.replica.applied_index) == UNKNOWN_CHECKSUM
     Link(member, state)
     site.run(0.3)
     assert_same(state, member)
@@ -206,11 +206,11 @@ def test_a_member_that_cannot_apply_is_stale_at_every_level() -> None:
     link = Link(member, near)
     Link(near, far)
     site.run(2 * SOURCE_SILENCE_S)
-    assert near.behind_s() == far.behind_s() == 0
+    assert near.staleness_s() == far.staleness_s() == 0
     member.applies = False
     member.put("/missed", "1")
     site.run(2)
-    assert near.behind_s() == far.behind_s() == 2
+    assert near.staleness_s() == far.staleness_s() == 2
     assert not link.aborted
     site.run(SOURCE_SILENCE_S)
     assert not near.is_healthy()
@@ -229,7 +229,7 @@ def test_time_in_transit_counts_as_staleness() -> None:
     link.abort()
     site.run(10)
     link.deliver()
-    assert state.behind_s() == 10
+    assert state.staleness_s() == 10
 
 
 def test_clock_drift_does_not_accumulate() -> None:
@@ -239,7 +239,7 @@ def test_clock_drift_does_not_accumulate() -> None:
     for _ in range(20):
         state.replica.clock.advance(10**8)  # type: ignore[attr-defined]
         site.run(CLOCK_INTERVAL_S)
-    assert state.behind_s() <= 0.2
+    assert state.staleness_s() <= 0.2
 
 
 @pytest.mark.parametrize("serves_unconfirmed", [True, False])

@@ -25,7 +25,7 @@ def test_another_cluster_counts_unless_the_own_one_may_have_a_quorum(
     search = SourceSearch(lambda: ["a", "b", "c"])
     search.begin()
     for url, same_cluster in responses.items():
-        search.identified(url, same_cluster=same_cluster)
+        search.record_cluster(url, same_cluster=same_cluster)
     assert search.found_other_cluster() == replaced
     search.begin()
     assert not search.found_other_cluster()

@@ -16,7 +16,7 @@ from jepsen_like.cluster import released
 from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, free_ports, wait_until
 from kvraft.server.bootstrap import proxy_state
 from kvraft.server.transport.codec import record_header
-from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION, Hello, upgrade_request
+from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION_HEADER, Hello, upgrade_request
 from tests.system.integration.test_proxy import initial
 
 KEYS = "/v2/keys"
@@ -231,7 +231,9 @@ def test_an_invalid_report_closes_its_connection(cluster):
     with socket.create_connection((place.hostname, place.port), timeout=60) as connection:
         with urllib.request.urlopen(f"{member.peer_url}/members", timeout=60) as response:
             hello = Hello(int(response.headers["X-Etcd-Cluster-Id"], 16), 1, 0)
-        connection.sendall(upgrade_request(OBSERVE_PATH, place.netloc, hello, f"{POSITION}: 0-0"))
+        connection.sendall(
+            upgrade_request(OBSERVE_PATH, place.netloc, hello, f"{POSITION_HEADER}: 0-0")
+        )
         assert connection.recv(12) == b"HTTP/1.1 101"
         connection.sendall(record_header(b"{}") + b"{}")
         with suppress(ConnectionResetError):

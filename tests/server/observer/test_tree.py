@@ -10,10 +10,10 @@ import pytest
 
 from kvraft.server.observer.tree import (
     MAX_REPORT_BYTES,
-    MAX_REPORTED,
+    MAX_REPORTED_OBSERVERS,
     MAX_TEXT_BYTES,
-    REPORT_BYTES,
-    REPORT_S,
+    REPORT_BYTES_PER_S,
+    REPORT_INTERVAL_S,
     Branch,
     Observer,
     Reporter,
@@ -68,8 +68,8 @@ def test_an_observer_of_an_earlier_release_is_counted() -> None:
 
 def test_only_an_observer_that_has_stopped_falls_behind_between_two_reports() -> None:
     branch = told(encode_report(10, own("a"), NOBODY), applied=10, now_s=5)
-    assert branch.tree(500, 5 + REPORT_S).observers[0].behind == 0
-    assert branch.tree(500, 5 + 2 * REPORT_S).observers[0].behind == 490
+    assert branch.tree(500, 5 + REPORT_INTERVAL_S).observers[0].behind == 0
+    assert branch.tree(500, 5 + 2 * REPORT_INTERVAL_S).observers[0].behind == 490
 
 
 def test_reports_are_rate_limited() -> None:
@@ -77,25 +77,25 @@ def test_reports_are_rate_limited() -> None:
     written: list[bytes] = []
     reporter = Reporter(lambda: reports.pop(0), written.append)
     for tenths in range(31):
-        reporter.send_if_due(tenths / 10 * REPORT_S)
+        reporter.send_if_due(tenths / 10 * REPORT_INTERVAL_S)
     assert written == [sealed(each) for each in (b"a", b"b", b"c")]
 
 
 def test_long_reports_come_less_often() -> None:
-    long = b"x" * 3 * REPORT_BYTES
+    long = b"x" * 3 * REPORT_BYTES_PER_S
     written: list[bytes] = []
     reporter = Reporter(lambda: long + b"%d" % len(written), written.append)
     for now_s in range(10):
-        reporter.send_if_due(now_s * REPORT_S)
+        reporter.send_if_due(now_s * REPORT_INTERVAL_S)
     assert len(written) == 3
 
 
 def test_the_farthest_are_left_out_first() -> None:
     pair = told(encode_report(10, own("x"), told(encode_report(10, own("y"), NOBODY)).tree(10, 0)))
     tree = merge_trees([pair.tree(10, 0)] * 200)
-    assert len(tree.observers) == MAX_REPORTED
+    assert len(tree.observers) == MAX_REPORTED_OBSERVERS
     assert [each.name for each in tree.observers].count("x") == 200
-    assert tree.more == 400 - MAX_REPORTED
+    assert tree.more == 400 - MAX_REPORTED_OBSERVERS
     assert told(encode_report(10, own("z"), tree)).tree(10, 0).more == tree.more + 1
 
 
@@ -103,10 +103,10 @@ def test_the_longest_report_is_taken() -> None:
     long = "http://" + "\0" * (MAX_TEXT_BYTES - 7)
     longest = own_entry("\0" * 1000, [long] * 9, 1 << 60, 1 << 60)._replace(level=1, behind=1 << 60)
     report = encode_report(
-        1 << 60, longest._replace(level=0), Tree([longest] * MAX_REPORTED, 1 << 60)
+        1 << 60, longest._replace(level=0), Tree([longest] * MAX_REPORTED_OBSERVERS, 1 << 60)
     )
     assert len(report) < MAX_REPORT_BYTES
-    assert len(told(report).tree(10, 0).observers) == MAX_REPORTED
+    assert len(told(report).tree(10, 0).observers) == MAX_REPORTED_OBSERVERS
 
 
 def test_a_name_of_undecodable_bytes_is_reported() -> None:
@@ -125,7 +125,7 @@ GOOD: dict[str, Any] = json.loads(
         {"observers": []},
         {"observers": GOOD["observers"][1:]},
         {"observers": GOOD["observers"][:1] * 2},
-        {"observers": GOOD["observers"] + GOOD["observers"][1:] * MAX_REPORTED},
+        {"observers": GOOD["observers"] + GOOD["observers"][1:] * MAX_REPORTED_OBSERVERS},
         {"observers": [*GOOD["observers"], {**GOOD["observers"][1], "level": 3}]},
         {"observers": 1},
         {"observers": [1]},

@@ -9,7 +9,7 @@ from jepsen_like.cluster.members import call
 from kvraft.client.client import Client
 from kvraft.client.errors import Unauthorized
 from kvraft.server.observer import upstream
-from kvraft.server.observer.upstream import OWN_WRITE_S
+from kvraft.server.observer.upstream import OWN_WRITE_TIMEOUT_S
 from kvraft.testing.control import AsyncCluster
 from tests.support.loops import PATIENCE_S, until
 
@@ -34,15 +34,15 @@ async def assert_denied_after(observer, change, client):
         await client.get("/secret")
 
     reading = asyncio.create_task(change_and_read())
-    await until(lambda: reading.done() or bool(observer.state._waiting))
-    observer._follow()
+    await until(lambda: reading.done() or bool(observer.state._apply_waiters))
+    observer._start_following()
     with pytest.raises(Unauthorized):
         await reading
 
 
 async def test_changes_of_auth_are_enforced_once_they_are_acknowledged(observed, monkeypatch):
-    monkeypatch.setattr(upstream, "OWN_WRITE_S", PATIENCE_S)
-    monkeypatch.setattr(upstream, "OWN_WRITE_CUT_OFF_S", PATIENCE_S)
+    monkeypatch.setattr(upstream, "OWN_WRITE_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(upstream, "OWN_WRITE_MIN_TIMEOUT_S", PATIENCE_S)
     observer, url = observed
     async with (
         Client(url, username="root", password="pw", timeout_s=PATIENCE_S) as root,
@@ -71,7 +71,7 @@ async def test_a_write_that_is_not_applied_is_acknowledged_in_time(observed, mon
     )
     async with Client(url) as client:
         await client.set("/a", "1")
-        assert waits_s[0] <= OWN_WRITE_S < 5, "the library's default timeout"
+        assert waits_s[0] <= OWN_WRITE_TIMEOUT_S < 5, "the library's default timeout"
         assert source or waits_s[0] < 1, "etcdctl's default timeout"
 
 

@@ -14,7 +14,7 @@ from kvraft.server.transport.codec import FrameEncoder, record_header
 from kvraft.server.transport.handshake import STREAM_PATH, Hello, upgrade_request
 from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
 from kvraft.server.transport.peer import Peer
-from kvraft.server.transport.snapshot import confirm, read_records
+from kvraft.server.transport.snapshot import acknowledge_snapshot, read_records
 from kvraft.server.transport.tls import ContextSource, Tls
 from tests.support.loops import until
 from tests.support.sockets import sockets_at
@@ -57,18 +57,18 @@ class FakeMember:
             self.arrived.set()
             return
         self.snapshot.append(None)  # it was whole
-        await confirm(writer)
+        await acknowledge_snapshot(writer)
         self.arrived.set()
 
     def document(self, path: str) -> Document | None:
         documents = {
             "/version": Document("application/json", b'{"path":1}\n'),
-            "/members": Document("application/json", b"[]\n", names_cluster=True),
+            "/members": Document("application/json", b"[]\n", has_cluster_id_header=True),
             "/raft/probing": Document("text/plain; charset=utf-8", b"ok", methods=()),
         }
         return documents.get(path)
 
-    def called_by(self, hello: Hello) -> None:
+    def on_peer_connected(self, hello: Hello) -> None:
         self.callers.append(hello)
 
     def is_removed(self, member_id: int) -> bool:

@@ -6,8 +6,8 @@ import httptools
 import pytest
 
 from kvraft.server.transport.handshake import (
-    ACCEPTANCE,
     STREAM_PATH,
+    UPGRADE_RESPONSE,
     HandshakeError,
     HandshakeParser,
     Hello,
@@ -55,9 +55,9 @@ def test_a_greeting_without_numbers_is_none(name: str, value: bytes | None) -> N
 
 def test_an_acceptance_may_come_in_pieces_and_with_bytes_behind_it() -> None:
     reader = HandshakeParser()
-    for place in range(len(ACCEPTANCE) - 1):
-        assert reader.feed(ACCEPTANCE[place : place + 1]) is None
-    assert reader.feed(ACCEPTANCE[-1:] + b"rest") == b"rest"
+    for place in range(len(UPGRADE_RESPONSE) - 1):
+        assert reader.feed(UPGRADE_RESPONSE[place : place + 1]) is None
+    assert reader.feed(UPGRADE_RESPONSE[-1:] + b"rest") == b"rest"
 
 
 def test_a_refusal_carries_its_reason() -> None:

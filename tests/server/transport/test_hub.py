@@ -61,7 +61,7 @@ async def test_members_that_left_are_hung_up_on(hub: PeerHub) -> None:
         await until(lambda: hub.connected() == {1, 2})
         hub.update({2: [two.url]})
         assert hub.connected() == {2}
-        assert hub.reached(1) == ""
+        assert hub.last_working_url(1) == ""
         await until(lambda: not one.connections)
         hub.send([beat(1)])
         await hub.close()
@@ -72,7 +72,7 @@ async def test_a_member_that_moved_is_dialled_at_its_new_address(hub: PeerHub) -
         hub.update({1: [old.url]})
         await until(lambda: hub.connected() == {1})
         hub.update({1: [new.url]})
-        assert hub.reached(1) == new.url
+        assert hub.last_working_url(1) == new.url
         await until(lambda: len(new.connections) == 1 and not old.connections)
         await hub.close()
 
@@ -81,9 +81,9 @@ async def test_of_several_addresses_the_reachable_one_is_used(hub: PeerHub) -> N
     async with listening(FakeMember(1)) as one:
         dead = "http://127.0.0.1:1"
         hub.update({1: [dead, one.url]})
-        assert hub.reached(1) == dead
+        assert hub.last_working_url(1) == dead
         await until(lambda: hub.connected() == {1})
-        assert hub.reached(1) == one.url
+        assert hub.last_working_url(1) == one.url
         await hub.close()
 
 

@@ -44,7 +44,7 @@ class FakeMember:
     def is_removed(self, member_id: int) -> bool:
         return member_id in self.removed
 
-    async def take_snapshot(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
+    async def receive_snapshot_parts(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
         self.taking = asyncio.current_task()
         async for part in parts:
             self.parts.append(part)

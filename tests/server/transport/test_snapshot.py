@@ -14,7 +14,7 @@ from kvraft.core.raft.message import InstallSnapshot
 from kvraft.lib import limits
 from kvraft.server.frames import frame_from_wire
 from kvraft.server.transport import snapshot
-from kvraft.server.transport.codec import MalformedFrame, frame_of
+from kvraft.server.transport.codec import MalformedFrame, decode_frame
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, HandshakeError, Hello
 from kvraft.server.transport.snapshot import read_records, send_snapshot
 from tests.server.transport.members import (
@@ -53,7 +53,7 @@ async def test_all_chunks_arrive_as_they_were(port: Port) -> None:
     await send(port, stream(b"", *chunks, b""))
     first, *received, last = port.member.snapshot
     assert first is not None
-    assert frame_of(first, frame_from_wire) == MESSAGE
+    assert decode_frame(first, frame_from_wire) == MESSAGE
     assert received == chunks, "an empty one carries nothing, and is not sent"
     assert last is None
 
@@ -112,7 +112,7 @@ async def test_a_receiver_that_is_killed_meanwhile_shows() -> None:
 
 
 async def test_a_silent_receiver_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot, "_TIMEOUT", 0.02)
+    monkeypatch.setattr(snapshot, "_TIMEOUT_S", 0.02)
     released = asyncio.Event()
 
     async with listening(taking(lambda *_: released.wait())) as port:
