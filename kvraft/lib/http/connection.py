@@ -47,22 +47,22 @@ class ResponseHandler(Protocol):
     """Receives the response to one request."""
 
     connection: Connection | None
-    """Where the request is; set by the connection."""
+    """The connection that carries the request; set by `Connection.send`."""
 
     def on_headers(
         self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
     ) -> None:
-        """The headers have arrived; a small response arrives complete.
+        """Receive the headers and the start of the body; a small response arrives complete.
 
         `status` is the code and the reason; `headers` are lines, sorted by name, without hop-by-hop
-        headers. `sized`: they state the length of the body, or there is no body.
+        headers. `has_length`: the headers state the length of the body, or there is no body.
         """
 
     def on_body(self, data: bytes, complete: bool) -> None:
-        """More of its body, or its end."""
+        """Receive the next part of the body; `complete` marks the last part."""
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        """The response did not arrive, or was cut off."""
+        """Receive the error if the response did not arrive, or was cut off."""
 
 
 class Connection(asyncio.Protocol):
