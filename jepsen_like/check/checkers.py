@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.check.coverage import Coverage, merge
 from jepsen_like.check.explain import Explanation, silent_indexes
+from jepsen_like.check.gaps import check_despite_gaps
 from jepsen_like.check.history import Outcome
 from jepsen_like.check.linearizability import BUDGET_STEPS
 from jepsen_like.check.registers import search_registers
@@ -46,7 +47,7 @@ class _HistoryChecker:
         self._coverage: Coverage | None = None
         self._explained: Explanation | None = None
         self._model: Model | None = None
-        self._unseen = 0
+        self._unseen: list[int] = []
 
     def findings(self) -> list[CheckResult]:
         checkers: dict[str, Callable[[], str]] = {
@@ -71,7 +72,7 @@ class _HistoryChecker:
             return CheckResult(Verdict.PASSED, checker(), name)
         except Violation as violation:
             rests = name in ("replay", "reads", "watches", "expiry", "final state")
-            if rests and self._unseen:  # changes that no watcher saw may explain it
+            if rests and self._unseen:  # an unseen change may explain it; see `gaps.py`
                 return CheckResult(Verdict.UNKNOWN, f"with changes out of sight: {violation}", name)
             return CheckResult(Verdict.FAILED, str(violation), name)
         except _Undecided as missing:
@@ -99,11 +100,12 @@ class _HistoryChecker:
         explained = self._explanation()
         finals = [read.store_index for read in self._evidence.finals]
         highest = max([operation.index for operation in self._completed] + finals, default=0)
-        counts = silent_indexes(explained, highest)
-        self._unseen = counts["unseen"]
+        silent = silent_indexes(explained, highest)
+        self._unseen = [index for index in silent if not explained.coverage.covers(index)]
         if self._unseen:
-            raise _Undecided(f"{self._unseen} of {highest} changes were seen by nobody")
-        return f"{counts['bookkeeping']} of {highest} changes are the server's own"
+            check_despite_gaps(self._evidence, explained, self._unseen)
+            raise _Undecided(f"{len(self._unseen)} of {highest} changes were seen by nobody")
+        return f"{len(silent)} of {highest} changes are the server's own"
 
     def _replay(self) -> str:
         self._model = replay(self._explanation())

@@ -8,7 +8,7 @@ bookkeeping.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 from jepsen_like.base import Violation
@@ -105,7 +105,8 @@ class Explanation:
             return
         for path, index in sorted(set(self._versions()), key=lambda pair: pair[1]):
             placed = index in self.by_index or index in self.coverage.events
-            if not placed and waiting.get(path):
+            # At an index that no watcher saw, any write of unknown outcome may have left it.
+            if not placed and waiting.get(path) and self.coverage.covers(index):
                 self.by_index[index] = waiting[path].pop(0)
 
     def _versions(self) -> Iterator[tuple[bytes, int]]:
@@ -128,13 +129,10 @@ def is_silent(request: Request) -> bool:
     return bool(request.refresh)
 
 
-def silent_indexes(explanation: Explanation, final_index: int) -> Counter[str]:
-    """Count the indexes without a write: the server's bookkeeping, and what no watcher saw."""
-    counts: Counter[str] = Counter(bookkeeping=0, unseen=0)
-    for index in range(1, final_index + 1):
-        if index not in explanation.by_index and index not in explanation.expiries:
-            counts["bookkeeping" if explanation.coverage.covers(index) else "unseen"] += 1
-    return counts
+def silent_indexes(explanation: Explanation, final_index: int) -> list[int]:
+    """The indexes without a known change: the server's bookkeeping, or what no watcher saw."""
+    known = explanation.by_index.keys() | explanation.expiries.keys()
+    return [index for index in range(1, final_index + 1) if index not in known]
 
 
 def previous_of(document: dict[str, Any]) -> tuple[bytes | None, int] | None:

@@ -18,7 +18,7 @@ from jepsen_like.check.model import Change, Model, Node, Rejection
 from jepsen_like.check.responses import check_order, check_response
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from jepsen_like.check.coverage import ReceivedEvent
     from jepsen_like.check.explain import Explanation
@@ -97,8 +97,13 @@ def check_real_time(explanation: Explanation) -> None:
     check_order(operations)
 
 
-def check_final_state(model: Model, document: dict[str, Any], roots: Iterable[bytes]) -> None:
-    """The state that members show in the end is the one the model has arrived at."""
+def check_final_state(
+    model: Model,
+    document: dict[str, Any],
+    roots: Iterable[bytes],
+    include: Callable[[bytes], bool] = lambda path: True,
+) -> None:
+    """The members' final state is the model's, in all keys that `include` accepts."""
     roots = list(roots) or [EVERYTHING]
     found = {path: node for path, node in nodes_of(document).items() if _among(roots, path)}
     expected = {
@@ -106,7 +111,7 @@ def check_final_state(model: Model, document: dict[str, Any], roots: Iterable[by
         for path, node in model.nodes.items()
         if _among(roots, path) and path != EVERYTHING
     }
-    for path in sorted(expected.keys() | found.keys()):
+    for path in filter(include, sorted(expected.keys() | found.keys())):
         if expected.get(path) != found.get(path):
             raise Violation(
                 f"{path!r} is {found.get(path)} on the members, the model has {expected.get(path)}"

@@ -50,12 +50,12 @@ class ChangeIndex:
         for change in changes:
             if not change.silent:
                 self._of[change.path].append(change)
-                for above in _above(change.path):
+                for above in ancestors(change.path):
                     self._below[above].append(change)
 
     def owed(self, watch: Watch, upto: int) -> list[tuple[Change, bool]]:
         """The events from the watch's first index to `upto`, each with whether it must come."""
-        lists = [self._of.get(path, []) for path in (watch.path, *_above(watch.path))]
+        lists = [self._of.get(path, []) for path in (watch.path, *ancestors(watch.path))]
         if watch.recursive:
             lists.append(self._below.get(watch.path, []))
         found = []
@@ -74,7 +74,7 @@ def _index(change: Change) -> int:
     return change.index
 
 
-def _above(path: bytes) -> Iterator[bytes]:
+def ancestors(path: bytes) -> Iterator[bytes]:
     while path != ROOT:
         path = path.rpartition(b"/")[0] or ROOT
         yield path

@@ -29,7 +29,7 @@ MEMBERS = 3
 
 
 class PerfectRun:
-    """See the module's description. `evidence` is complete after `finish`."""
+    """A simulated correct store with its clients. `evidence` is complete after `finish`."""
 
     def __init__(self, rng: random.Random, clients: int = 4) -> None:
         self.rng = rng
@@ -232,6 +232,15 @@ def perfect(seed: int, steps: int = 400) -> Evidence:
     for _ in range(steps):
         run.step()
     return run.finish()
+
+
+def hide(evidence: Evidence, first: int, last: int) -> None:
+    """Split the sessions, so that none covers the indexes from `first` to `last`."""
+    for session in list(evidence.sessions):
+        later = Session(session.member, max(session.first_index, last + 1), session.root)
+        later.events = [seen for seen in session.events if seen.change_index > last]
+        session.events = [seen for seen in session.events if seen.change_index < first]
+        evidence.sessions.append(later)
 
 
 def event(change: Change, at_ns: int) -> ReceivedEvent:

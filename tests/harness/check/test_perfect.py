@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from jepsen_like.check.checkers import check_history
 from jepsen_like.check.result import Verdict
-from tests.harness.check.perfect import perfect
+from tests.harness.check.perfect import hide, perfect
 
 
 @settings(max_examples=60, deadline=None)
@@ -17,3 +17,11 @@ def test_a_perfect_run_passes(seed: int, steps: int) -> None:
         one for one in check_history(perfect(seed, steps)) if one.verdict != Verdict.PASSED
     ]
     assert objections == []
+
+
+@settings(max_examples=60, deadline=None)
+@given(seed=st.integers(0, 1 << 32), first=st.integers(1, 80), length=st.integers(1, 20))
+def test_unseen_changes_cause_no_failure(seed: int, first: int, length: int) -> None:
+    evidence = perfect(seed)
+    hide(evidence, first, first + length)
+    assert [one for one in check_history(evidence) if one.verdict == Verdict.FAILED] == []

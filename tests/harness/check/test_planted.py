@@ -22,6 +22,7 @@ from jepsen_like.check.history import Evidence, Operation, Outcome, Watch
 from jepsen_like.check.replay import replay
 from jepsen_like.check.result import Verdict
 from kvraft.core.store.request import Op, Request
+from tests.harness.check.perfect import hide
 
 CLEAN = Path(__file__).parent / "data" / "clean.jsonl"
 
@@ -533,3 +534,15 @@ def test_each_lie_is_found_by_its_checker(name: str) -> None:
     found = {finding.checker: finding for finding in check_history(evidence)}
     assert found[checker].verdict == verdict, found
     assert words in found[checker].text
+
+
+NEED_THE_MODEL = ("replay", "reads", "watches", "final state")
+
+
+@pytest.mark.parametrize("name", [name for name in PLANTS if PLANTS[name][1] in NEED_THE_MODEL])
+def test_unseen_changes_do_not_hide_a_lie_that_they_cannot_explain(name: str) -> None:
+    evidence = records.load(CLEAN)
+    PLANTS[name][0](evidence)
+    hide(evidence, 1, 8)
+    found = {finding.checker: finding.verdict for finding in check_history(evidence)}
+    assert found["sight"] == Verdict.FAILED, found
