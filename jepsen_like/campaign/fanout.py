@@ -1,9 +1,9 @@
-"""`python -m jepsen_like fanout`: watchers by the ten thousand, on observers that are struck.
+"""`python -m jepsen_like fanout`: tens of thousands of watchers on observers under faults.
 
-Three members and twelve observers in a tree are killed, frozen and cut off at random, while some
-changes a second go on. The watchers hold on to the observers only. One whose connection ends, or
-brings no answer, goes on elsewhere by `waitIndex`, as any client does, and in the end each has to
-have been told every change of its directory, once and in order.
+Three members and a tree of twelve observers are killed, paused and partitioned at random, during a
+few changes per second. Watchers connect to observers only. When its connection ends or falls
+silent, a watcher resumes elsewhere with `waitIndex`, as any client does. In the end each must have
+received every change of its directory, once and in order.
 """
 
 from __future__ import annotations
@@ -17,17 +17,15 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from jepsen_like.campaign import experiment
 from jepsen_like.campaign.plan import SIZES
-from jepsen_like.campaign.report.result import Stage
-from jepsen_like.campaign.runner import ProgressBar
-from jepsen_like.campaign.stages import run_test
 from jepsen_like.campaign.testrun import Job, TestRun
 from jepsen_like.cluster.connection import Connection, NotSentError
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import raise_file_limit
 from jepsen_like.faults import observers
 from jepsen_like.faults.fault import Fault, Mix
-from jepsen_like.options import NO_VERDICT, add_seed, natural, output_directory, positive, set_help
+from jepsen_like.options import NO_VERDICT, natural, positive
 from jepsen_like.workloads.fanout.load import FanoutWorkload
 
 MINUTES: Final = 10.0
@@ -48,13 +46,16 @@ class FanoutRun(TestRun):
     def add_workloads(self) -> None:
         self.fanout = self.load.add("crowd", partial(FanoutWorkload, watchers=self._watchers))
 
-    async def execute(self) -> None:
-        def progress() -> str:
-            return f", {self.fanout.open} watching, {self.fanout.events} events"
+    def status(self) -> str:
+        return f", {self.fanout.open} watching, {self.fanout.events} events"
 
+    def figures(self) -> dict[str, object]:
+        injected = sum(one.until_s > one.at_s for one in self.fault_context.injections)
+        return {"faults injected": injected, **self.fanout.figures}
+
+    async def execute(self) -> None:
         try:
-            with ProgressBar(0, 1, self.job, sys.stderr, progress):
-                await super().execute()
+            await super().execute()
         finally:
             await self.fanout.close()
 
@@ -94,14 +95,12 @@ class FanoutRun(TestRun):
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     examples = {"fanout --minutes 1 --watchers 2000 --observers 4": "a short one, to try it out"}
-    set_help(parser, __doc__ or "", examples)
+    experiment.add_arguments(parser, __doc__ or "", examples)
     add = parser.add_argument
     add("--minutes", type=positive, default=MINUTES, help="of faults (10)")
     add("--members", type=int, choices=SIZES[1:], default=3, help="of the cluster (3)")
     add("--observers", type=natural, default=OBSERVERS, help=f"that follow them ({OBSERVERS})")
     add("--watchers", type=natural, default=WATCHERS, help=f"at all observers ({WATCHERS})")
-    add_seed(parser)
-    add("--keep", action="store_true", help="keep data, logs and history")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -111,18 +110,15 @@ def run(options: argparse.Namespace) -> int:
         print(f"this machine cannot do it: {reason}", file=sys.stderr)
         return NO_VERDICT
     print(
-        f"seed {options.seed}: {options.watchers} watchers at {options.observers} observers of "
+        f"{options.watchers} watchers at {options.observers} observers of "
         f"{options.members} members, {options.minutes:g} minutes of faults",
         flush=True,
     )
-    mix = Mix("members and observers struck", observers.ROW, faults)
+    mix = Mix("members and observers", observers.ROW, faults)
     job = Job(mix, options.members, options.seed, options.minutes * 60)
-    with output_directory("kvraft-observing-") as place:
-        make = partial(FanoutRun, watchers=options.watchers)
-        stage, test_run = run_test(make, job, place / "run", keep=options.keep)
-    for text in summary(stage, test_run.fanout.figures if test_run else []):
-        print(text)
-    return stage.verdict.exit_status
+    make = partial(FanoutRun, watchers=options.watchers)
+    one = partial(experiment.run_job, make, job, "kvraft", keep=options.keep)
+    return experiment.status(experiment.run_all([one], options))
 
 
 def with_observers(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:
@@ -136,15 +132,3 @@ def with_observers(faults: Iterable[Fault], count: int) -> tuple[Fault, ...]:
         )
         for fault in faults
     )
-
-
-def summary(stage: Stage, figures: list[str]) -> list[str]:
-    injections = stage.counts.get("strikes", 0)
-    return [
-        *(f"{verdict.checker}: {verdict.verdict}: {verdict.text}" for verdict in stage.verdicts),
-        *([f"data, logs and history: {stage.kept}"] if stage.kept else []),
-        "",
-        *figures,
-        f"{injections} strikes, {stage.longest_gap_s:.1f} s without a write at most",
-        f"verdict: {stage.verdict}",
-    ]

@@ -12,11 +12,13 @@ import asyncio
 import os
 import random
 import re
-import tempfile
 import time
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from jepsen_like.campaign import experiment
+from jepsen_like.campaign.experiment import Result
 from jepsen_like.cluster import probes
 from jepsen_like.cluster.config import ClusterConfig, NetworkMode
 from jepsen_like.cluster.connection import get_once
@@ -25,12 +27,10 @@ from jepsen_like.cluster.members import Process
 from jepsen_like.cluster.process_cluster import ProcessCluster
 from jepsen_like.options import (
     NO_VERDICT,
-    add_seed,
     count,
     natural,
     positive,
     run_interruptibly,
-    set_help,
 )
 from jepsen_like.workloads.clients import Recorder
 from jepsen_like.workloads.flannel import FlannelPackets
@@ -44,7 +44,6 @@ SETTLED_S: Final = 30.0  # for daemons to finish starting up
 GROWN_MB: Final = 10.0  # per daemon; Python's memory use fluctuates by a few MB
 GROWN_DESCRIPTORS: Final = 10
 _REQUESTS: Final = re.compile(rb"^etcd_http_received_total\{[^}]*\} (\S+)$", re.MULTILINE)
-ROW: Final = "{:>8}  {:<8} {:>6}  {:>13}  {:>11}  {:>9}"
 
 
 class ProcessUsage(NamedTuple):
@@ -78,25 +77,19 @@ async def requests(cluster: ProcessCluster) -> int:
     return found
 
 
-def rows(
-    at_s: float, daemons: list[Daemon], before: dict[str, ProcessUsage], seconds: float
-) -> list[str]:
-    """One table row per kind of daemon, with its mean and maximum resource usage."""
-    found = []
+def usage_figures(
+    daemons: list[Daemon], before: dict[str, ProcessUsage], seconds: float
+) -> dict[str, str]:
+    """The mean and maximum resource usage of each kind of daemon."""
+    found = {}
     for kind in dict.fromkeys(daemon.kind for daemon in daemons):
-        names = [daemon.name for daemon in daemons if daemon.kind == kind]
         now = {daemon.name: usage_of(daemon) for daemon in daemons if daemon.kind == kind}
-        sizes = [taken.megabytes for taken in now.values()]
-        cpu_s = sum(now[name].cpu_s - before[name].cpu_s for name in names) / len(names)
-        found.append(
-            ROW.format(
-                f"{at_s:.0f} s",
-                kind,
-                len(names),
-                f"{sum(sizes) / len(sizes):.1f} ({max(sizes):.1f})",
-                max(taken.descriptors for taken in now.values()),
-                f"{100 * cpu_s / seconds:.2f} %",
-            )
+        sizes = [usage.megabytes for usage in now.values()]
+        cpu_s = sum(now[name].cpu_s - before[name].cpu_s for name in now) / len(now)
+        found[f"each of {len(now)} {kind}"] = (
+            f"{sum(sizes) / len(sizes):.1f} MB (max {max(sizes):.1f}), "
+            f"{max(usage.descriptors for usage in now.values())} descriptors, "
+            f"{100 * cpu_s / seconds:.2f} % CPU"
         )
     return found
 
@@ -107,7 +100,7 @@ class IdleDaemons:
     def __init__(self, cluster: ProcessCluster, options: argparse.Namespace) -> None:
         self._cluster = cluster
         self._options = options
-        self.problems: list[str] = []
+        self.result = Result("kvraft", "none")
 
     async def run(self) -> None:
         """Start everything, then measure. Raises Violation if the daemons fail to start."""
@@ -127,7 +120,6 @@ class IdleDaemons:
 
     async def _measure(self) -> None:
         daemons, options = self._cluster.daemons, self._options
-        print(ROW.format("after", "daemon", "number", "MB each (max)", "descriptors", "processor"))
         first = before = {daemon.name: usage_of(daemon) for daemon in daemons}
         began_s = time.monotonic()
         for _ in range(options.looks):
@@ -135,11 +127,13 @@ class IdleDaemons:
             await asyncio.sleep(options.minutes * 60 / options.looks)
             seconds = time.monotonic() - from_s
             self._cluster.check_alive()
-            print(*rows(time.monotonic() - began_s, daemons, before, seconds), sep="\n")
             per_s = (await requests(self._cluster) - requested) / seconds
-            print(f"          {per_s:.1f} requests a second to the store", flush=True)
+            figures = usage_figures(daemons, before, seconds) | {"requests/s": f"{per_s:.1f}"}
+            self.result.figures |= figures
+            text = "; ".join(f"{name}: {value}" for name, value in figures.items())
+            print(f"after {time.monotonic() - began_s:.0f} s: {text}", flush=True)
             before = {daemon.name: usage_of(daemon) for daemon in daemons}
-        self.problems = growth(first, before)
+        self.result.add_check("growth", growth(first, before))
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -147,14 +141,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "idle-cost --machines 50 --units 1000 --hosts 0": "a large fleet",
         "idle-cost --machines 0 --hosts 250": "a large network",
     }
-    set_help(parser, (__doc__ or "").partition("\n\n")[2], examples)
+    experiment.add_arguments(parser, (__doc__ or "").partition("\n\n")[2], examples)
     add = parser.add_argument
     add("--machines", type=count, default=4, help="with a kvraft-fleetd each (4)")
     add("--units", type=count, default=40, help="that run on them (40)")
     add("--hosts", type=count, default=8, help="with a kvraft-flanneld each (8)")
     add("--minutes", type=positive, default=10.0, help="to look on (10)")
     add("--looks", type=natural, default=5, help="meanwhile (5)")
-    add_seed(parser)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -162,14 +155,13 @@ def run(options: argparse.Namespace) -> int:
     if reason:
         print(f"no hosts of a container network: {reason}; say --hosts 0")
         return NO_VERDICT
+    return experiment.status(experiment.run_all([partial(_run_idle, options)], options))
+
+
+def _run_idle(options: argparse.Namespace, directory: Path) -> Result:
     config = ClusterConfig(network=NetworkMode.NAMESPACES) if options.hosts else ClusterConfig()
-    print(f"seed {options.seed}", flush=True)
-    with (
-        tempfile.TemporaryDirectory(prefix="kvraft-rest-") as place,
-        ProcessCluster(MEMBERS, Path(place), config=config) as cluster,
-    ):
-        rest = IdleDaemons(cluster, options)
-        run_interruptibly(rest.run())
-    for problem in rest.problems:
-        print(problem)
-    return 1 if rest.problems else 0
+    directory.mkdir()
+    with ProcessCluster(MEMBERS, directory, config=config) as cluster:
+        idle = IdleDaemons(cluster, options)
+        run_interruptibly(idle.run())
+    return idle.result

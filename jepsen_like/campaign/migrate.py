@@ -15,22 +15,22 @@ import argparse
 import asyncio
 import random
 import re
-import shutil
 import signal
 import statistics
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from jepsen_like.check.history import Outcome as Answered
+from jepsen_like.campaign import experiment
+from jepsen_like.campaign.experiment import Result
+from jepsen_like.check.history import Outcome
 from jepsen_like.cluster.members import ETCD, Member
 from jepsen_like.cluster.process_cluster import ProcessCluster
-from jepsen_like.options import USAGE_ERROR, add_seed, count, natural, positive, set_help
+from jepsen_like.options import USAGE_ERROR, count, natural, positive
 from jepsen_like.workloads.clients import Client, Recorder
 from jepsen_like.workloads.workload import Context, work
 from kvraft.core.store.request import Op, Request
@@ -42,20 +42,6 @@ ZERO_TIMEOUT_S: Final = 60.0
 END_TIMEOUT_S: Final = 90.0
 RESPONSE_TIMEOUT_S: Final = 30.0
 MISSING: Final = "KEY_NOT_FOUND"
-
-
-class MigrationOutcome(NamedTuple):
-    """`problems` is empty if all is well."""
-
-    problems: list[str]
-    writes: int
-    seconds: float
-    differences: list[int]  # while writers were at work
-    zero_after_s: float
-    keys: int
-    with_ttl: int
-    figures: dict[str, int]
-    verdict: str
 
 
 class MixedWriter(Client):
@@ -218,10 +204,10 @@ def same_ttl(one: int | None, other: int | None) -> bool:
 
 def migrate(
     directory: Path, seconds: float, *, members: int, seed: int, rate: float, kills: int = 0
-) -> MigrationOutcome:
+) -> Result:
     """One run; `rate` is each writer's, in writes per second, `kills` are those of targets."""
     for name in ("etcd", "kvraft"):
-        (directory / name).mkdir()
+        (directory / name).mkdir(parents=True)
     with (
         ProcessCluster(1, directory / "etcd", kind=ETCD) as source,
         ProcessCluster(members, directory / "kvraft") as target,
@@ -252,7 +238,7 @@ async def _migrate(
     seed: int,
     rate: float,
     kills: int,
-) -> MigrationOutcome:
+) -> Result:
     recorder, rng, stopped = Recorder(), random.Random(seed), asyncio.Event()
     context = Context(source, recorder, rng, b"", rate_per_s=rate * len(KINDS))
     writers = [
@@ -283,7 +269,7 @@ async def _migrate(
     problems += [
         f"a writer failed: {operation.describe()}"
         for operation in recorder.history.operations
-        if operation.outcome not in (Answered.OK, Answered.REFUSED)
+        if operation.outcome not in (Outcome.OK, Outcome.REFUSED)
     ][:20]
     problems += differences_between(old, new)[:20]
     if code != 0:
@@ -294,63 +280,34 @@ async def _migrate(
             problems.append("no verdict: " + "\n".join(sync.lines[-12:]))
     done = next((line for line in sync.lines if line.startswith("done: ")), "")
     tree = tree_of(new)
-    return MigrationOutcome(
-        problems,
-        recorder.acknowledged,
-        stopped_s - started_s,
-        [count for at, count in sync.differences if at < stopped_s],
-        zero_after_s,
-        len(tree),
-        sum(ttl is not None for _, ttl in tree.values()),
-        {name.strip(): int(count) for name, count in FIGURES.findall(done)},
-        " / ".join(sync.lines[-2:]),
-    )
-
-
-def report(outcome: MigrationOutcome) -> str:
-    seen = sorted(outcome.differences) or [0]
-    figures = outcome.figures
-    load = (
-        f"{outcome.writes} writes at the source in {outcome.seconds:.0f} s "
-        f"({outcome.writes / outcome.seconds:.0f}/s); "
-        f"{figures.get('events', 0)} events followed, {figures.get('writes', 0)} writes and "
-        f"{figures.get('removals', 0)} removals at the target, {figures.get('ttl', 0)} TTLs set "
-        f"anew, {figures.get('resyncs', 0)} resyncs, {figures.get('retries', 0)} retries "
-        f"({figures.get('unknown', 0)} of unknown outcome), {figures.get('mended', 0)} mended"
-    )
-    difference = (
-        f"difference under load: median {statistics.median(seen):.0f}, largest {seen[-1]}, "
-        f"smallest {seen[0]}; 0 after {outcome.zero_after_s:.1f} s without writers"
-    )
-    content = f"in the end {outcome.keys} keys, {outcome.with_ttl} of them with a TTL"
-    verdict = "FAILED" if outcome.problems else "passed"
-    return "\n".join([load, difference, content, outcome.verdict, *outcome.problems, verdict])
+    under_load = [count for at, count in sync.differences if at < stopped_s] or [0]
+    result = Result("kvraft", f"kills: {kills}")
+    result.add_check("migration", problems)
+    result.figures = {
+        "source writes/s": round(recorder.acknowledged / (stopped_s - started_s)),
+        "median difference": statistics.median(under_load),
+        "largest difference": max(under_load),
+        "no difference after": f"{zero_after_s:.1f} s",
+        "final keys": len(tree),
+        "final keys with a TTL": sum(ttl is not None for _, ttl in tree.values()),
+        **{f"sync {name.strip()}": int(count) for name, count in FIGURES.findall(done)},
+    }
+    return result
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     examples = {"migrate --seconds 10 --kills 0": "a short one, and nobody dies"}
-    set_help(parser, __doc__ or "", examples)
+    experiment.add_arguments(parser, __doc__ or "", examples)
     add = parser.add_argument
     add("--seconds", type=positive, default=60.0, help="of writing at the source (60)")
     add("--members", type=natural, default=3, help="of the kvraft cluster (3)")
     add("--kills", type=count, default=2, help="of members of kvraft, meanwhile (2)")
     add("--rate", type=positive, default=60.0, help="writes per second and writer (60)")
-    add_seed(parser)
 
 
-def run(chosen: argparse.Namespace) -> int:
-    if shutil.which(ETCD[0]) is None:
-        print("there is no etcd here (Debian: etcd-server)", file=sys.stderr)
+def run(options: argparse.Namespace) -> int:
+    if experiment.etcd_is_missing():
         return USAGE_ERROR
-    print(f"seed {chosen.seed}", flush=True)
-    with tempfile.TemporaryDirectory(prefix="kvraft-migrate-") as directory:
-        outcome = migrate(
-            Path(directory),
-            chosen.seconds,
-            members=chosen.members,
-            seed=chosen.seed,
-            rate=chosen.rate,
-            kills=chosen.kills,
-        )
-    print(report(outcome))
-    return 1 if outcome.problems else 0
+    names = ("seconds", "members", "seed", "rate", "kills")
+    one = partial(migrate, **{name: getattr(options, name) for name in names})
+    return experiment.status(experiment.run_all([one], options))

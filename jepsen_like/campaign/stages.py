@@ -10,7 +10,7 @@ import time
 import traceback
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from jepsen_like.base import Violation
 from jepsen_like.campaign.checks import HARNESS_LOG, evidence_of, run_checks
@@ -26,18 +26,15 @@ HISTORY: Final = "history.jsonl"
 """In the directory of a stage that is kept: for `python -m jepsen_like check`."""
 
 
-R = TypeVar("R", bound=TestRun)
-
-
 def run_stage(job: Job, directory: Path, *, keep: bool = False) -> Stage:
     """Run an ordinary stage; see `run_test`."""
-    return run_test(TestRun, job, directory, keep=keep)[0]
+    return run_test(TestRun, job, directory, keep=keep)
 
 
 def run_test(
-    make: Callable[[Job, Path], R], job: Job, directory: Path, *, keep: bool = False
-) -> tuple[Stage, R | None]:
-    """Run a test in `directory`, which must not exist yet; the test is None if `make` failed.
+    make: Callable[[Job, Path], TestRun], job: Job, directory: Path, *, keep: bool = False
+) -> Stage:
+    """Run a test in `directory`, which must not exist yet.
 
     Raises only on an interruption, which leaves nothing behind unless `keep` is set.
     """
@@ -45,7 +42,7 @@ def run_test(
     stage = Stage(fault.name, fault.row, job.members, job.seed, Verdict.UNKNOWN, again=again(job))
     began_s = time.monotonic()
     directory.mkdir(parents=True)
-    test_run: R | None = None
+    test_run: TestRun | None = None
     try:
         try:
             test_run = make(job, directory)
@@ -66,7 +63,7 @@ def run_test(
             records.save(evidence_of(test_run), directory / HISTORY)
     else:
         shutil.rmtree(directory, ignore_errors=True)
-    return stage, test_run
+    return stage
 
 
 def skipped(job: Job, reason: str) -> Stage:

@@ -101,6 +101,14 @@ class TestRun:
         """Fill `load`. Commands with workloads of their own override this."""
         self.load.add_named(self.work.names, self.work.rate_per_s)
 
+    def status(self) -> str:
+        """Further text for the progress bar."""
+        return ""
+
+    def figures(self) -> dict[str, object]:
+        """Further columns for the result table, once the run is over."""
+        return {}
+
     async def execute(self) -> None:
         """Run the test. Raises Violation, possibly in an exception group."""
         try:

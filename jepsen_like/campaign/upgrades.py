@@ -1,10 +1,10 @@
 """`python -m jepsen_like upgrades`: from each released package to each of today, under load.
 
-Three members of an old package get a new one as the manual says: followers first, the leader last,
-each only after the one before is healthy. Clients write all the time, and go on at the next member
-when theirs is away. Nothing that was acknowledged may be lost, and no client may wait for longer
-than one change of leader takes. What that takes alone is measured in the same run: the leader is
-asked to stop before the upgrade, when all members are old, and after it.
+Three members of an old package are upgraded as the manual says: followers first, the leader last,
+each after the previous one is healthy. Clients write throughout, and fail over when their member is
+down. No acknowledged write may be lost, and no client may wait longer than one leader change takes.
+For comparison the leader is also stopped before and after the upgrade. The table shows the longest
+wait of a client in each of these three phases.
 
 The packages are built out of the commits and kept. `now` is the last commit; its package for
 Debian is tried if it is in `dist`.
@@ -21,11 +21,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from jepsen_like.campaign.report.result import Stage
-from jepsen_like.campaign.runner import ProgressBar
-from jepsen_like.campaign.stages import run_test, stage_directory
+from jepsen_like.campaign import experiment
 from jepsen_like.campaign.testrun import ELECTION_MS, Job, TestRun
-from jepsen_like.check.result import Verdict, worst
 from jepsen_like.cluster import packages
 from jepsen_like.cluster.connection import ConnectionLostError, NotSentError, get_once
 from jepsen_like.cluster.deadline import Deadline
@@ -33,7 +30,7 @@ from jepsen_like.cluster.packages import RELEASED, TODAY, NotBuiltError, Package
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.processes import stop
-from jepsen_like.options import NO_VERDICT, add_seed, output_directory, set_help
+from jepsen_like.options import NO_VERDICT
 from jepsen_like.workloads.steady import Steady
 from jepsen_like.workloads.workload import always
 
@@ -46,7 +43,6 @@ REQUEST_TIMEOUT_S: Final = 2.0
 LONGEST_S: Final = ELECTION_MS / 1000
 UPGRADE: Final = "the upgrade"
 ALONE: Final = ("leader stops, all old", "leader stops, all new")
-ROW: Final = "{:<17} {:<13} {:>6} {:>5} {:>14} {:>21} {:>21}"
 
 Program = tuple[str, ...]
 
@@ -59,6 +55,12 @@ class UpgradeRun(TestRun):
             self.cluster.install(number, old)
         steady = partial(Steady, longest_s=LONGEST_S)
         self.steady = self.load.add("steady", steady, may_continue=always)
+
+    def figures(self) -> dict[str, object]:
+        """The acknowledged and the lost writes, and a client's longest wait in each phase."""
+        lost = "-" if self.shown is None else len(self.steady.lost())
+        pauses = {name: f"{one * 1000:.0f} ms" for name, one in self.steady.pauses_s.items()}
+        return {"writes": self.recorder.acknowledged, "lost": lost, **pauses}
 
     async def inject_faults(self) -> None:
         await self.steady.during(ALONE[0], self._hand_over())
@@ -103,14 +105,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "upgrades --from 1cd5379-plain --to now-plain": "one of them",
         "upgrades --to now-compiled": "from every released package to one",
     }
-    set_help(parser, __doc__ or "", examples)
+    experiment.add_arguments(parser, __doc__ or "", examples)
     for flag, every in (("--from", RELEASED), ("--to", TODAY)):
         names = [str(package) for package in every]
         text = f"{', '.join(names)} (all of them)"
         parser.add_argument(
             flag, nargs="+", choices=names, default=names, metavar="PACKAGE", help=text
         )
-    add_seed(parser)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -120,36 +121,14 @@ def run(options: argparse.Namespace) -> int:
     except NotBuiltError as error:
         print(error, file=sys.stderr)
         return NO_VERDICT
-    pairs = [pair for pair in itertools.product(old, new) if programs.keys() >= {*pair}]
-    print(f"seed {options.seed}")
-    print(ROW.format("from", "to", "writes", "lost", "longest pause", *ALONE), flush=True)
-    verdicts = []
-    with output_directory("kvraft-upgrades-") as place:
-        for number, pair in enumerate(pairs):
-            fault = Fault(f"upgrade from {pair[0]} to {pair[1]}", 28, steps.heal, MEMBERS)
+    runs = []
+    for one, other in itertools.product(old, new):
+        if programs.keys() >= {one, other}:
+            fault = Fault(f"upgrade from {one}", 28, steps.heal, MEMBERS)
             job = Job(fault, MEMBERS, options.seed, SECONDS, workloads=WORKLOADS)
-            with ProgressBar(number, len(pairs), job, sys.stderr):
-                stage, figures = upgraded(job, place, [programs[name] for name in pair])
-            print(ROW.format(*pair, *figures), flush=True)
-            if stage.verdict != Verdict.PASSED:
-                print(f"    {stage.verdict}: {stage.reason}\n    kept: {stage.kept}", flush=True)
-            verdicts.append(stage.verdict)
-    return worst(verdicts).exit_status
-
-
-def upgraded(job: Job, place: Path, programs: Sequence[Program]) -> tuple[Stage, list[str]]:
-    """One upgrade: its verdict, and the figures of its row."""
-    old, new = programs
-    stage, test_run = run_test(
-        partial(UpgradeRun, old=old, new=new), job, stage_directory(job, place)
-    )
-    if test_run is None:
-        return stage, ["-"] * 5
-    steady = test_run.steady
-    lost = "-" if test_run.shown is None else str(len(steady.lost()))
-    pauses = [steady.pauses_s.get(name) for name in (UPGRADE, *ALONE)]
-    texts = ["-" if pause_s is None else f"{pause_s * 1000:.0f} ms" for pause_s in pauses]
-    return stage, [str(test_run.recorder.acknowledged), lost, *texts]
+            make = partial(UpgradeRun, old=programs[one], new=programs[other])
+            runs.append(partial(experiment.run_job, make, job, other, keep=options.keep))
+    return experiment.status(experiment.run_all(runs, options))
 
 
 def installed(wanted: Sequence[Package]) -> dict[str, Program]:

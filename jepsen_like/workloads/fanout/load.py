@@ -90,7 +90,7 @@ class FanoutWorkload:
         self.holders: list[Holder] = []
         self.opened = asyncio.Event()
         """Set once every watcher has received its response headers."""
-        self.figures: list[str] = []
+        self.figures: dict[str, object] = {}
         """The summary of the run; available after `check`."""
         self._context = context._replace(may_continue=always, rate_per_s=RATE_PER_S, timeout_s=1.0)
         self._cluster = context.cluster
@@ -138,15 +138,14 @@ class FanoutWorkload:
             for path in paths()
         }
         total = len(expected[paths()[0].decode()])
-        self.figures = [
-            f"{self.watchers} watchers at {len(self._cluster.observers)} observers",
-            f"{total} changes, told {self.events} times",
-            f"{self.breaks} times a watcher went on after a break",
-            f"an observer was behind for {behind_s(sessions):.1f} s at most, faults included",
-        ]
-        return CheckResult.from_problems(
-            self._problems(expected), "; ".join(self.figures), self.events
-        )
+        self.figures = {
+            "changes": total,
+            "events delivered": self.events,
+            "watches resumed": self.breaks,
+            "longest lag of an observer": f"{behind_s(sessions):.1f} s",  # faults included
+        }
+        text = f"{self.watchers} watchers received {self.events} events of {total} changes"
+        return CheckResult.from_problems(self._problems(expected), text, self.events)
 
     # --- figures --------------------------------------------------------------------------
 

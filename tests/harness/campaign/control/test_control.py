@@ -9,43 +9,27 @@ import pytest
 
 from jepsen_like.__main__ import main
 from jepsen_like.campaign.control import command
-from jepsen_like.campaign.control.command import ControlOutcome
+from jepsen_like.campaign.control.command import STALE_KEYS
+from jepsen_like.campaign.experiment import Result
+from jepsen_like.check.result import Verdict
 
-CHECKERS = (
-    *("watchers", "order", "sight", "replay", "real time", "final state", "registers"),
-    *("watches", "reads", "local reads", "workload register", "workload watch"),
+
+@pytest.mark.parametrize(
+    ("verdict", "stale_keys", "status"),
+    [
+        (Verdict.PASSED, 1, 0),
+        (Verdict.PASSED, 0, 3),
+        (Verdict.UNKNOWN, 1, 3),
+        (Verdict.FAILED, 0, 1),
+    ],
 )
-
-
-def outcome(server: str, stale_keys: int = 1) -> ControlOutcome:
-    found = ControlOutcome(server, "kill all", "passed", stale_keys=stale_keys)
-    found.findings = {checker: ["passed", "fine"] for checker in CHECKERS}
-    return found
-
-
-def test_stale_reads_are_expected() -> None:
-    assert command.unexpected_results([outcome("kvraft"), outcome("etcd")]) == []
-    assert command.status([outcome("kvraft"), outcome("etcd")]) == 0
-
-
-def test_no_stale_reads_anywhere_are_suspicious() -> None:
-    found = command.unexpected_results([outcome("kvraft"), outcome("etcd", stale_keys=0)])
-    assert found == ["etcd: no stale read was found, although they must be there"]
-    assert command.status([outcome("kvraft"), outcome("etcd", stale_keys=0)]) == 3
+def test_a_pass_needs_stale_reads_on_both_servers(
+    verdict: Verdict, stale_keys: int, status: int
+) -> None:
+    ours = Result("kvraft", "kill all", {"order": (Verdict.PASSED, "")}, {STALE_KEYS: 1})
+    theirs = Result("etcd", "kill all", {"order": (verdict, "")}, {STALE_KEYS: stale_keys})
+    assert command.status([ours, theirs]) == status
     assert command.status([]) == 3, "nothing that ran is no pass"
-
-
-def test_a_broken_promise_is_reported() -> None:
-    bad = outcome("etcd")
-    bad.findings["registers"] = ["failed", "/c/a: no order"]
-    bad.verdict = "failed"
-    bad.kept = "/tmp/x"
-    found = command.unexpected_results([bad])
-    assert found == ["etcd under `kill all`: registers failed: /c/a: no order (kept: /tmp/x)"]
-    assert command.status([bad]) == 1
-    row = command.table([bad]).splitlines()[-1]
-    assert row.split("|")[4].strip() == "failed"
-    assert row.split("|")[3].strip() == "passed"
 
 
 @pytest.mark.slow
