@@ -12,7 +12,7 @@ __all__ = ["Histogram", "doubling"]
 
 
 def doubling(first: float, count: int) -> tuple[float, ...]:
-    """Bounds of which each is twice the one before."""
+    """Return `count` bucket bounds from `first` on, each twice the one before."""
     return tuple(first * 2**power for power in range(count))
 
 
@@ -23,7 +23,7 @@ class Histogram:
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
         self.bounds = bounds
-        self.counts = [0] * (len(bounds) + 1)  # per bound that is not exceeded; last the rest
+        self.counts = [0] * (len(bounds) + 1)  # one per upper bound; the last is the overflow
         self.total = 0.0
 
     def observe(self, value: float) -> None:

@@ -49,12 +49,12 @@ def first_request_id(member: int, incarnation: int) -> int:
 
 
 def format_id(number: int) -> str:
-    """The text that clients and logs see."""
+    """Format an id as clients and logs see it."""
     return f"{number:x}"
 
 
 def parse_id(text: str) -> int:
-    """The number of a hexadecimal text; capitals and leading zeros are allowed. Raises IdError."""
+    """Parse a hexadecimal id; capitals and leading zeros are allowed. Raises IdError."""
     if not _HEX.fullmatch(text):
         raise IdError(f"not a hexadecimal number: {text}")
     number = int(text, 16)

@@ -25,7 +25,7 @@ USERS: Final = b"/2/users/"
 ROLES: Final = b"/2/roles/"
 SWITCH: Final = b"/2/enabled"
 FIRST_RECORDS: Final = ((b"/2", b""), (b"/2/users", b""), (b"/2/roles", b""), (SWITCH, b"false"))
-"""The records that the first change of all creates, with their values."""
+"""The records that the very first auth change creates, with their values."""
 
 Names = tuple[str, ...]
 
@@ -51,7 +51,7 @@ class Access(NamedTuple):
 
 
 class Role(NamedTuple):
-    """A named set of permissions; an empty grant or revoke stays where it was created with one."""
+    """A named set of permissions. An empty grant or revoke given at creation is stored too."""
 
     name: str
     permissions: Access = Access()
@@ -108,9 +108,9 @@ def _reject_constant(name: str) -> object:
 
 
 def _fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """The fields of an object as Go fills a structure with them, one after the other.
+    """Merge the fields of a JSON object in order, as Go does when it fills a struct.
 
-    An object adds to one of the same name before it; null takes back only what can be absent.
+    A repeated object is merged into the earlier one; null resets only nullable fields.
     """
     fields: dict[str, Any] = {}
     _fill(fields, pairs)
@@ -118,9 +118,9 @@ def _fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _fill(fields: dict[str, Any], pairs: Iterable[tuple[str, Any]]) -> None:
-    """Add to an object in its place: a name may be repeated tens of thousands of times.
+    """Merge pairs into `fields` in place: a name may be repeated tens of thousands of times.
 
-    For the same reason names that mean nothing are left out at once.
+    For the same reason unknown names are dropped at once.
     """
     for name, value in pairs:
         folded = name.lower()
@@ -228,7 +228,7 @@ def requested_role(body: bytes, name: str) -> Role:
 
 
 def stored_user(name: str, record: bytes | None) -> User | None:
-    """The user in a record; None if the record is missing or unreadable."""
+    """Decode a user's record; None if it is missing or unreadable."""
     if record is None:
         return None
     try:
@@ -239,7 +239,7 @@ def stored_user(name: str, record: bytes | None) -> User | None:
 
 
 def stored_role(name: str, record: bytes | None) -> Role | None:
-    """The role that a record describes; the role root is built in."""
+    """Decode a role's record; None if it is missing or unreadable. The role root is built in."""
     if name == ROOT:
         return ROOT_ROLE
     if record is None:
@@ -279,7 +279,7 @@ def without_passwords(records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 
 
 def put_user(old: User | None, request: User, password_hash: str) -> User:
-    """The user after a request; `password_hash` is that of the password in it. Raises AuthError."""
+    """Return the user after a PUT; `password_hash` is of its password. Raises AuthError."""
     name = request.name
     creates = old is None and not request.changes
     if (creates or request.roles) and not request.password:
@@ -308,7 +308,7 @@ def put_user(old: User | None, request: User, password_hash: str) -> User:
 
 
 def put_role(old: Role | None, request: Role) -> Role:
-    """The role after a request. Raises AuthError."""
+    """Return the role after a PUT. Raises AuthError."""
     name = request.name
     if name == ROOT:
         raise root_role_is_fixed()
@@ -341,17 +341,17 @@ def _granted(patterns: Names | None, more: Names | None, kind: str) -> set[str]:
 
 
 def _sorted(names: set[str]) -> Names:
-    """In the order of their bytes, as Go sorts strings."""
+    """Sort names by their bytes, as Go sorts strings."""
     return tuple(sorted(names, key=lambda name: name.encode("utf-8", "surrogateescape")))
 
 
 def user_exists(name: str) -> AuthError:
-    """Why a user cannot be created."""
+    """Build the error for creating a user that exists."""
     return AuthError(409, f"auth: User {name} already exists.")
 
 
 def root_role_is_fixed() -> AuthError:
-    """Why the role root cannot be touched."""
+    """Build the error for modifying the role root."""
     return AuthError(403, "auth: Cannot modify role root: is root role.")
 
 
@@ -373,7 +373,7 @@ def _access_json(access: Access) -> bytes:
 
 
 def role_json(role: Role) -> bytes:
-    """The document of a role: stored, shown and echoed alike."""
+    """Encode a role; the same document is stored and shown."""
     document = b'{"role":%b,"permissions":%b' % (
         _text_json(role.name),
         _access_json(role.permissions),
@@ -386,7 +386,7 @@ def role_json(role: Role) -> bytes:
 
 
 def user_record_json(user: User) -> bytes:
-    """The document of a user as it is stored."""
+    """Encode a user for storage, with the password hash."""
     return b'{"user":%b,"password":%b,"roles":%b}' % (
         _text_json(user.name),
         _text_json(user.password),
@@ -395,12 +395,12 @@ def user_record_json(user: User) -> bytes:
 
 
 def changed_user_json(user: User) -> bytes:
-    """The response to a change of a user, with its roles by name."""
+    """Encode the response to a change of a user, with its roles by name."""
     return b'{"user":%b,"roles":%b}' % (_text_json(user.name), _names_json(user.roles))
 
 
 def user_json(user: User, roles: list[Role]) -> bytes:
-    """The document of a user as it is shown: with the roles themselves."""
+    """Encode a user for clients, with the full documents of its roles."""
     if not roles:
         return b'{"user":%b}' % _text_json(user.name)
     return b'{"user":%b,"roles":[%b]}' % (_text_json(user.name), b",".join(map(role_json, roles)))

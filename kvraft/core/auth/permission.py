@@ -28,7 +28,7 @@ class Patterns(NamedTuple):
     prefixes: tuple[bytes, ...]
 
     def match(self, path: bytes, recursive: bool) -> bool:
-        """Whether one of them covers the path; and, if recursive, all that may lie below it."""
+        """True if a pattern covers the path and, if `recursive`, all paths below it."""
         return path.startswith(self.prefixes) or (not recursive and path in self.exact)
 
 
@@ -87,7 +87,7 @@ def decide_user(
 
 
 def below(path: bytes) -> bytes:
-    """The beginning of all paths below a directory."""
+    """Return the common prefix of all paths below a directory."""
     return path if path.endswith(b"/") else path + b"/"
 
 

@@ -17,7 +17,7 @@ from kvraft.core.raft.errors import Refused
 
 
 def validation_error(membership: Membership, change: ConfChange) -> str | None:
-    """Why this change is invalid for this membership; None if it is valid."""
+    """Return why a change is invalid for this membership; None if it is valid."""
     voters, learners = membership
     member = change.member
     kind = change.kind
@@ -43,7 +43,7 @@ def check(membership: Membership, change: ConfChange) -> None:
 
 
 def apply(membership: Membership, change: ConfChange) -> Membership:
-    """The membership after this change; unchanged if the change is invalid."""
+    """Return the membership after a change; unchanged if the change is invalid."""
     if validation_error(membership, change) is not None:
         return membership
     voters, learners = set(membership.voters), set(membership.learners)

@@ -233,7 +233,7 @@ class RaftCore:
     # --- input: time and peers -----------------------------------------------------------
 
     def tick(self) -> None:
-        """One heartbeat interval of real time has passed."""
+        """Advance the timers by one heartbeat interval."""
         self.ticks += 1
         self._flush_commit = self.commit != self._persisting_commit
         if self.role is LEADER:
@@ -247,7 +247,7 @@ class RaftCore:
                 self._send_read_request(number)
 
     def step(self, message: Message) -> None:
-        """Take a message from a peer. One that is out of date has no effect."""
+        """Handle a message from a peer. An outdated one has no effect."""
         if message.term != self.term:
             if message.term < self.term:
                 election.reply_to_older_term(self, message)
@@ -262,13 +262,13 @@ class RaftCore:
             election.campaign(self)
 
     def report_unreachable(self, member: int) -> None:
-        """Messages to this member were lost: stop pipelining until it replies."""
+        """Stop pipelining to a member until it replies, because messages to it were lost."""
         progress = self.progress.get(member)
         if progress is not None and progress.state is REPLICATE:
             progress.probe(progress.match + 1)
 
     def report_snapshot(self, member: int, ok: bool) -> None:
-        """The transfer of a snapshot to this member has ended."""
+        """Record the outcome of a snapshot transfer to this member."""
         replication.snapshot_outcome(self, member, ok)
 
     # --- input: proposals ----------------------------------------------------------------
@@ -376,7 +376,7 @@ class RaftCore:
     # --- input: membership, snapshots, applying --------------------------------------------
 
     def apply_conf_change(self, change: ConfChange) -> Membership:
-        """The driver applies this committed change: from now on it is in force."""
+        """Put a committed membership change into force; the driver calls this as it applies it."""
         membership = confchange.apply(self.membership, change)
         if change.kind == ConfChangeKind.REMOVE:
             # Otherwise only the removed member might know that its removal is committed.
@@ -415,7 +415,7 @@ class RaftCore:
         self.send_pending = bool(self.progress)
 
     def _leave_leadership(self) -> None:
-        """This leader was removed: send the commit, and have the best voter campaign at once."""
+        """Step down after removal: send the commit index, and have the best voter campaign."""
         replication.send_to_all(self)
         successor = max(self.voter_peers, key=lambda peer: peer.match, default=None)
         if successor is not None and successor.match >= self.commit:
@@ -423,18 +423,18 @@ class RaftCore:
         election.become_follower(self, self.term, 0)
 
     def collect_voter_peers(self) -> None:
-        """Note the progress of the other voters, from which commits are counted."""
+        """Rebuild `voter_peers`, the progress records from which commits are counted."""
         me = self.member_id
         self.voter_peers = [self.progress[voter] for voter in self.membership.voters if voter != me]
 
     def commit_previous_change(self) -> None:
-        """Of two unapplied membership changes in a log the earlier must be committed."""
+        """Commit up to the second newest membership change, which the newest proves committed."""
         configs = self.log.configs
         if len(configs) > 1:
             self.commit = max(self.commit, configs[-2])
 
     def snapshot_taken(self, meta: SnapshotMeta) -> None:
-        """A snapshot of this member's state is durable: it may be sent to others."""
+        """Record a durable local snapshot, which may now be sent to followers."""
         assert meta.index <= self.applied, "a snapshot of what is not applied"
         if self.snapshot is None or meta.index > self.snapshot.index:
             self.snapshot = meta
@@ -446,7 +446,7 @@ class RaftCore:
         self.log.compact(index)
 
     def snapshot_restored(self, meta: SnapshotMeta) -> None:
-        """The driver's state is now that of a received snapshot."""
+        """Record that the driver has restored its state from a received snapshot."""
         assert self.delivered <= meta.index <= self.commit, "a snapshot of the past"
         self.applied = self.delivered = meta.index
         self.snapshot = meta
@@ -457,7 +457,7 @@ class RaftCore:
             self._adopt_membership()
 
     def applied_to(self, index: int) -> None:
-        """The driver has applied everything up to `index`."""
+        """Record that the driver has applied all entries up to `index`."""
         if index <= self.applied:
             return
         assert index <= self.delivered, "applied more than was handed out"
@@ -468,7 +468,7 @@ class RaftCore:
     # --- output ------------------------------------------------------------------------------
 
     def send_after_persist(self, message: Message) -> None:
-        """Send this once everything in memory is durable."""
+        """Send a message once the current term, vote and log are durable."""
         log = self.log
         if (
             log.durable == log.last
@@ -483,7 +483,7 @@ class RaftCore:
             self.messages_after_persist.append(message)
 
     def reply(self, message: Message) -> None:
-        """Send this at once, unless the term it carries is not durable yet."""
+        """Send a message at once, or after the next persist if term or vote is not durable yet."""
         if self._durable_term == self.term and self._durable_vote == self.vote:
             self.messages.append(message)
         else:
@@ -495,7 +495,7 @@ class RaftCore:
         return reads is not None and bool(reads.waiting) and self.commit >= self.term_start_index
 
     def has_ready(self) -> bool:
-        """Whether `ready()` would give anything."""
+        """True if `ready()` would return any work."""
         log = self.log
         if self.messages or self.send_pending or self.state_changed or self.reads:
             return True
@@ -552,7 +552,7 @@ class RaftCore:
         self.reply(ReadRequest(self.leader, self.member_id, self.term, number))
 
     def _next_persist(self) -> Persist | None:
-        """The next write; None if there is nothing worth one."""
+        """Build the next write to stable storage; None if none is needed."""
         log = self.log
         term, vote, commit = self.term, self.vote, self.commit
         entries = (
@@ -575,7 +575,7 @@ class RaftCore:
         return persist
 
     def _next_committed(self) -> list[Entry]:
-        """The next entries to apply: committed, durable here, and not too many."""
+        """Take the next batch of entries to apply: committed, and durable here."""
         log = self.log
         first = self.delivered + 1
         last = min(self.commit, log.durable, first + limits.MAX_APPLY_ENTRIES - 1)
@@ -586,7 +586,7 @@ class RaftCore:
         return log.slice(first, last)
 
     def persisted(self, persist: Persist) -> None:
-        """This persist is durable, and its `after` messages have been sent."""
+        """Record that `persist` is durable and that its `after` messages have been sent."""
         assert persist is self._outstanding, "only the last persist can be outstanding"
         self._outstanding = None
         log = self.log

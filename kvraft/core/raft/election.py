@@ -52,7 +52,7 @@ def restart_timer(core: RaftCore) -> None:
 
 
 def set_leader(core: RaftCore, leader: int) -> None:
-    """Note the leader; reads that waited for another one fail."""
+    """Set the leader, and fail the reads that waited for another one."""
     if core.leader == leader:
         return
     core.leader = leader
@@ -87,7 +87,7 @@ def become_follower(core: RaftCore, term: int, leader: int) -> None:
 
 
 def note_leader_contact(core: RaftCore, leader: int) -> None:
-    """A message from this term's leader has arrived."""
+    """Restart the election timer on a message from this term's leader, and follow it."""
     if core.leader == leader and core.role is FOLLOWER:
         core.elapsed = 0
         return
@@ -135,7 +135,7 @@ def may_campaign(core: RaftCore) -> bool:
 
 
 def timed_out(core: RaftCore) -> None:
-    """A whole election timeout has passed without a message from a leader."""
+    """Handle an election timeout: campaign if allowed, else forget the leader."""
     if may_campaign(core):
         campaign(core)
     else:
@@ -172,7 +172,7 @@ def _start_election(core: RaftCore, *, forced: bool) -> None:
 
 
 def own_vote_durable(core: RaftCore) -> None:
-    """The candidate's vote for itself is on disk: now it counts."""
+    """Count the candidate's vote for itself, now that it is durable."""
     core.votes[core.member_id] = True
     _count(core)
 
@@ -203,10 +203,7 @@ def _is_sticky(core: RaftCore) -> bool:
 
 
 def accept_newer_term(core: RaftCore, message: Any) -> bool:
-    """A message with a higher term: adopt the term if it is one to adopt.
-
-    False if the message is to be ignored.
-    """
+    """Adopt a message's higher term, except from a pre-vote. False: ignore the message."""
     kind = type(message)
     if kind is PreVote:
         return not _is_sticky(core)
@@ -277,7 +274,7 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
 
 
 def handle_pre_vote_reply(core: RaftCore, message: PreVoteReply) -> None:
-    """Count it, unless it belongs to a pre-vote for another term."""
+    """Count a pre-vote, unless it was granted for another term."""
     _learn_commit(core, message)
     if core.role is not PRE_CANDIDATE:
         return

@@ -85,13 +85,13 @@ NO_STATE: Final = HardState(0, 0, 0)
 
 
 def encode_conf_change(change: ConfChange) -> bytes:
-    """The payload of the CONFIG entry that carries this change."""
+    """Encode a change as the payload of a CONFIG entry."""
     data: bytes = msgpack.packb((int(change.kind), change.member, change.context))
     return data
 
 
 def decode_conf_change(data: bytes) -> ConfChange:
-    """The change in a CONFIG entry's payload; raises CorruptEntry on anything unexpected."""
+    """Decode the payload of a CONFIG entry; raises CorruptEntry on anything unexpected."""
     try:
         fields = msgpack.unpackb(data, use_list=False, max_ext_len=0)
     except (ValueError, msgpack.exceptions.UnpackException) as error:

@@ -23,7 +23,7 @@ WINDOW: Final = 64
 
 
 class InvariantViolation(Exception):
-    """Consensus is broken."""
+    """A safety property of Raft does not hold."""
 
 
 class CoreState(NamedTuple):
@@ -40,7 +40,7 @@ class CoreState(NamedTuple):
 
 
 def observe(core: RaftCore) -> CoreState:
-    """The present state, to be compared with a later one."""
+    """Capture a core's state, to be compared with a later one."""
     return CoreState(
         core.member_id,
         core.term,
@@ -196,7 +196,7 @@ def check_cluster(cores: Sequence[RaftCore]) -> None:
 
 
 def _check_complete(leader: RaftCore, cores: Sequence[RaftCore]) -> None:
-    """A leader has every entry that was committed in an earlier term (Paper 5.4.3)."""
+    """Check Leader Completeness: a leader has all entries committed earlier (Paper 5.4.3)."""
     for core in cores:
         if core.term > leader.term:
             continue
@@ -209,7 +209,7 @@ def _check_complete(leader: RaftCore, cores: Sequence[RaftCore]) -> None:
 
 
 def _check_pair(one: RaftCore, other: RaftCore) -> None:
-    """Committed entries are equal, and logs up to the last position of equal term (Paper 5.3)."""
+    """Check Log Matching, and that the committed entries of two cores are equal (Paper 5.3)."""
     me, a, b = one.member_id, one.log, other.log
     if one.applied == other.applied and one.membership != other.membership:
         raise _violation(me, f"{other.member_id:x} counts others")

@@ -88,9 +88,9 @@ class RaftLog:
         return self.sizes[last - offset] - self.sizes[after - offset]
 
     def fit(self, first: int, last: int, max_bytes: int) -> int:
-        """The last index up to `last` so that the entries from `first` on fit in `max_bytes`.
+        """Return the last index up to `last` such that the entries from `first` fit `max_bytes`.
 
-        At least `first`, however large it is.
+        Returns at least `first`, however large that entry is.
         """
         offset = self.first - 1
         sizes = self.sizes
@@ -196,7 +196,7 @@ class RaftLog:
         self.first = index + 1
 
     def applied(self, index: int) -> None:
-        """Everything up to `index` is applied."""
+        """Forget the CONFIG entries up to `index`, which are now applied."""
         configs = self.configs
         while configs and configs[0] <= index:
             configs.popleft()

@@ -33,7 +33,7 @@ class MalformedMessage(Exception):
 
 
 class PreVote(NamedTuple):
-    """Would you vote for me in `term`? Changes nothing at the receiver."""
+    """A poll whether the receiver would vote for the sender in `term`; it changes nothing."""
 
     to: int
     sender: int
@@ -136,7 +136,7 @@ class HeartbeatReply(NamedTuple):
 
 
 class InstallSnapshot(NamedTuple):
-    """The log no longer reaches back far enough for the receiver. The content travels apart."""
+    """A snapshot for a receiver whose next entry is compacted. Its content is sent separately."""
 
     to: int
     sender: int
@@ -258,7 +258,7 @@ def from_wire(number: object, fields: Sequence[Any]) -> Message:
 
 
 def _entries(raw: Any, index: int, term: int, newest: int) -> list[Entry]:
-    """Entries after (index, term), none of a term later than the message's."""
+    """Validate and decode the entries after (index, term); no term may exceed `newest`."""
     if type(raw) not in (list, tuple):
         raise MalformedMessage("entries are not a sequence")
     if term > newest:

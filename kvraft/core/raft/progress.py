@@ -80,13 +80,13 @@ class Progress:
         return self.state is PROBE and not self.paused
 
     def sent(self, last: int, size: int) -> None:
-        """Entries up to `last` were pipelined (REPLICATE)."""
+        """Record that entries up to `last` were pipelined (REPLICATE)."""
         self.next = last + 1
         self.inflight.append((last, size))
         self.inflight_bytes += size
 
     def acknowledged(self, index: int) -> None:
-        """The member has everything up to `index`."""
+        """Record that the member has all entries up to `index`."""
         if index > self.match:
             self.match = index
             if self.next <= index:
@@ -109,14 +109,14 @@ class Progress:
         self.next = max(next_index, self.match + 1)
 
     def replicate(self) -> None:
-        """The match index is known: start pipelining."""
+        """Start pipelining, now that the match index is known."""
         self._forget_window()
         self.state = REPLICATE
         self.paused = False
         self.next = self.match + 1
 
     def wait_for_snapshot(self, index: int) -> None:
-        """A snapshot is on its way."""
+        """Send nothing until the snapshot at `index` has arrived."""
         self._forget_window()
         self.state = SNAPSHOT
         self.snapshot_index = index

@@ -47,7 +47,7 @@ class LeaderReads:
         self._remote: set[ReadRequester] = set()
 
     def add(self, member: int, ctx: int) -> None:
-        """A request for the next round. A follower's repeated or excessive one is ignored."""
+        """Queue a request for the next round. A follower's repeated or excessive one is ignored."""
         request = ReadRequester(member, ctx)
         if member:
             if request in self._remote or len(self._remote) >= MAX_WAITING_READS:
@@ -56,14 +56,14 @@ class LeaderReads:
         self.waiting.append(request)
 
     def start_round(self, commit: int) -> int:
-        """Put everything that waits into a new round and return its number."""
+        """Put all waiting requests into a new round and return its number."""
         self.number += 1
         self.rounds.append(ReadRound(self.number, commit, self.waiting))
         self.waiting = []
         return self.number
 
     def confirmed(self, number: int) -> list[ReadRound]:
-        """A majority has confirmed round `number`: return it and all earlier rounds."""
+        """Remove and return the rounds up to `number`, which a majority has confirmed."""
         done: list[ReadRound] = []
         rounds = self.rounds
         while rounds and rounds[0].number <= number:

@@ -46,7 +46,7 @@ class ReadState(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """Everything there is to do now."""
+    """The work that a driver has to do next."""
 
     messages: list[Message]
     persist: Persist | None

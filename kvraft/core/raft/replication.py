@@ -94,7 +94,7 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
 
 
 def _send_snapshot(core: RaftCore, progress: Progress) -> None:
-    """The log does not reach back far enough: send the latest snapshot instead.
+    """Send the latest snapshot, because the entries that the member needs are compacted.
 
     Not to an unresponsive member: the transfer is expensive and would fail.
     """
@@ -122,7 +122,7 @@ def send_heartbeats(core: RaftCore) -> None:
 
 
 def tick_leader(core: RaftCore) -> None:
-    """One tick of a leader: check-quorum, the transfer timeout, and heartbeats."""
+    """Advance a leader's timers: check-quorum, the transfer timeout, and heartbeats."""
     peers = core.voter_peers
     if peers and core.settings.check_quorum:
         heard = [progress.active_tick for progress in peers]
@@ -165,7 +165,7 @@ def advance_commit(core: RaftCore) -> None:
 
 
 def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
-    """A member accepted or rejected an append (or a snapshot)."""
+    """Handle a member's acceptance or rejection of an append (or a snapshot)."""
     progress = core.progress.get(message.sender)
     if progress is None:
         return
@@ -205,7 +205,7 @@ def _handle_rejection(core: RaftCore, progress: Progress, message: AppendReply) 
 
 
 def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
-    """The member is alive: resume appends that waited for a lost reply."""
+    """Note that the member is alive, and resume appends that waited for a lost reply."""
     progress = core.progress.get(message.sender)
     if progress is None:
         return
@@ -224,7 +224,7 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
 
 
 def snapshot_outcome(core: RaftCore, member: int, ok: bool) -> None:
-    """The transfer of a snapshot has ended; resume at the next heartbeat reply."""
+    """End the SNAPSHOT state after a transfer; appends resume at the next heartbeat reply."""
     progress = core.progress.get(member)
     if progress is None or progress.state is not SNAPSHOT:
         return
@@ -232,7 +232,7 @@ def snapshot_outcome(core: RaftCore, member: int, ok: bool) -> None:
 
 
 def handle_snapshot_report(core: RaftCore, message: SnapshotReport) -> None:
-    """The receiver of a snapshot reports how its transfer ended."""
+    """Handle a receiver's report of how a snapshot transfer ended."""
     snapshot_outcome(core, message.sender, message.ok)
 
 
@@ -284,7 +284,7 @@ def confirm_reads(core: RaftCore) -> None:
 
 
 def handle_read_request(core: RaftCore, message: ReadRequest) -> None:
-    """A follower's read: it takes part in the next round."""
+    """Queue a follower's read for the next round."""
     if core.leader_reads is not None:
         core.leader_reads.add(message.sender, message.ctx)
 

@@ -53,7 +53,7 @@ class AuthorizedChange:
     auth_records: int
 
     def set_authorizer(self, authorizer: Authorizer, index: int) -> None:
-        """Record that `authorizer` permitted it under the state applied up to `index`."""
+        """Record that `authorizer` permitted this change under the state applied up to `index`."""
         self.authorizer = authorizer
         self.auth_index = index
         self.auth_records = authorizer.auth_records
@@ -83,7 +83,7 @@ class AuthChanges:
         return changed if changed > index else 0
 
     def appended(self, first: int, payloads: Sequence[bytes]) -> None:
-        """These entries have been appended, the first one at this index."""
+        """Record the auth changes among newly appended entries, which start at index `first`."""
         for offset, payload in enumerate(payloads):
             if op_of(payload) in RECORD_OPS:
                 self._follow_term()

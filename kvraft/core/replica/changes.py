@@ -178,7 +178,7 @@ class PendingChanges:
         return any(map(_is_next, self.waiting.values()))
 
     def next(self, leader: int, term: int) -> ChangeRequest:
-        """The next change for this leader; only when `has_next`."""
+        """Build the request for the next unsent change; call only if `has_next` is True."""
         waiting = next(filter(_is_next, self.waiting.values()))
         waiting.term = term
         self._sent = waiting
@@ -227,7 +227,7 @@ class PendingChanges:
             self._complete(waiting, outcome)
 
     def requeue_lost(self, applied_term: int) -> None:
-        """An entry of `applied_term` was applied: nothing tagged lower can follow any more."""
+        """Requeue the changes sent in a term before `applied_term`: they can no longer commit."""
         for waiting in self.waiting.values():
             if NOT_SENT < waiting.term < applied_term:
                 waiting.term = NOT_SENT
@@ -235,7 +235,9 @@ class PendingChanges:
                     self._sent = None
 
     def after_snapshot(self, term: int, view: ChangeView, unknown: Unavailable) -> None:
-        """A snapshot replaced entries unseen. Its members may show that a change is done."""
+        """Complete the changes that a snapshot may cover; their outcome is `unknown` unless the
+        members show it.
+        """
         for waiting in list(self.waiting.values()):
             if not NOT_SENT < waiting.term <= term:
                 continue
@@ -304,7 +306,7 @@ class _QueuedChange:
         self.confirmed = False  # that round has ended
         self.held = False  # until the next tick
         self.wait_ticks = SAFETY_WAIT_TICKS
-        self.transferred = False  # the leader that it removes has tried a transfer
+        self.transferred = False  # this leader, which the change removes, has tried a transfer
 
 
 class LeaderChanges:

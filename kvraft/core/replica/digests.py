@@ -43,7 +43,7 @@ class CheckVerdict(NamedTuple):
     at: int
     agrees: bool
     digest: bytes
-    """That of the majority."""
+    """The majority's digest."""
 
 
 CHECK_FRAMES = (CheckReport, CheckVerdict)
@@ -55,7 +55,7 @@ class DigestComparison(NamedTuple):
     """The digest of more than half of the voters; None if there is none."""
     agreeing: tuple[int, ...]
     deviating: tuple[int, ...]
-    """All that differ from the majority; without one, all members if there is any difference."""
+    """The members that differ from the majority; without one, all members if any two differ."""
 
 
 def compare_digests(digests: Mapping[int, bytes], voters: Collection[int]) -> DigestComparison:
@@ -74,10 +74,10 @@ class CheckListener(Protocol):
     """Runs the corruption checks of a replica."""
 
     def reached(self, number: int, at: int, store: Store) -> None:
-        """The CHECK of this number has been applied at this index; called at exactly that time."""
+        """Handle CHECK `number`; called while `store` is exactly at log index `at`."""
 
     def received(self, frame: Any) -> None:
-        """A CheckFrame has come from another member."""
+        """Handle a CheckFrame from another member."""
 
     def leader_changed(self) -> None:
-        """The leader or its term has changed, and an earlier CHECK may be lost."""
+        """Handle a change of leader or term, which may have lost an earlier CHECK."""

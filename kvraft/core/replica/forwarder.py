@@ -34,11 +34,11 @@ class Forward(NamedTuple):
     term: int
     session: int
     number: int
-    timed: bool  # whether one of them has a TTL
+    timed: bool  # whether any of the proposals has a TTL
     payloads: Sequence[bytes]
     auth_index: int = 0
     auth_records: int = 0
-    """Their `Authorization`; the first release does not know these fields."""
+    """The batch's `Authorization`; the first release does not know these fields."""
 
 
 class ForwardVerdict(IntEnum):
@@ -174,7 +174,7 @@ class _Session:
 
 
 class ForwardInbox:
-    """The leader's side: the batches that it took of each follower's newest session."""
+    """The leader's side: which batches of each follower's newest session it has accepted."""
 
     def __init__(self, member_id: int) -> None:
         self._member_id = member_id

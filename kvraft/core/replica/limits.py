@@ -20,18 +20,18 @@ MAX_INCOMING_SNAPSHOTS: Final = 2  # received, but not installed yet: the presen
 DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full disk
 
 # --- storage -----------------------------------------------------------------------------
-SNAPSHOT_KEYS_PER_CHANGE: Final = 10  # written per change at most: a start replays a tenth as many
-SNAPSHOT_LOG_BYTES: Final = 64_000_000  # of changes since the last: in memory, and in a file
+SNAPSHOT_KEYS_PER_CHANGE: Final = 10  # keys written per change; a start replays a tenth as many
+SNAPSHOT_LOG_BYTES: Final = 64_000_000  # log bytes since the last snapshot, in memory and on disk
 KEPT_LOG_BYTES: Final = 16_000_000  # before the last snapshot, for slow followers: 5000 x 3 KB
-SNAPSHOT_RETRY_S: Final = 1  # after a snapshot that found no space; doubled up to
-SNAPSHOT_MAX_RETRY_S: Final = 60  # this: a store of gigabytes is read for each attempt
+SNAPSHOT_RETRY_S: Final = 1  # first delay after a snapshot failed on a full disk; then doubled
+SNAPSHOT_MAX_RETRY_S: Final = 60  # longest delay: each attempt reads a store of maybe gigabytes
 
 # --- backups -----------------------------------------------------------------------------
 PURGE_INTERVAL_S: Final = 30  # how often old files are looked for; as etcd 2.3
 
 # --- observability -----------------------------------------------------------------------
-CLOCK_DIFFERENCE_S: Final = 1.0  # between members, to be warned of (as etcd 2.3)
-CLOCK_SKEW_S: Final = 0.25  # clocks that are kept right differ by less, messages are late by less
+CLOCK_DIFFERENCE_S: Final = 1.0  # a larger one between members logs a warning, as etcd 2.3
+CLOCK_SKEW_S: Final = 0.25  # above the usual skew of synchronized clocks and message delay
 LOG_TIME_MIN_LAG_S: Final = 0.05  # a restart drops a smaller lag, so that jitter does not add up
 LOG_TIME_LAG_S: Final = 30.0  # longer than messages are late; beyond it the wall clock was wrong
 

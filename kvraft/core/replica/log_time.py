@@ -45,15 +45,15 @@ class LogTime:
         self._stamp_ns = last_stamp_ns
         known_lag_ns = lag_ns if _MIN_LAG_NS < lag_ns <= _MAX_LAG_NS else 0
         self._log_ns = max(last_stamp_ns, clock.wall_ns() - known_lag_ns)
-        self._term = 0  # whose leader's time this is; 0: it rests on the wall clock
+        self._term = 0  # the term whose leader supplied this time; 0: derived from the wall clock
         self._slow = False
         self._behind_ns = 0  # by how much a follower was ahead of this leader since the last tick
         self._ticked_ns = self._monotonic_ns
         self._wall_since_ns = clock.wall_ns() - self._monotonic_ns
-        self._wall_set_ns = 0  # by how much the wall clock was set meanwhile
+        self._wall_set_ns = 0  # the sum of the wall clock's jumps since the start
 
     def now_ns(self) -> int:
-        """The time to stamp into the log, and to compute remaining TTLs with."""
+        """Return the time to stamp into the log, and to compute remaining TTLs with."""
         elapsed_ns = self._clock.monotonic_ns() - self._monotonic_ns
         if self._slow:
             elapsed_ns -= elapsed_ns // _PACE
@@ -73,10 +73,10 @@ class LogTime:
         return self.now_ns() - self._clock.wall_ns() if self._term else 0
 
     def lag_ns(self) -> int:
-        """By how much log time is behind the wall clock; 0 if it is not.
+        """Return how far log time is behind the wall clock; 0 if it is not.
 
-        If that clock was set meanwhile, it may be right now, or it was right before. The longer lag
-        of the two ends no TTL early. A lag of hours means a wrong clock.
+        If the wall clock has jumped, either its old or its new reading may be right. The longer of
+        the two lags expires no TTL early. A lag of hours means a wrong clock.
         """
         self._watch_wall()
         lag_ns = self._clock.wall_ns() - self.now_ns()
@@ -84,11 +84,11 @@ class LogTime:
         return max((each for each in either_ns if 0 < each <= _MAX_LAG_NS), default=0)
 
     def known_ns(self, term: int = 0) -> int:
-        """As `now_ns`, if it is that of a leader, and of none before `term`; else 0."""
+        """Return `now_ns` if it stems from a leader of `term` or later; else 0."""
         return self.now_ns() if self._term and self._term >= term else 0
 
     def lead(self, term: int) -> int:
-        """As `now_ns`, for the leader of `term`: from here on its own time is the right one."""
+        """Make this member's time authoritative as the leader of `term`, and return it."""
         self._term = term
         return self.now_ns()
 
@@ -118,7 +118,7 @@ class LogTime:
         self._behind_ns = max(self._behind_ns, reported_ns - self.now_ns())
 
     def _watch_wall(self) -> None:
-        """Notice when the wall clock is set: clocks of different speeds drift apart slowly."""
+        """Record jumps of the wall clock; mere drift is too slow to count as one."""
         since_ns = self._clock.wall_ns() - self._clock.monotonic_ns()
         if abs(since_ns - self._wall_since_ns) > _SKEW_NS:
             self._wall_set_ns += since_ns - self._wall_since_ns

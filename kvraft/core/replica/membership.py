@@ -43,7 +43,7 @@ class ChangeContext(NamedTuple):
 
 
 def encode_context(context: ChangeContext) -> bytes:
-    """The context of a membership entry."""
+    """Encode the context of a membership entry."""
     document: dict[str, object] = {"peerURLs": list(context.peer_urls), "name": context.name}
     if context.request:
         document["request"] = context.request
@@ -51,7 +51,7 @@ def encode_context(context: ChangeContext) -> bytes:
 
 
 def decode_context(data: bytes) -> ChangeContext | None:
-    """The context in a membership entry; None if it is not of this format."""
+    """Decode the context of a membership entry; None if it is malformed."""
     if not data:
         return ChangeContext()
     try:
@@ -76,7 +76,7 @@ def decode_context(data: bytes) -> ChangeContext | None:
 
 
 def publish_record(info: MemberInfo) -> Request:
-    """The record by which a started member makes its name and client URLs known."""
+    """Build the write by which a started member publishes its name and client URLs."""
     name = b"%b%x%b" % (_MEMBERS, info.id, _ATTRIBUTES)
     value = {"name": info.name, "clientURLs": list(info.client_urls)}
     return Request.put_record(name, json.dumps(value).encode())
@@ -94,7 +94,7 @@ def removal_record(member_id: int) -> bytes:
 def writes_of(
     change: ConfChange, context: ChangeContext, get_record: Callable[[bytes], bytes | None]
 ) -> list[Request]:
-    """The writes of a valid change; each advances the index by one.
+    """Return the record writes of a valid change; each advances the index by one.
 
     A member that was added or moved at run time is marked: its id does not follow from the flags.
     """
@@ -127,7 +127,7 @@ def is_member_record(name: bytes) -> bool:
 
 
 def member_documents(members: Iterable[MemberInfo]) -> list[dict[str, object]]:
-    """The members as a peer port shows them, without unpublished fields."""
+    """Return the members' documents for the peer port, without unpublished fields."""
     documents = []
     for member in members:
         document: dict[str, object] = {"id": member.id, "peerURLs": list(member.peer_urls)}
@@ -186,7 +186,7 @@ def validation_error(
     change: ConfChange,
     context: ChangeContext,
 ) -> MemberChangeError | None:
-    """Why a change is invalid, checked in the order of etcd 2.3; None if it is valid."""
+    """Return why a change is invalid, checked in the order of etcd 2.3; None if it is valid."""
     member = change.member
     if is_removed(member):
         return MemberChangeError(ChangeRejection.REMOVED_MEMBER)
@@ -210,10 +210,10 @@ class MembershipStatus(NamedTuple):
 
 
 def quorum_risk(status: MembershipStatus, change: ConfChange) -> str | None:
-    """Why the cluster could lose its quorum by a change; None if it could not.
+    """Return why a change could cost the cluster its quorum; None if it is safe.
 
-    A member counts once it has started, which its name shows, and while it is connected. That a
-    member without any others takes a second one is fine: the new one votes only once it is there.
+    A member counts if it has started (it has published a name) and is connected. Adding a second
+    member to a single one is safe: the new member votes only after it has joined.
     """
     if change.kind in ADDING:
         return _risk_of_adding(status)
@@ -291,14 +291,14 @@ class Removals:
     # --- others -------------------------------------------------------------------------
 
     def applied(self, member: int, log_index: int, now_ns: int) -> None:
-        """A removal has been applied at this index."""
+        """Record that the removal of `member` was applied at `log_index`."""
         if member == self._own_id:
             self.own_removal_found(now_ns)
         else:
             self._unsaved[member] = log_index
 
     def commit_saved(self, commit: int) -> None:
-        """The commit index on disk has reached `commit`."""
+        """Mark the removals up to `commit` as durable: that commit index is now on disk."""
         done = {member for member, index in self._unsaved.items() if index <= commit}
         if done:
             self._unsaved = {m: i for m, i in self._unsaved.items() if m not in done}
@@ -311,7 +311,7 @@ class Removals:
     # --- this member --------------------------------------------------------------------
 
     def own_removal_found(self, now_ns: int) -> None:
-        """This member's removal has been found in the log or in a snapshot."""
+        """Record that this member's removal was found in the log or in a snapshot."""
         self._own_is_applied = True
         if self.own_ns is None:
             self.own_ns = now_ns
@@ -324,7 +324,7 @@ class Removals:
         self._reported_ns = None
 
     def reported_by(self, by: int, now_ns: int) -> None:
-        """Another member has rejected this one as removed."""
+        """Record that member `by` has rejected this one as removed."""
         if self.own_ns is None:
             self.own_ns = now_ns
         self._reported_by.add(by)

@@ -15,10 +15,9 @@ if TYPE_CHECKING:
 
 
 class Unavailable(NamedTuple):
-    """The cluster could not take part; the cause is shown to the client (error 300).
+    """The cluster could not serve a request; the cause is shown to the client (error 300).
 
-    `definite` says that the write certainly did not happen and will not; otherwise the outcome
-    is unknown.
+    `definite`: the write certainly did not happen and will not. Otherwise its outcome is unknown.
     """
 
     cause: str
@@ -58,7 +57,7 @@ class ChangeRejection(Enum):
     UNKNOWN_MEMBER = 4
     REMOVED_MEMBER = 5
     NOT_SAFE = 6
-    """The cluster could lose its quorum by it."""
+    """The change could cost the cluster its quorum."""
 
 
 class MemberChangeError(NamedTuple):
@@ -69,7 +68,7 @@ class MemberChangeError(NamedTuple):
 
 
 ChangeOutcome = MemberInfo | MemberChangeError | Unavailable | None
-"""The member as it is now, None for one that was removed, or why it was not done."""
+"""The changed member, None for a removed one, or the reason why the change failed."""
 
 ChangeDone = Callable[[ChangeOutcome], None]
 

@@ -41,11 +41,11 @@ class BatchSize:
         self._iterations = BATCH_WAIT_ITERATIONS
 
     def expect(self, pending: int) -> None:
-        """Some of these requests are about to complete, and their clients may send more."""
+        """Expect the next batch to reach `pending` requests, as their clients send new ones."""
         self._expected = pending
 
     def begin_iteration(self) -> None:
-        """Another event loop iteration has begun."""
+        """Count the event loop iterations for which the batch has been delayed."""
         self._iterations = self._iterations + 1 if self.holding else 0
         self.holding = False
 
@@ -110,9 +110,9 @@ class ProposalTable:
         self._bytes = 0
         self.queue: deque[PendingWrite] = deque()
         self.batching = BatchSize()
-        self.durations = Histogram(DURATION_BOUNDS_S)  # of those that were applied
-        self.failed = 0  # completed without having been seen in the log
-        self._now_ns = 0  # of the batch being applied: precise enough, and read once
+        self.durations = Histogram(DURATION_BOUNDS_S)  # latencies of applied writes
+        self.failed = 0  # writes completed without having been seen in the log
+        self._now_ns = 0  # when the current batch was applied: precise enough, and read once
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -132,7 +132,7 @@ class ProposalTable:
         self.queue.append(pending)
 
     def take_batch(self, max_entries: int, max_bytes: int) -> tuple[list[PendingWrite], bool]:
-        """The next writes to propose together, and whether one of them has a TTL.
+        """Dequeue the next writes to propose together; also return whether any has a TTL.
 
         A write to a record ends its batch, because it may outdate the authorization of later ones.
         """
@@ -167,7 +167,7 @@ class ProposalTable:
         return request_id, request
 
     def begin_completing(self, now_ns: int) -> None:
-        """Several writes are about to be completed."""
+        """Note the time and the expected batch size, before a run of `complete` calls."""
         self._now_ns = now_ns
         self.batching.expect(len(self._pending))
 
@@ -186,24 +186,24 @@ class ProposalTable:
                 self.failed += 1
             else:
                 took_s = (self._now_ns - pending.created_ns) / 1e9
-                durations = self.durations  # as its `observe`, without the call
+                durations = self.durations  # `Histogram.observe`, inlined for speed
                 durations.counts[bisect_left(DURATION_BOUNDS_S, took_s)] += 1
                 durations.total += took_s
             pending.done(outcome)
 
     def requeue_lost(self, applied_term: int) -> None:
-        """An entry of `applied_term` was applied: nothing tagged lower can follow any more."""
+        """Requeue the writes sent in a term before `applied_term`: they can no longer commit."""
         lost = [p for p in self._pending.values() if NOT_SENT < p.term < applied_term]
         self.put_back(lost)
 
     def fail_uncertain(self, snapshot_term: int, outcome: Unavailable) -> None:
-        """A snapshot replaced entries unseen: writes that a leader was given may be among them."""
+        """Fail the writes that a received snapshot may cover: their outcome is unknown."""
         uncertain = [i for i, p in self._pending.items() if NOT_SENT < p.term <= snapshot_term]
         for request_id in uncertain:
             self.complete(request_id, outcome)
 
     def overdue(self, created_before_ns: int) -> Iterator[tuple[int, PendingWrite]]:
-        """Writes older than this."""
+        """Yield the writes created at or before `created_before_ns`, with their request ids."""
         for request_id, pending in list(self._pending.items()):
             if pending.created_ns <= created_before_ns:  # unordered: some were reauthorized
                 yield request_id, pending

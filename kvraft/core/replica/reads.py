@@ -63,13 +63,13 @@ class ReadQueue:
         core.read_index(self._round_ctx)
 
     def confirmed(self, ctx: int, index: int) -> None:
-        """The round succeeded: its reads may proceed once `index` is applied."""
+        """Record that round `ctx` succeeded: its reads may proceed once `index` is applied."""
         if ctx == self._round_ctx and self._round:
             self._confirmed.append((index, self._round))
             self._round = []
 
     def failed(self, ctx: int) -> None:
-        """The leader was lost during the round: try again after the next tick."""
+        """Requeue the reads of a round that lost its leader; they are retried after a tick."""
         if ctx == self._round_ctx and self._round:
             self.waiting[:0] = self._round
             self._round = []
@@ -84,7 +84,7 @@ class ReadQueue:
                 done(None)
 
     def tick(self, created_before_ns: int, outcome: Unavailable) -> None:
-        """Allow another round, and give up on reads older than this."""
+        """Allow another round, and fail the reads created before `created_before_ns`."""
         self._hold = False
         self.waiting = _drop_overdue(self.waiting, created_before_ns, outcome)
         self._round = _drop_overdue(self._round, created_before_ns, outcome)

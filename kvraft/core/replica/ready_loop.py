@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 DiskJob = Callable[[], Any]
 JobDone = Callable[[Any, BaseException | None], None]
 SnapshotError = DiskFull | MachineNotSaved
-"""Why there is no snapshot yet. The log is kept whole, and another one is tried later."""
+"""Why a snapshot failed. The whole log is kept, and the snapshot is retried later."""
 
 MAX_READY_PER_ITERATION: Final = 8
 """Passes before other callbacks may run; each applies at most MAX_APPLY_ENTRIES."""
@@ -69,10 +69,10 @@ class Runtime(Protocol):
         """Run a blocking job after all earlier log jobs, then call `finished`."""
 
     def write_files(self, job: DiskJob, finished: JobDone) -> None:
-        """The same for snapshots and old files, concurrently with the log jobs."""
+        """As `write_log`, for snapshots and old files; runs concurrently with the log jobs."""
 
     def later(self, seconds: float, call: Callable[[], None]) -> None:
-        """Call after this delay."""
+        """Schedule `call` to run after `seconds`."""
 
     def now_s(self) -> float:
         """A monotonic clock for measurements; blocking jobs call it too."""
@@ -82,25 +82,25 @@ class StorageListener(Protocol):
     """Receives storage events for metrics and logs; correctness does not depend on it."""
 
     def saving(self, persist: Persist) -> None:
-        """A batch is on its way to the log."""
+        """Report that a batch is about to be written to the log."""
 
     def saved(self, persist: Persist, took_s: float) -> None:
-        """It is durable."""
+        """Report that a batch is durable."""
 
     def disk_full(self, error: DiskFull | None) -> None:
-        """Writes are rejected from now on; with None, they are accepted again."""
+        """Report that writes are rejected from now on; with None, that they are accepted again."""
 
     def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
-        """A snapshot is durable."""
+        """Report that a snapshot is durable."""
 
     def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
-        """No snapshot could be taken; `again`: the previous attempt failed too."""
+        """Report a failed snapshot; `again`: the previous attempt failed too."""
 
     def purged(self, paths: list[str]) -> None:
-        """These old files are gone."""
+        """Report the old files that were removed."""
 
     def purge_deferred(self, error: DiskFull) -> None:
-        """Old files cannot be removed yet. Reported once, until a purge succeeds."""
+        """Report that old files cannot be removed yet; once, until a purge succeeds."""
 
 
 class ReadyLoop:
@@ -217,29 +217,29 @@ class ReadyLoop:
         else:
             SnapshotTask(self._runtime, job, self._on_snapshot_done).begin(self._storage)
 
-    def _on_snapshot_done(self, on_done: SnapshotTask, error: SnapshotError | None) -> None:
+    def _on_snapshot_done(self, task: SnapshotTask, error: SnapshotError | None) -> None:
         if error is not None:
             self._defer_snapshot(error)
             return
         self._snapshot_pause_s = 0.0
-        self._replica.snapshot_done(on_done.meta)
-        self._listener.snapshot_saved(on_done.meta, on_done.took_s, on_done.encoding_s)
+        self._replica.snapshot_done(task.meta)
+        self._listener.snapshot_saved(task.meta, task.took_s, task.encoding_s)
         self.purge()
 
     def _defer_snapshot(self, error: SnapshotError) -> None:
-        """Each attempt reads the whole store, so they become rarer while none succeeds."""
+        """Schedule a retry with exponential backoff: each attempt reads the whole store."""
         self._listener.snapshot_deferred(error, again=bool(self._snapshot_pause_s))
         longer_s = max(2 * self._snapshot_pause_s, limits.SNAPSHOT_RETRY_S)
         self._snapshot_pause_s = min(longer_s, limits.SNAPSHOT_MAX_RETRY_S)
         self._runtime.later(self._snapshot_pause_s, self._replica.snapshot_failed)
 
     def purge_regularly(self) -> None:
-        """Remove old files now and from time to time."""
+        """Remove old files now and every PURGE_INTERVAL_S."""
         self.purge()
         self._runtime.later(limits.PURGE_INTERVAL_S, self.purge_regularly)
 
     def purge(self) -> None:
-        """Remove old files. Some file systems need space for that, and then it has to wait."""
+        """Remove old files; deferred on a full file system that needs space to remove them."""
         purge = partial(self._storage.purge, self._max_snapshots, self._max_wals)
         self._runtime.write_files(purge, self._purged)
 
@@ -256,7 +256,7 @@ class ReadyLoop:
 
 
 class SnapshotTask:
-    """One snapshot on its way to the disk."""
+    """Writes one snapshot to disk, chunk by chunk."""
 
     def __init__(
         self,

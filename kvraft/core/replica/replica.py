@@ -123,7 +123,7 @@ class Work(NamedTuple):
 
 
 class SnapshotJob(NamedTuple):
-    """A snapshot to be written: its place in the log, and its content piece by piece."""
+    """A snapshot to be written: its position in the log, and its chunks."""
 
     meta: SnapshotMeta
     chunks: Iterator[bytes]
@@ -212,7 +212,7 @@ class Replica:
     # --- inputs -------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One heartbeat interval has passed."""
+        """Advance by one heartbeat interval: timers, resends, timeouts and key expiry."""
         self.log_time.tick()
         self._share_log_time()
         self.core.tick()
@@ -363,7 +363,7 @@ class Replica:
         )
 
     def receive_snapshot(self, message: InstallSnapshot, store: Store) -> None:
-        """A leader's snapshot has arrived whole and has been read into `store`."""
+        """Pass a leader's snapshot, already decoded into `store`, to the Raft core."""
         self._incoming = {m: s for m, s in self._incoming.items() if m.index > self.applied_index}
         if len(self._incoming) < limits.MAX_INCOMING_SNAPSHOTS:
             self._incoming[message.meta] = store
@@ -385,7 +385,7 @@ class Replica:
         return self._append([encode_request(0, Request.check(number))], timed=False)
 
     def expire_now(self) -> bool:
-        """As the leader, let everything expire whose time has come, without waiting for a tick.
+        """As the leader, expire all keys that are due, without waiting for a tick.
 
         The keys are gone on a member once it has applied the log as it is after this call.
         """
@@ -400,7 +400,7 @@ class Replica:
                 self.core.transfer_leadership(0)
 
     def post(self, frame: Frame) -> None:
-        """Send a frame with the next work."""
+        """Queue a frame to be sent with the next `Work`."""
         self._send.append(frame)
 
     def stop(self) -> None:
@@ -414,7 +414,7 @@ class Replica:
     # --- outputs ------------------------------------------------------------------------
 
     def begin_iteration(self) -> None:
-        """Another event loop iteration has begun."""
+        """Notify the write and read batches that a new event loop iteration has begun."""
         self.proposals.batching.begin_iteration()
         self._reads.batching.begin_iteration()
 
@@ -423,7 +423,7 @@ class Replica:
         return self.proposals.batching.holding or self._reads.batching.holding
 
     def take_work(self) -> Work | None:
-        """Everything to be done now; None if there is nothing."""
+        """Return the pending work; None if there is none."""
         # Requests that are rejected here and reauthorized return to these queues. So the caller
         # must call again after each step, even if the step put nothing into the core.
         moved = False
@@ -452,7 +452,7 @@ class Replica:
         return Work(send, ready.persist, ready.committed)
 
     def persisted(self, persist: Persist) -> list[Message]:
-        """`persist` is durable: returns the frames that were held back for it."""
+        """Record that `persist` is durable, and return the frames that were held back for it."""
         if persist.snapshot is not None:
             self._install(persist.snapshot)
         self.core.persisted(persist)
@@ -502,11 +502,11 @@ class Replica:
     # --- snapshots ----------------------------------------------------------------------
 
     def snapshot_due(self) -> bool:
-        """Whether enough has been applied since the last snapshot.
+        """True if enough has been applied since the last snapshot to take another.
 
-        A snapshot holds all keys, so it waits until a tenth as many changes have come: each of them
-        then costs the writing of ten keys at most, however many there are. But the log between two
-        snapshots is kept in memory, so large values do not wait.
+        A snapshot holds all keys, so it waits for a tenth as many changes as there are keys: each
+        change then costs at most ten written keys. But the log between two snapshots is kept in
+        memory, so its size also triggers one.
         """
         if self._snapshot_running:
             return False
@@ -524,13 +524,13 @@ class Replica:
         return log.size_between(self.snapshot_index, self.applied_index)
 
     def begin_snapshot(self) -> SnapshotJob:
-        """Freeze the store as it is now; the content may be taken later."""
+        """Open a frozen view of the store; its chunks may be read later."""
         self._snapshot_running = True
         meta = SnapshotMeta(self.applied_index, self.applied_term, self.core.membership)
         return SnapshotJob(meta, self.store.snapshot().chunks(store_limits.SNAPSHOT_CHUNK_NODES))
 
     def snapshot_done(self, meta: SnapshotMeta) -> None:
-        """The snapshot is durable: the log before it is needed only for slow followers."""
+        """Compact the log behind a durable snapshot, keeping a tail for slow followers."""
         self._snapshot_running = False
         if meta.index <= self.snapshot_index:
             return  # a newer one was received from the leader meanwhile
@@ -542,7 +542,7 @@ class Replica:
             self.core.compact(max(by_count, log.before_tail(meta.index, limits.KEPT_LOG_BYTES)))
 
     def snapshot_failed(self) -> None:
-        """The snapshot could not be written; another one will be due at once."""
+        """Record that the snapshot could not be written; another one is due at once."""
         self._snapshot_running = False
 
     # --- removal ---------------------------------------------------------------------------
@@ -560,7 +560,7 @@ class Replica:
         )
 
     def removal_reported(self, by: int) -> None:
-        """Another member reports that this one has been removed."""
+        """Stop serving, because member `by` reports that this one has been removed."""
         self.removals.reported_by(by, self.clock.monotonic_ns())
         self._retire()
 
@@ -631,7 +631,7 @@ class Replica:
         self.wake()
 
     def _append(self, payloads: list[bytes], timed: bool) -> bool:
-        """Append to the leader's log; False if it cannot take them now."""
+        """Append payloads to the leader's log, after a SYNC if one is due; False if rejected."""
         if timed or self.store.has_ttls():
             now_ns = self.clock.monotonic_ns()
             if timed or now_ns - self._stamped_ns >= limits.STAMP_INTERVAL_MS * _NANOS_PER_MS:
@@ -658,7 +658,7 @@ class Replica:
     # --- changes of the membership --------------------------------------------------------
 
     def _work_on_changes(self) -> bool:
-        """Returns whether anything was done."""
+        """Send this member's changes and process those of the leader; True on any progress."""
         core = self.core
         moved = False
         if core.leader and self._own_changes.has_next():
@@ -751,7 +751,7 @@ class Replica:
             self._retire()
 
     def _retire(self) -> None:
-        """This member has been removed: fail its requests, so that clients switch at once."""
+        """Fail the requests of this removed member, so that its clients switch at once."""
         if not self._retired:
             self._retired = True
             self.proposals.abort_all(STOPPED)

@@ -22,7 +22,7 @@ DAMAGED: Final = f"nothing was changed; to see all of it: kvraft verify {DATA_DI
 
 
 def file_gone(path: str) -> str:
-    """What to do if a path no longer leads to the file that the running member opened there."""
+    """Return the advice for a file that was removed or replaced while the member had it open."""
     return (
         f"{path} was removed, renamed or replaced while this member ran: the next start would not"
         " find what is written now, so it ends. If the data directory was moved, put it back and"
@@ -31,7 +31,7 @@ def file_gone(path: str) -> str:
 
 
 def with_data_dir(error: Corrupt | ForeignData, data_dir: str) -> Corrupt | ForeignData:
-    """The same error for this data directory."""
+    """Copy an error, with the placeholder DATA_DIR replaced by `data_dir`."""
     if isinstance(error, Corrupt):
         advice = error.advice.replace(DATA_DIR, data_dir)
         return Corrupt(error.path, error.offset, error.reason, advice)
@@ -39,6 +39,6 @@ def with_data_dir(error: Corrupt | ForeignData, data_dir: str) -> Corrupt | Fore
 
 
 def without_verify_hint(error: Corrupt) -> Corrupt:
-    """The same error without the advice to run `kvraft verify`, which has found it."""
+    """Copy an error without the advice to run `kvraft verify`, for use by that command."""
     advice = error.advice.replace(DAMAGED, REPLACE)
     return Corrupt(error.path, error.offset, error.reason, advice)

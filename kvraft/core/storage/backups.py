@@ -11,8 +11,8 @@ A member streams a backup while encoding it, and never holds all of it. Only END
 is complete, so readers detect a truncated download. The SHA-256 is the digest on which two members
 with the same state agree.
 
-`open_state` also reads a member's snapshot files, which lack only the sums of END. `store/codec.py`
-defines the chunks.
+`open_state` also reads a member's snapshot files, which lack only the sums of END.
+`store/snapshot.py` defines the chunks.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _TAG_BYTES: Final = len(MAGIC) + 1
 
 
 class BackupFrameKind(IntEnum):
-    """Their numbers differ from those in the log and in snapshot files."""
+    """The kinds of frame in a backup; the numbers differ from those of logs and snapshots."""
 
     HEADER = 32
     CHUNK = 33
@@ -87,7 +87,7 @@ class BackupEncoder:
         return self._framer.frame(BackupFrameKind.CHUNK, self._chunks, chunk)
 
     def end(self) -> bytes:
-        """The trailer; a backup without it is incomplete."""
+        """Encode the trailer; a backup without it is incomplete."""
         fields = (self._chunks, self._total_bytes, self._digest.digest())
         return self._framer.frame(BackupFrameKind.END, self._chunks, _pack(fields))
 
@@ -98,8 +98,10 @@ class SavedState(Protocol):
     info: BackupInfo
 
     def chunks(self) -> Iterator[bytes]:
-        """The chunks, each verified before it is given. Raises Corrupt where the file turns out
-        wrong, even after it has given some: throw away all that was built from them."""
+        """Yield the chunks, each verified first.
+
+        May raise Corrupt after some chunks: the caller must then discard what it built from them.
+        """
 
     def close(self) -> None: ...
 

@@ -118,7 +118,7 @@ class Paths(NamedTuple):
 
     @classmethod
     def of(cls, data_dir: str, wal_dir: str | None) -> Paths:
-        """The paths, from two flags."""
+        """Derive the paths from --data-dir and --wal-dir."""
         data = absolute(data_dir)
         member = f"{data}/member"
         own = absolute(wal_dir) if wal_dir else f"{member}/wal"
@@ -134,13 +134,12 @@ class Paths(NamedTuple):
         return f"{self.member}/{_LOCK_NAME}"
 
     def from_flags(self) -> tuple[str, ...]:
-        """The directories that flags name; their owner may have made them."""
+        """Return the directories that flags name; the operator may have created them."""
         return (self.data,) if parent(self.wal) == self.member else (self.data, self.wal)
 
 
 class SnapshotWriter:
-    """A snapshot on its way to the disk. Ends with `commit` or `abort`; any StorageError has
-    aborted it."""
+    """Writes one snapshot. End it with `commit`, `seal` or `abort`; any StorageError aborts it."""
 
     __slots__ = ("_file", "_storage")
 
@@ -157,14 +156,15 @@ class SnapshotWriter:
         self._storage._commit_snapshot(self._file)
 
     def seal(self) -> None:
-        """End a received snapshot: durable on return, but without effect until it is adopted.
+        """Finish a received snapshot: durable on return, but without effect until it is adopted.
 
-        Whether it will be is up to consensus; one that is not is removed at the next start.
+        The Raft core decides on adoption; a snapshot that is not adopted is removed at the next
+        start.
         """
         self._file.finish()
 
     def abort(self) -> None:
-        """Give it up; harmless after `commit`."""
+        """Discard the unfinished snapshot; harmless after `commit`."""
         self._file.abort()
 
 
@@ -182,7 +182,7 @@ class Storage:
         self._mutex = Lock()  # around the log: a snapshot is recorded while batches are saved
 
     def with_advice(self, lost: DataLost) -> StorageError:
-        """The error that stops the member, with the log's path and advice."""
+        """Build the error that stops the member, with the log's path and advice."""
         return advice.with_data_dir(
             Corrupt(self._paths.wal, 0, str(lost), advice.REPLACE), self._paths.data
         )
@@ -191,9 +191,12 @@ class Storage:
     def exists(
         files: Files, data_dir: str, wal_dir: str | None = None, *, restoring: bool = False
     ) -> bool:
-        """Whether a member was created here. Raises Corrupt if only a part of one is left,
-        ForeignData for the directory of an etcd, DiskFailed if this user may not look, and
-        Incomplete after an interrupted restore, unless the caller is `restoring` again."""
+        """True if a member was created in this directory.
+
+        Raises Corrupt if only a part of one is left, ForeignData for an etcd directory, DiskFailed
+        if this user may not read it, and Incomplete after an interrupted restore, unless the caller
+        is `restoring` again.
+        """
         paths = Paths.of(data_dir, wal_dir)
         names = _list(files, paths.wal)
         segments = wal.segment_names(names)
@@ -236,10 +239,10 @@ class Storage:
         restoring: bool = False,
         segment_bytes: int = WAL_SEGMENT_BYTES,
     ) -> Storage:
-        """A new member, durable on return; it may begin with a `snapshot` of these `chunks`.
+        """Create a member, durable on return; it may begin with a `snapshot` of these `chunks`.
 
-        A crash before leaves no member, at most a snapshot file without a log, which `exists`
-        refuses. An exception of `chunks` or the disk leaves nothing. With `restoring`, the
+        An earlier crash leaves no member, at most a snapshot file without a log, which `exists`
+        rejects. An exception from `chunks` or the disk leaves nothing. With `restoring`, the
         directory may be marked incomplete, and the snapshot of an earlier attempt is removed.
         """
         paths = Paths.of(data_dir, wal_dir)
@@ -301,7 +304,7 @@ class Storage:
             self._wal.save(hard_state, entries, sync)
 
     def snapshot_writer(self, meta: SnapshotMeta) -> SnapshotWriter:
-        """Begin a snapshot, own or received."""
+        """Begin to write a local or received snapshot."""
         log = self._wal
         file = snapshots.SnapshotFile(
             self._files,
@@ -314,12 +317,12 @@ class Storage:
         return SnapshotWriter(self, file)
 
     def adopt_received(self, meta: SnapshotMeta) -> None:
-        """The log is replaced by this snapshot, which was sealed before."""
+        """Replace the log by a received snapshot that has been sealed."""
         with self._mutex:
             self._wal.record_snapshot(meta, adopted=True)
 
     def read_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """The chunks of a snapshot, each verified; raises Corrupt."""
+        """Yield the chunks of a snapshot, each verified; raises Corrupt."""
         cluster_id = self._wal.identity.cluster_id
         try:
             yield from snapshots.read_chunks(self._files, self._paths.snap, cluster_id, meta)
@@ -327,21 +330,23 @@ class Storage:
             raise advice.with_data_dir(error, self._paths.data) from error
 
     def unreadable(self, meta: SnapshotMeta, reason: str) -> Corrupt:
-        """The error for a snapshot whose bytes are right, but whose content is not."""
+        """Build the error for a snapshot whose checksums match but whose content is invalid."""
         path = f"{self._paths.snap}/{snapshots.snapshot_name(meta)}"
         return Corrupt(path, 0, reason, advice.DAMAGED.replace(advice.DATA_DIR, self._paths.data))
 
     def purge(self, max_snapshots: int, max_wals: int) -> list[str]:
-        """Remove the oldest files above these numbers (0: no limit), as far as nothing may need
-        them any more. Returns the removed paths."""
+        """Remove the oldest files beyond these counts (0: no limit), except those that recovery may
+        need. Returns the removed paths.
+        """
         with disk_errors(self._paths.data):
             removed = self._purge_snapshots(max_snapshots) if max_snapshots else []
             return removed + (self._purge_segments(max_wals) if max_wals else [])
 
     def check_paths(self) -> None:
-        """Raise DiskFailed if the next start would not find what this member writes: its log, its
-        lock or the directory of its snapshots is no longer there, or is another one. Nothing is
-        saved after that. Any thread may call it.
+        """Raise DiskFailed if the log, the lock or the snapshot directory was removed or replaced.
+
+        The next start would not find what this member writes, so nothing is saved after that. Any
+        thread may call this method.
         """
         if self._missing_path():
             with self._mutex:  # a segment may have been cut just now
@@ -349,7 +354,7 @@ class Storage:
                     raise self._wal.reject_writes(advice.file_gone(path))
 
     def _missing_path(self) -> str:
-        """A path that the next start would not find as it is; empty if there is none."""
+        """Return an open path that was removed or replaced; empty if there is none."""
         opened = {**self._held, self._wal.path: self._wal.handle}
         for path, handle in opened.items():
             if self._files.is_gone(path, handle):
@@ -376,7 +381,7 @@ class Storage:
             with self._mutex:
                 self._wal.record_snapshot(file.meta, adopted=False)
         except DiskFull:
-            # Unrecorded it would only take space, and count for nothing at the next start.
+            # A snapshot that the log has not recorded only takes space: the next start ignores it.
             with disk_errors(file.path):
                 self._remove(self._paths.snap, [file.path])
             raise
@@ -429,7 +434,7 @@ def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:
 
 
 def _list(files: Files, path: str) -> list[str]:
-    """Names in a directory; none if it is not there."""
+    """List a directory; empty if it does not exist."""
     with disk_errors(path):
         return files.list_dir(path) if files.exists(path) else []
 
@@ -448,7 +453,7 @@ def _release_on_error(files: Files, paths: Paths, held: dict[str, int]) -> Itera
 
 
 def _lock_and_clean(files: Files, paths: Paths) -> Locks:
-    """Take the locks, close the files to other users, and remove unfinished ones."""
+    """Take the locks, restrict the files to their owner, and remove unfinished files."""
     held: dict[str, int] = {}
     with _release_on_error(files, paths, held):
         _lock(files, paths.lock, held)
@@ -519,8 +524,9 @@ def _file_system_warnings(files: Files, paths: Paths) -> list[str]:
 
 
 def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_bytes: int) -> Wal:
-    """Make the repairs of a plan, in an order in which a crash may come anywhere: the last segment
-    is replaced last."""
+    """Execute the repairs of a plan. A crash may come at any point, because the last segment is
+    replaced last.
+    """
     last = plan.last
     valid = last.data[: last.scan.end]
     file_name = last.name.file_name()

@@ -31,7 +31,7 @@ class DataDirStatus(NamedTuple):
 
 
 def read(files: Files, data_dir: str, wal_dir: str | None = None) -> Recovered:
-    """The state that a start would begin with. Raises Corrupt, ForeignData or DiskFailed."""
+    """Read the state that a start would begin with. Raises Corrupt, ForeignData or DiskFailed."""
     return recovered(_plan(files, Paths.of(data_dir, wal_dir)))
 
 
@@ -80,7 +80,7 @@ def _plan(files: Files, paths: Paths) -> recover.RecoveryPlan:
 
 
 def _earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) -> list[str]:
-    """Corruption in segments that a start no longer reads."""
+    """Describe any corruption in the segments that a start no longer reads."""
     names = recover.consecutive(segment_names(files.list_dir(wal_dir)))
     index = plan.snapshot.index if plan.snapshot is not None else 0
     problems: list[str] = []
@@ -103,7 +103,7 @@ def _earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) ->
 def _check_snapshots(
     files: Files, snap_dir: str, plan: recover.RecoveryPlan
 ) -> tuple[int, list[str]]:
-    """The number of whole snapshot files, and the faults of the others."""
+    """Verify all snapshot files; return the number of intact ones and the others' problems."""
     whole = 0
     problems: list[str] = []
     for name in snapshots.snapshot_names(files.list_dir(snap_dir)):

@@ -106,7 +106,7 @@ class MemoryFiles:
         return FILE_MODE
 
     def set_mode(self, path: str, mode: int) -> None:
-        """No other user has this disk."""
+        """Nothing to do: there are no other users."""
 
     def free_bytes(self, path: str) -> int:
         return _PLENTY_BYTES

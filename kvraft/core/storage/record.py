@@ -67,7 +67,7 @@ class Tail(Enum):
 
 
 class Record(NamedTuple):
-    """One good frame."""
+    """One valid frame."""
 
     kind: int
     position: int
@@ -86,20 +86,21 @@ class FrameHeader(NamedTuple):
 
 
 class Scan(NamedTuple):
-    """The good frames from the start of a file, and the verdict on the rest."""
+    """The valid frames from the start of a file, and the classification of the rest."""
 
     records: list[Record]
-    end: int  # offset after the last good frame
-    chain: int  # chain value there
+    end: int  # offset after the last valid frame
+    chain: int  # chain value at `end`
     seed: int
     tail: Tail
-    reason: str  # why the frame at `end` is not good; empty if CLEAN
+    reason: str  # why the frame at `end` is invalid; empty if CLEAN
     torn_position: int | None  # position of that frame, if its header is whole
 
 
 class Framer:
-    """Makes the frames of one file in order. `chain` and `offset` may be put back by the owner
-    of the file after a write that failed."""
+    """Encodes the frames of one file in order. The file's owner may reset `chain` and `offset`
+    after a failed write.
+    """
 
     __slots__ = ("chain", "offset", "seed")
 
@@ -109,7 +110,7 @@ class Framer:
         self.offset = offset
 
     def frame(self, kind: int, position: int, payload: bytes) -> bytes:
-        """The bytes of the next frame, to be appended in one write."""
+        """Encode the next frame, to be appended in one write."""
         head = _pack_head(_TAG | kind << 24, len(payload), position, crc32(payload))
         offset = self.offset
         chain = crc32(head, self.chain)
@@ -132,11 +133,11 @@ class Unframer:
         self.offset = 0
 
     def header(self, data: bytes) -> FrameHeader | None:
-        """The header in these bytes, if it belongs at this offset."""
+        """Decode a frame header; None unless it is valid at the current offset."""
         return _header_at(memoryview(data), 0, self.seed + self.offset)
 
     def accept(self, header: FrameHeader, head: bytes, rest: bytes) -> bytes | None:
-        """The payload out of `rest` (payload and mark), if it is right and follows the last."""
+        """Verify `rest` (payload and mark) and the chain; return the payload, None if invalid."""
         payload = rest[: header.length]
         chain = crc32(head[:HEAD_BYTES], self.chain)
         if (
@@ -192,7 +193,7 @@ def _classify_tail(
     data: bytes, offset: int, seed: int, max_payload_bytes: int
 ) -> tuple[Tail, str, int | None]:
     """Classify the rest of a file that has no valid frame at `offset`."""
-    written = len(data.rstrip(b"\0"))  # no frame ends with zeros, but room for more may follow
+    written = len(data.rstrip(b"\0"))  # no frame ends with zeros, but preallocation may follow
     if written <= offset:
         return Tail.ZEROS, "only zeros follow", None
     view = memoryview(data)
@@ -221,8 +222,11 @@ def _classify_tail(
 
 
 def _next_header(data: bytes, view: memoryview, start: int, seed: int) -> int | None:
-    """Offset of the first true header at or after `start`: one short checksum per candidate,
-    whatever length it claims, so that hostile contents cannot make this slow."""
+    """Return the offset of the first valid header at or after `start`.
+
+    Each candidate costs one short checksum, whatever length it claims, so hostile contents cannot
+    make this slow.
+    """
     found = data.find(MAGIC, start)
     while found >= 0:
         if _header_at(view, found, seed + found) is not None:
@@ -232,7 +236,7 @@ def _next_header(data: bytes, view: memoryview, start: int, seed: int) -> int | 
 
 
 def _has_zero_block(data: bytes, start: int, end: int) -> bool:
-    """Whether the part of any disk block that lies in [start, end) is all zeros."""
+    """True if some disk block is all zeros within [start, end)."""
     while start < end:
         stop = min(end, start - start % BLOCK_BYTES + BLOCK_BYTES)
         if data.count(0, start, stop) == stop - start:
@@ -242,7 +246,7 @@ def _has_zero_block(data: bytes, start: int, end: int) -> bool:
 
 
 def _has_one_wrong_byte(header: bytes, check_start: int) -> bool:
-    """Whether changing one byte makes this a true header: then it was written whole once."""
+    """True if changing one byte makes this header valid, so it was once written completely."""
     if len(header) < HEADER_BYTES:
         return False
     start = check_start & _U32

@@ -58,18 +58,18 @@ class Segment(NamedTuple):
 class RecoveryPlan(NamedTuple):
     """The state that a start begins with, and the repairs before it."""
 
-    log_end: SegmentHead  # as the head of a next segment would have it: the writer continues there
+    log_end: SegmentHead  # the log's end, as the head of a next segment: writing continues there
     snapshot: SnapshotMeta | None
     entries: list[Entry]  # after the snapshot
     last: Segment
     torn: bool  # the last segment has a tail to cut, of which a copy is kept
     bad_snapshots: list[SnapshotMeta]  # to set aside
-    orphans: list[snapshots.SnapshotName]  # files that never counted
+    orphans: list[snapshots.SnapshotName]  # snapshot files that the log never recorded
     notes: list[str]
 
 
 class _Replay:
-    """The log as records are read, from the beginning of some segment on."""
+    """The log as rebuilt so far from the records, starting at some segment."""
 
     def __init__(self, head: SegmentHead) -> None:
         self.base = head.prior_index
@@ -86,7 +86,7 @@ class _Replay:
         return self.entries[-1].term if self.entries else self.base_term
 
     def append(self, batch: list[Entry]) -> str:
-        """Returns what is wrong, or an empty string."""
+        """Append a batch, replacing any conflicting tail. Returns the inconsistency, or ""."""
         first = batch[0].index
         if first > self.last_index + 1:
             return f"entry {first} follows {self.last_index}"
@@ -102,7 +102,7 @@ class _Replay:
         if first > self.base:
             del self.entries[first - self.base - 1 :]
         else:
-            # This segment was begun before the tail it continued was replaced.
+            # The batch replaces entries from before the first segment that was read.
             self.base = first - 1
             self.base_term = 0
             self.entries.clear()
@@ -110,8 +110,11 @@ class _Replay:
         return ""
 
     def contains(self, meta: SnapshotMeta) -> bool:
-        """Whether the snapshot is a part of this log. Below the beginning of what is read it is:
-        reading begins at or below any snapshot that could be otherwise."""
+        """True if this log has the snapshot's index and term.
+
+        A snapshot before the first replayed entry counts as contained: replay starts at or before
+        any snapshot that could conflict.
+        """
         if meta.index > self.last_index:
             return False
         if meta.index > self.base:
@@ -126,7 +129,7 @@ class _Replay:
 
 
 def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
-    """Read everything; raises Corrupt or ForeignData unless it is certain to be right."""
+    """Read the log and snapshots; raises Corrupt or ForeignData on any inconsistency."""
     names = consecutive(segment_names(files.list_dir(wal_dir)))
     last = read_segment(files, wal_dir, names[-1])
     recorded = _recorded_snapshots(last)
@@ -176,8 +179,10 @@ def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
 
 
 def needed_from(names: list[SegmentName], index: int) -> int:
-    """Position of the last segment that begins at or before the entry after `index`: all
-    later entries of the log as it stands were written there or later. -1 if there is none."""
+    """Return the position of the first segment needed to replay the entries after `index`.
+
+    That is the last one that begins at or before entry `index` + 1; -1 if there is none.
+    """
     for position in range(len(names) - 1, -1, -1):
         if names[position].first_index <= index + 1:
             return position
@@ -185,8 +190,11 @@ def needed_from(names: list[SegmentName], index: int) -> int:
 
 
 def consecutive(names: list[SegmentName]) -> list[SegmentName]:
-    """The unbroken run that ends with the newest segment. Older ones in front of a gap are
-    what a removal left behind when it was cut off; if they are needed, the replay misses them."""
+    """Return the gapless run of segments that ends with the newest.
+
+    Segments before a gap are left over from an interrupted purge; if they are needed, the replay
+    reports them as missing.
+    """
     first = len(names) - 1
     while first > 0 and names[first - 1].sequence == names[first].sequence - 1:
         first -= 1
@@ -282,9 +290,11 @@ def _check_orphans(
     last_index: int,
     cluster_id: int,
 ) -> None:
-    """A snapshot that the log does not know may stem from a crash just before it was recorded, or
-    from a leader whose term was over before it was adopted. But one that this member
-    made from its own log cannot be newer than that log."""
+    """Raise Corrupt if an unrecorded snapshot shows that the log has lost entries.
+
+    Such a snapshot may stem from a crash just before it was recorded, or from a leader whose term
+    ended before its adoption. But a local snapshot cannot be newer than the log it was made from.
+    """
     for name in orphans:
         own = snapshots.is_of_own_log(files, snap_dir, cluster_id, name)
         if own and name.index > last_index:
@@ -294,7 +304,7 @@ def _check_orphans(
 
 
 def _check_continuity(previous: Segment, segment: Segment, replay: _Replay) -> None:
-    """Nothing may be missing between two segments."""
+    """Raise Corrupt or ForeignData unless `segment` directly continues `previous`."""
     head = segment.head
     if previous.scan.tail is Tail.TORN:
         raise Corrupt(previous.path, previous.scan.end, previous.scan.reason, DAMAGED)
@@ -319,7 +329,7 @@ def _replay_segment(segment: Segment, replay: _Replay) -> None:
 
 
 def _replay_record(record: Record, replay: _Replay) -> str:
-    """Returns what is wrong, or an empty string."""
+    """Apply one record to the replay. Returns the inconsistency, or an empty string."""
     fields = unpack(record.payload)
     state = decode_state(fields)
     if state.term < replay.state.term or state.commit < replay.state.commit:
@@ -345,7 +355,7 @@ def _replay_record(record: Record, replay: _Replay) -> str:
 
 
 def _check_tail(last: Segment, replay: _Replay) -> None:
-    """A torn record is cut only if nothing in it can have been committed."""
+    """Raise Corrupt if the torn record may hold committed entries, and so must not be cut."""
     torn_position = last.scan.torn_position
     if torn_position is not None and torn_position <= replay.state.commit:
         reason = (

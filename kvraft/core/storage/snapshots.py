@@ -2,7 +2,7 @@
 
 A file is named `<term>-<index>.snap`, 16 hexadecimal digits each, and is one chain of frames
 (record.py): a header (format, cluster, end of the log at that time, metadata), the chunks
-unchanged, and a trailer (number and total size of the chunks). `store/codec.py` defines the chunks.
+unchanged, and a trailer (number and total size of the chunks). `store/snapshot.py` defines chunks.
 datadir.py and recover.py ensure that a snapshot counts only once the log has recorded it.
 
 Invariants: a file was complete and durable when it got its final name; a payload is returned only
@@ -39,7 +39,7 @@ from kvraft.lib.limits import MAX_SNAPSHOT_CHUNK_BYTES
 
 
 def read_prefix(files: FileReader, path: str, size: int) -> bytes:
-    """The first bytes of a file, by which its format is recognized; raises OSError."""
+    """Read the first bytes of a file, which identify its format; raises OSError."""
     handle = files.open_read(path)
     try:
         return files.read_at(handle, size, 0)
@@ -48,7 +48,7 @@ def read_prefix(files: FileReader, path: str, size: int) -> bytes:
 
 
 class LastFrame(NamedTuple):
-    """The frame after the chunks of a file, and the sums of the chunks."""
+    """The frame after the chunks of a file, with the count and total size of the chunks."""
 
     kind: int
     payload: bytes
@@ -78,7 +78,7 @@ class FrameReader:
             raise
 
     def _read_header(self) -> None:
-        """Take the first frame. Raises Corrupt if it is not the header of such a file."""
+        """Read the first frame. Raises Corrupt if it is not the header of such a file."""
         raise NotImplementedError
 
     def close(self) -> None:
@@ -87,7 +87,7 @@ class FrameReader:
             self._files.close(handle)
 
     def next(self) -> tuple[int, bytes]:
-        """Kind and payload of the next frame."""
+        """Read the next frame, and return its kind and payload."""
         offset = self._unframer.offset
         head = self._read(HEADER_BYTES, offset)
         header = self._unframer.header(head)
@@ -107,9 +107,9 @@ class FrameReader:
     def payloads(
         self, chunk_kind: int, seen: Callable[[bytes], None] | None = None
     ) -> Generator[bytes, None, LastFrame]:
-        """The payloads of this kind; returns the frame that ends them, the last one of the file.
+        """Yield the payloads of `chunk_kind`; return the frame after them, which must end the file.
 
-        Each payload is shown to `seen` before it is given.
+        `seen` is called with each payload before it is yielded.
         """
         count = total_bytes = 0
         while True:
@@ -126,7 +126,7 @@ class FrameReader:
         return LastFrame(kind, payload, count, total_bytes)
 
     def corrupt(self, reason: str) -> Corrupt:
-        """The error for a file that is wrong at the present offset."""
+        """Build the error for corruption at the current offset."""
         return Corrupt(self.path, self._unframer.offset, reason, self._advice)
 
     def _read(self, size: int, offset: int) -> bytes:
@@ -141,7 +141,7 @@ SUFFIX: Final = ".snap"
 
 
 class SnapshotFrameKind(IntEnum):
-    """Their numbers differ from those in the log and in backups."""
+    """The kinds of frame in a snapshot; the numbers differ from those of logs and backups."""
 
     HEADER = 16
     CHUNK = 17
@@ -265,7 +265,7 @@ class SnapshotReader(FrameReader):
         super().__init__(files, path, DAMAGED)
 
     def chunks(self) -> Iterator[bytes]:
-        """The chunks in order; ends normally only after a right trailer and the file's end."""
+        """Yield the chunks in order; raises Corrupt unless a matching trailer ends the file."""
         end = yield from self.payloads(SnapshotFrameKind.CHUNK)
         expected = [end.chunks, end.total_bytes]
         if end.kind != SnapshotFrameKind.TRAILER or unpack(end.payload) != expected:
@@ -288,8 +288,10 @@ class SnapshotReader(FrameReader):
 def read_chunks(
     files: Files, directory: str, cluster_id: int, meta: SnapshotMeta
 ) -> Iterator[bytes]:
-    """The chunks of a snapshot, each verified before it is given; raises Corrupt where that fails,
-    even after it has given some: throw away all that was built from them."""
+    """Yield the chunks of a snapshot, each verified first.
+
+    May raise Corrupt after some chunks: the caller must then discard what it built from them.
+    """
     path = f"{directory}/{snapshot_name(meta)}"
     with closing(SnapshotReader(files, path)) as reader:
         if reader.header.cluster_id != cluster_id:
@@ -300,14 +302,13 @@ def read_chunks(
 
 
 def verify(files: Files, directory: str, cluster_id: int, meta: SnapshotMeta) -> None:
-    """Read all of a snapshot file; raises Corrupt unless it is whole and the one meant."""
+    """Read a whole snapshot file; raises Corrupt unless it is intact and matches `meta`."""
     for _ in read_chunks(files, directory, cluster_id, meta):
         pass
 
 
 def verify_named(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> None:
-    """Read all of any snapshot file of a cluster; raises Corrupt unless it is whole and bears the
-    right name."""
+    """Read a whole snapshot file; raises Corrupt unless it is intact and matches its name."""
     path = f"{directory}/{name.file_name()}"
     with closing(SnapshotReader(files, path)) as reader:
         meta = reader.header.meta
@@ -317,8 +318,7 @@ def verify_named(files: Files, directory: str, cluster_id: int, name: SnapshotNa
 
 
 def is_of_own_log(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> bool:
-    """Whether this member made the snapshot from its own log, and did not receive it. False also if
-    its header cannot be read."""
+    """True if the snapshot is local, not received. False also if its header is unreadable."""
     try:
         reader = SnapshotReader(files, f"{directory}/{name.file_name()}")
     except Corrupt:

@@ -60,7 +60,7 @@ _HEX_DIGITS: Final = 16
 
 
 class RecordKind(IntEnum):
-    """Their numbers differ from those of frames in snapshots and backups."""
+    """The kinds of log record; the numbers differ from those of snapshots and backups."""
 
     HEAD = 1
     STATE = 2
@@ -69,7 +69,7 @@ class RecordKind(IntEnum):
 
 
 class Identity(NamedTuple):
-    """The owner of the data."""
+    """The member and cluster that a data directory belongs to."""
 
     member_id: int
     cluster_id: int
@@ -103,7 +103,7 @@ class SegmentName(NamedTuple):
 
 
 def parse_hex_pair(name: str, suffix: str) -> tuple[int, int] | None:
-    """The two numbers of `<16 hex>-<16 hex><suffix>`, or None for any other name."""
+    """Parse the two numbers of `<16 hex>-<16 hex><suffix>`; None for any other name."""
     if not name.endswith(suffix):
         return None
     left, dash, right = name[: -len(suffix)].partition("-")
@@ -124,19 +124,19 @@ def segment_names(names: Iterable[str]) -> list[SegmentName]:
 
 
 def encode_meta(meta: SnapshotMeta) -> tuple[object, ...]:
-    """A snapshot's meta data as msgpack takes it."""
+    """Convert a snapshot's metadata to a tuple for msgpack."""
     return (meta.index, meta.term, meta.membership.voters, meta.membership.learners)
 
 
 def decode_meta(fields: object) -> SnapshotMeta:
-    """Raises ValueError or TypeError for anything that `encode_meta` has not made."""
+    """Invert `encode_meta`; raises ValueError or TypeError for anything else."""
     index, term, voters, learners = cast("list[object]", fields)
     membership = Membership(_numbers(voters), _numbers(learners))
     return SnapshotMeta(_number(index), _number(term), membership)
 
 
 def encode_head(head: SegmentHead) -> bytes:
-    """The payload of a HEAD record."""
+    """Encode the payload of a HEAD record."""
     fields = (
         FORMAT,
         *head.identity,
@@ -151,7 +151,7 @@ def encode_head(head: SegmentHead) -> bytes:
 
 
 def decode_head(payload: bytes) -> SegmentHead:
-    """Raises ValueError or TypeError for what `encode_head` has not made in this format."""
+    """Invert `encode_head`; raises ValueError or TypeError for any other format."""
     fields = unpack(payload)
     if not fields or fields[0] != FORMAT:
         raise ValueError(f"format {fields[:1]}, this program knows {FORMAT}")
@@ -166,12 +166,12 @@ def decode_head(payload: bytes) -> SegmentHead:
 
 
 def decode_state(fields: list[object]) -> HardState:
-    """The hard state at the head of any other record."""
+    """Decode the hard state with which every record but HEAD begins."""
     return HardState(_number(fields[0]), _number(fields[1]), _number(fields[2]))
 
 
 def decode_entries(fields: list[object]) -> list[Entry]:
-    """The entries of an ENTRIES record; their checksum vouches for the types within."""
+    """Decode the entries of an ENTRIES record; the checksum makes type checks needless."""
     rows = cast("list[list[Any]]", fields[3])
     return [Entry(*row) for row in rows]
 
@@ -181,7 +181,7 @@ def decode_snapshot(fields: list[object]) -> SnapshotRecord:
 
 
 def unpack(payload: bytes) -> list[object]:
-    """A payload as a list; raises ValueError or TypeError if it is none."""
+    """Decode a payload; raises ValueError or TypeError unless it is a list."""
     fields = msgpack.unpackb(payload, strict_map_key=True)
     if not isinstance(fields, list):
         raise TypeError("payload is no array")
@@ -203,7 +203,7 @@ def _packer() -> Callable[[object], bytes]:
 
 
 def _batches(entries: Sequence[Entry]) -> Iterator[list[Entry]]:
-    """Entries in groups that fit into a record each, in order."""
+    """Split entries into consecutive groups that fit into one record each."""
     batch: list[Entry] = []
     size = 0
     for entry in entries:
@@ -267,11 +267,10 @@ class Wal:
         self._framer = framer
         self._segment_bytes = segment_bytes
         self._cut_at_bytes = segment_bytes
-        self._length_bytes = 0  # of the file, as far as it was made longer ahead of its records
-        self._unwritten = False  # a hard state that waits for the next record
-        self._pending_steps: list[
-            Callable[[], None]
-        ] = []  # before the next record, after a full disk
+        self._length_bytes = 0  # the file's preallocated length
+        self._unwritten = False  # the hard state waits for the next record
+        # To run before the next record, after a full disk.
+        self._pending_steps: list[Callable[[], None]] = []
         self._failed = ""
         self._pack = _packer()
 
@@ -287,9 +286,9 @@ class Wal:
         *,
         snapshot: SnapshotMeta | None = None,
     ) -> Wal:
-        """The first segment of a new log, with its first state and entries, in one durable step.
+        """Create the first segment of a log, with its state and entries, in one durable step.
 
-        One that begins after a `snapshot`, whose file is durable already, looks as if an earlier
+        A log that begins after a `snapshot`, whose file is durable already, looks as if an earlier
         segment had been purged.
         """
         head = SegmentHead(identity, 0, 0, 0, 0, HardState(0, 0, 0), ())
@@ -334,7 +333,7 @@ class Wal:
 
     @property
     def handle(self) -> int:
-        """The open segment; below 0 when the log is closed."""
+        """The handle of the open segment; negative once the log is closed."""
         return self._handle
 
     def save(self, state: HardState | None, entries: Sequence[Entry], sync: bool) -> None:
@@ -359,8 +358,8 @@ class Wal:
                 f"entries {first}..{last} ({len(entries)}) do not follow log end"
                 f" {self.last_index}, commit {self.state[2]}"
             )
-        # A commit beyond the log would make it unreadable; it is then a snapshot's, which the
-        # adoption of that snapshot brings along.
+        # A commit index beyond the log would make the log unreadable. Such an index stems from a
+        # received snapshot, and is saved when that snapshot is adopted.
         commit = state[2] if state[2] <= last else last
         payload = self._pack((state[0], state[1], commit, entries))
         if len(payload) > PACKER_BYTES:
@@ -450,7 +449,7 @@ class Wal:
         self.save(state, entries[half:], True)
 
     def _append(self, kind: int, index: int, payload: bytes) -> None:
-        """One record, one write, one sync."""
+        """Append one record, with one write and one sync."""
         if self._failed:
             raise DiskFailed(self._failed)
         if self._pending_steps:
@@ -487,7 +486,7 @@ class Wal:
             self._files.lengthen(self._handle, self._length_bytes)
 
     def _drop_zeros(self) -> None:
-        """End the file after its last record; nothing depends on that."""
+        """Truncate the preallocated zeros; a failure is harmless."""
         with suppress(OSError):
             self._files.truncate(self._handle, self._framer.offset)
 
@@ -526,8 +525,9 @@ class Wal:
         self._files.sync_dir(self._directory)
 
     def _replace_file(self) -> None:
-        """Continue in a new file. One that has hardly begun is replaced by a copy, or else each
-        attempt on a full disk would take space for another segment."""
+        """Continue in a new file. A small segment is replaced by a copy, or else each attempt on a
+        full disk would take space for another segment.
+        """
         if self._framer.offset > SMALL_SEGMENT_BYTES:
             self.cut()
         else:
@@ -553,8 +553,10 @@ class Wal:
             self._files.close(old)
 
     def _cut_if_possible(self) -> None:
-        """The record before is durable, so a full disk here is not an error of its caller:
-        the segment grows beyond its size until there is space again."""
+        """Begin a new segment; on a full disk, let this one grow and retry later.
+
+        The caller's record is already durable, so DiskFull must not reach the caller.
+        """
         try:
             self.cut()
         except DiskFull:
@@ -566,8 +568,11 @@ class Wal:
 
 
 def adopted_state(state: HardState, meta: SnapshotMeta) -> HardState:
-    """The hard state once a snapshot has replaced the log: never older than it. In a term
-    this member had not reached it cannot have voted."""
+    """Return the hard state after a snapshot has replaced the log.
+
+    Term and commit are at least the snapshot's. In a term that is new to it, the member has not
+    voted.
+    """
     if meta.term > state.term:
         state = HardState(meta.term, 0, state.commit)
     return state._replace(commit=max(state.commit, meta.index))

@@ -12,8 +12,8 @@
              nil                                             the innermost directory ends
 
 Each chunk is one msgpack document. The bytes depend on the applied log alone: equal stores give
-equal chunks, even if one was restored, or written to meanwhile. Only the state machine's part is as
-the application writes it, and is left out of comparisons.
+equal chunks, even if one was restored, or written to meanwhile. The exception is the `machine`
+chunks: the application encodes them, perhaps differently on each member, so digests omit them.
 
 Callers store or send the chunks, with checksums. Invariants: encoding or decoding a chunk visits a
 limited number of nodes; a corrupt or misplaced chunk raises CorruptSnapshot and nothing else.
@@ -43,7 +43,7 @@ from kvraft.core.store.watch import History
 
 _FORMAT: Final = 1
 _HEADER, RECORDS, _HISTORY, NODES, _END, MACHINE = range(6)
-_ORDER: Final = (0, 1, 2, 3, 5, 4)  # by kind: MACHINE comes before _END
+_ORDER: Final = (0, 1, 2, 3, 5, 4)  # position by kind: `MACHINE` comes before `_END`
 _ACTIONS: Final = (
     actions.SET,
     actions.CREATE,
@@ -81,7 +81,7 @@ class State:
         self.history = History()
         self.expirations = Expirations()
         self.stats = Stats()
-        self.machine_parts: list[bytes] | None = None  # None: no machine took part
+        self.machine_parts: list[bytes] | None = None  # None: no state machine
 
 
 class SnapshotView(FrozenTree):
@@ -106,11 +106,11 @@ class SnapshotView(FrozenTree):
         views.add(self)
 
     def edit_records(self, edit: Callable[[dict[bytes, bytes]], dict[bytes, bytes]]) -> None:
-        """Replace the server's own records in the snapshot, before the first chunk is taken."""
+        """Replace the server's own records in the snapshot, before the first chunk is read."""
         self._records = list(edit(dict(self._records)).items())
 
     def chunks(self, max_nodes: int) -> Iterator[bytes]:
-        """The snapshot in chunks of at most `max_nodes` nodes; closes the view at its end."""
+        """Yield the snapshot in chunks of at most `max_nodes` nodes, then close the view."""
         try:
             yield _pack(self._header)
             yield from _record_chunks(self._records, max_nodes)
@@ -127,7 +127,7 @@ class SnapshotView(FrozenTree):
             self.close()
 
     def _node_rows(self) -> Iterator[tuple[int, Any]]:
-        """All nodes but the root, which has no attributes, each with its approximate size."""
+        """Yield (approximate size, row) for every node but the root, which has no attributes."""
         stack = [self.entries(self._root)]
         while stack:
             for node in stack[-1]:
@@ -151,8 +151,10 @@ class SnapshotView(FrozenTree):
 def with_records(
     chunks: Iterable[bytes], edit: Callable[[dict[bytes, bytes]], dict[bytes, bytes]]
 ) -> Iterator[bytes]:
-    """A snapshot with the server's own records replaced; no index moves. Its checksums have to be
-    checked already; raises CorruptSnapshot for other bytes."""
+    """Yield a snapshot's chunks with the server's own records edited; no index changes.
+
+    The caller must have verified the checksums. Raises CorruptSnapshot for an undecodable chunk.
+    """
     records: dict[bytes, bytes] = {}
     edited = False
     for chunk in chunks:
@@ -182,7 +184,7 @@ def _pack(document: list[Any]) -> bytes:
 
 
 def _machine_parts(parts: Iterable[bytes] | None) -> Iterator[bytes]:
-    """The state of a state machine in parts that fit into chunks, one at least."""
+    """Split an application's state into chunk-sized parts; an empty state still yields one."""
     if parts is None:
         return
     empty = True
@@ -195,7 +197,7 @@ def _machine_parts(parts: Iterable[bytes] | None) -> Iterator[bytes]:
 
 
 def _grouped(rows: Iterator[tuple[int, Any]], max_rows: int) -> Iterator[list[Any]]:
-    """Collect rows, given with their sizes, until there are enough of them or of bytes."""
+    """Group (size, row) pairs into lists of rows, limited by count and by bytes."""
     group: list[Any] = []
     size = 0
     for row_size, row in rows:
@@ -247,11 +249,13 @@ class Restorer:
         self._path = [b""]
 
     def feed(self, chunk: bytes) -> None:
-        """Take the next chunk; raises CorruptSnapshot."""
+        """Decode the next chunk; raises CorruptSnapshot."""
         try:
             kind, *parts = unpackb(chunk)
             position = _ORDER[kind]
             last = -1 if self._last_kind < 0 else _ORDER[self._last_kind]
+            # Kinds come in _ORDER, and nothing follows the end. The last test is true if the first
+            # chunk is not the header (kind 0), or if a later one is.
             if self._last_kind == _END or position < last or (kind > 0) == (self._last_kind < 0):
                 raise CorruptSnapshot(f"a chunk of kind {kind!r} after one of {self._last_kind}")
             self._last_kind = kind

@@ -60,4 +60,4 @@ class MalformedCommand(MalformedRequest):
 
 
 class CorruptSnapshot(KvraftError):
-    """A snapshot chunk does not decode, or the chunks do not make a whole."""
+    """A snapshot chunk does not decode, or the chunks are inconsistent or incomplete."""

@@ -23,7 +23,7 @@ _MAX64: Final = (1 << 63) - 1
 
 
 def rfc3339(time_ns: int) -> bytes:
-    """A moment in UTC, with as many digits of the second's fraction as it needs."""
+    """Format a time as RFC 3339 in UTC, without trailing zeros in the fraction."""
     days, in_day_ns = divmod(time_ns, _DAY_NS)
     second, fraction_ns = divmod(in_day_ns, _NS)
     day = date.fromordinal(_EPOCH_ORDINAL + days)
@@ -40,7 +40,7 @@ def rfc3339(time_ns: int) -> bytes:
 
 
 def remaining_seconds(expiration_ns: int, now_ns: int) -> int:
-    """The time left, rounded up; of a time that has passed, truncated toward zero."""
+    """Return the seconds left, rounded up; for a past expiration, truncated toward zero."""
     left_ns = expiration_ns - now_ns
     if left_ns > 0:
         return (min(left_ns, _MAX64) + _NS - 1) // _NS
@@ -48,7 +48,7 @@ def remaining_seconds(expiration_ns: int, now_ns: int) -> int:
 
 
 def wrap64(number: int) -> int:
-    """The number that signed 64-bit arithmetic would have got."""
+    """Wrap a number around as signed 64-bit arithmetic would."""
     return ((number + (1 << 63)) & ((1 << 64) - 1)) - (1 << 63)
 
 
@@ -78,11 +78,11 @@ class Event:
     ) -> None:
         self.action = action
         self.path = path
-        self.node = node  # as it is now; None: it has been removed
-        self.prev = prev  # as it was; None: there was nothing, or the action does not show it
-        self.index = index  # the store index that this change has got
+        self.node = node  # after the change; None: removed
+        self.prev = prev  # before the change; None: absent, or the action does not show it
+        self.index = index  # the store index of this change
         self.refresh = refresh  # only the ttl was renewed: watchers are not notified
-        self.time_ns = time_ns  # the time of the log at the change
+        self.time_ns = time_ns  # log time at the change
         self._body: bytes | None = None
 
     @property
@@ -96,7 +96,7 @@ class Event:
         return self.node is None and type(self.prev) is not File
 
     def identity(self) -> tuple[int, bytes, bytes, bytes]:
-        """What changed, for comparisons; cheaper than the document."""
+        """Return index, action, path and value, for comparisons; cheaper than the document."""
         node = self.node
         return self.index, self.action, self.path, node.value if type(node) is File else b""
 
@@ -147,7 +147,7 @@ def _event_node_json(key: bytes, node: EventNode, now_ns: int) -> bytes:
 
 
 def lifetime_json(expiration_ns: int, now_ns: int) -> bytes:
-    """The fields `expiration` and `ttl` of a node that has them, each after a comma."""
+    """Encode the fields `expiration` and `ttl` of an expiring node, each after a comma."""
     left = remaining_seconds(expiration_ns, now_ns)
     ttl = b',"ttl":%d' % left if left else b""
     return b',"expiration":"%b"%b' % (rfc3339(expiration_ns), ttl)

@@ -19,4 +19,4 @@ VIEW_CHUNK_BYTES: Final = 256 << 10  # one slice of a listing: few large values 
 SORT_RUN_NODES: Final = 4096  # names sorted at once: about 2 ms, then merged lazily
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 20  # a chunk ends early at large values: 1 ms of copying
 RECLAIM_SLICE_NODES: Final = 2000  # removed nodes freed per loop iteration: about 1 ms
-RECLAIM_BACKLOG: Final = 1000  # removed directories not yet taken apart; then writers help
+RECLAIM_BACKLOG: Final = 1000  # removed directories not yet freed; beyond it, deletes free some

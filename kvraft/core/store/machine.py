@@ -45,10 +45,10 @@ class Machine(Protocol):
         """
 
     def snapshot(self) -> Iterable[bytes]:
-        """The whole state as it is now, also if the parts are taken later, between other calls."""
+        """Return the whole current state. The parts may be read later, between other calls."""
 
     def restore(self, parts: Iterable[bytes]) -> None:
-        """Replace the whole state by one that `snapshot` gave; the bytes may be cut elsewhere."""
+        """Replace the whole state by one from `snapshot`; the parts may be split differently."""
 
 
 class Applied(NamedTuple):
@@ -78,7 +78,7 @@ class MachineNotSaved(KvraftError):
 
 
 def state_of(machine: Machine) -> Iterator[bytes]:
-    """The state of a machine as it is now; its parts may be taken later.
+    """Return the current state of a machine; its parts may be read later.
 
     Raises MachineNotSaved, now or with a part: only what `restore` can read may replace the log.
     """

@@ -53,7 +53,7 @@ class Directory:
 
 @final
 class DirectoryInfo:
-    """A directory in an event: all but its children, at one moment."""
+    """A directory in an event: a copy of its attributes, without its children."""
 
     __slots__ = ("created", "expiration_ns", "modified")
 

@@ -183,7 +183,7 @@ def _are_valid(
     ttl_seconds: Any,
     time_ns: Any,
 ) -> bool:
-    """Whether these are the fields of a request; checked before they are written, and when read."""
+    """True if the fields have valid types and ranges; checked on encoding and on decoding."""
     return (
         type(request_id) is int
         and isinstance(op, int)
@@ -214,7 +214,7 @@ def _encoding_error(request: Request) -> TypeError | ValueError:
 
 
 def op_of(data: bytes) -> int:
-    """The op in a payload, without reading the rest; 0 if it is certainly none."""
+    """Return the op of a payload without decoding the rest; 0 if the payload is too short."""
     try:
         return data[_AFTER_ID.get(data[1], 2)]
     except IndexError:

@@ -76,10 +76,10 @@ class Stats:
         return b'{%b,"watchers":%d}' % (counters, watchers)
 
     def logged(self) -> list[int]:
-        """The counters of a snapshot."""
+        """Return the values of LOGGED_COUNTERS, for a snapshot."""
         return [getattr(self, name) for name in LOGGED_COUNTERS]
 
     def restore_logged(self, counters: list[int]) -> None:
-        """Take over the counters of a snapshot; the caller has checked that all are there."""
+        """Restore LOGGED_COUNTERS from a snapshot; the caller has checked their number."""
         for name, counter in zip(LOGGED_COUNTERS, counters, strict=True):
             setattr(self, name, counter)

@@ -82,10 +82,10 @@ class Store:
         self.now_ns = state.now_ns
         self.stats = state.stats
         self.nodes = state.nodes  # in the tree, or removed from it and not yet freed
-        self.lateness = Histogram(LATENESS_BOUNDS_S)  # of expirations, by the time of the log
+        self.lateness = Histogram(LATENESS_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
         self.machine: Machine | None = None
-        self.machine_parts = state.machine_parts  # until a machine has taken them over
+        self.machine_parts = state.machine_parts  # from a snapshot, until `attach` restores them
         self._root = state.root
         self._records = ServerRecords(state.records, state.stats)
         self._history = state.history
@@ -237,7 +237,7 @@ class Store:
     def on_record_change(self, listener: RecordListener) -> None:
         """Call `listener` after each change of a record, also in the stores that succeed this one.
 
-        It is called while requests are applied, so it may only drop its own copies.
+        It is called while requests are applied, so it may only invalidate its own caches.
         """
         self._records.listeners.append(listener)
 
@@ -282,11 +282,11 @@ class Store:
             watcher.hub.remove(watcher)
 
     def take_woken(self) -> list[Watcher]:
-        """The watchers that got events or were closed since the last call."""
+        """Return and clear the watchers that got events or were closed since the last call."""
         return self.hub.take_woken()
 
     def contradicts(self, old: Store) -> bool:
-        """Whether the two stores remember different events for the same index."""
+        """True if the histories of the two stores have different events for the same index."""
         first = max(store._history.oldest(store.index) for store in (self, old))
         own, others = (store._history.since(first, store.index) for store in (self, old))
         return any(a.identity() != b.identity() for a, b in zip(own, others, strict=False))
@@ -314,7 +314,7 @@ class Store:
                 self.hub.add(watcher)
             if watcher.closed or watcher.events:
                 self.hub.wake(watcher)
-        # If the old tree is still being read, it goes as a whole with its last reader.
+        # If a view still reads the old tree, the tree is freed at once when the last view closes.
         self.lateness = old.lateness
         if not old._views.any_open():
             self.nodes += old.count_nodes()
@@ -351,14 +351,14 @@ class Store:
         )
 
     def digest(self) -> bytes:
-        """A hash of all that a snapshot holds, but for a machine: equal for equal stores."""
+        """Hash the store's snapshot, without the application's state: equal for equal stores."""
         total = sha256()
         for chunk in self.snapshot(comparable=True).chunks(SNAPSHOT_CHUNK_NODES):
             total.update(chunk)
         return total.digest()
 
     def count_nodes(self) -> int:
-        """Keys and directories, together with those removed of which not all is freed yet."""
+        """Count keys and directories, including removed ones that are not yet freed."""
         return self.nodes - self._reclaimer.freed
 
     def reclaim(self, budget: int) -> bool:
@@ -452,8 +452,11 @@ class Store:
         )
 
     def _find_parent(self, path: bytes) -> tuple[Directory, bytes, bytes, list[bytes]]:
-        """Find where a path would go, the long way: the deepest directory that exists, the clean
-        path, the last name and the directories missing in between."""
+        """Find the parent of a path on the slow path, with validation.
+
+        Returns the deepest existing directory, the clean path, its last name, and the names of the
+        missing directories in between.
+        """
         path = self._checked(path)
         if path == b"/":
             raise self._root_is_read_only()
@@ -622,7 +625,7 @@ class Store:
         event = Event(action, path, None, before, self.index + 1, False, self.now_ns)
         self._commit_event(event, node)
         if type(node) is Directory and node.children:
-            self._reclaimer.add(path, node)  # last: it may begin to take it apart
+            self._reclaimer.add(path, node)  # last, because it may begin to free the children
         return event
 
     def _sync(self, request: Request) -> None:
@@ -690,7 +693,7 @@ class Store:
         return parent, path, name, node
 
     def _explain_absence(self, path: bytes) -> None:
-        """Raise the error for a path that was not found, unless it only was not clean."""
+        """Raise the error for a path that was not found; return if it only needs cleaning."""
         cleaned = self._checked(path)
         if cleaned == b"/":
             raise self._root_is_read_only()
@@ -704,7 +707,7 @@ class Store:
         return path
 
     def _not_found(self, path: bytes) -> StoreError:
-        """Name the first component of a clean path that is missing or is not a directory."""
+        """Build the error that names the first missing or non-directory component of a path."""
         if depth(path) > MAX_PATH_DEPTH:
             return StoreError(ErrorKind.PATH_TOO_DEEP, _TOO_DEEP, self.index)
         node: Node = self._root
@@ -723,5 +726,5 @@ class Store:
         return StoreError(ErrorKind.ROOT_READ_ONLY, b"/", self.index)
 
     def _expiration_ns(self, ttl_seconds: int) -> int:
-        """When a ttl that starts now ends; 0, and so never, if it wraps to exactly that."""
+        """Return the expiration of a ttl that starts now; it may wrap to 0, which means never."""
         return wrap64(self.now_ns + ttl_seconds * _NS)

@@ -30,7 +30,7 @@ class Expirations:
         return bool(self._buckets)
 
     def add(self, path: bytes, node: Node) -> None:
-        """Enter a node that has an expiration."""
+        """Add a node that has an expiration."""
         expiration_ns = node.expiration_ns
         bucket = self._buckets.get(expiration_ns)
         if bucket is not None:
@@ -52,7 +52,7 @@ class Expirations:
                 del self._buckets[node.expiration_ns]
 
     def earliest_ns(self) -> int | None:
-        """The first expiration that is still entered."""
+        """Return the earliest expiration; None if there is none."""
         heap = self._heap
         while heap and heap[0] not in self._buckets:
             heappop(heap)

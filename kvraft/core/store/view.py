@@ -118,7 +118,7 @@ class FrozenTree:
             yield from batch
 
     def sorted_entries(self, directory: Directory) -> Iterator[Node | None]:
-        """As `entries`, in the order of their names, with None where it is time to pause."""
+        """As `entries`, sorted by name; yields None where the caller should pause."""
         source = self.entries(directory)
         run = sorted(islice(source, SORT_RUN_NODES), key=_NAME)
         if len(run) < SORT_RUN_NODES:
@@ -134,7 +134,7 @@ class FrozenTree:
         yield from merge(*(_taken_from_end(run) for run in runs), key=_NAME)
 
     def leftovers(self) -> Iterator[list[Any]]:
-        """The long lists that this view held, to be freed incrementally."""
+        """Release the long lists that this view held, and yield them to be freed incrementally."""
         for saved in self.saved.values():
             saved.users -= 1
             if not saved.users:
@@ -144,7 +144,7 @@ class FrozenTree:
         self._runs = []
 
     def open(self) -> None:
-        """Keep the present state from here on; to be closed."""
+        """Freeze the current state for this view; the caller must close the view."""
         self._views.add(self)
 
     def close(self) -> None:
@@ -153,7 +153,7 @@ class FrozenTree:
 
 
 class _Level:
-    """A directory that is being written: the rest of it, and its closing text."""
+    """A directory that is being encoded: its remaining entries, and its closing text."""
 
     __slots__ = ("entries", "opened", "prefix", "tail")
 
@@ -198,10 +198,9 @@ class DirectoryView(FrozenTree):
         return None
 
     def json_chunks(self, max_nodes: int) -> Iterator[bytes]:
-        """The document in slices of at most `max_nodes` nodes; closes the view at its end.
+        """Yield the document in slices of at most `max_nodes` nodes, then close the view.
 
-        A slice may be empty: sorting a long directory takes several of them before there is
-        anything to say.
+        A slice may be empty: sorting a long directory takes several before there is any output.
         """
         self._budget = max_nodes
         try:
@@ -313,20 +312,20 @@ class Reclaimer:
     __slots__ = ("_expirations", "_views", "_removed", "_stack", "freed")
 
     def __init__(self, views: OpenViews, expirations: Expirations) -> None:
-        self.freed = 0  # nodes so far, those directly removed excepted
+        self.freed = 0  # nodes freed so far, not counting the removed directories themselves
         self._views = views
         self._expirations = expirations
         self._removed: deque[tuple[int, bytes, Directory]] = deque()
-        self._stack: list[tuple[bytes, Directory]] = []  # of the one being taken apart
+        self._stack: list[tuple[bytes, Directory]] = []  # within the directory being freed
 
     def add(self, path: bytes, directory: Directory) -> None:
-        """Take over a directory that has just left the tree."""
+        """Queue a directory that has just been removed from the tree."""
         self._removed.append((self._views.epoch, path, directory))
         if len(self._removed) > RECLAIM_BACKLOG:
             self.step(RECLAIM_BACKLOG)
 
     def step(self, budget: int) -> bool:
-        """Free at most `max_nodes` nodes; True if more could be freed at once."""
+        """Free at most `budget` nodes; True if more could be freed at once."""
         budget = self._free_lists(budget)
         while budget > 0 and (self._stack or self._next_directory()):
             path, directory = self._stack[-1]

@@ -26,7 +26,7 @@ class WatcherOwner(Protocol):
     """Serves the client of a watcher."""
 
     def watch_ready(self, watcher: Watcher) -> None:
-        """Events have come, or the watcher was closed."""
+        """Handle new events of a watcher, or its closing."""
 
 
 class Watcher:
@@ -53,7 +53,7 @@ class Watcher:
         self.recursive = recursive
         self.stream = stream
         self.since_index = since_index  # events before it are not wanted
-        self.start_index = start_index  # of the store at the registration
+        self.start_index = start_index  # the store index at registration
         self.events: deque[Event] = deque()  # the owner takes them from the left
         self.closed = False  # no event follows those in the queue
         self.overflowed = False  # closed because the queue was full: events were lost
@@ -106,7 +106,7 @@ class WatcherHub:
         return [watcher for group in self._groups.values() for watcher in group]
 
     def take_woken(self) -> list[Watcher]:
-        """Those that got events or were closed since the last call."""
+        """Return and clear the watchers that got events or were closed since the last call."""
         woken = self._woken
         if woken:
             self._woken = []
@@ -115,13 +115,13 @@ class WatcherHub:
         return woken
 
     def wake(self, watcher: Watcher) -> None:
-        """Enter a watcher in the list of those that have something new."""
+        """Add a watcher to the list that `take_woken` returns."""
         if not watcher.woken:
             watcher.woken = True
             self._woken.append(watcher)
 
     def publish(self, event: Event, removed: Node | None) -> None:
-        """Give an event to those it concerns; `removed` is the node that has left the tree."""
+        """Deliver an event to the matching watchers; `removed` is the node that left the tree."""
         groups = self._groups
         path = event.path
         if path in groups:
@@ -167,7 +167,7 @@ class WatcherHub:
 
 
 def _exists(node: Node, names: list[bytes]) -> bool:
-    """Whether the names lead from a node to another one."""
+    """True if the relative path `names` exists below `node`."""
     for name in names:
         child = node.children.get(name)
         if child is None:
@@ -194,7 +194,7 @@ class History:
         return last_index - len(self.slots) + 1
 
     def since(self, index: int, last_index: int) -> Iterator[Event]:
-        """The events with this index or a later one that watchers may see."""
+        """Yield the events from `index` on that watchers may see."""
         skipped = max(0, index - self.oldest(last_index))
         for event in islice(self.slots, skipped, None):
             if event is not None and not event.refresh:
