@@ -136,6 +136,7 @@ MOVED = {
     "kvraft.core.storage.framereader": "kvraft.core.storage.snapshots",
     "kvraft.core.storage.limits": "kvraft.core.storage.wal",
     "kvraft.core.storage.startcounter": "kvraft.core.storage.datadir",
+    "kvraft.core.store.codec": "kvraft.core.store.snapshot",
     "kvraft.core.store.history": "kvraft.core.store.watch",
     "kvraft.core.store.jsontext": "kvraft.core.store.event",
     "kvraft.core.store.names": "kvraft.core.store.view",

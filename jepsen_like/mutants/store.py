@@ -16,9 +16,9 @@ from jepsen_like.mutants.mutant import (
 )
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.store import watch
-from kvraft.core.store.codec import Restorer
 from kvraft.core.store.event import EXPIRE, Event
 from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
+from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.core.store.watch import WatcherHub
 

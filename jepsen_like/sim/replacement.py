@@ -26,9 +26,9 @@ from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
 from kvraft.core.replica import membership
 from kvraft.core.storage import Identity, Storage
-from kvraft.core.store.codec import with_records
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
+from kvraft.core.store.snapshot import with_records
 from kvraft.server.bootstrap.force_new_cluster import forced_log
 from kvraft.server.bootstrap.initial_state import restore
 from kvraft.server.bootstrap.replica_builder import initial_entries

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
-from kvraft.core.store.codec import Restorer
+from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from kvraft.core.replica.digests import CheckFrame
     from kvraft.core.replica.replica import Replica
-    from kvraft.core.store.codec import SnapshotView
+    from kvraft.core.store.snapshot import SnapshotView
     from kvraft.core.store.store import Store
     from kvraft.server.metrics import Metrics
 

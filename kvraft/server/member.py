@@ -32,8 +32,8 @@ from kvraft.core.replica.outcomes import (
 )
 from kvraft.core.replica.replica import DISK_FULL
 from kvraft.core.storage import Identity
-from kvraft.core.store.codec import Restorer
 from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, StorageError
 from kvraft.lib.go.durations import go_duration

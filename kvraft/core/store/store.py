@@ -18,7 +18,6 @@ from typing import Final
 
 from kvraft.core.histogram import Histogram, doubling
 from kvraft.core.store import event as actions
-from kvraft.core.store.codec import Restorer, SnapshotView, State
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.event import Event, wrap64
 from kvraft.core.store.limits import (
@@ -32,6 +31,7 @@ from kvraft.core.store.node import Directory, DirectoryInfo, File, Node
 from kvraft.core.store.path import clean, depth
 from kvraft.core.store.records import RecordListener, ServerRecords
 from kvraft.core.store.request import Op, Request
+from kvraft.core.store.snapshot import Restorer, SnapshotView, State
 from kvraft.core.store.view import (
     DirectoryView,
     FrozenTree,

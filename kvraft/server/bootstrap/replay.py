@@ -16,9 +16,9 @@ from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.replica import membership
 from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.replica.replica import ReplicaSettings
-from kvraft.core.store.codec import MACHINE, NODES
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Request, decode_request, op_of
+from kvraft.core.store.snapshot import MACHINE, NODES
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION

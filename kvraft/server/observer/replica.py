@@ -15,7 +15,7 @@ from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, Malform
 from kvraft.core.raft.settings import RaftSettings
 from kvraft.core.replica.limits import KEPT_LOG_BYTES
 from kvraft.core.replica.replica import Replica
-from kvraft.core.store.codec import Restorer
+from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import StorageError
 from kvraft.lib import limits as shared_limits

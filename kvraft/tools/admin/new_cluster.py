@@ -18,8 +18,8 @@ from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
 from kvraft.core.replica import membership
 from kvraft.core.storage import Storage
 from kvraft.core.storage.backups import BackupInfo, SavedState, open_state
-from kvraft.core.store.codec import Restorer, with_records
 from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.snapshot import Restorer, with_records
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.server.bootstrap import replica_builder

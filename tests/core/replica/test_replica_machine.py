@@ -8,9 +8,9 @@ import pytest
 from msgpack import packb, unpackb
 
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.store.codec import MACHINE
 from kvraft.core.store.machine import Applied, MachineFailed, MachineMissing, MachineNotSaved
 from kvraft.core.store.request import Op
+from kvraft.core.store.snapshot import MACHINE
 from kvraft.core.store.store import Store
 from tests.core.replica.machines import Adder
 from tests.core.replica.replicas import (

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from msgpack import packb, unpackb
 
-from kvraft.core.store.codec import Restorer, with_records
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.limits import HISTORY_EVENTS, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Op, Request
+from kvraft.core.store.snapshot import Restorer, with_records
 from kvraft.core.store.store import Store
 from tests.core.store.drive import (
     NOW,
