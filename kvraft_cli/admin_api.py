@@ -65,7 +65,7 @@ def request(
     raise AdminError(f"unexpected status code {response.status}")
 
 
-def members(api: Session, *, limited: bool = True) -> list[MemberRecord]:
+def list_members(api: Session, *, limited: bool = True) -> list[MemberRecord]:
     """List the members in the server's order. `limited=False` ignores --total-timeout."""
     response = request(api, "GET", MEMBERS, explained=(), limited=limited)
     return [member_of(item) for item in list_of(document_of(response), "members")]

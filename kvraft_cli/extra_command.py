@@ -294,7 +294,7 @@ class Login(NamedTuple):
     files: TlsFiles
 
 
-def login(context: Context) -> Login:
+def global_login(context: Context) -> Login:
     """Build the login from the global options."""
     return Login(split_user(context.credentials()), context.tls_files())
 
@@ -330,7 +330,7 @@ def connect(context: Context, *, only_given: bool = False) -> Client:
     """Create a client from the global options. `only_given` disables endpoint synchronization."""
     urls = ",".join(map(str, context.endpoints()))
     sync = not (only_given or context.flags.boolean("no-sync"))
-    return _client(context, urls, login(context), "--endpoints", sync=sync)
+    return _client(context, urls, global_login(context), "--endpoints", sync=sync)
 
 
 def connect_side(context: Context, settings: Settings, side: str, login: Login) -> Client:

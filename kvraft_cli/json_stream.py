@@ -63,11 +63,11 @@ class NotStreamable(Exception):
 class _Opened(NamedTuple):
     """The fields that precede the children of a directory in an unusual layout.
 
-    If some are missing, the directory is incomplete, and belongs at index `place` of the buffer.
+    If some are missing, the directory is incomplete, and belongs at `buffer_index`.
     """
 
     fields: _Fields
-    place: int | None
+    buffer_index: int | None
 
 
 class Reader:
@@ -152,15 +152,15 @@ class Reader:
     def _close(self, fields: _Fields) -> Part:
         """Close the innermost directory, and fill in its buffered part if that was incomplete."""
         opened = self._levels.pop()
-        if (opened is None or opened.place is None) and not _FIRST.isdisjoint(fields):
+        if (opened is None or opened.buffer_index is None) and not _FIRST.isdisjoint(fields):
             raise NotStreamable  # the directory's part was already yielded without these fields
         if opened is not None:
             fields = opened.fields | {
                 name: text for name, text in fields.items() if text is not None
             }
-            if opened.place is not None:
+            if opened.buffer_index is not None:
                 self._late -= 1
-                self._waiting[opened.place] = _part(fields, OPENS)
+                self._waiting[opened.buffer_index] = _part(fields, OPENS)
         indices = fields.get("modifiedIndex"), fields.get("createdIndex")
         return None, None, None, None, None, CLOSES, *indices
 

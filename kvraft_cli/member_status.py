@@ -229,7 +229,7 @@ def table_within(rows: Sequence[MemberRow], width: int) -> list[tuple[str, ...]]
     return list(zip(*columns, strict=True))
 
 
-def document(rows: Sequence[MemberRow]) -> dict[str, Any]:
+def to_document(rows: Sequence[MemberRow]) -> dict[str, Any]:
     """Convert the rows to a JSON document."""
     members = [asdict(row) for row in rows]
     for member in members:

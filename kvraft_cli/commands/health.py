@@ -23,7 +23,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.url import parse_url
 from kvraft.lib.quoting import one_line
-from kvraft_cli.admin_api import document_of, members
+from kvraft_cli.admin_api import document_of, list_members
 from kvraft_cli.commands.watch import end_on_interrupt
 from kvraft_cli.session import health_reason
 
@@ -42,7 +42,7 @@ _PAUSE_S: Final = 10
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     try:
-        found = members(context.session(synchronised=False), limited=False)
+        found = list_members(context.session(synchronised=False), limited=False)
     except ConfigError as error:
         raise Failure(f"Error:  {error.message}\n", SERVER_ERROR) from error
     except RequestError as error:

@@ -30,8 +30,8 @@ from kvraft_cli.extra_command import (
     bulk_writer_of,
     connect,
     explain,
+    global_login,
     integer,
-    login,
     parse_key,
     plural,
     print_line,
@@ -112,7 +112,7 @@ async def run(context: Context, settings: Settings) -> int:
             _show_plan(context, settings, wanted, existing)
             print_line(context.stdout, f"dry run: {plural(count, 'key')} would be written")
             return 0
-        async with bulk_writer_of(client, login(context)) as bulk_writer:
+        async with bulk_writer_of(client, global_login(context)) as bulk_writer:
             importer = Importer(client, bulk_writer, time.monotonic)
             try:
                 with contextlib.closing(Progress(context, settings.quiet)) as progress:

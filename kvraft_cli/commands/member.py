@@ -8,7 +8,7 @@ from kvraft.client.codec import MEMBERS, MemberRecord, member_of
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
 from kvraft.lib.net.urls import UrlError, parse_urls
 from kvraft.lib.quoting import quote
-from kvraft_cli.admin_api import bare_failures, document_of, members, path_of, request
+from kvraft_cli.admin_api import bare_failures, document_of, list_members, path_of, request
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -30,7 +30,7 @@ def list_(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     _check(not arguments, "No arguments accepted")
     api = context.api
     with bare_failures():
-        found = members(api)
+        found = list_members(api)
     try:
         response = request(api, "GET", f"{MEMBERS}/leader", explained=())
         leader_id = member_of(document_of(response)).id
@@ -50,7 +50,7 @@ def add(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         response = request(api, "POST", MEMBERS, document, good=(201,), explained=(409,))
         new = member_of(document_of(response))
         context.stdout.write(f"Added member named {name} with ID {new.id} to cluster\n")
-        context.stdout.write(_settings(name, new.id, members(api)))
+        context.stdout.write(_settings(name, new.id, list_members(api)))
     return SUCCESS
 
 
@@ -72,7 +72,7 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     [member_id] = arguments
     api = context.api
     try:
-        found = members(api)
+        found = list_members(api)
     except RequestError as error:
         text = f"Error while verifying ID against known members: {error.text}\n"
         raise _failure(text, error) from error

@@ -17,11 +17,11 @@ from kvraft_cli.member_status import (
     GAP,
     MemberRow,
     MemberSample,
-    document,
     rows_of,
     summary,
     table,
     table_within,
+    to_document,
     with_observers,
     with_own_versions,
 )
@@ -80,7 +80,7 @@ async def run(context: Context, settings: Settings) -> int:
             await asyncio.sleep(settings.interval)
             rows = await panel.poll()
             if settings.json:
-                context.stdout.write(json.dumps(document(rows)) + "\n")
+                context.stdout.write(json.dumps(to_document(rows)) + "\n")
             else:
                 for line in (summary(rows), *table(with_own_versions(with_observers(rows)))):
                     context.stdout.write(line + "\n")

@@ -38,7 +38,7 @@ def main(argv: list[str] | None = None) -> None:
     # Not uvloop, which does not support netlink.
     if given.status or given.check or given.cleanup:
         sys.exit(asyncio.run(run_action(given)))
-    logs.emit(given.lines)
+    logs.emit(given.log_messages)
     how = asyncio.run(daemon.run(partial(start, given)))
     if isinstance(how, signal.Signals):
         _log.info("Exiting cleanly...")

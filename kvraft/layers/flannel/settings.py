@@ -63,7 +63,7 @@ Each option can be a variable: FLANNELD_IP_MASQ=true for -ip-masq.
 class FlannelSettings(NamedTuple):
     """The parsed flags; each field is named after its flag."""
 
-    lines: tuple[LogLine, ...]
+    log_messages: tuple[LogLine, ...]
     """Messages about variables and flags, for the log."""
     etcd_endpoints: tuple[str, ...] = ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
     etcd_prefix: str = "/coreos.com/network"
@@ -112,8 +112,9 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> FlannelSettings | 
             advice = "a boolean takes its value as in -ip-masq=true"
             raise FlagSyntaxError(f"unexpected argument: {left[0]} ({advice})")
         flags.read_environment(environ, PREFIX)
-        lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
-        return _checked(FlannelSettings(**flags.fields(FlannelSettings._fields, lines=lines)))
+        logged = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
+        fields = flags.fields(FlannelSettings._fields, log_messages=logged)
+        return _checked(FlannelSettings(**fields))
     except HelpRequested:
         return Exit(0, USAGE)
     except FlagSyntaxError as error:

@@ -33,7 +33,7 @@ def test_flags_may_be_repeated_and_beat_variables():
 def test_the_log_contains_no_password():
     given = parse([], {"FLANNELD_ETCD_PASSWORD": "secret", "FLANNELD_IFACE": "eth1"})
     assert given.access.password == "secret"
-    texts = [line.text for line in given.lines]
+    texts = [line.text for line in given.log_messages]
     assert texts == ["recognized and used environment variable FLANNELD_IFACE=eth1"]
 
 
