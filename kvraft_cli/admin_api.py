@@ -16,7 +16,7 @@ from kvraft.client.codec import MEMBERS, MemberRecord, list_of, member_of, text_
 from kvraft.lib.cli.errors import RequestError, bare_failure, require_utf8
 from kvraft.lib.go.gojson import syntax_error
 from kvraft.lib.http.message import JSON
-from kvraft_cli.output import go_string
+from kvraft_cli.output import go_json_string
 
 if TYPE_CHECKING:
     from kvraft.lib.http.message import Response
@@ -44,8 +44,8 @@ def request(
     path: str,
     document: object = None,
     *,
-    good: Collection[int] = (200,),
-    explained: Collection[int] = ANY_STATUS,
+    expected: Collection[int] = (200,),
+    with_message: Collection[int] = ANY_STATUS,
     headers: Sequence[tuple[str, str]] = (),
     limited: bool = True,
 ) -> Response:
@@ -58,20 +58,20 @@ def request(
         body = require_utf8(to_json(document), "an argument").encode()
     content_type = None if body is None else JSON
     response = api.request(method, path, body, content_type, headers=headers, limited=limited)
-    if response.status in good:
+    if response.status in expected:
         return response
-    if response.status in explained:
-        raise AdminError(text_of(document_of(response), "message"))
+    if response.status in with_message:
+        raise AdminError(text_of(parse_document(response), "message"))
     raise AdminError(f"unexpected status code {response.status}")
 
 
 def list_members(api: Session, *, limited: bool = True) -> list[MemberRecord]:
     """List the members in the server's order. `limited=False` ignores --total-timeout."""
-    response = request(api, "GET", MEMBERS, explained=(), limited=limited)
-    return [member_of(item) for item in list_of(document_of(response), "members")]
+    response = request(api, "GET", MEMBERS, with_message=(), limited=limited)
+    return [member_of(item) for item in list_of(parse_document(response), "members")]
 
 
-def path_of(parent: str, name: str) -> str:
+def join_path(parent: str, name: str) -> str:
     """Join a parent path and a name, and normalize the result."""
     return posixpath.normpath(f"{parent}/{name}")
 
@@ -81,14 +81,14 @@ def to_json(value: object) -> str:
     if value is None:
         return "null"
     if isinstance(value, dict):
-        fields = (f"{go_string(name)}:{to_json(field)}" for name, field in value.items())
+        fields = (f"{go_json_string(name)}:{to_json(field)}" for name, field in value.items())
         return "{" + ",".join(fields) + "}"
     if isinstance(value, list):
         return "[" + ",".join(map(to_json, value)) + "]"
-    return go_string(str(value))
+    return go_json_string(str(value))
 
 
-def document_of(response: Response) -> dict[str, Any]:
+def parse_document(response: Response) -> dict[str, Any]:
     text = response.body.decode("utf-8", "replace")
     reason = syntax_error(text)
     if reason is not None:

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.url import Url
     from kvraft_cli.session import Session
 
-MAX_CONNECT_S: Final = 30  # for one connection, unless a flag sets less; the same as etcdctl
+MAX_CONNECT_TIMEOUT_S: Final = (
+    30  # for one connection, unless a flag sets less; the same as etcdctl
+)
 
 
 class Context:
@@ -82,7 +84,7 @@ class Context:
             )
             if synchronised:
                 self._session.synchronise()
-            self._session.announce()
+            self._session.report_endpoints()
         return self._session
 
     def close(self) -> None:
@@ -118,7 +120,7 @@ class Context:
 
             if any(options.tls_files(self.flags.text, self.environ)):
                 self._tls_context()  # reject bad files even if they will not be needed
-            limit = min(self.total_timeout_s, MAX_CONNECT_S)
+            limit = min(self.total_timeout_s, MAX_CONNECT_TIMEOUT_S)
             self._transport = Transport(self._tls_context, limit if limit > 0 else None)
         return self._transport
 

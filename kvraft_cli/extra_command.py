@@ -47,10 +47,10 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
     from kvraft_cli.mirror.bulk_writer import BulkWriter
 
-DIFFERENT: Final = 1
-INTERRUPTED: Final = 130
+EXIT_DIFFERENT: Final = 1
+EXIT_INTERRUPTED: Final = 130
 TREE_TIMEOUT_S: Final = 120.0  # a tree of some millions of keys takes that long to be sent
-CONNECT_S: Final = 5.0
+CONNECT_TIMEOUT_S: Final = 5.0
 NO_PROXY_NOTE: Final = (
     "\nServers are connected to directly: http_proxy and its like are not used.\n"
 )
@@ -75,8 +75,8 @@ class Parser(ArgumentParser):
         raise Usage(self.format_help())
 
 
-def parser_of(command: Command) -> Parser:
-    module = _module_of(command)
+def build_parser(command: Command) -> Parser:
+    module = _import_command(command)
     parser = Parser(
         prog=f"{PROGRAM} {command.name}",
         description=f"{command.summary[0].upper()}{command.summary[1:]}.",
@@ -88,7 +88,7 @@ def parser_of(command: Command) -> Parser:
     return parser
 
 
-def _module_of(command: Command) -> Any:
+def _import_command(command: Command) -> Any:
     return importlib.import_module(f"kvraft_cli.commands.{command.run.partition(':')[0]}")
 
 
@@ -105,12 +105,12 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
         context.stdout.flush()
         return code
     except (Failure, Usage):
-        _end_output(context)
+        _flush_or_discard(context)
         raise
     except KeyboardInterrupt:
-        _end_output(context)
+        _flush_or_discard(context)
         context.stderr.write(f"{prog}: interrupted\n")
-        return OWN_USAGE if is_diff else INTERRUPTED
+        return OWN_USAGE if is_diff else EXIT_INTERRUPTED
     except BrokenPipeError:
         if not is_diff:
             raise
@@ -121,30 +121,30 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
         text = f"cannot write: {(error.strerror or str(error)).lower()}"
     except Exception as error:
         text = f"failed: {type(error).__name__}: {error}".partition("\n")[0]
-    _end_output(context)
+    _flush_or_discard(context)
     raise Failure(f"{prog}: {text}\n", OWN_USAGE)
 
 
 def _run(command: Command, context: Context, words: Sequence[str]) -> int:
     """Parse the arguments and run the command on an event loop; return the exit code."""
-    parser = parser_of(command)
+    parser = build_parser(command)
     if command.verbatim:
-        words, command_line = _split(parser, words)
+        words, command_line = _split_command_line(parser, words)
         parser.set_defaults(command=command_line)
     settings = parser.parse_args(words)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            code: int = runner.run(_module_of(command).run(context, settings))
+            code: int = runner.run(_import_command(command).run(context, settings))
             return code
     except BrokenPipeError:
         raise
     except (CommandFailed, ClientError, OSError) as error:
-        raise Failure(f"{parser.prog}: {explain(error)}\n", OWN_USAGE) from None
+        raise Failure(f"{parser.prog}: {describe_error(error)}\n", OWN_USAGE) from None
     except Failure as failure:  # from the global options
         raise Failure(f"{parser.prog}: {failure.text}", OWN_USAGE, failure.reason) from None
 
 
-def _split(parser: Parser, words: Sequence[str]) -> tuple[Sequence[str], list[bytes]]:
+def _split_command_line(parser: Parser, words: Sequence[str]) -> tuple[Sequence[str], list[bytes]]:
     """Split the words at `--` into the parser's arguments and the command line to run."""
     end = words.index("--") if "--" in words else len(words)
     command_line = [word.encode("utf-8", "surrogateescape") for word in words[end + 1 :]]
@@ -160,7 +160,7 @@ def _split(parser: Parser, words: Sequence[str]) -> tuple[Sequence[str], list[by
     return words[:end], command_line
 
 
-def _end_output(context: Context) -> None:
+def _flush_or_discard(context: Context) -> None:
     """Flush stdout, or discard its buffer, so that the flush at exit cannot fail."""
     try:
         context.stdout.flush()
@@ -178,7 +178,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-def explain(error: Exception, user_option: str = "--username") -> str:
+def describe_error(error: Exception, user_option: str = "--username") -> str:
     """Describe an error for the user, with the remedy if there is one."""
     if isinstance(error, Unauthorized):
         text = f"{error}: name or password is wrong or missing, or does not suffice"
@@ -216,7 +216,7 @@ def add_seconds(
     parse: Callable[[str], float] = parse_seconds,
 ) -> None:
     """Add a flag whose value is a duration; pass `parse_whole` if it becomes a TTL."""
-    add_value(parser, name, "DURATION", text, seconds(lowest, parse), default)
+    add_value(parser, name, "DURATION", text, duration_parser(lowest, parse), default)
 
 
 def add_prefix(parser: Parser) -> None:
@@ -231,7 +231,7 @@ def add_hidden(parser: Parser, text: str) -> None:
     add_switch(parser, "--no-auto-hidden", skip)
 
 
-def add_side(parser: Parser, side: str) -> None:
+def add_side_flags(parser: Parser, side: str) -> None:
     """Add the user and TLS flags of one side: `source` or `target`."""
     group = parser.add_argument_group(f"access to the {side} (default: the global options)")
     user = f"user at the {side}; asks for a password"
@@ -241,7 +241,7 @@ def add_side(parser: Parser, side: str) -> None:
     add_value(group, f"--{side}-key-file", "FILE", "key of that certificate")
 
 
-def seconds(
+def duration_parser(
     lowest: float,
     parse: Callable[[str], float] = parse_seconds,
     invalid: str = "{text!r} has to be seconds, at least {lowest:g} ({error})",
@@ -261,7 +261,7 @@ def seconds(
     return read
 
 
-def integer(lowest: int, what: str, highest: float = math.inf) -> Callable[[str], int]:
+def integer_parser(lowest: int, what: str, highest: float = math.inf) -> Callable[[str], int]:
     """Make an integer parser for `add_value`; `what` names the value in error messages."""
 
     def read(text: str) -> int:
@@ -299,7 +299,7 @@ def global_login(context: Context) -> Login:
     return Login(split_user(context.credentials()), context.tls_files())
 
 
-def login_at(context: Context, settings: Settings, side: str) -> Login:
+def side_login(context: Context, settings: Settings, side: str) -> Login:
     """Build the login for the source or target, by default from the global options.
 
     Prompts for an omitted password.
@@ -330,7 +330,7 @@ def connect(context: Context, *, only_given: bool = False) -> Client:
     """Create a client from the global options. `only_given` disables endpoint synchronization."""
     urls = ",".join(map(str, context.endpoints()))
     sync = not (only_given or context.flags.boolean("no-sync"))
-    return _client(context, urls, global_login(context), "--endpoints", sync=sync)
+    return _make_client(context, urls, global_login(context), "--endpoints", sync=sync)
 
 
 def connect_side(context: Context, settings: Settings, side: str, login: Login) -> Client:
@@ -338,10 +338,10 @@ def connect_side(context: Context, settings: Settings, side: str, login: Login) 
 
     Members may advertise `localhost`, which is a different machine from here.
     """
-    return _client(context, getattr(settings, side), login, side.upper(), sync=False)
+    return _make_client(context, getattr(settings, side), login, side.upper(), sync=False)
 
 
-def _client(context: Context, urls: str, login: Login, argument: str, *, sync: bool) -> Client:
+def _make_client(context: Context, urls: str, login: Login, argument: str, *, sync: bool) -> Client:
     """Create a client. Raises CommandFailed for an invalid URL, or for the URL of a key.
 
     With a key's URL, every request would name a key below it, and the cluster would seem empty.
@@ -360,7 +360,7 @@ def _client(context: Context, urls: str, login: Login, argument: str, *, sync: b
             password=user[1],
             tls=make_context(files) if any(files) else None,
             timeout_s=max(TREE_TIMEOUT_S, context.total_timeout_s),
-            connect_timeout_s=CONNECT_S,
+            connect_timeout_s=CONNECT_TIMEOUT_S,
             sync_endpoints=sync,
         )
     except ValueError as error:
@@ -370,13 +370,13 @@ def _client(context: Context, urls: str, login: Login, argument: str, *, sync: b
 
 
 @asynccontextmanager
-async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
+async def open_pool(files: TlsFiles) -> AsyncIterator[Pool]:
     """Open a connection pool that uses these TLS files, and close it on exit."""
     from kvraft.lib.http.pool import Pool
     from kvraft.lib.net.tls import default_context
 
     tls = make_context(files) if any(files) else None
-    pool = Pool(lambda: tls or default_context(), dial_timeout_ms=round(CONNECT_S * 1000))
+    pool = Pool(lambda: tls or default_context(), dial_timeout_ms=round(CONNECT_TIMEOUT_S * 1000))
     try:
         yield pool
     finally:
@@ -384,13 +384,13 @@ async def pool_of(files: TlsFiles) -> AsyncIterator[Pool]:
 
 
 @asynccontextmanager
-async def bulk_writer_of(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
+async def open_bulk_writer(client: Client, login: Login) -> AsyncIterator[BulkWriter]:
     """Open a `BulkWriter` for the endpoint that the client would use next."""
-    from kvraft_cli.load_generator import server_of
+    from kvraft_cli.load_generator import make_server
     from kvraft_cli.mirror.bulk_writer import BulkWriter
 
-    async with pool_of(login.files) as pool:
-        server = functools.cache(lambda url: server_of(url, login.user, pool))
+    async with open_pool(login.files) as pool:
+        server = functools.cache(lambda url: make_server(url, login.user, pool))
         yield BulkWriter(lambda: server(client.endpoints[0]))
 
 
@@ -403,7 +403,7 @@ def print_line(stream: TextIO, text: str) -> None:
     stream.flush()
 
 
-def shortened(value: str | None, limit: int = 40) -> str:
+def format_value(value: str | None, limit: int = 40) -> str:
     """Quote a value on one line; truncate a long one, and append its length."""
     import json
 
@@ -418,7 +418,7 @@ def plural(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
-async def for_argument(argument: str, call: Coroutine[Any, Any, Result]) -> Result:
+async def with_error_prefix(argument: str, call: Coroutine[Any, Any, Result]) -> Result:
     """Await a call; if it fails, the message names the argument, SOURCE or TARGET.
 
     Raises CommandFailed; KeyNotFound and NotADirectory pass through, as they are about a key.

@@ -40,7 +40,7 @@ def full_screen(
     task = asyncio.current_task()
     assert task is not None
     with (
-        _keys(context, on_quit=task.cancel),
+        _watch_quit_key(context, on_quit=task.cancel),
         Live(console=console, auto_refresh=False, screen=True) as live,
     ):
 
@@ -57,7 +57,7 @@ def full_screen(
 
 
 @contextmanager
-def _keys(context: Context, on_quit: Callable[[], object]) -> Iterator[None]:
+def _watch_quit_key(context: Context, on_quit: Callable[[], object]) -> Iterator[None]:
     if not context.stdin.isatty():
         yield
         return

@@ -11,7 +11,7 @@ from typing import Final
 from kvraft.lib.cli.flags import BOOL, HELP, LIST, Command, Flag
 from kvraft_cli.table import GLOBAL_FLAGS, PROGRAM, SUMMARY, VERSION, Group
 
-TAB: Final = 8
+TAB_WIDTH: Final = 8
 INDENT: Final = "   "
 HELP_COMMAND: Final = Command("help", "", "list the commands, or show the help of one", "[command]")
 _HELP_LINE: Final = ("help, h", HELP_COMMAND.summary)
@@ -62,7 +62,7 @@ def command_help(command: Command, group: Group | None = None) -> str:
     return text
 
 
-def group_stub(group: Group) -> str:
+def short_group_help(group: Group) -> str:
     """The output of `help GROUP`, which is shorter than that of `GROUP help`."""
     name = f"{PROGRAM} {group.name}"
     return f"NAME:\n{INDENT}{name} - {group.summary}\n\nUSAGE:\n{INDENT}{name} [arguments...]\n"
@@ -79,20 +79,20 @@ def flag_label(flag: Flag) -> str:
     return f'{names} "{flag.default}"' if flag.default else f"{names} "
 
 
-def aligned(rows: Iterable[tuple[str, str]]) -> str:
+def align_columns(rows: Iterable[tuple[str, str]]) -> str:
     """Format two columns, padding the left one with tabs to a common stop."""
     left = [(INDENT + label, text) for label, text in rows]
     widest = max(len(label) for label, _ in left)
-    column = (widest // TAB + 1) * TAB
+    column = (widest // TAB_WIDTH + 1) * TAB_WIDTH
     return "".join(
-        label + "\t" * -((len(label) - column) // TAB) + text + "\n" for label, text in left
+        label + "\t" * -((len(label) - column) // TAB_WIDTH) + text + "\n" for label, text in left
     )
 
 
 def _command_block(commands: Sequence[Command | Group]) -> str:
     rows = [(command.name, command.summary) for command in commands]
-    return aligned([*rows, _HELP_LINE]) + INDENT
+    return align_columns([*rows, _HELP_LINE]) + INDENT
 
 
 def _flag_block(flags: Sequence[Flag]) -> str:
-    return aligned((flag_label(flag), flag.summary) for flag in flags) + INDENT
+    return align_columns((flag_label(flag), flag.summary) for flag in flags) + INDENT

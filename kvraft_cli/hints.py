@@ -25,10 +25,10 @@ from kvraft.lib.cli.errors import (
 from kvraft.lib.cli.flags import BOOL, HELP, Command, parse
 from kvraft.lib.go.flag import is_flag
 from kvraft.lib.quoting import without_credentials
-from kvraft_cli.help_text import aligned
-from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group
+from kvraft_cli.help_text import align_columns
+from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
 
-_BY_CODE = {
+_HINTS_BY_ERROR_CODE = {
     100: f"`{PROGRAM} ls DIRECTORY` shows what there is",
     101: f"`{PROGRAM} -o extended get KEY` shows the value and index that it has now",
     102: "directories have commands of their own: ls, setdir, updatedir, rmdir, rm --recursive",
@@ -37,7 +37,7 @@ _BY_CODE = {
     401: "the history reaches back 1000 changes; read the key again and watch from its index",
 }
 # The names that other programs give to our commands.
-_ALSO_CALLED: Final = {
+_SYNONYMS: Final = {
     **dict.fromkeys(("put", "write"), "set"),
     **dict.fromkeys(("del", "delete", "remove"), "rm"),
     **dict.fromkeys(("list", "dir", "keys"), "ls"),
@@ -61,15 +61,19 @@ _V3_FORMAT: Final = "(-w|--write-out)=(table|simple|fields|json)"
 _V3_ONLY: Final = frozenset(
     ("alarm", "compaction", "defrag", "elect", "lease", "move-leader", "promote", "txn")
 )
-_ALSO_CALLED_IN_GROUPS: Final = {
+_SUBCOMMAND_SYNONYMS: Final = {
     **dict.fromkeys(("rm", "del", "delete"), "remove"),
     **dict.fromkeys(("create", "new"), "add"),
     "ls": "list",
     "show": "get",
 }
-_NO_SERVER: Final = "hint: is a server running there? `kvraft dev` starts one to try things out"
-_USER: Final = ("--username", "-username", "-u", "--u")
-_INSUFFICIENT: Final = "Insufficient credentials"  # the only message that user, role and auth get
+_NO_SERVER_HINT: Final = (
+    "hint: is a server running there? `kvraft dev` starts one to try things out"
+)
+_USERNAME_FLAGS: Final = ("--username", "-username", "-u", "--u")
+_INSUFFICIENT_CREDENTIALS: Final = (
+    "Insufficient credentials"  # the only message that user, role and auth get
+)
 _UNAUTHORIZED: Final = 110
 _MAX_LINE: Final = 400  # characters of a command in a hint: too many to type again
 # Each pattern has Go's wording, then OpenSSL's, which our own commands pass on.
@@ -92,13 +96,13 @@ _TLS_HINTS: Final = (
     ),
 )
 # The errors for an endpoint that is a host and a port only.
-_NO_SCHEME: Final = (
+_NO_SCHEME_ERRORS: Final = (
     "unsupported protocol scheme",
     "first path segment in URL cannot contain colon",
 )
 
 
-def for_usage(usage: Usage, words: Sequence[str]) -> str:
+def usage_hint(usage: Usage, words: Sequence[str]) -> str:
     """Return the hint that follows a help text or usage error; `words` are the arguments."""
     if usage.topic is Topic.VERSION:
         return f"{PROGRAM} version {__version__}\n"
@@ -106,18 +110,18 @@ def for_usage(usage: Usage, words: Sequence[str]) -> str:
         return _extra_commands()
     if not (usage.unknown or usage.problem):
         return ""
-    translated = _from_v3(words)
+    translated = _suggest_from_v3(words)
     if translated:
         return translated
     if usage.unknown:
-        return _meant(usage.unknown, words)
-    return _reordered(words) or f"hint: {usage.problem}\n"
+        return _suggest_command(usage.unknown, words)
+    return _suggest_flag_order(words) or f"hint: {usage.problem}\n"
 
 
-def _from_v3(words: Sequence[str]) -> str:
+def _suggest_from_v3(words: Sequence[str]) -> str:
     """Suggest the equivalent of an etcdctl 3 command line; empty if the line is not one."""
-    ours = list(_with_our_flags(words))
-    ordered = _globals_first(ours)
+    ours = list(_translate_v3_flags(words))
+    ordered = _move_globals_first(ours)
     front = parse(GLOBAL_FLAGS, ordered)
     if front.error:
         return ""
@@ -139,64 +143,64 @@ def _from_v3(words: Sequence[str]) -> str:
             verb = name.removesuffix("-role")
             return _did_you_mean([*options, "user", verb, user, "--roles", role])
         case [name, *rest] if ours != list(words):
-            name = "ls" if name == "get" and "--recursive" in rest else _ALSO_CALLED.get(name, name)
-            command = _find(name)
+            name = "ls" if name == "get" and "--recursive" in rest else _SYNONYMS.get(name, name)
+            command = _find_command(name)
             is_invalid = isinstance(command, Command) and parse(command.flags, rest).error
             if command is not None and not is_invalid:
                 return _did_you_mean([*options, name, *rest])
     return ""
 
 
-def _with_our_flags(words: Sequence[str]) -> Iterator[str]:
+def _translate_v3_flags(words: Sequence[str]) -> Iterator[str]:
     """Yield the words with etcdctl 3's flags renamed, or dropped if they are not needed."""
-    following = list(words)
-    while following:
-        word = following.pop(0)
+    remaining = list(words)
+    while remaining:
+        word = remaining.pop(0)
         name, equals, value = word.partition("=")
-        if following and re.fullmatch(_V3_FORMAT, f"{word}={following[0]}"):
-            following.pop(0)
+        if remaining and re.fullmatch(_V3_FORMAT, f"{word}={remaining[0]}"):
+            remaining.pop(0)
         elif not re.fullmatch(f"{_V3_FORMAT}|--keys-only|--skip-hash-check", word):
             yield _V3_FLAGS.get(name, name) + equals + value
 
 
 def _extra_commands() -> str:
     """List the extra commands, which etcdctl's help omits."""
-    rows = aligned((command.name, command.summary) for command in EXTRA)
+    rows = align_columns((command.name, command.summary) for command in EXTRA_COMMANDS)
     return (
         f"COMMANDS THAT ETCDCTL DOES NOT HAVE:\n{rows}\n"
         f"`{PROGRAM} COMMAND --help` explains each command.\n"
     )
 
 
-def _meant(unknown: str, words: Sequence[str]) -> str:
+def _suggest_command(unknown: str, words: Sequence[str]) -> str:
     """Suggest an existing command for an unknown one; empty if none is similar."""
     if unknown in _V3_ONLY:
         return f"hint: {unknown} exists only in etcdctl 3\n"
     arguments = parse(GLOBAL_FLAGS, words).arguments
-    group = _find(arguments[0])
+    group = _find_command(arguments[0])
     if isinstance(group, Group):
-        names, other_names = [each.name for each in group.commands], _ALSO_CALLED_IN_GROUPS
+        names, other_names = [each.name for each in group.commands], _SUBCOMMAND_SYNONYMS
     else:
-        names, other_names = [each.name for each in (*COMMANDS, *EXTRA)], _ALSO_CALLED
+        names, other_names = [each.name for each in (*COMMANDS, *EXTRA_COMMANDS)], _SYNONYMS
     close = get_close_matches(unknown, names, n=1)
-    meant = other_names.get(unknown) or (close[0] if close else "")
-    if is_flag(meant):
-        return _did_you_mean([meant])
-    if meant not in names:
+    suggestion = other_names.get(unknown) or (close[0] if close else "")
+    if is_flag(suggestion):
+        return _did_you_mean([suggestion])
+    if suggestion not in names:
         return ""
     place = words.index(unknown, len(words) - len(arguments))
-    return _did_you_mean([*words[:place], meant, *words[place + 1 :]])
+    return _did_you_mean([*words[:place], suggestion, *words[place + 1 :]])
 
 
-def _reordered(words: Sequence[str]) -> str:
+def _suggest_flag_order(words: Sequence[str]) -> str:
     """Suggest moving global flags before the command; empty if none follows the command."""
-    ordered = _globals_first(words)
+    ordered = _move_globals_first(words)
     if ordered == list(words):
         return ""
-    return f"hint: global options stand before the command: `{_line(ordered)}`\n"
+    return f"hint: global options stand before the command: `{_command_line(ordered)}`\n"
 
 
-def _globals_first(words: Sequence[str]) -> list[str]:
+def _move_globals_first(words: Sequence[str]) -> list[str]:
     front = parse(GLOBAL_FLAGS, words)
     if front.error or not front.arguments:
         return list(words)
@@ -206,31 +210,31 @@ def _globals_first(words: Sequence[str]) -> list[str]:
         del known["output"], known["o"]
     moved: list[str] = []
     stay: list[str] = []
-    following = iter(rest)
-    for word in following:
+    remaining = iter(rest)
+    for word in remaining:
         flag = known.get(word.lstrip("-").partition("=")[0]) if is_flag(word) else None
         if flag is None:
-            stay += [word, *following] if word == "--" else [word]
+            stay += [word, *remaining] if word == "--" else [word]
             continue
         moved.append(word)
         if flag.kind is not BOOL and "=" not in word:
-            moved.append(next(following, "VALUE"))
+            moved.append(next(remaining, "VALUE"))
     return [*words[: len(words) - len(rest) - 1], *moved, name, *stay]
 
 
-def for_waiting(command: str, key: str) -> str:
+def stdin_value_hint(command: str, key: str) -> str:
     """Return the hint that is shown before a value is read from the terminal."""
-    line = _line([command, key, "VALUE"])
+    line = _command_line([command, key, "VALUE"])
     return f"hint: the value is read from here until Ctrl-D; or type Ctrl-C and `{line}`\n"
 
 
-def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, str]) -> str:
+def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, str]) -> str:
     """Return the hint for a failure; empty if there is none."""
     reason = failure.reason
-    if any(text in failure.text for text in _NO_SCHEME):
-        return _with_schemes(words, environ)
+    if any(text in failure.text for text in _NO_SCHEME_ERRORS):
+        return _suggest_schemes(words, environ)
     if "unrecognized arguments" in failure.text:  # of our own commands
-        return _reordered(words)
+        return _suggest_flag_order(words)
     if "does not look like a TLS handshake" in failure.text:
         return "hint: there is no https at this port; is the endpoint an http:// URL?\n"
     attempts = reason.attempts if isinstance(reason, ClusterUnavailable) else []
@@ -240,29 +244,29 @@ def for_failure(failure: Failure, words: Sequence[str], environ: Mapping[str, st
             return f"hint: {hint}\n"
     if INVALID_JSON in failure.text:
         return "hint: something else answers at this port; is the endpoint an https:// URL?\n"
-    if failure.text == f"{_INSUFFICIENT}\n" or (
+    if failure.text == f"{_INSUFFICIENT_CREDENTIALS}\n" or (
         isinstance(reason, ApiError) and reason.code == _UNAUTHORIZED
     ):
-        return _log_in(parse(GLOBAL_FLAGS, words).flags.text("username").partition(":")[0])
-    if isinstance(reason, ApiError) and reason.code in _BY_CODE:
-        return f"hint: {_BY_CODE[reason.code]}\n"
+        return _login_hint(parse(GLOBAL_FLAGS, words).flags.text("username").partition(":")[0])
+    if isinstance(reason, ApiError) and reason.code in _HINTS_BY_ERROR_CODE:
+        return f"hint: {_HINTS_BY_ERROR_CODE[reason.code]}\n"
     if isinstance(reason, ClusterUnavailable):
         if reason.all_unreachable:
-            return f"{_NO_SERVER}; --endpoints names others\n"
+            return f"{_NO_SERVER_HINT}; --endpoints names others\n"
         if reason.unavailable_reasons:
             return ""  # the messages already explain it
     # Without a quorum, members hold a request for longer than the default timeout.
     if re.search("no leader|timeout|request timed out|deadline exceeded|in time", texts):
         options = words[: len(words) - len(parse(GLOBAL_FLAGS, words).arguments)]
         slow = "" if "no leader" in texts else "; if it has, raise --timeout and --total-timeout"
-        line = _line([*options, "cluster-health"])
+        line = _command_line([*options, "cluster-health"])
         return f"hint: `{line}` shows whether the cluster has a quorum{slow}\n"
     if reason is None and "connection refused" in failure.text:  # of our own commands
-        return f"{_NO_SERVER}\n"
+        return f"{_NO_SERVER_HINT}\n"
     return ""
 
 
-def _log_in(name: str) -> str:
+def _login_hint(name: str) -> str:
     """Return the hint for an authorization failure; an empty name means the guest."""
     if not name:
         return f"hint: name a user that may: {PROGRAM} --username NAME ...\n"
@@ -270,17 +274,17 @@ def _log_in(name: str) -> str:
     return f"hint: name or password is wrong{lacks}\n"
 
 
-def for_guest(read: Sequence[str], write: Sequence[str]) -> str:
+def guest_write_hint(read: Sequence[str], write: Sequence[str]) -> str:
     """Warn after `auth enable` if the guest role may still write; otherwise return ""."""
     if not write:
         return ""
     path = write[0]
     kind = "--readwrite" if path in read else "--write"
-    line = _line(["-u", "root", "role", "revoke", "guest", "--path", path, kind])
+    line = _command_line(["-u", "root", "role", "revoke", "guest", "--path", path, kind])
     return f"hint: everybody may still write to {path} without a password; `{line}` ends that\n"
 
 
-def _with_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
+def _suggest_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
     """Suggest the command line, or the variable, with `http://` added where it is missing."""
     flags = parse(GLOBAL_FLAGS, words).flags
     for name, variable in PRECEDENCE:
@@ -296,25 +300,25 @@ def _with_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
         if flags.text(name):
             place = next(at for at, word in enumerate(words) if word.endswith(given))
             changed = words[place].removesuffix(given) + urls
-            command = _line([*words[:place], changed, *words[place + 1 :]])
+            command = _command_line([*words[:place], changed, *words[place + 1 :]])
         return f"hint: an endpoint begins with http:// or https://: `{command}`\n"
     return ""
 
 
-def _find(name: str) -> Command | Group | None:
+def _find_command(name: str) -> Command | Group | None:
     return next((command for command in COMMANDS if command.name == name), None)
 
 
 def _did_you_mean(words: Sequence[str], program: str = PROGRAM) -> str:
-    return f"hint: did you mean `{_line(words, program)}`?\n"
+    return f"hint: did you mean `{_command_line(words, program)}`?\n"
 
 
-def _line(words: Sequence[str], program: str = PROGRAM) -> str:
+def _command_line(words: Sequence[str], program: str = PROGRAM) -> str:
     """Join the words to a command line, without the password: the command prompts for it."""
     typed = [program]
     for word in words:
         flag, mark, _ = word.partition("=")
-        is_user = typed[-1] in _USER or (mark and flag in _USER)
+        is_user = typed[-1] in _USERNAME_FLAGS or (mark and flag in _USERNAME_FLAGS)
         typed.append(word.partition(":")[0] if is_user else word)
     line = without_credentials(shlex.join(typed))
     return line if len(line) <= _MAX_LINE else f"{line[:_MAX_LINE]}..."

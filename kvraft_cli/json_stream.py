@@ -19,32 +19,34 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, TypeAlias
 
-_TEXT: Final = r'"([^"\\]*+(?:\\.[^"\\]*+)*+)"'
+_STRING: Final = r'"([^"\\]*+(?:\\.[^"\\]*+)*+)"'
 _NODE: Final = re.compile(
-    rf',?\{{(?:"key":{_TEXT},?)?(?:"value":{_TEXT},?)?("dir":true,?)?(?:"expiration":{_TEXT},?)?'
+    rf',?\{{(?:"key":{_STRING},?)?(?:"value":{_STRING},?)?("dir":true,?)?(?:"expiration":{_STRING},?)?'
     r'(?:"ttl":(-?\d++),?)?(?:("nodes":\[)|'
     r'(?:"modifiedIndex":(\d++),?)?(?:"createdIndex":(\d++))?\})'
 )
-_END: Final = re.compile(r'\](?:,"modifiedIndex":(\d++))?(?:,"createdIndex":(\d++))?\}')
+_DIRECTORY_END: Final = re.compile(r'\](?:,"modifiedIndex":(\d++))?(?:,"createdIndex":(\d++))?\}')
 
 # The slow path: the same tokens in any other layout.
-_BRACE: Final = re.compile(r"\s*,?\s*\{")
-_BRACKET: Final = re.compile(r"\s*\]")
-_CLOSED: Final = re.compile(r"\s*\}")
+_OPEN_BRACE: Final = re.compile(r"\s*,?\s*\{")
+_CLOSE_BRACKET: Final = re.compile(r"\s*\]")
+_CLOSE_BRACE: Final = re.compile(r"\s*\}")
 _NODES: Final = re.compile(r'\s*,?\s*"nodes"\s*:\s*\[')
 _ROOT: Final = re.compile(r'\s*,?\s*"node"\s*:(?=\s*\{)')
 _SCALAR: Final = re.compile(
-    rf'\s*,?\s*"([^"\\]*+)"\s*:\s*(?:{_TEXT}|([^\s",{{}}\[\]]++)(?=\s*[,}}]))'
+    rf'\s*,?\s*"([^"\\]*+)"\s*:\s*(?:{_STRING}|([^\s",{{}}\[\]]++)(?=\s*[,}}]))'
 )
 _COMPOUND: Final = re.compile(r'\s*,?\s*"[^"\\]*+"\s*:\s*(?=[{\[])')
 _INTEGER: Final = re.compile(r"-?\d+")
 _DECODER: Final = json.JSONDecoder()
-_TEXTS: Final = frozenset(("key", "value", "expiration"))
-_FIRST: Final = frozenset(("key", "expiration", "ttl"))  # a directory's fields before `nodes`
-_NUMBERS: Final = frozenset(("ttl", "modifiedIndex", "createdIndex"))
+_STRING_FIELDS: Final = frozenset(("key", "value", "expiration"))
+_LEADING_FIELDS: Final = frozenset(
+    ("key", "expiration", "ttl")
+)  # a directory's fields before `nodes`
+_NUMBER_FIELDS: Final = frozenset(("ttl", "modifiedIndex", "createdIndex"))
 
-OPENS: Final = '"nodes":['
-CLOSES: Final = "]"
+NODES_START: Final = '"nodes":['
+NODES_END: Final = "]"
 Part: TypeAlias = tuple[str | Any, ...]
 """The next part of a response; strings are still JSON-escaped, see `unescape`.
 
@@ -60,7 +62,7 @@ class NotStreamable(Exception):
     """The text is not a response of the keys API, or cannot be parsed incrementally."""
 
 
-class _Opened(NamedTuple):
+class _OpenDirectory(NamedTuple):
     """The fields that precede the children of a directory in an unusual layout.
 
     If some are missing, the directory is incomplete, and belongs at `buffer_index`.
@@ -76,122 +78,128 @@ class Reader:
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._text = ""
-        self._levels: list[_Opened | None] = []  # directories whose content is being read
-        self._late = 0  # open directories whose key or TTL is still to come
-        self._waiting: list[Part] = []  # held back since the first incomplete directory
-        self._begun = self._ended = False
+        self._open_directories: list[
+            _OpenDirectory | None
+        ] = []  # directories whose content is being read
+        self._incomplete = 0  # open directories whose key or TTL is still to come
+        self._buffered: list[Part] = []  # held back since the first incomplete directory
+        self._root_started = self._root_ended = False
 
     def feed(self, data: bytes) -> Iterator[Part]:
         """Yield the parts that this chunk completes. Raises NotStreamable."""
         text = self._text + self._decoder.decode(data)
-        place = 0 if self._begun else self._begin(text)
-        levels, waiting = self._levels, self._waiting
-        while self._begun and not self._ended:
+        offset = 0 if self._root_started else self._find_root(text)
+        levels, waiting = self._open_directories, self._buffered
+        while self._root_started and not self._root_ended:
             part: Part | None
-            if (found := _NODE.match(text, place)) and (
+            if (found := _NODE.match(text, offset)) and (
                 not found[6] or (found[3] and (found[1] or not levels))
             ):
-                part, place = found.groups(), found.end()
+                part, offset = found.groups(), found.end()
                 if part[5]:
                     levels.append(None)
-            elif levels and (found := _END.match(text, place)):
+            elif levels and (found := _DIRECTORY_END.match(text, offset)):
                 indices = {"modifiedIndex": found[1], "createdIndex": found[2]}
-                part, place = self._close(indices), found.end()
+                part, offset = self._close_directory(indices), found.end()
             else:
-                part, place = self._any(text, place)
+                part, offset = self._parse_any_layout(text, offset)
                 if part is None:
                     break
-            self._ended = not levels
-            if not (waiting or self._late):
+            self._root_ended = not levels
+            if not (waiting or self._incomplete):
                 yield part
                 continue
             waiting.append(part)
-            if not self._late:
+            if not self._incomplete:
                 yield from waiting
                 waiting.clear()
-        self._text = text[place:]
+        self._text = text[offset:]
 
     def end(self) -> None:
         """Raises NotStreamable if the response is not complete."""
-        _, place = _fields(self._text, 0, _ROOT)
-        closed = _CLOSED.match(self._text, place)
-        if not (self._ended and closed and not self._text[closed.end() :].strip()):
+        _, offset = _parse_fields(self._text, 0, _ROOT)
+        closed = _CLOSE_BRACE.match(self._text, offset)
+        if not (self._root_ended and closed and not self._text[closed.end() :].strip()):
             raise NotStreamable
 
-    def _begin(self, text: str) -> int:
+    def _find_root(self, text: str) -> int:
         """Return the offset of the root node; 0 if it has not arrived yet."""
-        if not (brace := _BRACE.match(text)):
+        if not (brace := _OPEN_BRACE.match(text)):
             return 0
-        _, place = _fields(text, brace.end(), _ROOT)
-        root = _ROOT.match(text, place)
-        self._begun = root is not None
+        _, offset = _parse_fields(text, brace.end(), _ROOT)
+        root = _ROOT.match(text, offset)
+        self._root_started = root is not None
         return root.end() if root else 0
 
-    def _any(self, text: str, place: int) -> tuple[Part | None, int]:
+    def _parse_any_layout(self, text: str, offset: int) -> tuple[Part | None, int]:
         """Parse the next part in any layout; return it (None if incomplete) and its end offset."""
-        levels = self._levels
-        if levels and (bracket := _BRACKET.match(text, place)):
-            fields, end = _fields(text, bracket.end(), _NODES)
-            if not (closed := _CLOSED.match(text, end)):
-                return None, place
-            return self._close(fields), closed.end()
-        if not (brace := _BRACE.match(text, place)):
-            return None, place
-        fields, end = _fields(text, brace.end(), _NODES)
-        if closed := _CLOSED.match(text, end):
-            return _part(fields, None), closed.end()
+        levels = self._open_directories
+        if levels and (bracket := _CLOSE_BRACKET.match(text, offset)):
+            fields, end = _parse_fields(text, bracket.end(), _NODES)
+            if not (closed := _CLOSE_BRACE.match(text, end)):
+                return None, offset
+            return self._close_directory(fields), closed.end()
+        if not (brace := _OPEN_BRACE.match(text, offset)):
+            return None, offset
+        fields, end = _parse_fields(text, brace.end(), _NODES)
+        if closed := _CLOSE_BRACE.match(text, end):
+            return _make_part(fields, None), closed.end()
         if not (opened := _NODES.match(text, end)):
-            return None, place
+            return None, offset
         if "key" not in fields or ("expiration" in fields) != ("ttl" in fields):
-            levels.append(_Opened(fields, len(self._waiting)))
-            self._late += 1
+            levels.append(_OpenDirectory(fields, len(self._buffered)))
+            self._incomplete += 1
         else:
-            levels.append(_Opened(fields, None))
-        return _part(fields, OPENS), opened.end()
+            levels.append(_OpenDirectory(fields, None))
+        return _make_part(fields, NODES_START), opened.end()
 
-    def _close(self, fields: _Fields) -> Part:
+    def _close_directory(self, fields: _Fields) -> Part:
         """Close the innermost directory, and fill in its buffered part if that was incomplete."""
-        opened = self._levels.pop()
-        if (opened is None or opened.buffer_index is None) and not _FIRST.isdisjoint(fields):
+        opened = self._open_directories.pop()
+        if (opened is None or opened.buffer_index is None) and not _LEADING_FIELDS.isdisjoint(
+            fields
+        ):
             raise NotStreamable  # the directory's part was already yielded without these fields
         if opened is not None:
             fields = opened.fields | {
                 name: text for name, text in fields.items() if text is not None
             }
             if opened.buffer_index is not None:
-                self._late -= 1
-                self._waiting[opened.buffer_index] = _part(fields, OPENS)
+                self._incomplete -= 1
+                self._buffered[opened.buffer_index] = _make_part(fields, NODES_START)
         indices = fields.get("modifiedIndex"), fields.get("createdIndex")
-        return None, None, None, None, None, CLOSES, *indices
+        return None, None, None, None, None, NODES_END, *indices
 
 
-def _fields(text: str, place: int, stop: re.Pattern[str]) -> tuple[_Fields, int]:
-    """Parse the complete fields from offset `place` up to `stop`; return them and their end."""
+def _parse_fields(text: str, offset: int, stop: re.Pattern[str]) -> tuple[_Fields, int]:
+    """Parse the complete fields from offset `offset` up to `stop`; return them and their end."""
     fields: _Fields = {}
-    while not stop.match(text, place):
-        if found := _SCALAR.match(text, place):
+    while not stop.match(text, offset):
+        if found := _SCALAR.match(text, offset):
             name, words, bare = found.groups()
-            place = found.end()
+            offset = found.end()
             if bare in ("null", "false"):
                 continue
-            if (name in _TEXTS and bare) or (name in _NUMBERS and not _is_number(bare)):
+            if (name in _STRING_FIELDS and bare) or (
+                name in _NUMBER_FIELDS and not _is_number(bare)
+            ):
                 raise NotStreamable
             fields[name] = words if bare is None else bare
-        elif found := _COMPOUND.match(text, place):
+        elif found := _COMPOUND.match(text, offset):
             try:
-                place = _DECODER.raw_decode(text, found.end())[1]  # skip it
+                offset = _DECODER.raw_decode(text, found.end())[1]  # skip it
             except (ValueError, RecursionError):
                 break  # not complete
         else:
             break
-    return fields, place
+    return fields, offset
 
 
 def _is_number(text: str | None) -> bool:
     return text is not None and _INTEGER.fullmatch(text) is not None
 
 
-def _part(fields: _Fields, nodes: str | None) -> Part:
+def _make_part(fields: _Fields, nodes: str | None) -> Part:
     key, value, directory = fields.get("key"), fields.get("value"), nodes or fields.get("dir")
     times = fields.get("expiration"), fields.get("ttl")
     return (

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
 
 KINDS: Final = ("put", "get", "quorum", "watch")
-NAMES: Final = {"put": "PUT", "get": "GET", "quorum": "quorum GET", "watch": "watch"}
+KIND_LABELS: Final = {"put": "PUT", "get": "GET", "quorum": "quorum GET", "watch": "watch"}
 BAR_WIDTH: Final = 40
 PERCENTILES: Final = (50, 90, 99, 99.9)
-CONNECT_S: Final = 5  # for the first response of each loop
+CONNECT_TIMEOUT_S: Final = 5  # for the first response of each loop
 
 
 class Server(NamedTuple):
@@ -40,7 +40,7 @@ class Server(NamedTuple):
     pool: Pool
 
 
-def server_of(url: str, user: tuple[str | None, str | None], pool: Pool) -> Server:
+def make_server(url: str, user: tuple[str | None, str | None], pool: Pool) -> Server:
     headers = f"Host: {host_header(url)}\r\n"
     if user[0] is not None:
         headers += f"Authorization: {basic(user[0], user[1] or '')}\r\n"
@@ -69,7 +69,7 @@ class Workload(NamedTuple):
     seconds: float
 
 
-class Requests:
+class RequestFactory:
     """Builds requests of one kind for random keys."""
 
     def __init__(self, kind: str, workload: Workload) -> None:
@@ -83,7 +83,7 @@ class Requests:
         number = self._random.randrange(self._keys)
         if self._kind == "put":
             return self.put(server, number)
-        return get(
+        return encode_get(
             server, self._target(number) + ("?quorum=true" if self._kind == "quorum" else "")
         )
 
@@ -94,7 +94,7 @@ class Requests:
         return f"/v2/keys{self._prefix}/{number:07d}"
 
 
-def get(server: Server, target: str) -> bytes:
+def encode_get(server: Server, target: str) -> bytes:
     return b"GET %b%b HTTP/1.1\r\n%b\r\n" % (server.path, target.encode(), server.headers)
 
 
@@ -131,7 +131,7 @@ class RequestLoop:
         self._server.pool.send(self._server.url, self, request)
 
     def on_headers(
-        self, status: bytes, _headers: bytes, _sized: bool, body: bytes, complete: bool
+        self, status: bytes, _headers: bytes, _has_length: bool, body: bytes, complete: bool
     ) -> None:
         self._status = int(status[:3])
         self.on_body(body, complete)
@@ -148,7 +148,7 @@ class RequestLoop:
 async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> Measurement:
     """Send requests of one kind, with the connections spread over all servers."""
     measured = Measurement(kind)
-    requests = Requests(kind, workload)
+    requests = RequestFactory(kind, workload)
     cpu_s, began_s = time.process_time(), time.perf_counter()
     end_s = began_s + workload.seconds
 
@@ -160,10 +160,10 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
             measured.problem = measured.problem or f"status {status}"
 
     async def loop(server: Server) -> None:
-        def following() -> bytes | None:
+        def next_request() -> bytes | None:
             return requests.make(server) if time.perf_counter() < end_s else None
 
-        await run_loop(server, following, on_response)
+        await run_loop(server, next_request, on_response)
 
     used = [servers[number % len(servers)] for number in range(workload.connections)]
     for result in await asyncio.gather(*map(loop, used), return_exceptions=True):
@@ -175,9 +175,9 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
     return measured
 
 
-async def version(server: Server, limit_s: float) -> None:
-    """Request `/version`. Raises ConnectError or ConnectionLost."""
-    request = get(server, "/version")
+async def request_version(server: Server, limit_s: float) -> None:
+    """Request `/request_version`. Raises ConnectError or ConnectionLost."""
+    request = encode_get(server, "/version")
     await server.pool.exchange(server.url, request, limit_s=limit_s, max_bytes=MAX_RESPONSE_BYTES)
 
 
@@ -188,7 +188,7 @@ async def run_loop(
 ) -> None:
     """Run one loop to its end. Raises ConnectError or ConnectionLost."""
     # Connect first, so that connecting does not count as latency.
-    await version(server, CONNECT_S)
+    await request_version(server, CONNECT_TIMEOUT_S)
     loop = RequestLoop(server, next_request, on_response)
     loop.send()
     await loop.done
@@ -200,14 +200,14 @@ async def run_loop(
 class EventStream:
     """A `ResponseHandler` for a watch stream; the value of each event is its send time."""
 
-    def __init__(self, seen: Callable[[float], None]) -> None:
+    def __init__(self, on_latency: Callable[[float], None]) -> None:
         self.connection: Connection | None = None
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._seen = seen
-        self._rest = b""
+        self._on_latency = on_latency
+        self._partial_line = b""
 
     def on_headers(
-        self, _status: bytes, _headers: bytes, _sized: bool, body: bytes, complete: bool
+        self, _status: bytes, _headers: bytes, _has_length: bool, body: bytes, complete: bool
     ) -> None:
         self.ready.set_result(None)
         self.on_body(body, complete)
@@ -215,12 +215,12 @@ class EventStream:
     def on_body(self, data: bytes, _complete: bool) -> None:
         """Record the latency of each complete event; events end with a line feed."""
         now_s = time.perf_counter()
-        *lines, self._rest = (self._rest + data).split(b"\n")
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         for line in lines:
             _, _, value = line.partition(b'"value":"')
             stamp = value.partition(b"-")[0]
             if stamp.isdigit():
-                self._seen(now_s - int(stamp) / 1e9)
+                self._on_latency(now_s - int(stamp) / 1e9)
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
         if not self.ready.done():
@@ -235,12 +235,12 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
     watchers = [EventStream(measured.times.append) for _ in range(connections)]
     for number, watcher in enumerate(watchers):
         server = servers[number % len(servers)]
-        server.pool.send(server.url, watcher, get(server, f"{target}?wait=true&stream=true"))
+        server.pool.send(server.url, watcher, encode_get(server, f"{target}?wait=true&stream=true"))
     await asyncio.gather(*(watcher.ready for watcher in watchers))
     cpu_s, began_s = time.process_time(), time.perf_counter()
     sent = 0
 
-    def following() -> bytes | None:
+    def next_request() -> bytes | None:
         nonlocal sent
         if time.perf_counter() >= began_s + workload.seconds:
             return None
@@ -248,9 +248,9 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
         stamp = b"%d-" % time.perf_counter_ns()
         return put(servers[0], target, b"value=" + stamp.ljust(len(workload.value), b"v"))
 
-    await run_loop(servers[0], following, lambda took_s, status: None)
+    await run_loop(servers[0], next_request, lambda took_s, status: None)
     measured.seconds = time.perf_counter() - began_s
-    await _arrived(measured, sent * connections)
+    await _wait_for_events(measured, sent * connections)
     measured.failed = max(0, sent * connections - len(measured.times))
     if measured.failed:
         measured.problem = "events were lost: streams that are read too slowly are cut off"
@@ -260,7 +260,7 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
     return measured
 
 
-async def _arrived(measured: Measurement, expected: int) -> None:
+async def _wait_for_events(measured: Measurement, expected: int) -> None:
     """Wait for the remaining events, until all have arrived or no more do."""
     while len(measured.times) < expected:
         before = len(measured.times)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 from kvraft.lib.cli.errors import SUCCESS, Failure, Topic, Usage
 from kvraft.lib.cli.flags import HELP, Command, Flags, Parsed, parse, rearrange
 from kvraft.lib.cli.process import run_and_exit
-from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, VERSION, Group
+from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, VERSION, Group
 
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
@@ -33,23 +33,23 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
         from kvraft.lib.cli.sanitize import sanitized
 
         stdout, stderr = sanitized(stdout), sanitized(stderr)
-    made: list[Context] = []
+    contexts: list[Context] = []
 
     def make_context(flags: Flags) -> Context:
         from kvraft_cli.context import Context
 
-        made.append(Context(flags, os.environ, stdin, stdout, stderr))
-        return made[-1]
+        contexts.append(Context(flags, os.environ, stdin, stdout, stderr))
+        return contexts[-1]
 
     try:
         return dispatch(words, make_context)
     except Usage as usage:
         outputs = [(stdout, usage.text)]
         if stderr.isatty():
-            from kvraft_cli.hints import for_usage
+            from kvraft_cli.hints import usage_hint
 
             # a pager overwrites earlier output, but not what follows its first text
-            outputs.insert(stdout.isatty(), (stderr, for_usage(usage, words)))
+            outputs.insert(stdout.isatty(), (stderr, usage_hint(usage, words)))
         for stream, text in outputs:
             stream.write(text)
             stream.flush()
@@ -58,12 +58,12 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
         stdout.flush()
         stderr.write(failure.text)
         if stderr.isatty():
-            from kvraft_cli.hints import for_failure
+            from kvraft_cli.hints import failure_hint
 
-            stderr.write(for_failure(failure, words, os.environ))
+            stderr.write(failure_hint(failure, words, os.environ))
         return failure.code
     finally:
-        for context in made:
+        for context in contexts:
             context.close()
 
 
@@ -83,8 +83,8 @@ def dispatch(words: Sequence[str], make_context: MakeContext) -> int:
         raise Usage(_application_help(), topic=Topic.COMMANDS)
     name, *rest = parsed.arguments
     if name in HELP_NAMES:
-        raise _help(rest)
-    command = _find((*COMMANDS, *EXTRA), name)
+        raise _help_output(rest)
+    command = _find_command((*COMMANDS, *EXTRA_COMMANDS), name)
     if isinstance(command, Group):
         return _run_group(command, rest, make_context, parsed.flags)
     return _run_command(command, None, rest, make_context, parsed.flags)
@@ -103,8 +103,8 @@ def _run_group(group: Group, words: Sequence[str], make_context: MakeContext, fl
             raise Usage(f"Incorrect Usage.\n\n{text}", problem=parsed.error)
         raise Usage(text)
     if name in HELP_NAMES:
-        raise _help(rest, group)
-    return _run_command(_find(group.commands, name), group, rest, make_context, flags)
+        raise _help_output(rest, group)
+    return _run_command(_find_command(group.commands, name), group, rest, make_context, flags)
 
 
 def _run_command(
@@ -115,7 +115,7 @@ def _run_command(
     flags: Flags,
 ) -> int:
     assert isinstance(command, Command)
-    if command in EXTRA:
+    if command in EXTRA_COMMANDS:
         from kvraft_cli import extra_command
 
         return extra_command.run(command, make_context(flags), words)
@@ -137,7 +137,7 @@ def _parse_command(command: Command, group: Group | None, words: Sequence[str]) 
     raise Usage(f"{parsed.two_forms}\n\n{text}" if parsed.two_forms else text)
 
 
-def _help(words: Sequence[str], group: Group | None = None) -> Usage:
+def _help_output(words: Sequence[str], group: Group | None = None) -> Usage:
     """Build the output of `help` and `help NAME`, for the program or for one group."""
     from kvraft_cli import help_text
 
@@ -149,17 +149,17 @@ def _help(words: Sequence[str], group: Group | None = None) -> Usage:
     name = parsed.arguments[0]
     if name in HELP_NAMES:
         return Usage(help_text.command_help(help_text.HELP_COMMAND, group))
-    command = _find(group.commands if group else (*COMMANDS, *EXTRA), name)
+    command = _find_command(group.commands if group else (*COMMANDS, *EXTRA_COMMANDS), name)
     if isinstance(command, Group):
-        return Usage(help_text.group_stub(command))
-    if command in EXTRA:
+        return Usage(help_text.short_group_help(command))
+    if command in EXTRA_COMMANDS:
         from kvraft_cli import extra_command
 
-        return Usage(extra_command.parser_of(command).format_help())
+        return Usage(extra_command.build_parser(command).format_help())
     return Usage(help_text.command_help(command, group))
 
 
-def _find(commands: Sequence[Command | Group], name: str) -> Command | Group:
+def _find_command(commands: Sequence[Command | Group], name: str) -> Command | Group:
     """Look up a command by name. Raises Usage if there is none."""
     for command in commands:
         if command.name == name:

@@ -16,7 +16,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvraft.lib.quoting import one_line
 
 # The store's counters that writes increment.
-WRITES: Final = (
+WRITE_COUNTERS: Final = (
     "setsSuccess",
     "createSuccess",
     "updateSuccess",
@@ -25,12 +25,12 @@ WRITES: Final = (
     "compareAndDeleteSuccess",
     "expireCount",
 )
-COMMIT: Final = ("kvraft_commit_index", "etcd_server_proposals_committed_total")
-APPLIED: Final = ("kvraft_applied_index", "etcd_server_proposals_applied_total")
-KEYS: Final = ("kvraft_db_keys",)
-MEMORY: Final = ("process_resident_memory_bytes",)
+COMMIT_METRICS: Final = ("kvraft_commit_index", "etcd_server_proposals_committed_total")
+APPLIED_METRICS: Final = ("kvraft_applied_index", "etcd_server_proposals_applied_total")
+KEY_COUNT_METRICS: Final = ("kvraft_db_keys",)
+MEMORY_METRICS: Final = ("process_resident_memory_bytes",)
 OWN_VERSION: Final = re.compile(r'^kvraft_info\{[^}]*\bversion="([^"]*)"', re.MULTILINE)
-HEAD: Final = (
+COLUMNS: Final = (
     *("member", "state", "term", "commit", "applied", "lag"),
     *("writes/s", "watchers", "keys", "memory", "version", "endpoint"),
 )
@@ -39,8 +39,8 @@ OPTIONAL_COLUMNS: Final = (
     *("endpoint", "commit", "term", "memory", "keys"),
     *("version", "watchers", "applied", "writes/s", "lag"),
 )
-GAP: Final = 2  # between two columns
-DEEPEST: Final = 8  # levels of observers that are indented: no tree needs more
+COLUMN_GAP: Final = 2  # between two columns
+MAX_INDENT_LEVEL: Final = 8  # levels of observers that are indented: no tree needs more
 
 
 @dataclass(slots=True)
@@ -86,9 +86,9 @@ class MemberRow:
         return (self.name, self.state, *shown, self.version or "-", self.url)
 
 
-def rows_of(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) -> list[MemberRow]:
+def build_rows(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) -> list[MemberRow]:
     """Build one row for each member; `before` has the previous samples by URL, for rates."""
-    rows = [_row(sample, before.get(sample.url)) for sample in now]
+    rows = [_build_row(sample, before.get(sample.url)) for sample in now]
     furthest = max((row.commit or row.applied or 0 for row in rows), default=0)
     for row in rows:
         if row.applied is not None:
@@ -96,20 +96,20 @@ def rows_of(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) -> 
     return rows
 
 
-def _row(sample: MemberSample, before: MemberSample | None) -> MemberRow:
-    numbers = metric_values(sample.metrics) if sample.metrics else {}
+def _build_row(sample: MemberSample, before: MemberSample | None) -> MemberRow:
+    numbers = parse_metrics(sample.metrics) if sample.metrics else {}
     row = MemberRow(sample.name, sample.url, _state(sample, bool(numbers.get("kvraft_disk_full"))))
     headers = sample.headers or {}
-    row.term = _first(numbers, ("kvraft_term",), headers.get("x-raft-term"))
-    row.applied = _first(numbers, APPLIED, headers.get("x-raft-index"))
-    row.commit = _first(numbers, COMMIT, None)
-    row.keys = _first(numbers, KEYS, None)
-    row.memory_bytes = _first(numbers, MEMORY, None)
+    row.term = _first_metric(numbers, ("kvraft_term",), headers.get("x-raft-term"))
+    row.applied = _first_metric(numbers, APPLIED_METRICS, headers.get("x-raft-index"))
+    row.commit = _first_metric(numbers, COMMIT_METRICS, None)
+    row.keys = _first_metric(numbers, KEY_COUNT_METRICS, None)
+    row.memory_bytes = _first_metric(numbers, MEMORY_METRICS, None)
     if found := OWN_VERSION.search(sample.metrics or ""):
         row.own_version = found[1]
     if sample.store_stats is not None:
         row.watchers = int(sample.store_stats.get("watchers", 0))
-        row.writes_per_s = _rate(sample, before)
+        row.writes_per_s = _write_rate(sample, before)
     if sample.observer_stats is not None:
         row.observers = sample.observer_stats.get("observers", [])
         row.more_observers = sample.observer_stats.get("more", 0)
@@ -129,26 +129,28 @@ def _state(sample: MemberSample, disk_full: bool) -> str:
     return f"{state}, unhealthy" if sample.healthy is False else state
 
 
-def _first(numbers: Mapping[str, float], names: Iterable[str], otherwise: str | None) -> int | None:
+def _first_metric(
+    numbers: Mapping[str, float], names: Iterable[str], otherwise: str | None
+) -> int | None:
     for name in names:
         if name in numbers:
             return int(numbers[name])
     return int(otherwise) if otherwise and otherwise.isdecimal() else None
 
 
-def _rate(sample: MemberSample, before: MemberSample | None) -> float | None:
+def _write_rate(sample: MemberSample, before: MemberSample | None) -> float | None:
     if before is None or before.store_stats is None or sample.store_stats is None:
         return None
     passed_s = sample.taken_s - before.taken_s
-    done = writes_in(sample.store_stats) - writes_in(before.store_stats)
+    done = count_writes(sample.store_stats) - count_writes(before.store_stats)
     return max(0.0, done / passed_s) if passed_s > 0 else None
 
 
-def writes_in(store_stats: Mapping[str, Any]) -> int:
-    return sum(int(store_stats.get(name, 0)) for name in WRITES)
+def count_writes(store_stats: Mapping[str, Any]) -> int:
+    return sum(int(store_stats.get(name, 0)) for name in WRITE_COUNTERS)
 
 
-def metric_values(text: str) -> dict[str, float]:
+def parse_metrics(text: str) -> dict[str, float]:
     """Parse the metrics that have no labels, by name; empty if the text is invalid."""
     try:
         return {
@@ -165,14 +167,14 @@ def with_observers(members: Sequence[MemberRow], room: int | None = None) -> lis
     """Insert below each member the rows of its observers, about `room` of them in total."""
     sources = sum(bool(member.observers or member.more_observers) for member in members)
     share = None if room is None or not sources else max(1, room // sources)
-    return [row for member in members for row in (member, *_below(member, share))]
+    return [row for member in members for row in (member, *_observer_rows(member, share))]
 
 
-def _below(member: MemberRow, room: int | None) -> list[MemberRow]:
+def _observer_rows(member: MemberRow, room: int | None) -> list[MemberRow]:
     """Build the rows of a member's observers; the last sums up those that do not fit."""
     rows = [
         MemberRow(
-            name="  " * min(each["level"], DEEPEST) + one_line(each["name"]),
+            name="  " * min(each["level"], MAX_INDENT_LEVEL) + one_line(each["name"]),
             url=" ".join(each["clientURLs"]),
             state="observer",
             lag=None if member.lag is None else member.lag + each["behind"],
@@ -189,12 +191,12 @@ def _below(member: MemberRow, room: int | None) -> list[MemberRow]:
     return listed
 
 
-def summary(rows: Sequence[MemberRow]) -> str:
+def format_summary(rows: Sequence[MemberRow]) -> str:
     """Summarize the cluster in one line."""
     leaders = [row.name for row in rows if row.state.startswith("leader")]
-    there = sum(row.state != "unreachable" for row in rows)
+    reachable = sum(row.state != "unreachable" for row in rows)
     terms = sorted({row.term for row in rows if row.term is not None})
-    text = f"{len(rows)} members, {there} reachable"
+    text = f"{len(rows)} members, {reachable} reachable"
     text += f", leader {leaders[0]}" if len(leaders) == 1 else ""
     text += ", NO LEADER" if not leaders else ""
     text += f", {len(leaders)} LEADERS: {', '.join(leaders)}" if len(leaders) > 1 else ""
@@ -204,8 +206,8 @@ def summary(rows: Sequence[MemberRow]) -> str:
     return text
 
 
-def table(rows: Sequence[MemberRow]) -> list[str]:
-    lines = [HEAD, *(row.cells() for row in rows)]
+def format_table(rows: Sequence[MemberRow]) -> list[str]:
+    lines = [COLUMNS, *(row.cells() for row in rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
@@ -218,12 +220,12 @@ def with_own_versions(rows: Sequence[MemberRow]) -> list[MemberRow]:
     return [replace(row, version=row.own_version or row.version) for row in rows]
 
 
-def table_within(rows: Sequence[MemberRow], width: int) -> list[tuple[str, ...]]:
+def fit_table(rows: Sequence[MemberRow], width: int) -> list[tuple[str, ...]]:
     """Return the header and the rows, with kvraft's versions, in the columns that fit `width`."""
     shown = [row.cells() for row in with_own_versions(rows)]
-    columns = list(zip(HEAD, *shown, strict=True))
+    columns = list(zip(COLUMNS, *shown, strict=True))
     for name in OPTIONAL_COLUMNS:
-        if sum(max(map(len, column)) + GAP for column in columns) - GAP <= width:
+        if sum(max(map(len, column)) + COLUMN_GAP for column in columns) - COLUMN_GAP <= width:
             break
         columns = [column for column in columns if column[0] != name]
     return list(zip(*columns, strict=True))
@@ -234,4 +236,4 @@ def to_document(rows: Sequence[MemberRow]) -> dict[str, Any]:
     members = [asdict(row) for row in rows]
     for member in members:
         del member["own_version"]
-    return {"members": members, "summary": summary(rows)}
+    return {"members": members, "summary": format_summary(rows)}

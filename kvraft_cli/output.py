@@ -15,43 +15,43 @@ from kvraft.client.codec import KeysResponse, Node
 
 FORMATS: Final = ("simple", "extended", "json")
 
-_SPECIAL: Final = '[\\x00-\\x1f"\\\\<>&\u2028\u2029]'
-_NAMED: Final = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
-_FRACTION: Final = r"\.([0-9]*?)0*(?=Z|[+-])"
+_NEEDS_ESCAPE: Final = '[\\x00-\\x1f"\\\\<>&\u2028\u2029]'
+_SHORT_ESCAPES: Final = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
+_SECONDS_FRACTION: Final = r"\.([0-9]*?)0*(?=Z|[+-])"
 
 
-def go_string(text: str) -> str:
+def go_json_string(text: str) -> str:
     """Encode a JSON string as Go's encoder does."""
-    return '"' + re.sub(_SPECIAL, _escape, text) + '"'
+    return '"' + re.sub(_NEEDS_ESCAPE, _escape, text) + '"'
 
 
 def _escape(found: re.Match[str]) -> str:
     character = found[0]
-    return _NAMED.get(character) or f"\\u{ord(character):04x}"
+    return _SHORT_ESCAPES.get(character) or f"\\u{ord(character):04x}"
 
 
-def rendered(result: KeysResponse, format_: str) -> str | None:
+def format_response(result: KeysResponse, format_: str) -> str | None:
     """Format a response for stdout; return None if the format is unknown."""
     if format_ == "simple":
-        return _simple(result)
+        return _format_simple(result)
     if format_ == "extended":
-        return _extended(result)
+        return _format_extended(result)
     if format_ == "json":
-        return _json(result) + "\n"
+        return _format_json(result) + "\n"
     return None
 
 
-def unsupported(format_: str) -> str:
+def unsupported_format_message(format_: str) -> str:
     return f"Unsupported output format: {format_}\n"
 
 
-def _simple(result: KeysResponse) -> str:
+def _format_simple(result: KeysResponse) -> str:
     if result.action != "delete":
         return result.node.value + "\n"
     return f"PrevNode.Value: {result.prev_node.value if result.prev_node else ''}\n"
 
 
-def _extended(result: KeysResponse) -> str:
+def _format_extended(result: KeysResponse) -> str:
     node, prev = result.node, result.prev_node
     lines = [
         f"Key: {node.key}",
@@ -65,35 +65,35 @@ def _extended(result: KeysResponse) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _json(result: KeysResponse) -> str:
-    prev = "null" if result.prev_node is None else _json_node(result.prev_node)
-    node = _json_node(result.node)
-    return f'{{"action":{go_string(result.action)},"node":{node},"prevNode":{prev}}}'
+def _format_json(result: KeysResponse) -> str:
+    prev = "null" if result.prev_node is None else _format_json_node(result.prev_node)
+    node = _format_json_node(result.node)
+    return f'{{"action":{go_json_string(result.action)},"node":{node},"prevNode":{prev}}}'
 
 
-def _json_node(node: Node) -> str:
-    parts = [f'"key":{go_string(node.key)}']
+def _format_json_node(node: Node) -> str:
+    parts = [f'"key":{go_json_string(node.key)}']
     if node.dir:
         parts.append('"dir":true')
-    parts.append(f'"value":{go_string(node.value)}')
-    nodes = "null" if node.nodes is None else f"[{','.join(map(_json_node, node.nodes))}]"
+    parts.append(f'"value":{go_json_string(node.value)}')
+    nodes = "null" if node.nodes is None else f"[{','.join(map(_format_json_node, node.nodes))}]"
     parts.append(f'"nodes":{nodes}')
     parts.append(f'"createdIndex":{node.created_index}')
     parts.append(f'"modifiedIndex":{node.modified_index}')
     if node.expiration is not None:
-        parts.append(f'"expiration":{go_string(go_time(node.expiration))}')
+        parts.append(f'"expiration":{go_json_string(format_go_time(node.expiration))}')
     if node.ttl:
         parts.append(f'"ttl":{node.ttl}')
     return "{" + ",".join(parts) + "}"
 
 
-def go_time(text: str) -> str:
+def format_go_time(text: str) -> str:
     """Format a timestamp as Go does: without trailing zeros in the fraction."""
     text = text.removesuffix("+00:00") + "Z" if text.endswith("+00:00") else text
-    return re.sub(_FRACTION, lambda found: f".{found[1]}" if found[1] else "", text)
+    return re.sub(_SECONDS_FRACTION, lambda found: f".{found[1]}" if found[1] else "", text)
 
 
-def stamped(text: str, unix_s: float | None = None) -> str:
+def format_log_line(text: str, unix_s: float | None = None) -> str:
     """Prefix the text with the local time of `unix_s` (default: now), as etcdctl's log does."""
     moment = time.time() if unix_s is None else unix_s
     second = int(moment)
@@ -101,7 +101,7 @@ def stamped(text: str, unix_s: float | None = None) -> str:
     return f"{clock}.{int((moment - second) * 1_000_000):06} I | {text}\n"
 
 
-def reason(error: OSError) -> str:
+def os_error_text(error: OSError) -> str:
     """Return the system's message for the error, starting in lower case as in Go."""
     text = os.strerror(error.errno) if error.errno else str(error)
     return text[:1].lower() + text[1:]

@@ -44,7 +44,7 @@ from kvraft.lib.http.message import FORM, Receive, Response, basic_auth
 MAX_REDIRECTS: Final = 10  # for one request; the same as etcdctl
 
 # etcdctl's error for an endpoint that knows neither members nor keys.
-NOT_ETCD: Final = 'unsupported protocol scheme ""'
+NOT_ETCD_ERROR: Final = 'unsupported protocol scheme ""'
 
 Report = Callable[[str], None]  # takes one line of --debug, without its end
 
@@ -57,7 +57,7 @@ def key_path(key: str) -> str:
     return f"{codec.KEYS}/{key.removeprefix('/')}" if key else codec.KEYS
 
 
-def read_result(status: int, etcd_index: str, body: bytes) -> KeysResponse:
+def parse_result(status: int, etcd_index: str, body: bytes) -> KeysResponse:
     """Parse a response of the keys API. Raises ApiError, EmptyBody or another BadResponse."""
     if status not in (200, 201):
         error, valid = codec.parse_error(body)
@@ -94,9 +94,9 @@ class Session:
     ) -> None:
         self.transport = transport
         self.endpoints = shuffled(endpoints)
-        self._given = frozenset(endpoints)
-        self._spare: list[Url] = []  # given, but not what the members advertise
-        self._in_use = 0
+        self._given_endpoints = frozenset(endpoints)
+        self._fallback_endpoints: list[Url] = []  # given, but not what the members advertise
+        self._pinned_index = 0
         self._timeout_s = timeout_s if timeout_s > 0 else None
         self._total_timeout_s = total_timeout_s
         self._deadline: float | None = None
@@ -112,11 +112,11 @@ class Session:
         other.transport = self.transport.clone()
         return other
 
-    def restart_clock(self) -> None:
+    def restart_timeout(self) -> None:
         """Restart the total timeout with the next request."""
         self._deadline = None
 
-    def announce(self) -> None:
+    def report_endpoints(self) -> None:
         """Report the endpoints, for --debug."""
         if self._report:
             self._report("Cluster-Endpoints: " + ", ".join(map(str, self.endpoints)))
@@ -147,20 +147,20 @@ class Session:
             self._deadline = self.transport.now_s() + self._total_timeout_s
         headers = [*headers, *([("Content-Type", content_type)] if content_type else ())]
         attempts: list[TransportError] = []
-        for endpoint in self._in_turn(attempts):
+        for endpoint in self._failover_order(attempts):
             url = endpoint.with_path(clean_path(endpoint.path + path), encode_form(query))
             try:
-                response = self._follow(
+                response = self._follow_redirects(
                     method,
                     url,
-                    [*headers, *self._login(method, path, endpoint)],
+                    [*headers, *self._auth_headers(method, path, endpoint)],
                     body,
                     self._deadline if limited else None,
                     waits,
                     receiver,
                 )
             except HeaderTimeout as late:
-                attempts.append(self._timed_out(endpoint, late, method != "GET"))
+                attempts.append(self._timeout_error(endpoint, late, method != "GET"))
                 continue
             except TransportError as error:
                 attempts.append(error)
@@ -173,9 +173,9 @@ class Session:
                 and response.status == 404
                 and not response.body.startswith(b"{")
             ):
-                attempts.append(ServerError(NOT_ETCD))
+                attempts.append(ServerError(NOT_ETCD_ERROR))
                 continue
-            self._in_use = self.endpoints.index(endpoint)
+            self._pinned_index = self.endpoints.index(endpoint)
             return response
         raise ClusterUnavailable(attempts)
 
@@ -189,14 +189,14 @@ class Session:
         limited: bool = True,
         waits: bool = False,
     ) -> KeysResponse:
-        """Send a request to the keys API. Raises as `request` and `read_result` do."""
+        """Send a request to the keys API. Raises as `request` and `parse_result` do."""
         body, content_type = (None, None) if form is None else (encode_form(form).encode(), FORM)
         status, headers, data = self.request(
             method, key_path(key), body, content_type, query=query, limited=limited, waits=waits
         )
-        return read_result(status, headers.get(codec.INDEX_HEADER), data)
+        return parse_result(status, headers.get(codec.INDEX_HEADER), data)
 
-    def _timed_out(self, endpoint: Url, late: HeaderTimeout, writes: bool) -> TransportError:
+    def _timeout_error(self, endpoint: Url, late: HeaderTimeout, writes: bool) -> TransportError:
         """Build the error for a header timeout, for a write with the reason from `/health`.
 
         A member whose disk has just become full makes the write wait for space, and reports that.
@@ -212,32 +212,32 @@ class Session:
                     return MemberUnavailable(f"{text}: {reason}")
         return TransportError(text, unsent=late.unsent)
 
-    def _in_turn(self, attempts: Sequence[TransportError]) -> Iterator[Url]:
+    def _failover_order(self, attempts: Sequence[TransportError]) -> Iterator[Url]:
         """Yield the endpoints, starting with the last one that worked.
 
         If that is unreachable, the given ones come next: members may advertise names that only they
         can resolve.
         """
-        for endpoint in self.endpoints[self._in_use :] + self.endpoints[: self._in_use]:
+        for endpoint in self.endpoints[self._pinned_index :] + self.endpoints[: self._pinned_index]:
             yield endpoint
-            if self._spare and all(attempt.unsent for attempt in attempts):
-                spare, self._spare = self._spare, []
+            if self._fallback_endpoints and all(attempt.unsent for attempt in attempts):
+                spare, self._fallback_endpoints = self._fallback_endpoints, []
                 self.endpoints = [*spare, *self.endpoints]
                 yield from spare
 
-    def _login(self, method: str, path: str, endpoint: Url) -> list[tuple[str, str]]:
+    def _auth_headers(self, method: str, path: str, endpoint: Url) -> list[tuple[str, str]]:
         """Return the Authorization header, if the request needs one.
 
         Listing members needs no login, so the password is not sent to a merely advertised URL for
         that. A proxy in front of the given endpoints may require it.
         """
         if self._credentials is None or (
-            method == "GET" and path.startswith(MEMBERS) and endpoint not in self._given
+            method == "GET" and path.startswith(MEMBERS) and endpoint not in self._given_endpoints
         ):
             return []
         return [("Authorization", basic_auth(self._credentials))]
 
-    def _follow(
+    def _follow_redirects(
         self,
         method: str,
         url: Url,
@@ -288,40 +288,42 @@ class Session:
         ones. Raises Failure with the complete message if no endpoint responds.
         """
         if self._report:
-            self._report(f"start to sync cluster using endpoints({self._listed()})")
+            self._report(f"start to sync cluster using endpoints({self._format_endpoints()})")
         try:
-            urls = self._members_urls()
+            urls = self._fetch_member_urls()
         except DeadlineExceeded as error:
             raise command_failure(error) from None
         except ClusterUnavailable as error:
             if error.all_unreachable:
                 raise command_failure(error, BAD_CONNECTION) from None
             responded = any(isinstance(attempt, ServerError) for attempt in error.attempts)
-            urls = self._peers_urls(responded)
+            urls = self._fetch_peer_urls(responded)
         except RequestError:
-            urls = self._peers_urls(responded=True)
-        if urls := without_downgrades(self._given, urls):
-            self._spare = [url for url in self.endpoints if url not in urls]
+            urls = self._fetch_peer_urls(responded=True)
+        if urls := without_downgrades(self._given_endpoints, urls):
+            self._fallback_endpoints = [url for url in self.endpoints if url not in urls]
             self.endpoints = shuffled(urls)
-            self._in_use = 0
-        self.restart_clock()
+            self._pinned_index = 0
+        self.restart_timeout()
         if self._report:
-            self._report(f"got endpoints({self._listed()}) after sync")
+            self._report(f"got endpoints({self._format_endpoints()}) after sync")
 
-    def _listed(self) -> str:
+    def _format_endpoints(self) -> str:
         return ",".join(map(str, self.endpoints))
 
-    def _members_urls(self) -> list[Url]:
+    def _fetch_member_urls(self) -> list[Url]:
         response = self.request("GET", MEMBERS)
         if response.status != 200:
             raise BadResponse(f"unexpected status code {response.status}")
         try:
             members = json.loads(response.body).get("members") or []
-            return _servers(url for member in members for url in member.get("clientURLs") or [])
+            return _parse_server_urls(
+                url for member in members for url in member.get("clientURLs") or []
+            )
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
             raise BadResponse(str(error)) from None
 
-    def _peers_urls(self, responded: bool) -> list[Url]:
+    def _fetch_peer_urls(self, responded: bool) -> list[Url]:
         """Fetch the URLs from etcd 0.4's `/v2/peers`; empty if no endpoint lists them.
 
         Raises Failure if no endpoint responds, unless one has `responded` before.
@@ -334,7 +336,7 @@ class Session:
                     "GET", url, deadline=self._deadline, header_timeout_s=self._timeout_s
                 )
                 if response.status == 200:
-                    return _servers(response.body.decode("utf-8", "replace").split(", "))
+                    return _parse_server_urls(response.body.decode("utf-8", "replace").split(", "))
                 responded = True
             except (DeadlineExceeded, TransportError) as error:
                 failed = error
@@ -346,7 +348,7 @@ class Session:
         return []
 
 
-def _servers(urls: Iterable[str]) -> list[Url]:
+def _parse_server_urls(urls: Iterable[str]) -> list[Url]:
     """Parse the URLs. Raises UrlError if one is not the URL of a server."""
     found = [parse_url(url) for url in urls]
     if any(url.scheme not in PORTS or not url.host for url in found):

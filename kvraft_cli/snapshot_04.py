@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-_NEVER: Final = "0001-01-01T00:00:00Z"
-_EXPORT: Final = b'"kvraft_export"'
+_ZERO_TIME: Final = "0001-01-01T00:00:00Z"
+_EXPORT_MARKER: Final = b'"kvraft_export"'
 _HEAD_BYTES: Final = 1024
-_EMPTY: Final[dict[str, Any]] = {"Path": "/", "Children": {}}
+_EMPTY_ROOT: Final[dict[str, Any]] = {"Path": "/", "Children": {}}
 
 Node = dict[str, Any]
 
@@ -48,9 +48,9 @@ class Snapshot:
 
         Raises RecursionError for a document of hundreds of levels.
         """
-        self._root = _EMPTY
+        self._root = _EMPTY_ROOT
         # An editor may have saved it as UTF-16.
-        self.is_export = _EXPORT in text[:_HEAD_BYTES].replace(b"\0", b"")
+        self.is_export = _EXPORT_MARKER in text[:_HEAD_BYTES].replace(b"\0", b"")
         try:
             document = json.loads(text)
         except ValueError:
@@ -83,9 +83,9 @@ class Snapshot:
 
 
 def _walk(start: Node, now: datetime) -> Iterator[Directory | Key]:
-    waiting = [start]
-    while waiting:
-        node = waiting.pop()
+    stack = [start]
+    while stack:
+        node = stack.pop()
         path = str(node.get("Path", ""))
         children = node.get("Children")
         if not isinstance(children, dict):
@@ -98,11 +98,11 @@ def _walk(start: Node, now: datetime) -> Iterator[Directory | Key]:
             if isinstance(child, dict) and not name.startswith("_")
         ]
         # Reversed, since the stack is popped from its end.
-        waiting.extend(child for _, child in sorted(shown, key=lambda item: item[0], reverse=True))
+        stack.extend(child for _, child in sorted(shown, key=lambda item: item[0], reverse=True))
 
 
 def _ttl_s(expires: object, now: datetime) -> int:
-    if not isinstance(expires, str) or expires == _NEVER:
+    if not isinstance(expires, str) or expires == _ZERO_TIME:
         return 0
     try:
         moment = datetime.fromisoformat(expires)

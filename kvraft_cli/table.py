@@ -53,7 +53,7 @@ _QUORUM = Flag(("quorum",), BOOL, "read what a majority agrees on")
 _AFTER_INDEX = Flag(("after-index",), INT, "begin with the changes after this index", "0")
 _RECURSIVE_WATCH = Flag(("recursive",), BOOL, "also watch everything below the key")
 _ROLES = Flag(("roles",), LIST, "a role; repeat the flag for more")
-_NONE = " "
+_NO_ARGUMENTS = " "
 
 _SET_DESCRIPTION = (
     "Sets a key to a value, whatever it was before. A value that begins with a dash\n"
@@ -75,7 +75,7 @@ MEMBER: Final = Group(
     "member",
     "list, add, remove and update members",
     (
-        Command("list", "member:list_", "list the members of the cluster", _NONE),
+        Command("list", "member:list_", "list the members of the cluster", _NO_ARGUMENTS),
         Command("add", "member:add", "announce a new member to the cluster", "<name> <peerURL>"),
         Command("remove", "member:remove", "remove a member from the cluster", "<memberID>"),
         Command("update", "member:update", "change a member's addresses", "<memberID> <peerURLs>"),
@@ -100,7 +100,7 @@ ROLE: Final = Group(
     (
         Command("add", "access:add_role", "add a role", "<role> "),
         Command("get", "access:get_role", "show what a role permits", "<role>"),
-        Command("list", "access:list_roles", "list all roles", _NONE),
+        Command("list", "access:list_roles", "list all roles", _NO_ARGUMENTS),
         Command("remove", "access:remove_role", "remove a role", "<role>"),
         Command(
             "grant",
@@ -122,8 +122,8 @@ AUTH: Final = Group(
     "auth",
     "switch authentication on and off",
     (
-        Command("enable", "access:enable", "switch authentication on", _NONE),
-        Command("disable", "access:disable", "switch authentication off", _NONE),
+        Command("enable", "access:enable", "switch authentication on", _NO_ARGUMENTS),
+        Command("disable", "access:disable", "switch authentication off", _NO_ARGUMENTS),
     ),
 )
 
@@ -132,7 +132,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "backup",
         "backup:run",
         "copy the data directory of a member",
-        _NONE,
+        _NO_ARGUMENTS,
         (
             Flag(("data-dir",), STRING, "the data directory"),
             Flag(("wal-dir",), STRING, "its log, if that is elsewhere"),
@@ -144,7 +144,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "cluster-health",
         "health:run",
         "ask every member for its health",
-        _NONE,
+        _NO_ARGUMENTS,
         (Flag(("forever",), BOOL, "ask again every 10 seconds"),),
     ),
     Command(
@@ -227,7 +227,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "import",
         "import_snapshot:run",
         "write the keys of an etcd 0.4 snapshot to the cluster",
-        _NONE,
+        _NO_ARGUMENTS,
         (
             Flag(("snap",), STRING, "the snapshot file"),
             Flag(("hidden",), LIST, "a hidden directory that is wanted, too"),
@@ -242,7 +242,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
 
 # The commands that etcdctl does not have, which its help omits. A new command belongs here;
 # `extra_command.py` describes its module.
-EXTRA: Final = (
+EXTRA_COMMANDS: Final = (
     Command("export", "export:run", "write keys to a file, as JSON lines"),
     Command("import-json", "import_json:run", "write the keys of an export"),
     Command("diff", "diff:run", "compare the keys of two servers"),

@@ -42,7 +42,7 @@ async def _newer_order_overwritten(
 
 
 def _lost_leases_forgotten() -> list[Patch]:
-    return [(LostLeases, "counted", lambda _, leases, now_s: list(leases))]
+    return [(LostLeases, "with_held", lambda _, leases, now_s: list(leases))]
 
 
 @wraps(QueueEntry, "_ahead")

@@ -23,8 +23,8 @@ from kvraft_cli.admin_api import (
     ANY_STATUS,
     AdminError,
     bare_failures,
-    document_of,
-    path_of,
+    join_path,
+    parse_document,
     request,
 )
 from kvraft_cli.terminal import read_password
@@ -36,16 +36,16 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
     from kvraft_cli.session import Session
 
-DONE: Final = (200, 201)
+SUCCESS_STATUSES: Final = (200, 201)
 
 
 def _session(context: Context) -> Session:
     """Return the session. With --debug, these commands print its endpoints one extra time."""
-    context.api.announce()
+    context.api.report_endpoints()
     return context.api
 
 
-def _single(arguments: Sequence[str], what: str) -> str:
+def _single_argument(arguments: Sequence[str], what: str) -> str:
     if len(arguments) != 1:
         raise Failure(f"Please provide a {what}\n", BAD_ARGUMENTS)
     return arguments[0]
@@ -57,25 +57,25 @@ def _list(
     flags: Flags,
     arguments: Sequence[str],
     kind: str,
-    explained: Collection[int] = ANY_STATUS,
+    with_message: Collection[int] = ANY_STATUS,
 ) -> int:
     if arguments:
         raise Failure("No arguments accepted\n", BAD_ARGUMENTS)
-    response = request(_session(context), "GET", f"/v2/auth/{kind}s", explained=explained)
-    for name in names_of(document_of(response), kind):
+    response = request(_session(context), "GET", f"/v2/auth/{kind}s", with_message=with_message)
+    for name in names_of(parse_document(response), kind):
         context.stdout.write(f"{name}\n")
     return SUCCESS
 
 
 list_users: Final = partial(_list, kind="user")
 # the only listing whose error body is ignored: `unexpected status code 401`
-list_roles: Final = partial(_list, kind="role", explained=())
+list_roles: Final = partial(_list, kind="role", with_message=())
 
 
 @bare_failures()
 def _remove(context: Context, flags: Flags, arguments: Sequence[str], kind: str, what: str) -> int:
-    name = _single(arguments, what)
-    request(_session(context), "DELETE", path_of(f"/v2/auth/{kind}s", name))
+    name = _single_argument(arguments, what)
+    request(_session(context), "DELETE", join_path(f"/v2/auth/{kind}s", name))
     context.stdout.write(f"{kind.capitalize()} {name} removed\n")
     return SUCCESS
 
@@ -87,8 +87,8 @@ remove_role: Final = partial(_remove, kind="role", what="role name")
 # --- users ------------------------------------------------------------------------------
 
 
-def _user(api: Session, name: str) -> dict[str, Any]:
-    return document_of(request(api, "GET", path_of(USERS, name)))
+def _fetch_user(api: Session, name: str) -> dict[str, Any]:
+    return parse_document(request(api, "GET", join_path(USERS, name)))
 
 
 def _put_user(
@@ -101,24 +101,26 @@ def _put_user(
 ) -> None:
     secret = {"password": password} if password else {}
     document = {"user": name, **secret, "roles": None, **change}
-    request(api, "PUT", path_of(USERS, name), document, good=DONE, headers=headers)
+    request(
+        api, "PUT", join_path(USERS, name), document, expected=SUCCESS_STATUSES, headers=headers
+    )
 
 
-def _new_password(context: Context, api: Session) -> str:
+def _prompt_new_password(context: Context, api: Session) -> str:
     password = read_password("New password: ", context.stdin.buffer, context.stdout)
-    api.restart_clock()  # the time that typing takes does not count
+    api.restart_timeout()  # the time that typing takes does not count
     return password
 
 
 @bare_failures()
 def add_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Add a user. The password follows a colon, or is prompted for."""
-    name, colon, password = _single(arguments, "username").partition(":")
+    name, colon, password = _single_argument(arguments, "username").partition(":")
     api = _session(context)
     if _user_exists(api, name):
         raise Failure(f"User {name} already exists\n", BAD_ARGUMENTS)
     if not colon:
-        password = _new_password(context, api)
+        password = _prompt_new_password(context, api)
     _put_user(api, name, password=password, headers=NEW_ONLY)
     context.stdout.write(f"User {name} created\n")
     return SUCCESS
@@ -127,7 +129,7 @@ def add_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 def _user_exists(api: Session, name: str) -> bool:
     """Check first: the request to add a user would replace the password of an existing one."""
     try:
-        _user(api, name)
+        _fetch_user(api, name)
     except AdminError as error:
         # The server also returns this for an existing user, one of whose roles was removed. Any
         # other error recurs in the attempt to add the user.
@@ -137,8 +139,8 @@ def _user_exists(api: Session, name: str) -> bool:
 
 @bare_failures()
 def get_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    name = _single(arguments, "username")
-    name, roles = user_of(_user(_session(context), name))
+    name = _single_argument(arguments, "username")
+    name, roles = user_of(_fetch_user(_session(context), name))
     # the original has one space too many for each role, and scripts compare bytes
     spaces = " " * len(roles)
     context.stdout.write(f"User: {name}\nRoles: {spaces}{' '.join(roles)}\n")
@@ -147,10 +149,10 @@ def get_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 @bare_failures()
 def change_password(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    name = _single(arguments, "username")
+    name = _single_argument(arguments, "username")
     api = _session(context)
-    _user(api, name)
-    _put_user(api, name, password=_new_password(context, api))
+    _fetch_user(api, name)
+    _put_user(api, name, password=_prompt_new_password(context, api))
     context.stdout.write("Password updated\n")
     return SUCCESS
 
@@ -160,9 +162,9 @@ def _change_user(context: Context, flags: Flags, arguments: Sequence[str], chang
     roles = flags.items("roles")
     if not roles:
         raise Failure("No roles specified; please use `-roles`\n", BAD_ARGUMENTS)
-    name = _single(arguments, "username")
+    name = _single_argument(arguments, "username")
     api = _session(context)
-    _user(api, name)
+    _fetch_user(api, name)
     _put_user(api, name, change={change: list(roles)})
     context.stdout.write(f"User {name} updated\n")
     return SUCCESS
@@ -175,23 +177,23 @@ revoke_roles: Final = partial(_change_user, change="revoke")
 # --- roles ------------------------------------------------------------------------------
 
 
-def _role(api: Session, name: str) -> tuple[str, Sequence[str], Sequence[str]]:
+def _fetch_role(api: Session, name: str) -> tuple[str, Sequence[str], Sequence[str]]:
     """Fetch a role; return its name, its readable paths and its writable paths."""
-    return role_of(document_of(request(api, "GET", path_of(ROLES, name))))
+    return role_of(parse_document(request(api, "GET", join_path(ROLES, name))))
 
 
 def _put_role(api: Session, name: str, **change: object) -> None:
     nothing = {"kv": {"read": None, "write": None}}
     document = {"role": name, "permissions": nothing, **change}
-    request(api, "PUT", path_of(ROLES, name), document, good=DONE)
+    request(api, "PUT", join_path(ROLES, name), document, expected=SUCCESS_STATUSES)
 
 
 @bare_failures()
 def add_role(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    name = _single(arguments, "role name")
+    name = _single_argument(arguments, "role name")
     api = _session(context)
     try:
-        _role(api, name)
+        _fetch_role(api, name)
     except RequestError:
         pass  # the attempt to add the role meets any other problem again
     else:
@@ -203,8 +205,8 @@ def add_role(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 @bare_failures()
 def get_role(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    name = _single(arguments, "role name")
-    name, read, write = _role(_session(context), name)
+    name = _single_argument(arguments, "role name")
+    name, read, write = _fetch_role(_session(context), name)
     lines = [f"Role: {name}", "KV Read:", *(f"\t{path}" for path in read)]
     lines += ["KV Write:", *(f"\t{path}" for path in write)]
     context.stdout.write("".join(f"{line}\n" for line in lines))
@@ -222,9 +224,9 @@ def _change_role(context: Context, flags: Flags, arguments: Sequence[str], chang
     kinds = [kind for kind in ("read", "write", "readwrite") if flags.boolean(kind)]
     if len(kinds) != 1:
         raise Failure("Please specify exactly one of -read, -write or -readwrite\n", BAD_ARGUMENTS)
-    name = _single(arguments, "role name")
+    name = _single_argument(arguments, "role name")
     api = _session(context)
-    _role(api, name)
+    _fetch_role(api, name)
     paths = {kind: [path] if kind in kinds[0] else None for kind in ("read", "write")}
     _put_role(api, name, **{change: {"kv": paths}})
     context.stdout.write(f"Role {name} updated\n")
@@ -239,14 +241,14 @@ revoke_path: Final = partial(_change_role, change="revoke")
 
 
 @bare_failures()
-def _switch(context: Context, flags: Flags, arguments: Sequence[str], *, on: bool) -> int:
+def _set_auth_enabled(context: Context, flags: Flags, arguments: Sequence[str], *, on: bool) -> int:
     if arguments:
         raise Failure("No arguments accepted\n", BAD_ARGUMENTS)
     api = _session(context)
     hint = ""
     if on and context.stderr.isatty():
         hint = _hint_for_guest(api)  # once auth is on, only an administrator may read roles
-    request(api, "PUT" if on else "DELETE", AUTH_ENABLE, good=DONE)
+    request(api, "PUT" if on else "DELETE", AUTH_ENABLE, expected=SUCCESS_STATUSES)
     context.stdout.write(f"Authentication {'Enabled' if on else 'Disabled'}\n")
     context.stdout.flush()
     context.stderr.write(hint)
@@ -254,14 +256,14 @@ def _switch(context: Context, flags: Flags, arguments: Sequence[str], *, on: boo
 
 
 def _hint_for_guest(api: Session) -> str:
-    from kvraft_cli.hints import for_guest
+    from kvraft_cli.hints import guest_write_hint
 
     try:
-        _, read, write = _role(api, "guest")
+        _, read, write = _fetch_role(api, "guest")
     except AdminError:
         read = write = ["/*"]  # no guest role yet: the server will create it with these
-    return for_guest(read, write)
+    return guest_write_hint(read, write)
 
 
-enable: Final = partial(_switch, on=True)
-disable: Final = partial(_switch, on=False)
+enable: Final = partial(_set_auth_enabled, on=True)
+disable: Final = partial(_set_auth_enabled, on=False)

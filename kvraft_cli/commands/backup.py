@@ -15,7 +15,7 @@ from kvraft.core.storage import PosixFiles
 from kvraft.errors import KvraftError
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
 from kvraft.server.backup import backup_directory
-from kvraft_cli.output import reason, stamped
+from kvraft_cli.output import format_log_line, os_error_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
 
-_MODE: Final = 0o700  # a member refuses directories that others may enter
+_DIRECTORY_MODE: Final = 0o700  # a member refuses directories that others may enter
 
 
 class BackupFailed(Exception):
@@ -44,7 +44,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     try:
         back_up(BackupPaths(*(flags.text(name) for name in names)))
     except BackupFailed as failure:
-        raise Failure(stamped(str(failure)), BAD_ARGUMENTS) from failure
+        raise Failure(format_log_line(str(failure)), BAD_ARGUMENTS) from failure
     return SUCCESS
 
 
@@ -52,14 +52,14 @@ def back_up(paths: BackupPaths) -> None:
     """Copy the data directory; the copy is durable on return. Raises BackupFailed."""
     target = _join(paths.backup_dir, "member/snap")
     target_log = paths.backup_wal_dir or _join(paths.backup_dir, "member/wal")
-    made = _make(target)
+    created = _make_directories(target)
     try:
         _check_source(paths)
-        if _names(target_log):
+        if _list_directory(target_log):
             raise BackupFailed("file already exists")
         _copy(paths)
     except BackupFailed:
-        for path in reversed(made):
+        for path in reversed(created):
             try:
                 os.rmdir(path)
             except OSError:
@@ -67,7 +67,7 @@ def back_up(paths: BackupPaths) -> None:
         raise
 
 
-def _make(path: str) -> list[str]:
+def _make_directories(path: str) -> list[str]:
     """Make a directory and what is missing above it. Returns the new ones, outermost first."""
     missing: list[str] = []
     while not os.path.lexists(path):
@@ -80,11 +80,11 @@ def _make(path: str) -> list[str]:
     missing.reverse()
     for number, directory in enumerate(missing):
         try:
-            os.mkdir(directory, _MODE)
+            os.mkdir(directory, _DIRECTORY_MODE)
         except OSError as error:
             for done in reversed(missing[:number]):
                 os.rmdir(done)
-            raise BackupFailed(f"{failed}{directory}: {reason(error)}") from error
+            raise BackupFailed(f"{failed}{directory}: {os_error_text(error)}") from error
     return missing
 
 
@@ -96,7 +96,7 @@ def _check_source(paths: BackupPaths) -> None:
         try:
             found += os.listdir(path)
         except OSError as error:
-            raise BackupFailed(f"open {path}: {reason(error)}") from error
+            raise BackupFailed(f"open {path}: {os_error_text(error)}") from error
     if not found:
         raise BackupFailed("wal: file not found")
 
@@ -113,10 +113,10 @@ def _copy(paths: BackupPaths) -> None:
     except KvraftError as error:
         raise BackupFailed(str(error)) from error
     except OSError as error:
-        raise BackupFailed(f"{error.filename or 'backup'}: {reason(error)}") from error
+        raise BackupFailed(f"{error.filename or 'backup'}: {os_error_text(error)}") from error
 
 
-def _names(path: str) -> list[str]:
+def _list_directory(path: str) -> list[str]:
     try:
         return os.listdir(path)
     except OSError:

@@ -16,7 +16,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.lib.http.message import ConnectError, ConnectionLost
 from kvraft_cli.extra_command import (
-    DIFFERENT,
+    EXIT_DIFFERENT,
     CommandFailed,
     Parser,
     Settings,
@@ -24,28 +24,28 @@ from kvraft_cli.extra_command import (
     add_switch,
     add_value,
     connect,
-    integer,
+    integer_parser,
+    open_pool,
     parse_key,
     plural,
-    pool_of,
     print_line,
     split_user,
 )
 from kvraft_cli.load_generator import (
+    KIND_LABELS,
     KINDS,
-    NAMES,
     PERCENTILES,
     Measurement,
-    Requests,
+    RequestFactory,
     Server,
     Workload,
     histogram,
+    make_server,
     percentile,
+    request_version,
     run_load,
     run_loop,
     run_watch,
-    server_of,
-    version,
 )
 from kvraft_cli.terminal import Progress
 
@@ -71,9 +71,9 @@ examples:
 
 exit codes: 0 measured; 1 some requests failed; 2 bad arguments, or no server can be reached
 """
-BUSY: Final = 0.9  # of a CPU: above this, the generator may have been the bottleneck
-FILLERS: Final = 16
-HEAD: Final = (
+BUSY_CPU_SHARE: Final = 0.9  # of a CPU: above this, the generator may have been the bottleneck
+FILL_CONNECTIONS: Final = 16
+COLUMNS: Final = (
     "",
     "number",
     "per s",
@@ -82,27 +82,27 @@ HEAD: Final = (
     "failed",
 )
 # Column widths when stdout is not a terminal
-PRINTED: Final = (12, 9, 9, *(10 for _ in PERCENTILES), 10, 8)
-GAP: Final = 2  # between two columns on a terminal
+FIXED_WIDTHS: Final = (12, 9, 9, *(10 for _ in PERCENTILES), 10, 8)
+COLUMN_GAP: Final = 2  # between two columns on a terminal
 PROGRESS_INTERVAL_S: Final = 0.5  # between updates of the progress bar
 
 
 def add_arguments(parser: Parser) -> None:
     kinds = f"what to measure, in this order ({','.join(KINDS)})"
-    add_value(parser, "--kinds", "LIST", kinds, _kinds, list(KINDS))
+    add_value(parser, "--kinds", "LIST", kinds, _parse_kinds, list(KINDS))
     for names, default, highest, text in (
         ("-c --connections", 32, MAX_CONNECTIONS, "connections, and watches (32)"),
         ("--keys", 1000, MAX_KEYS, "different keys (1000)"),
         ("--value-bytes", 100, MAX_VALUE_BYTES, "length of a value (100)"),
     ):
-        add_value(parser, names, "N", text, integer(1, "a number", highest), default)
+        add_value(parser, names, "N", text, integer_parser(1, "a number", highest), default)
     add_seconds(parser, "--seconds", 5.0, "how long each kind runs (5)")
     add_value(parser, "--prefix", "KEY", "a directory that is not there yet, to use", parse_key)
     add_switch(parser, "--keep", "do not remove the keys in the end")
     add_switch(parser, "--json", "print one JSON document")
 
 
-def _kinds(text: str) -> list[str]:
+def _parse_kinds(text: str) -> list[str]:
     kinds = text.split(",")
     wrong = [kind for kind in kinds if kind not in KINDS]
     if wrong:
@@ -117,10 +117,10 @@ async def run(context: Context, settings: Settings) -> int:
     # A password is for the endpoints that the user named, not for all that members advertise.
     async with (
         connect(context, only_given=context.credentials() is not None) as client,
-        pool_of(context.tls_files()) as pool,
+        open_pool(context.tls_files()) as pool,
     ):
         await _check_prefix_unused(client, prefix)  # also raises if there is no server
-        servers = await _servers(context, client, pool)
+        servers = await _reachable_servers(context, client, pool)
         print_line(
             context.stderr,
             f"writing {plural(settings.keys, 'key')} below {prefix} at "
@@ -128,7 +128,7 @@ async def run(context: Context, settings: Settings) -> int:
             + ("" if settings.keep else "; they are removed in the end"),
         )
         try:
-            await _fill(servers, workload)
+            await _create_keys(servers, workload)
             results: list[Measurement] = []
             for kind in settings.kinds:
                 with _progress(context, kind, settings.seconds):
@@ -137,26 +137,28 @@ async def run(context: Context, settings: Settings) -> int:
                     else:
                         results.append(await run_load(servers, kind, workload))
                 if not settings.json:
-                    _show(context, results[-1], first=len(results) == 1)
+                    _print_result(context, results[-1], first=len(results) == 1)
         finally:
             if not settings.keep:
-                await asyncio.shield(_clean(context, client, prefix))
+                await asyncio.shield(_remove_keys(context, client, prefix))
     if settings.json:
-        print_line(context.stdout, json.dumps({"results": [_document(each) for each in results]}))
+        print_line(
+            context.stdout, json.dumps({"results": [_to_document(each) for each in results]})
+        )
     elif context.stdout.isatty():
-        _show_all(context, results)
+        _print_table(context, results)
     _warn(context, results)
-    return DIFFERENT if any(each.failed for each in results) else 0
+    return EXIT_DIFFERENT if any(each.failed for each in results) else 0
 
 
-async def _servers(context: Context, client: Client, pool: Pool) -> list[Server]:
+async def _reachable_servers(context: Context, client: Client, pool: Pool) -> list[Server]:
     """Return the reachable endpoints, including advertised ones if synchronization is on."""
     user = split_user(context.credentials())
     found = []
     for url in dict.fromkeys(client.endpoints):
-        server = server_of(url, user, pool)
+        server = make_server(url, user, pool)
         try:
-            await version(server, 1)
+            await request_version(server, 1)
         except (ConnectError, ConnectionLost):
             continue
         found.append(server)
@@ -171,13 +173,13 @@ async def _check_prefix_unused(client: Client, prefix: str) -> None:
     raise CommandFailed(f"--prefix: {prefix} is there already, and would be removed; give another")
 
 
-async def _fill(servers: Sequence[Server], workload: Workload) -> None:
-    requests = Requests("put", workload)
+async def _create_keys(servers: Sequence[Server], workload: Workload) -> None:
+    requests = RequestFactory("put", workload)
     numbers = iter(range(workload.keys))
     rejected: list[int] = []
 
     async def loop(server: Server) -> None:
-        def following() -> bytes | None:
+        def next_request() -> bytes | None:
             number = next(numbers, None)
             return None if number is None else requests.put(server, number)
 
@@ -185,9 +187,9 @@ async def _fill(servers: Sequence[Server], workload: Workload) -> None:
             if status >= 300:
                 rejected.append(status)
 
-        await run_loop(server, following, on_response)
+        await run_loop(server, next_request, on_response)
 
-    await asyncio.gather(*(loop(servers[n % len(servers)]) for n in range(FILLERS)))
+    await asyncio.gather(*(loop(servers[n % len(servers)]) for n in range(FILL_CONNECTIONS)))
     if rejected:
         raise CommandFailed(
             f"the server refuses writes below {workload.prefix} (status {rejected[0]}); give a "
@@ -203,7 +205,7 @@ def _progress(context: Context, kind: str, seconds: float) -> Iterator[None]:
         async def show_progress() -> None:
             began_s = time.monotonic()
             while True:
-                progress(NAMES[kind], min(time.monotonic() - began_s, seconds), seconds)
+                progress(KIND_LABELS[kind], min(time.monotonic() - began_s, seconds), seconds)
                 await asyncio.sleep(PROGRESS_INTERVAL_S)
 
         showing = asyncio.create_task(show_progress())
@@ -213,7 +215,7 @@ def _progress(context: Context, kind: str, seconds: float) -> Iterator[None]:
             showing.cancel()
 
 
-async def _clean(context: Context, client: Client, prefix: str) -> None:
+async def _remove_keys(context: Context, client: Client, prefix: str) -> None:
     try:
         await client.delete(prefix, recursive=True)
     except KeyNotFound:
@@ -229,24 +231,26 @@ async def _clean(context: Context, client: Client, prefix: str) -> None:
 # --- results ----------------------------------------------------------------------------
 
 
-def _show(context: Context, measured: Measurement, first: bool) -> None:
+def _print_result(context: Context, measured: Measurement, first: bool) -> None:
     """Show one kind as soon as it is measured. On a terminal the table comes last."""
     ordered = sorted(measured.times)
     if context.stdout.isatty():
-        print_line(context.stdout, f"{NAMES[measured.kind]}: {_rate(measured)} a second")
+        print_line(
+            context.stdout, f"{KIND_LABELS[measured.kind]}: {_format_rate(measured)} a second"
+        )
     else:
         if first:
-            print_line(context.stdout, _line(HEAD, PRINTED))
-        print_line(context.stdout, _line(_cells(measured), PRINTED))
+            print_line(context.stdout, _format_row(COLUMNS, FIXED_WIDTHS))
+        print_line(context.stdout, _format_row(_cells(measured), FIXED_WIDTHS))
     for line in histogram(ordered):
         print_line(context.stdout, line)
 
 
-def _show_all(context: Context, results: Sequence[Measurement]) -> None:
+def _print_table(context: Context, results: Sequence[Measurement]) -> None:
     """Print the results of all kinds in one table, as narrow as possible."""
-    lines = [HEAD, *map(_cells, results)]
-    widths = [max(map(len, column)) + GAP for column in zip(*lines, strict=True)]
-    for line in ("", *(_line(cells, widths) for cells in lines)):
+    lines = [COLUMNS, *map(_cells, results)]
+    widths = [max(map(len, column)) + COLUMN_GAP for column in zip(*lines, strict=True)]
+    for line in ("", *(_format_row(cells, widths) for cells in lines)):
         print_line(context.stdout, line)
 
 
@@ -255,25 +259,25 @@ def _cells(measured: Measurement) -> tuple[str, ...]:
     times = [percentile(ordered, share) for share in PERCENTILES]
     times.append(ordered[-1] if ordered else 0.0)
     return (
-        NAMES[measured.kind],
+        KIND_LABELS[measured.kind],
         str(len(ordered)),
-        _rate(measured),
+        _format_rate(measured),
         *(f"{time_s * 1000:.2f}" for time_s in times),
         str(measured.failed),
     )
 
 
-def _rate(measured: Measurement) -> str:
+def _format_rate(measured: Measurement) -> str:
     return f"{len(measured.times) / measured.seconds:.0f}"
 
 
-def _line(cells: Sequence[str], widths: Sequence[int]) -> str:
+def _format_row(cells: Sequence[str], widths: Sequence[int]) -> str:
     """Format a table row: the name aligned left, the numbers right."""
     numbers = zip(cells[1:], widths[1:], strict=True)
     return cells[0].ljust(widths[0]) + "".join(cell.rjust(width) for cell, width in numbers)
 
 
-def _document(measured: Measurement) -> dict[str, Any]:
+def _to_document(measured: Measurement) -> dict[str, Any]:
     ordered = sorted(measured.times)
     return {
         "kind": measured.kind,
@@ -292,10 +296,12 @@ def _warn(context: Context, results: Sequence[Measurement]) -> None:
         if measured.problem:
             print_line(
                 context.stderr,
-                f"kvraftctl bench: {NAMES[measured.kind]}: {measured.failed} failed, the first: "
+                f"kvraftctl bench: {KIND_LABELS[measured.kind]}: {measured.failed} failed, the first: "
                 f"{measured.problem}",
             )
-    busy = [NAMES[measured.kind] for measured in results if measured.cpu_share > BUSY]
+    busy = [
+        KIND_LABELS[measured.kind] for measured in results if measured.cpu_share > BUSY_CPU_SHARE
+    ]
     if busy:
         print_line(
             context.stderr,

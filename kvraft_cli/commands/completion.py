@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.cli.completion import SHELLS, CompletedCommand, CompletedFlag, flag_of
 from kvraft.lib.cli.flags import HELP, Command, Flag
-from kvraft_cli.extra_command import Parser, Settings, add_value, parser_of
+from kvraft_cli.extra_command import Parser, Settings, add_value, build_parser
 from kvraft_cli.output import FORMATS
-from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM
+from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM
 
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
@@ -30,10 +30,10 @@ exit codes: 0 printed; 2 bad arguments
 def add_arguments(parser: Parser) -> None:
     parser.add_argument("shell", choices=tuple(SHELLS), help="for which shell")
     text = f"the command it is for ({PROGRAM})"
-    add_value(parser, "--name", "PROGRAM", text, _program, PROGRAM)
+    add_value(parser, "--name", "PROGRAM", text, _parse_program_name, PROGRAM)
 
 
-def _program(text: str) -> str:
+def _parse_program_name(text: str) -> str:
     # The name becomes part of a shell function's name, so it must not contain shell syntax.
     if not (text.isascii() and text.replace("-", "").replace("_", "").replace(".", "").isalnum()):
         raise ArgumentTypeError(f"{text!r} has to be a command's name, such as etcdctl")
@@ -41,7 +41,7 @@ def _program(text: str) -> str:
 
 
 async def run(context: Context, settings: Settings) -> int:
-    globals_ = tuple(map(_flag, GLOBAL_FLAGS))
+    globals_ = tuple(map(_describe_flag, GLOBAL_FLAGS))
     make = SHELLS[settings.shell]
     context.stdout.write(make(settings.name, globals_, all_commands()))
     return 0
@@ -49,31 +49,34 @@ async def run(context: Context, settings: Settings) -> int:
 
 def all_commands() -> list[CompletedCommand]:
     """Describe all commands for completion, in the order of the help."""
-    help_ = (_flag(HELP),)
+    help_ = (_describe_flag(HELP),)
     found = [
-        _command(entry)
+        _describe_command(entry)
         if isinstance(entry, Command)
         else CompletedCommand(
-            entry.name, entry.summary, help_, subcommands=tuple(map(_command, entry.commands))
+            entry.name,
+            entry.summary,
+            help_,
+            subcommands=tuple(map(_describe_command, entry.commands)),
         )
         for entry in COMMANDS
     ]
-    names = tuple(entry.name for entry in (*COMMANDS, *EXTRA))
+    names = tuple(entry.name for entry in (*COMMANDS, *EXTRA_COMMANDS))
     help_command = CompletedCommand("help", "show help", (), choices=names)
-    return [*found, help_command, *map(_extra_command, EXTRA)]
+    return [*found, help_command, *map(_describe_extra_command, EXTRA_COMMANDS)]
 
 
-def _command(command: Command) -> CompletedCommand:
-    flags = tuple(map(_flag, (*command.flags, HELP)))
+def _describe_command(command: Command) -> CompletedCommand:
+    flags = tuple(map(_describe_flag, (*command.flags, HELP)))
     return CompletedCommand(command.name, command.summary, flags)
 
 
-def _flag(flag: Flag) -> CompletedFlag:
+def _describe_flag(flag: Flag) -> CompletedFlag:
     return flag_of(flag, FORMATS if flag.names[0] == "output" else ())
 
 
-def _extra_command(command: Command) -> CompletedCommand:
-    parser = parser_of(command)
+def _describe_extra_command(command: Command) -> CompletedCommand:
+    parser = build_parser(command)
     flags: list[CompletedFlag] = []
     files = False
     choices: tuple[str, ...] = ()

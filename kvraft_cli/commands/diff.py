@@ -9,21 +9,21 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft_cli.extra_command import (
-    DIFFERENT,
+    EXIT_DIFFERENT,
     CommandFailed,
     Parser,
     Settings,
     add_hidden,
     add_prefix,
     add_seconds,
-    add_side,
+    add_side_flags,
     add_switch,
     connect_side,
-    for_argument,
-    login_at,
+    format_value,
     plural,
     print_line,
-    shortened,
+    side_login,
+    with_error_prefix,
 )
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.status import find_hidden, omitted_data
@@ -64,22 +64,26 @@ def add_arguments(parser: Parser) -> None:
     add_switch(parser, "--ignore-ttl", "do not compare expiry")
     add_switch(parser, "--json", "one JSON document per difference")
     add_switch(parser, "-q --quiet", "only the exit code")
-    add_side(parser, "source")
-    add_side(parser, "target")
+    add_side_flags(parser, "source")
+    add_side_flags(parser, "target")
 
 
 async def run(context: Context, settings: Settings) -> int:
     read: list[tuple[Tree, Tree]] = []
     async with (
-        connect_side(context, settings, "source", login_at(context, settings, "source")) as source,
-        connect_side(context, settings, "target", login_at(context, settings, "target")) as target,
+        connect_side(
+            context, settings, "source", side_login(context, settings, "source")
+        ) as source,
+        connect_side(
+            context, settings, "target", side_login(context, settings, "target")
+        ) as target,
     ):
         roots = [settings.prefix, *settings.hidden]
         if not settings.no_auto_hidden:
             for side, client in (("SOURCE", source), ("TARGET", target)):
-                roots += await for_argument(side, find_hidden(client, roots))
+                roots += await with_error_prefix(side, find_hidden(client, roots))
         for root in roots:
-            ours, theirs = await _read(source, target, root)
+            ours, theirs = await _read_trees(source, target, root)
             if not (ours or theirs or root == "/"):
                 argument = "--prefix" if root == settings.prefix else "--hidden"
                 raise CommandFailed(f"{argument}: neither SOURCE nor TARGET has a key {root}")
@@ -87,7 +91,7 @@ async def run(context: Context, settings: Settings) -> int:
         omitted = [] if settings.quiet else await omitted_data(source, target, roots)
     tolerance_s = float("inf") if settings.ignore_ttl else settings.tolerance
     found = (each for trees in read for each in compare(*trees, tolerance_s))
-    count = _show(context, settings, found)
+    count = _print_differences(context, settings, found)
     if not settings.quiet:
         context.stdout.flush()
         for text in omitted:
@@ -95,22 +99,22 @@ async def run(context: Context, settings: Settings) -> int:
         keys = plural(sum(len(ours) for ours, _ in read), "key")
         what = plural(count, "difference") if count else "no difference"
         print_line(context.stderr, f"{what}; {keys} at the source")
-    return DIFFERENT if count else 0
+    return EXIT_DIFFERENT if count else 0
 
 
-async def _read(source: Client, target: Client, root: str) -> tuple[Tree, Tree]:
+async def _read_trees(source: Client, target: Client, root: str) -> tuple[Tree, Tree]:
     """Read both trees at the same time."""
     ours: Tree = {}
     theirs: Tree = {}
     clock = time.monotonic
     await asyncio.gather(
-        for_argument("SOURCE", store_io.read_tree(source, root, clock, ours, theirs)),
-        for_argument("TARGET", store_io.read_tree(target, root, clock, theirs, ours)),
+        with_error_prefix("SOURCE", store_io.read_tree(source, root, clock, ours, theirs)),
+        with_error_prefix("TARGET", store_io.read_tree(target, root, clock, theirs, ours)),
     )
     return ours, theirs
 
 
-def _show(context: Context, settings: Settings, found: Iterable[Difference]) -> int:
+def _print_differences(context: Context, settings: Settings, found: Iterable[Difference]) -> int:
     """Print the differences. Returns how many keys differ, or 1 with --quiet."""
     now = time.monotonic()
     count = 0
@@ -120,26 +124,28 @@ def _show(context: Context, settings: Settings, found: Iterable[Difference]) -> 
         count += 1
         if settings.quiet:
             break
-        text = _document(difference, now) if settings.json else line_of(difference, now)
+        text = (
+            _format_json(difference, now) if settings.json else format_difference(difference, now)
+        )
         context.stdout.write(text + "\n")
     return count
 
 
-def line_of(difference: Difference, now: float) -> str:
+def format_difference(difference: Difference, now: float) -> str:
     key, kind, source, target = difference
     mark = MARKS.get(kind, "~")
     if kind is DifferenceKind.TTL:
-        return f"{mark} {key} {_time(source, now)} -> {_time(target, now)}"
-    texts = [shortened(entry.value) for entry in (source, target) if entry is not None]
+        return f"{mark} {key} {_format_ttl(source, now)} -> {_format_ttl(target, now)}"
+    texts = [format_value(entry.value) for entry in (source, target) if entry is not None]
     return f"{mark} {key} {' -> '.join(texts)}"
 
 
-def _time(entry: Entry | None, now: float) -> str:
+def _format_ttl(entry: Entry | None, now: float) -> str:
     ttl_s = entry.ttl_s(now) if entry is not None else None
     return "never" if ttl_s is None else f"{ttl_s} s"
 
 
-def _document(difference: Difference, now: float) -> str:
+def _format_json(difference: Difference, now: float) -> str:
     document: dict[str, Any] = {"key": difference.key, "difference": str(difference.kind)}
     for side, entry in (("source", difference.source), ("target", difference.target)):
         if entry is not None:

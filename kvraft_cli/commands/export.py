@@ -28,10 +28,10 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 from kvraft_cli.json_stream import NotStreamable
-from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode, in_order, records_of
+from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode, records_of, sort_records
 from kvraft_cli.mirror.status import find_hidden, omitted_data
 from kvraft_cli.mirror.store_io import RecordListing
-from kvraft_cli.mirror.tree import REPLACEMENT
+from kvraft_cli.mirror.tree import REPLACEMENT_CHAR
 from kvraft_cli.terminal import Progress
 
 if TYPE_CHECKING:
@@ -68,9 +68,9 @@ async def run(context: Context, settings: Settings) -> int:
         async with connect(context) as client:
             if not settings.no_auto_hidden:
                 settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))
-            head, records = await _read(client, settings, progress)
+            head, records = await _read_export(client, settings, progress)
             omitted = await omitted_data(client, None, (settings.key, *settings.hidden))
-        lines = encode(head, _counted(records, progress))
+        lines = encode(head, _with_progress(records, progress))
         if output.is_stdout and context.stdout.isatty():
             progress.close()  # the bar would cover the first line
             context.stdout.writelines(line.decode() for line in lines)
@@ -84,7 +84,7 @@ async def run(context: Context, settings: Settings) -> int:
     return 0
 
 
-async def _read(
+async def _read_export(
     client: Client, settings: Settings, progress: Progress
 ) -> tuple[ExportHead, list[KeyRecord]]:
     try:
@@ -95,7 +95,7 @@ async def _read(
     records: dict[str, KeyRecord] = {}
     for key in (settings.key, *settings.hidden):
         try:
-            found, found_index = await _list(client, key, progress)
+            found, found_index = await _read_records(client, key, progress)
         except KeyNotFound:
             argument = "KEY" if key == settings.key else "--hidden"
             raise CommandFailed(
@@ -111,10 +111,12 @@ async def _read(
             records.setdefault(record.key, record)
     program = f"kvraftctl {__version__}"
     head = ExportHead(settings.key, tuple(settings.hidden), index, taken_s, version, program)
-    return head, in_order(records.values())
+    return head, sort_records(records.values())
 
 
-async def _list(client: Client, key: str, progress: Progress) -> tuple[list[KeyRecord], int]:
+async def _read_records(
+    client: Client, key: str, progress: Progress
+) -> tuple[list[KeyRecord], int]:
     """Read the key recursively; return its records and the index. Raises as `Client.get` does."""
     listing = RecordListing()
     found: list[KeyRecord] = []
@@ -138,7 +140,7 @@ async def _list(client: Client, key: str, progress: Progress) -> tuple[list[KeyR
     return found, index
 
 
-def _counted(records: Sequence[KeyRecord], progress: Progress) -> Iterator[KeyRecord]:
+def _with_progress(records: Sequence[KeyRecord], progress: Progress) -> Iterator[KeyRecord]:
     for number, record in enumerate(records):
         if number % 1000 == 0:
             progress("writing", number, len(records))
@@ -161,7 +163,7 @@ def _report(
     replaced = [
         record.key
         for record in records
-        if REPLACEMENT in record.key or REPLACEMENT in (record.value or "")
+        if REPLACEMENT_CHAR in record.key or REPLACEMENT_CHAR in (record.value or "")
     ]
     if replaced:
         print_line(

@@ -23,7 +23,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.url import parse_url
 from kvraft.lib.quoting import one_line
-from kvraft_cli.admin_api import document_of, list_members
+from kvraft_cli.admin_api import list_members, parse_document
 from kvraft_cli.commands.watch import end_on_interrupt
 from kvraft_cli.session import health_reason
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 HEALTH_TIMEOUT_S: Final = 30  # for one member; a hung member must not block the other checks
 
-_PAUSE_S: Final = 10
+_CHECK_INTERVAL_S: Final = 10
 
 
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
@@ -49,31 +49,31 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         context.stdout.write("cluster may be unhealthy: failed to list members\n")
         raise command_failure(error) from error
     if not flags.boolean("forever"):
-        return SUCCESS if _round(context, found) else UNHEALTHY
+        return SUCCESS if _check_cluster(context, found) else UNHEALTHY
     end_on_interrupt()
     while True:
-        _round(context, found)
-        context.stdout.write(f"\nnext check after {_PAUSE_S} second...\n\n")
+        _check_cluster(context, found)
+        context.stdout.write(f"\nnext check after {_CHECK_INTERVAL_S} second...\n\n")
         context.stdout.flush()
-        time.sleep(_PAUSE_S)
+        time.sleep(_CHECK_INTERVAL_S)
 
 
-def _round(context: Context, members: Sequence[MemberRecord]) -> bool:
+def _check_cluster(context: Context, members: Sequence[MemberRecord]) -> bool:
     """Check all members; one healthy member makes a healthy cluster."""
-    healthy = [_check(context, member) for member in members]
-    well = any(healthy)
-    context.stdout.write(f"cluster is {'healthy' if well else 'unhealthy'}\n")
-    return well
+    healthy = [_check_member(context, member) for member in members]
+    any_healthy = any(healthy)
+    context.stdout.write(f"cluster is {'healthy' if any_healthy else 'unhealthy'}\n")
+    return any_healthy
 
 
-def _check(context: Context, member: MemberRecord) -> bool:
+def _check_member(context: Context, member: MemberRecord) -> bool:
     """Print the health of one member, or why it is unknown. Returns whether it is healthy."""
     write = context.stdout.write
     failures: list[Exception] = []
-    for url in _urls(context, member, failures):
+    for url in _candidate_urls(context, member, failures):
         try:
             response = _request(context, f"{url}/health")
-            healthy = is_healthy(document_of(response))
+            healthy = is_healthy(parse_document(response))
         except (RequestError, ValueError) as error:
             write(f"failed to check the health of member {member.id} on {url}: {error}\n")
             failures.append(error)
@@ -91,7 +91,9 @@ def _check(context: Context, member: MemberRecord) -> bool:
     return False
 
 
-def _urls(context: Context, member: MemberRecord, failures: Sequence[Exception]) -> Iterator[str]:
+def _candidate_urls(
+    context: Context, member: MemberRecord, failures: Sequence[Exception]
+) -> Iterator[str]:
     """Yield the member's client URLs and, if none connects, the given endpoints that reach it.
 
     A member may advertise a name that cannot be resolved from here.
@@ -101,7 +103,7 @@ def _urls(context: Context, member: MemberRecord, failures: Sequence[Exception])
         for endpoint in context.endpoints():
             url = str(endpoint._replace(user=None)).rstrip("/")
             with suppress(RequestError, ValueError):
-                if document_of(_request(context, f"{url}/v2/stats/self")).get("id") == member.id:
+                if parse_document(_request(context, f"{url}/v2/stats/self")).get("id") == member.id:
                     yield url
 
 

@@ -20,35 +20,35 @@ from kvraft.client.client import Client
 from kvraft.client.errors import ClientError
 from kvraft.client.tree import is_within
 from kvraft_cli.extra_command import (
-    DIFFERENT,
+    EXIT_DIFFERENT,
     CommandFailed,
     Parser,
     Settings,
     add_prefix,
     add_switch,
     add_value,
-    bulk_writer_of,
     connect,
-    explain,
+    describe_error,
+    format_value,
     global_login,
-    integer,
+    integer_parser,
+    open_bulk_writer,
     parse_key,
     plural,
     print_line,
-    shortened,
 )
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import BadExport, ExportHead, read
-from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
+from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, rebase_key, without_expired
 from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
 from kvraft_cli.terminal import Progress
 
 if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
-LOAD_WRITES: Final = 128  # concurrent writes by default: more do not share more fsyncs
-LOAD_MAX_WRITES: Final = 1024  # the most that --concurrency accepts: more only queue at the leader
-PIECE_BYTES: Final = 1 << 16  # of a file that is transcoded while it is read
+DEFAULT_CONCURRENCY: Final = 128  # concurrent writes by default: more do not share more fsyncs
+MAX_CONCURRENCY: Final = 1024  # the most that --concurrency accepts: more only queue at the leader
+CHUNK_BYTES: Final = 1 << 16  # of a file that is transcoded while it is read
 
 ExistingKeys: TypeAlias = dict[str, str | None]
 """What a server holds under the wanted keys: values, None for directories."""
@@ -91,28 +91,28 @@ def add_arguments(parser: Parser) -> None:
     )
     add_switch(parser, "--edited", "the file was changed on purpose: do not check that")
     add_switch(parser, "--dry-run", "say what would be done, and end")
-    read = integer(1, "a number of requests", LOAD_MAX_WRITES)
-    text = f"requests at the same time ({LOAD_WRITES})"
-    add_value(parser, "-c --concurrency", "N", text, read, LOAD_WRITES)
+    read = integer_parser(1, "a number of requests", MAX_CONCURRENCY)
+    text = f"requests at the same time ({DEFAULT_CONCURRENCY})"
+    add_value(parser, "-c --concurrency", "N", text, read, DEFAULT_CONCURRENCY)
     add_switch(parser, "-q --quiet", "say nothing but errors")
 
 
 async def run(context: Context, settings: Settings) -> int:
-    head, wanted, expired = _load(settings, context.stdin.buffer)
-    roots = _roots(head, settings, wanted)
+    head, wanted, expired = _load_export(settings, context.stdin.buffer)
+    roots = _listing_roots(head, settings, wanted)
     async with connect(context) as client:
         existing = await _read_existing(client, roots, wanted)
         # the keys that have another value on the server
-        others = [
+        conflicts = [
             key for key, entry in wanted.items() if existing.get(key, entry.value) != entry.value
         ]
-        _check_conflicts(settings, existing, others)
+        _check_conflicts(settings, existing, conflicts)
         count = sum(1 for _ in _missing_keys(settings, wanted, existing))
         if settings.dry_run:
             _show_plan(context, settings, wanted, existing)
             print_line(context.stdout, f"dry run: {plural(count, 'key')} would be written")
             return 0
-        async with bulk_writer_of(client, global_login(context)) as bulk_writer:
+        async with open_bulk_writer(client, global_login(context)) as bulk_writer:
             importer = Importer(client, bulk_writer, time.monotonic)
             try:
                 with contextlib.closing(Progress(context, settings.quiet)) as progress:
@@ -129,16 +129,16 @@ async def run(context: Context, settings: Settings) -> int:
                 if not isinstance(first, ClientError):
                     raise
                 _report_interruption(context, importer, count)
-                print_line(context.stderr, f"kvraftctl import-json: {explain(first)}")
-                return DIFFERENT
-        already = len(existing) - len(others)
+                print_line(context.stderr, f"kvraftctl import-json: {describe_error(first)}")
+                return EXIT_DIFFERENT
+        already = len(existing) - len(conflicts)
         existing = await _read_existing(client, roots, wanted)
-    lost = _lost(importer, _missing_keys(settings, wanted, existing))
-    kept = len(others) if settings.if_absent else 0
+    lost = _find_lost_keys(importer, _missing_keys(settings, wanted, existing))
+    kept = len(conflicts) if settings.if_absent else 0
     return _report(context, settings, importer, already, kept, expired, lost)
 
 
-def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
+def _load_export(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
     """Read the export; return its header, the keys to import, and the number of expired keys.
 
     Raises CommandFailed, even for an error in the last line: no key of an invalid file is written.
@@ -148,7 +148,7 @@ def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
     with contextlib.ExitStack() as stack:
         file = stdin if name == "-" else stack.enter_context(Path(name).open("rb"))
         try:
-            head, records = read(_lines(file), edited=settings.edited)
+            head, records = read(_read_lines(file), edited=settings.edited)
             age_s = max(0.0, time.time() - head.time_s)
             found = dict(entries_of(records, now=now, age_s=age_s, ttl=settings.ttl))
         except (BadExport, UnicodeDecodeError) as error:
@@ -164,24 +164,24 @@ def _load(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
     kept = without_expired(inside, now)
     expired = len(inside) - len(kept)
     if settings.to is not None:
-        names = ((moved(key, head.key, settings.to), entry) for key, entry in kept.items())
+        names = ((rebase_key(key, head.key, settings.to), entry) for key, entry in kept.items())
         kept = {key: entry for key, entry in names if key != "/"}
     # A directory comes before its content, also in an edited file.
     return head, {key: kept[key] for key in sorted(kept, key=sort_key)}, expired
 
 
-def _lines(file: IO[bytes]) -> Iterable[bytes]:
+def _read_lines(file: IO[bytes]) -> Iterable[bytes]:
     """Read the lines as UTF-8, also from a file saved as UTF-16 or with lone CRs."""
-    first = file.readline(PIECE_BYTES)
+    first = file.readline(CHUNK_BYTES)
     wide = first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     if wide or b"\r" in first.strip():
-        return _converted(first, file, "utf-16" if wide else "utf-8")
+        return _transcode_lines(first, file, "utf-16" if wide else "utf-8")
     if first and not first.endswith(b"\n"):
         first += file.readline()
     return itertools.chain((first,), file)
 
 
-def _converted(first: bytes, file: IO[bytes], encoding: str) -> Iterator[bytes]:
+def _transcode_lines(first: bytes, file: IO[bytes], encoding: str) -> Iterator[bytes]:
     plain = codecs.getincrementaldecoder(encoding)()
     decoder = io.IncrementalNewlineDecoder(plain, translate=True)
     rest = ""
@@ -189,7 +189,7 @@ def _converted(first: bytes, file: IO[bytes], encoding: str) -> Iterator[bytes]:
     while piece:
         *lines, rest = (rest + decoder.decode(piece)).split("\n")
         yield from (f"{line}\n".encode() for line in lines)
-        piece = file.read(PIECE_BYTES)
+        piece = file.read(CHUNK_BYTES)
     yield (rest + decoder.decode(b"", final=True)).encode()
 
 
@@ -207,10 +207,10 @@ async def _read_existing(client: Client, roots: Sequence[str], wanted: Tree) -> 
     return existing
 
 
-def _roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
+def _listing_roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
     """Choose keys whose listings cover all wanted keys; hidden keys need their own listing."""
     first = settings.prefix if is_within(settings.prefix, head.key) else head.key
-    roots = [moved(first, head.key, settings.to)]
+    roots = [rebase_key(first, head.key, settings.to)]
     for key in wanted:
         if not any(is_within(key, root) and not is_hidden(key, root) for root in roots):
             hidden = [each for each in (key, *parents_of(key)) if "/_" in each]
@@ -220,17 +220,17 @@ def _roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
     return roots
 
 
-def _check_conflicts(settings: Settings, existing: ExistingKeys, others: Sequence[str]) -> None:
+def _check_conflicts(settings: Settings, existing: ExistingKeys, conflicts: Sequence[str]) -> None:
     """Raise CommandFailed if wanted keys have other values that may not be replaced."""
-    if not others or settings.if_absent:
+    if not conflicts or settings.if_absent:
         return
     if not settings.overwrite:
         raise CommandFailed(
-            f"the server holds something else in {plural(len(others), 'key')} of the file, "
-            f"{others[0]} is the first; say --overwrite to replace, or --if-absent to keep "
+            f"the server holds something else in {plural(len(conflicts), 'key')} of the file, "
+            f"{conflicts[0]} is the first; say --overwrite to replace, or --if-absent to keep "
             "what is there (nothing was written)"
         )
-    full = next((key for key in others if existing[key] is None), None)
+    full = next((key for key in conflicts if existing[key] is None), None)
     if full is not None:
         raise CommandFailed(
             f"--overwrite: {full} is a directory at the server and a file in the export; "
@@ -255,7 +255,7 @@ def _show_plan(context: Context, settings: Settings, wanted: Tree, existing: Exi
     for verb, other in (("replace", True), ("create", False)):
         for missing in _missing_keys(settings, wanted, existing):
             if missing.other is other:
-                context.stdout.write(f"{verb} {missing.key} {shortened(missing.entry.value)}\n")
+                context.stdout.write(f"{verb} {missing.key} {format_value(missing.entry.value)}\n")
 
 
 def _report_interruption(context: Context, importer: Importer, count: int) -> None:
@@ -266,7 +266,7 @@ def _report_interruption(context: Context, importer: Importer, count: int) -> No
     )
 
 
-def _lost(importer: Importer, missing_keys: Iterator[MissingKey]) -> list[str]:
+def _find_lost_keys(importer: Importer, missing_keys: Iterator[MissingKey]) -> list[str]:
     """List the keys still missing after the import, except expired ones and those others wrote."""
     now = time.monotonic()
     skipped = set(importer.skipped)
@@ -305,4 +305,4 @@ def _report(
             f"kvraftctl import-json: {wrong[0]} is not as in the file; somebody else writes there: "
             "give the same command again when that has ended",
         )
-    return DIFFERENT if wrong else 0
+    return EXIT_DIFFERENT if wrong else 0

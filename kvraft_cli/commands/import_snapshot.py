@@ -22,7 +22,7 @@ from kvraft.lib.cli.errors import (
     RequestError,
     require_utf8,
 )
-from kvraft_cli.output import stamped
+from kvraft_cli.output import format_log_line
 from kvraft_cli.snapshot_04 import Directory, Key, LookupFailed, Snapshot
 from kvraft_cli.table import PROGRAM
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
     from kvraft_cli.session import Session
 
-LEAST_TTL_S: Final = 300  # a key must not be gone before the import is over
+MIN_TTL_S: Final = 300  # a key must not be gone before the import is over
 
 Write = Callable[[Key], None]
 Show = Callable[[Directory | Key], None]
@@ -42,7 +42,7 @@ Show = Callable[[Directory | Key], None]
 def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     path = flags.text("snap")
     workers = flags.number("c")
-    snapshot = _read(context, path)
+    snapshot = _read_snapshot(context, path)
     if snapshot is None:
         return BAD_ARGUMENTS
     sessions = [context.api.clone() for _ in range(max(workers, 1))]
@@ -51,11 +51,11 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     job = SnapshotImport(snapshot, flags.items("hidden"), datetime.now(UTC))
     with _display(context, job) as show:
         try:
-            job.run(list(map(_writer, sessions)), show)
+            job.run(list(map(_make_writer, sessions)), show)
         except LookupFailed as error:
             raise Failure(f"Error:  {error}\n", SERVER_ERROR) from error
         except RequestError as error:
-            text = stamped(f"failed to copy key: {error.text}")
+            text = format_log_line(f"failed to copy key: {error.text}")
             raise Failure(text, BAD_ARGUMENTS, error) from error
         finally:
             for session in sessions:
@@ -75,7 +75,7 @@ class SnapshotImport:
         self._snapshot = snapshot
         self._hidden = hidden
         self._now = now
-        self._found = self._walk()
+        self._items = self._walk()
         self._mutex = threading.Lock()
         self._error: BaseException | None = None
         self.keys = 0  # handed to a worker
@@ -105,11 +105,11 @@ class SnapshotImport:
         for path in ("/", *self._hidden):
             yield from self._snapshot.walk(path, self._now)
 
-    def _next(self, show: Show) -> Key | None:
+    def _next_key(self, show: Show) -> Key | None:
         """Take the next key for a worker; None if none is left or a worker has failed."""
         with self._mutex:
             while self._error is None:
-                item = next(self._found, None)
+                item = next(self._items, None)
                 if item is not None:
                     show(item)
                 if isinstance(item, Directory):
@@ -121,14 +121,14 @@ class SnapshotImport:
 
     def _work(self, write: Write, show: Show) -> None:
         try:
-            while (key := self._next(show)) is not None:
-                write(key._replace(ttl_s=LEAST_TTL_S) if is_short(key) else key)
+            while (key := self._next_key(show)) is not None:
+                write(key._replace(ttl_s=MIN_TTL_S) if has_short_ttl(key) else key)
         except BaseException as error:
             with self._mutex:
                 self._error = self._error or error
 
 
-def _writer(session: Session) -> Write:
+def _make_writer(session: Session) -> Write:
     """Make a function that writes keys through this session."""
 
     def write(key: Key) -> None:
@@ -137,7 +137,7 @@ def _writer(session: Session) -> Write:
     return write
 
 
-def _read(context: Context, path: str) -> Snapshot | None:
+def _read_snapshot(context: Context, path: str) -> Snapshot | None:
     try:
         with open(path, "rb") as stream:
             data = stream.read()
@@ -158,7 +158,7 @@ def _display(context: Context, job: SnapshotImport) -> Iterator[Show]:
     if not context.stderr.isatty():
 
         def show_progress(item: Directory | Key) -> None:
-            context.stderr.write("".join(map(stamped, _lines(item))))
+            context.stderr.write("".join(map(format_log_line, _log_messages(item))))
 
         yield show_progress
         return
@@ -182,15 +182,15 @@ def _display(context: Context, job: SnapshotImport) -> Iterator[Show]:
         yield advance
 
 
-def _lines(item: Directory | Key) -> Iterator[str]:
+def _log_messages(item: Directory | Key) -> Iterator[str]:
     if isinstance(item, Directory):
         yield f"entering dir: {item.path}"
         return
     yield f"copying key: {item.path}"
-    if is_short(item):
-        yield f"extending key {item.path}'s ttl to {LEAST_TTL_S} seconds"
+    if has_short_ttl(item):
+        yield f"extending key {item.path}'s ttl to {MIN_TTL_S} seconds"
 
 
-def is_short(key: Key) -> bool:
+def has_short_ttl(key: Key) -> bool:
     """Check whether the key has expired, or might before the import is over."""
-    return key.ttl_s != 0 and key.ttl_s < LEAST_TTL_S
+    return key.ttl_s != 0 and key.ttl_s < MIN_TTL_S

@@ -20,25 +20,27 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.flags import Flags
 from kvraft_cli.context import Context
-from kvraft_cli.output import rendered, unsupported
+from kvraft_cli.output import format_response, unsupported_format_message
 from kvraft_cli.session import Session
 
 MAX_STDIN_BYTES: Final = 64 << 20  # of a value; servers accept less, and stdin may be endless
 
 
-_UINT64 = (1 << 64) - 1
+_UINT64_MASK = (1 << 64) - 1
 
 
 def get(context: Context, flags: Flags, arguments: list[str]) -> int:
     api = context.api
-    result = _request(api, "GET", _key(arguments), reading(flags, recursive=False), None)
+    result = _request(
+        api, "GET", _key_argument(arguments), query_from_flags(flags, recursive=False), None
+    )
     if result.node.dir:
         raise Failure(f"{result.node.key}: is a directory\n", BAD_ARGUMENTS)
     return _print(context, result)
 
 
 def set_(context: Context, flags: Flags, arguments: list[str]) -> int:
-    query = _condition(flags, "swap-with-index", "swap-with-value")
+    query = _condition_query(flags, "swap-with-index", "swap-with-value")
     return _write(context, flags, arguments, "set", query)
 
 
@@ -51,31 +53,31 @@ def mk(context: Context, flags: Flags, arguments: list[str]) -> int:
 def rm(context: Context, flags: Flags, arguments: list[str]) -> int:
     api = context.api
     query: Pairs = [("dir", "true")] if flags.boolean("dir") else []
-    query += _condition(flags, "with-index", "with-value")
+    query += _condition_query(flags, "with-index", "with-value")
     if flags.boolean("recursive"):
         query.append(("recursive", "true"))
-    return _remove(context, api, _key(arguments), query)
+    return _remove(context, api, _key_argument(arguments), query)
 
 
 def rmdir(context: Context, _flags: Flags, arguments: list[str]) -> int:
     api = context.api
-    return _remove(context, api, _key(arguments), [("dir", "true")])
+    return _remove(context, api, _key_argument(arguments), [("dir", "true")])
 
 
-def _key(arguments: list[str]) -> str:
+def _key_argument(arguments: list[str]) -> str:
     if not arguments:
         raise missing("key")
     return arguments[0]
 
 
-def _value(context: Context, arguments: list[str], command: str) -> str:
+def _read_value(context: Context, arguments: list[str], command: str) -> str:
     """Take the value from the arguments, or else read all of stdin, which may hold any bytes."""
     if len(arguments) > 1:
         return arguments[1]
     if context.stdin.isatty() and context.stderr.isatty():
-        from kvraft_cli.hints import for_waiting
+        from kvraft_cli.hints import stdin_value_hint
 
-        context.stderr.write(for_waiting(command, arguments[0]))
+        context.stderr.write(stdin_value_hint(command, arguments[0]))
         context.stderr.flush()
     try:
         data = context.stdin.buffer.read(MAX_STDIN_BYTES + 1)
@@ -88,16 +90,16 @@ def _value(context: Context, arguments: list[str], command: str) -> str:
     return data.decode("utf-8", "surrogateescape")
 
 
-def _condition(flags: Flags, index_flag: str, value_flag: str) -> Pairs:
+def _condition_query(flags: Flags, index_flag: str, value_flag: str) -> Pairs:
     query: Pairs = []
     if index := flags.number(index_flag):
-        query.append(("prevIndex", str(index & _UINT64)))
+        query.append(("prevIndex", str(index & _UINT64_MASK)))
     if value := flags.text(value_flag):
         query.append(("prevValue", value))
     return query
 
 
-def reading(flags: Flags, *, recursive: bool) -> Pairs:
+def query_from_flags(flags: Flags, *, recursive: bool) -> Pairs:
     """Build the query parameters of a read from the flags."""
     return read_query(
         quorum=flags.boolean("quorum"), recursive=recursive, sort=flags.boolean("sort")
@@ -113,24 +115,24 @@ def _write(
     method: str = "PUT",
 ) -> int:
     api = context.api
-    key, value = _key(arguments), _value(context, arguments, command)
+    key, value = _key_argument(arguments), _read_value(context, arguments, command)
     require_utf8(key, "the key")
     require_utf8(value, "the value")
     form = write_form(value, flags.number("ttl"))
     return _print(context, _request(api, method, key, query, form))
 
 
-def _directory(context: Context, flags: Flags, arguments: list[str], query: Pairs) -> int:
+def _write_directory(context: Context, flags: Flags, arguments: list[str], query: Pairs) -> int:
     api = context.api
-    key = require_utf8(_key(arguments), "the key")
+    key = require_utf8(_key_argument(arguments), "the key")
     _request(api, "PUT", key, [("dir", "true"), *query], write_form(None, flags.number("ttl")))
     return SUCCESS
 
 
 update: Final = partial(_write, command="update", query=[("prevExist", "true")])
-mkdir: Final = partial(_directory, query=[("prevExist", "false")])
-setdir: Final = partial(_directory, query=[])
-updatedir: Final = partial(_directory, query=[("prevExist", "true")])
+mkdir: Final = partial(_write_directory, query=[("prevExist", "false")])
+setdir: Final = partial(_write_directory, query=[])
+updatedir: Final = partial(_write_directory, query=[("prevExist", "true")])
 
 
 def _remove(context: Context, api: Session, key: str, query: Pairs) -> int:
@@ -146,9 +148,9 @@ def _request(api: Session, method: str, key: str, query: Pairs, form: Pairs | No
 
 
 def _print(context: Context, result: KeysResponse) -> int:
-    text = rendered(result, context.output)
+    text = format_response(result, context.output)
     if text is None:
-        context.stderr.write(unsupported(context.output))
+        context.stderr.write(unsupported_format_message(context.output))
     else:
         context.stdout.write(text)
     return SUCCESS

@@ -37,9 +37,9 @@ from kvraft_cli.extra_command import (
     Parser,
     Settings,
     add_value,
+    duration_parser,
     parse_key,
     print_line,
-    seconds,
 )
 
 if TYPE_CHECKING:
@@ -48,8 +48,8 @@ if TYPE_CHECKING:
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 
-LOCK_END_SHARE: Final = 6  # the command has TTL/6 to exit before the lock can expire
-LOCK_KILL_SHARE: Final = 30  # SIGKILL has TTL/30 to take effect before the lock can expire
+TERM_TTL_DIVISOR: Final = 6  # the command has TTL/6 to exit before the lock can expire
+KILL_TTL_DIVISOR: Final = 30  # SIGKILL has TTL/30 to take effect before the lock can expire
 LOCK_LOST_GRACE_S: Final = 2  # until SIGKILL if the key was deleted: the next holder may be running
 
 EPILOG: Final = """\
@@ -65,11 +65,11 @@ examples:
 exit status: that of COMMAND; 0 if --once-per leaves nothing to do; 2 bad arguments, or no server
 is reachable; 75 the lock is taken (--try, --wait); 76 the lock was lost
 """
-HELD: Final = 75
-LOST: Final = 76
-_NAME: Final = "kvraftctl lock"
-_at_least: Final = partial(
-    seconds,
+EXIT_LOCK_HELD: Final = 75
+EXIT_LOCK_LOST: Final = 76
+_COMMAND_NAME: Final = "kvraftctl lock"
+_min_duration: Final = partial(
+    duration_parser,
     invalid="invalid value {text!r}: {error}",
     too_short="invalid value {text!r}: expected at least {lowest:g}s",
 )
@@ -83,27 +83,33 @@ def add_arguments(parser: Parser) -> None:
     at_once = "do not wait if the lock is taken"
     waiting.add_argument("--try", dest="wait", action="store_const", const=0, help=at_once)
     add_value(
-        waiting, "--wait", "DURATION", "wait at most this long (default: no limit)", _at_least(0)
+        waiting,
+        "--wait",
+        "DURATION",
+        "wait at most this long (default: no limit)",
+        _min_duration(0),
     )
     period = "do nothing if COMMAND has started on any machine within this time, such as 1h"
-    add_value(parser, "--once-per", "DURATION", period, duration)
+    add_value(parser, "--once-per", "DURATION", period, parse_ttl)
     add_value(parser, "--claim", "VALUE", "lock the key NAME itself, and set it to this value")
     ttl = "time until the lock of a machine that is down expires (default: 30s)"
-    add_value(parser, "--ttl", "DURATION", ttl, partial(duration, lowest=1), 30)
+    add_value(parser, "--ttl", "DURATION", ttl, partial(parse_ttl, lowest=1), 30)
     grace = f"time from SIGTERM to SIGKILL (default: {GRACE_S:g}s)"
-    add_value(parser, "--kill-after", "DURATION", grace, _at_least(0), GRACE_S)
+    add_value(parser, "--kill-after", "DURATION", grace, _min_duration(0), GRACE_S)
 
 
-def duration(text: str, lowest: float = 0) -> int:
+def parse_ttl(text: str, lowest: float = 0) -> int:
     """Parse a duration for the TTL of a key, rounding up to whole seconds."""
-    return max(1, math.ceil(_at_least(lowest)(text)))
+    return max(1, math.ceil(_min_duration(lowest)(text)))
 
 
 async def run(context: Context, settings: Settings) -> int:
     """Run the command under the lock and return its exit code, or die of the fatal signal."""
     if settings.name == "/":
         raise CommandFailed("NAME is empty: give one such as `nightly`")
-    with contextlib.closing(Supervisor(_NAME, settings.command, settings.kill_after)) as supervisor:
+    with contextlib.closing(
+        Supervisor(_COMMAND_NAME, settings.command, settings.kill_after)
+    ) as supervisor:
         async with context.client() as client:
             status = await _Job(context, settings, client, supervisor).run()
     if status < 0:
@@ -176,7 +182,7 @@ class _Job:
             return 0
         try:
             if not await self._acquire():
-                return HELD
+                return EXIT_LOCK_HELD
             try:
                 return await self._run_command() if await self._is_due() else 0
             finally:
@@ -236,14 +242,14 @@ class _Job:
             if not supervisor.expired:
                 return status
         self._report(f"{lock.directory} was lost, and COMMAND ended")
-        return LOST
+        return EXIT_LOCK_LOST
 
     def _update_deadline(self) -> float:
         """Set the supervisor's deadlines from the lock's expiry; return the seconds to SIGTERM."""
         ttl: int = self._settings.ttl
         held_s = self._lock.remaining_s()
-        term_in_s = held_s - ttl / LOCK_END_SHARE
-        kill_in_s = held_s - ttl / LOCK_KILL_SHARE if held_s else LOCK_LOST_GRACE_S
+        term_in_s = held_s - ttl / TERM_TTL_DIVISOR
+        kill_in_s = held_s - ttl / KILL_TTL_DIVISOR if held_s else LOCK_LOST_GRACE_S
         self._supervisor.set_deadline(term_in_s, kill_in_s)
         return term_in_s
 
@@ -260,7 +266,7 @@ class _Job:
 
     def _report(self, text: str) -> None:
         with contextlib.suppress(OSError):  # the terminal may be gone
-            print_line(self._stderr, f"{_NAME}: {text}")
+            print_line(self._stderr, f"{_COMMAND_NAME}: {text}")
 
 
 async def claim_period(keys: KeyOperations, key: str, mark: str, ttl: int) -> bool:

@@ -18,9 +18,9 @@ from kvraft.lib.cli.errors import (
     command_failure,
 )
 from kvraft.lib.cli.sanitize import on_one_line
-from kvraft_cli.commands.keys import reading
-from kvraft_cli.json_stream import CLOSES, NotStreamable, Reader, unescape
-from kvraft_cli.session import EmptyBody, key_path, read_result
+from kvraft_cli.commands.keys import query_from_flags
+from kvraft_cli.json_stream import NODES_END, NotStreamable, Reader, unescape
+from kvraft_cli.session import EmptyBody, key_path, parse_result
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,7 +34,7 @@ def ls(context: Context, flags: Flags, arguments: list[str]) -> int:
     api = context.api
     key = arguments[0] if arguments else "/"
     listing = _Listing(context, flags.boolean("p"))
-    query = reading(flags, recursive=flags.boolean("recursive"))
+    query = query_from_flags(flags, recursive=flags.boolean("recursive"))
     try:
         listing.end(api.request("GET", key_path(key), query=query, receiver=listing.begin))
     except RequestError as error:
@@ -47,10 +47,10 @@ class _Listing:
 
     def __init__(self, context: Context, mark: bool) -> None:
         self._context = context
-        self._mark = mark
-        self._terminal = context.stdout.isatty()
+        self._slash_directories = mark
+        self._is_terminal = context.stdout.isatty()
         self._reader = Reader()
-        self._at_top = True  # the root of the response is still to come
+        self._expects_root = True  # the root of the response is still to come
         self._received = False
         self._printed = False
 
@@ -58,13 +58,13 @@ class _Listing:
         """Prepare for a response. Raises RequestError if part of an earlier one was printed."""
         if self._printed:
             raise BadResponse("client: the listing broke off, and is not complete")
-        self._reader, self._at_top, self._received = Reader(), True, False
-        return self._take
+        self._reader, self._expects_root, self._received = Reader(), True, False
+        return self._on_data
 
     def end(self, response: Response) -> None:
         """Finish the response. Raises RequestError if it was not a complete listing."""
         if response.status not in (200, 201):
-            read_result(response.status, "", response.body)
+            parse_result(response.status, "", response.body)
         if not self._received:
             raise EmptyBody(EMPTY_BODY)
         try:
@@ -72,7 +72,7 @@ class _Listing:
         except NotStreamable:
             raise BadResponse(INVALID_JSON) from None
 
-    def _take(self, data: bytes) -> None:
+    def _on_data(self, data: bytes) -> None:
         self._received = True
         try:
             lines = list(self._lines(data))
@@ -85,15 +85,15 @@ class _Listing:
     def _lines(self, data: bytes) -> Iterator[str]:
         """Yield the lines that this chunk completes. A file lists itself, a directory does not."""
         for key, _, directory, _, _, nodes, _, _ in self._reader.feed(data):
-            if nodes == CLOSES:
+            if nodes == NODES_END:
                 continue
-            if self._at_top:
-                self._at_top = False
+            if self._expects_root:
+                self._expects_root = False
                 if directory:
                     continue
             name = key or ""
             if "\\" in name:
                 name = valid_text(unescape(name))
-            if self._terminal:
+            if self._is_terminal:
                 name = on_one_line(name)
-            yield f"{name}/\n" if directory and self._mark else f"{name}\n"
+            yield f"{name}/\n" if directory and self._slash_directories else f"{name}\n"

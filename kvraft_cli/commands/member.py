@@ -8,7 +8,7 @@ from kvraft.client.codec import MEMBERS, MemberRecord, member_of
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
 from kvraft.lib.net.urls import UrlError, parse_urls
 from kvraft.lib.quoting import quote
-from kvraft_cli.admin_api import bare_failures, document_of, list_members, path_of, request
+from kvraft_cli.admin_api import bare_failures, join_path, list_members, parse_document, request
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
 
-_DOCUMENTATION = (
+_DOCUMENTATION_URL = (
     "https://github.com/coreos/etcd/blob/master/Documentation/runtime-configuration.md"
     "#remove-a-member"
 )
@@ -27,48 +27,48 @@ _UPDATE_ARGUMENTS = (
 
 
 def list_(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    _check(not arguments, "No arguments accepted")
+    _require(not arguments, "No arguments accepted")
     api = context.api
     with bare_failures():
         found = list_members(api)
     try:
-        response = request(api, "GET", f"{MEMBERS}/leader", explained=())
-        leader_id = member_of(document_of(response)).id
+        response = request(api, "GET", f"{MEMBERS}/leader", with_message=())
+        leader_id = member_of(parse_document(response)).id
     except RequestError as error:
         raise _failure(f"Failed to get leader:  {error.text}\n", error) from error
-    context.stdout.write("".join(_line(member, leader_id) for member in found))
+    context.stdout.write("".join(_format_member(member, leader_id) for member in found))
     return SUCCESS
 
 
 def add(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Announce a new member, and print the settings that it is to be started with."""
-    _check(len(arguments) == 2, "Provide a name and a single member peerURL")
+    _require(len(arguments) == 2, "Provide a name and a single member peerURL")
     name, url = arguments
     api = context.api
-    document = {"peerURLs": _urls([url])}
+    document = {"peerURLs": _parse_peer_urls([url])}
     with bare_failures():
-        response = request(api, "POST", MEMBERS, document, good=(201,), explained=(409,))
-        new = member_of(document_of(response))
+        response = request(api, "POST", MEMBERS, document, expected=(201,), with_message=(409,))
+        new = member_of(parse_document(response))
         context.stdout.write(f"Added member named {name} with ID {new.id} to cluster\n")
-        context.stdout.write(_settings(name, new.id, list_members(api)))
+        context.stdout.write(_format_environment(name, new.id, list_members(api)))
     return SUCCESS
 
 
 def update(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    _check(len(arguments) == 2, _UPDATE_ARGUMENTS)
+    _require(len(arguments) == 2, _UPDATE_ARGUMENTS)
     member_id, urls = arguments
     api = context.api
-    document = {"peerURLs": _urls(urls.split(","))}
+    document = {"peerURLs": _parse_peer_urls(urls.split(","))}
     with bare_failures():
-        path = path_of(MEMBERS, member_id)
-        request(api, "PUT", path, document, good=(204,), explained=(404, 409))
+        path = join_path(MEMBERS, member_id)
+        request(api, "PUT", path, document, expected=(204,), with_message=(404, 409))
     context.stdout.write(f"Updated member with ID {member_id} in cluster\n")
     return SUCCESS
 
 
 def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Remove a member by its id. For a name, print the id that belongs to it."""
-    _check(len(arguments) == 1, "Provide a single member ID")
+    _require(len(arguments) == 1, "Provide a single member ID")
     [member_id] = arguments
     api = context.api
     try:
@@ -76,7 +76,7 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     except RequestError as error:
         text = f"Error while verifying ID against known members: {error.text}\n"
         raise _failure(text, error) from error
-    namesakes = "".join(_meant(member) for member in found if member.name == member_id)
+    namesakes = "".join(_use_id_hint(member) for member in found if member.name == member_id)
     if all(member.id != member_id for member in found):
         raise Failure(
             f"{namesakes}Couldn't find a member in the cluster with an ID of {member_id}.\n",
@@ -85,7 +85,7 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     context.stderr.write(namesakes)
     try:
         # 410: a member that is already gone counts as removed.
-        request(api, "DELETE", path_of(MEMBERS, member_id), good=(204, 410), explained=())
+        request(api, "DELETE", join_path(MEMBERS, member_id), expected=(204, 410), with_message=())
     except RequestError as error:
         # the original forgets the line end here, and scripts compare bytes
         text = f"Received an error trying to remove member {member_id}: {error.text}"
@@ -94,12 +94,12 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     return SUCCESS
 
 
-def _check(condition: bool, text: str) -> None:
+def _require(condition: bool, text: str) -> None:
     if not condition:
         raise Failure(text + "\n", BAD_ARGUMENTS)
 
 
-def _urls(texts: Iterable[str]) -> list[str]:
+def _parse_peer_urls(texts: Iterable[str]) -> list[str]:
     try:
         return list(parse_urls(texts))
     except UrlError as error:
@@ -110,7 +110,7 @@ def _failure(text: str, reason: RequestError) -> Failure:
     return Failure(text, BAD_ARGUMENTS, reason)
 
 
-def _line(member: MemberRecord, leader_id: str) -> str:
+def _format_member(member: MemberRecord, leader_id: str) -> str:
     peer_urls = ",".join(member.peer_urls)
     if not member.name:
         return f"{member.id}[unstarted]: peerURLs={peer_urls}\n"
@@ -122,7 +122,7 @@ def _line(member: MemberRecord, leader_id: str) -> str:
     )
 
 
-def _settings(name: str, new_id: str, members: Iterable[MemberRecord]) -> str:
+def _format_environment(name: str, new_id: str, members: Iterable[MemberRecord]) -> str:
     """Format the environment variables to start the new member with, for a shell."""
     cluster = ",".join(
         f"{name if member.id == new_id else member.name}={url}"
@@ -136,9 +136,9 @@ def _settings(name: str, new_id: str, members: Iterable[MemberRecord]) -> str:
     )
 
 
-def _meant(member: MemberRecord) -> str:
+def _use_id_hint(member: MemberRecord) -> str:
     return (
         f"Found a member named {member.name}; if this is correct, please use its ID, eg:\n"
         f"\tetcdctl member remove {member.id}\n"
-        f"For more details, read the documentation at {_DOCUMENTATION}\n\n"
+        f"For more details, read the documentation at {_DOCUMENTATION_URL}\n\n"
     )

@@ -17,28 +17,34 @@ from typing import TYPE_CHECKING, Any, Final
 from kvraft.client.client import Client
 from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
 from kvraft.lib.go.durations import parse_whole
-from kvraft_cli.commands.diff import line_of
+from kvraft_cli.commands.diff import format_difference
 from kvraft_cli.extra_command import (
-    DIFFERENT,
-    INTERRUPTED,
+    EXIT_DIFFERENT,
+    EXIT_INTERRUPTED,
     CommandFailed,
     Parser,
     Settings,
     add_hidden,
     add_prefix,
     add_seconds,
-    add_side,
+    add_side_flags,
     add_switch,
-    bulk_writer_of,
     connect_side,
-    explain,
-    for_argument,
-    login_at,
+    describe_error,
+    open_bulk_writer,
     plural,
     print_line,
+    side_login,
+    with_error_prefix,
 )
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
-from kvraft_cli.mirror.status import DIFFERENCE, WELL_KNOWN, find_hidden, omitted_data, undetectable
+from kvraft_cli.mirror.status import (
+    DIFFERENCE_MEANING,
+    KNOWN_HIDDEN_KEYS,
+    find_hidden,
+    omitted_data,
+    undetectable_data,
+)
 from kvraft_cli.mirror.tree import Difference, DifferenceKind
 
 if TYPE_CHECKING:
@@ -77,7 +83,7 @@ exit codes: 0 identical (with --dry-run: the plan is shown); 1 not identical in 
 arguments, or refused, or a server cannot be reached; 130 aborted
 """
 SETTLE_ROUNDS: Final = 4
-FINISH_S: Final = 60.0  # to finish after Ctrl-C; an unreachable target is not waited for
+FINISH_TIMEOUT_S: Final = 60.0  # to finish after Ctrl-C; an unreachable target is not waited for
 REFRESH_S: Final = 0.25  # of the display on a terminal
 VERBS: Final = {
     DifferenceKind.MISSING: "create ",
@@ -111,8 +117,8 @@ def add_arguments(parser: Parser) -> None:
         ("--until-idle", None, idle),
     ):
         add_seconds(parser, name, default, text)
-    add_side(parser, "source")
-    add_side(parser, "target")
+    add_side_flags(parser, "source")
+    add_side_flags(parser, "target")
 
 
 async def run(context: Context, settings: Settings) -> int:
@@ -121,30 +127,30 @@ async def run(context: Context, settings: Settings) -> int:
             f"--grace: {settings.grace} s is too short for --ttl-poll {settings.ttl_poll:g}: a "
             "refresh might be seen too late; give more than twice as much, or 0 for no grace"
         )
-    logins = {side: login_at(context, settings, side) for side in ("source", "target")}
+    logins = {side: side_login(context, settings, side) for side in ("source", "target")}
     async with (
         connect_side(context, settings, "source", logins["source"]) as source,
         connect_side(context, settings, "target", logins["target"]) as target,
-        bulk_writer_of(target, logins["target"]) as bulk_writer,
+        open_bulk_writer(target, logins["target"]) as bulk_writer,
     ):
         await _check_distinct_clusters(source, target, settings)
         for side, client in (("SOURCE", source), ("TARGET", target)):
             with suppress(KeyNotFound, NotADirectory):  # name the side that we may not read
-                await for_argument(side, client.get(settings.prefix, quorum=True))
+                await with_error_prefix(side, client.get(settings.prefix, quorum=True))
         roots = [settings.prefix, *settings.hidden]
         if not settings.no_auto_hidden:
-            hidden = await for_argument("SOURCE", find_hidden(source, roots))
+            hidden = await with_error_prefix("SOURCE", find_hidden(source, roots))
             # There may be too many discovery tokens to watch each: `_settle` adds their keys.
             is_live = not (settings.once or settings.dry_run)
-            roots += [key for key in hidden if key in WELL_KNOWN or not is_live]
-        how = MirrorSettings(
+            roots += [key for key in hidden if key in KNOWN_HIDDEN_KEYS or not is_live]
+        mirror_settings = MirrorSettings(
             roots=tuple(roots),
             delete_extra=settings.delete,
             grace_s=settings.grace,
             poll_s=settings.ttl_poll,
             check_s=settings.check,
         )
-        mirror = Mirror(source, target, how, time.monotonic, bulk_writer)
+        mirror = Mirror(source, target, mirror_settings, time.monotonic, bulk_writer)
         found = await mirror.survey()
         if (settings.once or settings.dry_run) and not (
             settings.prefix == "/" or mirror.status.keys or mirror.status.target_keys
@@ -153,7 +159,7 @@ async def run(context: Context, settings: Settings) -> int:
         _show_survey(context, mirror, found)
         if settings.dry_run:
             omitted = await omitted_data(source, target, roots)
-            for text in omitted + await undetectable(source, settings.prefix):
+            for text in omitted + await undetectable_data(source, settings.prefix):
                 print_line(context.stdout, f"not copied: {text}")
             _show_plan(context, settings, found)
             return 0
@@ -172,11 +178,12 @@ async def _check_distinct_clusters(source: Client, target: Client, settings: Set
         return
     try:
         ours, theirs = await asyncio.gather(
-            for_argument("SOURCE", source.members()), for_argument("TARGET", target.members())
+            with_error_prefix("SOURCE", source.members()),
+            with_error_prefix("TARGET", target.members()),
         )
     except CommandFailed as error:
         for side, client in (("SOURCE", source), ("TARGET", target)):
-            await for_argument(side, client.get("/"))
+            await with_error_prefix(side, client.get("/"))
         raise CommandFailed(
             f"{error}; so nobody can tell whether both are one cluster: say --same-ids if they "
             "are two"
@@ -220,7 +227,7 @@ def _show_survey(context: Context, mirror: Mirror, found: Sequence[Difference]) 
             f"kvraftctl sync: warning: {plural(status.replaced, 'key')} with bytes that are "
             "no UTF-8, which the API does not show: those copies will not be exact",
         )
-    if hidden := [key for key in mirror.roots if key in WELL_KNOWN]:
+    if hidden := [key for key in mirror.roots if key in KNOWN_HIDDEN_KEYS]:
         print_line(context.stdout, f"including the hidden keys {', '.join(hidden)}")
 
 
@@ -232,7 +239,7 @@ def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]
             kept += 1
             continue
         verb = VERBS.get(difference.kind, "replace")
-        context.stdout.write(verb + line_of(difference, now)[1:] + "\n")
+        context.stdout.write(verb + format_difference(difference, now)[1:] + "\n")
     context.stdout.flush()
     if kept:
         print_line(
@@ -258,38 +265,38 @@ class _SyncRun:
         self._source = source
         self._target = target
         self._phase = "copying"
-        self._wanted_end = asyncio.Event()
-        self._main = asyncio.current_task()
+        self._stop_requested = asyncio.Event()
+        self._main_task = asyncio.current_task()
 
     async def run(self) -> int:
         settings, mirror = self._settings, self._mirror
         showing = asyncio.create_task(self._show())
-        with self._signals():
+        with self._handling_signals():
             try:
                 await mirror.begin(live=not settings.once)
-                await self._unless_ended(mirror.drained())
+                await self._run_until_stopped(mirror.wait_drained())
                 if not settings.once:
                     self._phase = "following"
-                    await self._unless_ended(mirror.quiet(settings.until_idle or math.inf))
+                    await self._run_until_stopped(mirror.wait_idle(settings.until_idle or math.inf))
                 self._phase = "verifying"
                 identical, lines = await self._verify()
                 lines.insert(0, f"done: {mirror.status.line()}")
             except asyncio.CancelledError:
                 line = f"aborted: {mirror.status.line()}; give the same command again to go on"
                 print_line(self._context.stdout, line)
-                return INTERRUPTED
+                return EXIT_INTERRUPTED
             finally:
                 await mirror.stop()
                 showing.cancel()
                 await asyncio.gather(showing, return_exceptions=True)
         for line in lines:
             print_line(self._context.stdout, line)
-        return 0 if identical else DIFFERENT
+        return 0 if identical else EXIT_DIFFERENT
 
-    async def _unless_ended(self, work: Coroutine[Any, Any, None]) -> None:
+    async def _run_until_stopped(self, work: Coroutine[Any, Any, None]) -> None:
         """Wait for the work, or for Ctrl-C, which ends the waiting only."""
         task = asyncio.ensure_future(work)
-        end = asyncio.ensure_future(self._wanted_end.wait())
+        end = asyncio.ensure_future(self._stop_requested.wait())
         try:
             await asyncio.wait((task, end), return_when=asyncio.FIRST_COMPLETED)
             if task.done():
@@ -303,19 +310,19 @@ class _SyncRun:
         """Set exact TTLs, compare both trees, and check that the source did not change."""
         mirror = self._mirror
         try:
-            async with asyncio.timeout(FINISH_S if self._wanted_end.is_set() else None):
+            async with asyncio.timeout(FINISH_TIMEOUT_S if self._stop_requested.is_set() else None):
                 found = await self._settle()
                 before = mirror.status.source_index
                 omitted = await omitted_data(self._source, self._target, mirror.roots)
                 after = await mirror.source_index()
-                await mirror.drained()  # a key may have expired at the source just now
+                await mirror.wait_drained()  # a key may have expired at the source just now
                 identical, lines = mirror.status.verdict(found, before, after, not omitted)
-                omitted += await undetectable(self._source, self._settings.prefix)
+                omitted += await undetectable_data(self._source, self._settings.prefix)
                 return identical, [*(f"not copied: {text}" for text in omitted), *lines]
         except TimeoutError:
             problem = mirror.status.last_error or "it took too long"
         except ClientError as error:
-            problem = explain(error)
+            problem = describe_error(error)
         return False, [f"NOT VERIFIED: {problem}; give the same command again to go on"]
 
     async def _settle(self) -> list[Difference]:
@@ -329,15 +336,15 @@ class _SyncRun:
             self._mirror.include(hidden)
 
     @contextmanager
-    def _signals(self) -> Iterator[None]:
+    def _handling_signals(self) -> Iterator[None]:
         """Handle SIGINT and SIGTERM: the first starts the verification, the second aborts."""
         loop = asyncio.get_running_loop()
 
         def end() -> None:
-            if self._wanted_end.is_set():
-                assert self._main is not None
-                self._main.cancel()
-            self._wanted_end.set()
+            if self._stop_requested.is_set():
+                assert self._main_task is not None
+                self._main_task.cancel()
+            self._stop_requested.set()
 
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, end)
@@ -388,7 +395,9 @@ class _SyncRun:
         table.add_column(justify="right", no_wrap=True)
         table.add_column(style="dim")
         color = "green" if not status.difference else "yellow"
-        table.add_row("difference", str(status.difference), DIFFERENCE, style=f"bold {color}")
+        table.add_row(
+            "difference", str(status.difference), DIFFERENCE_MEANING, style=f"bold {color}"
+        )
         for name, value, meaning in status.rows():
             table.add_row(name, str(value), meaning)
         errors = [
@@ -396,5 +405,5 @@ class _SyncRun:
             for name, text in (("source", status.source_error), ("trouble", status.last_error))
             if text
         ]
-        end = "end at once" if self._wanted_end.is_set() else "verify and end"
+        end = "end at once" if self._stop_requested.is_set() else "verify and end"
         return Group(title, "", Text(state), table, *errors, "", Text(f"Ctrl-C: {end}"))

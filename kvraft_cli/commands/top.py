@@ -12,15 +12,15 @@ from kvraft.client.errors import ClientError
 from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectError, ConnectionLost, encode_request
 from kvraft.lib.net.addresses import host_header, path_prefix
 from kvraft.lib.quoting import visible
-from kvraft_cli.extra_command import Parser, Settings, add_seconds, add_switch, connect, pool_of
+from kvraft_cli.extra_command import Parser, Settings, add_seconds, add_switch, connect, open_pool
 from kvraft_cli.member_status import (
-    GAP,
+    COLUMN_GAP,
     MemberRow,
     MemberSample,
-    rows_of,
-    summary,
-    table,
-    table_within,
+    build_rows,
+    fit_table,
+    format_summary,
+    format_table,
     to_document,
     with_observers,
     with_own_versions,
@@ -54,7 +54,7 @@ examples:
 exit codes: 0 shown; 2 bad arguments, or no member can be reached
 """
 REQUEST_TIMEOUT_S: Final = 2.0
-_DOCUMENTS: Final = (
+_STATUS_PATHS: Final = (
     "/version",
     "/v2/stats/self",
     "/v2/stats/store",
@@ -73,37 +73,40 @@ def add_arguments(parser: Parser) -> None:
 
 
 async def run(context: Context, settings: Settings) -> int:
-    async with pool_of(context.tls_files()) as pool:
-        panel = _Panel(context, pool)
+    async with open_pool(context.tls_files()) as pool:
+        poller = _Poller(context, pool)
         if settings.once or settings.json or not context.stdout.isatty():
-            await panel.poll()
+            await poller.poll()
             await asyncio.sleep(settings.interval)
-            rows = await panel.poll()
+            rows = await poller.poll()
             if settings.json:
                 context.stdout.write(json.dumps(to_document(rows)) + "\n")
             else:
-                for line in (summary(rows), *table(with_own_versions(with_observers(rows)))):
+                for line in (
+                    format_summary(rows),
+                    *format_table(with_own_versions(with_observers(rows))),
+                ):
                     context.stdout.write(line + "\n")
             return 0
-        rows = await panel.poll()  # outside of the full screen, where an error stays
+        rows = await poller.poll()  # outside of the full screen, where an error stays
         try:
-            await panel.show(rows, settings.interval)
+            await poller.show(rows, settings.interval)
         except asyncio.CancelledError:  # by `q` or Ctrl-C
             return 0
     return 0
 
 
-class _Panel:
+class _Poller:
     """Polls the members, and keeps their previous samples."""
 
     def __init__(self, context: Context, pool: Pool) -> None:
         self._context = context
         self._pool = pool
-        self._before: dict[str, MemberSample] = {}
-        self._given = [str(url).rstrip("/") for url in context.endpoints()]
+        self._previous_samples: dict[str, MemberSample] = {}
+        self._given_urls = [str(url).rstrip("/") for url in context.endpoints()]
         self._members: list[MemberRecord] = []
         # By member id: an endpoint that reaches it if its URL does not
-        self._found: dict[str, str] = {}
+        self._fallback_urls: dict[str, str] = {}
 
     async def poll(self) -> list[MemberRow]:
         """Sample all members once. Raises ClientError if no endpoint lists them."""
@@ -114,26 +117,28 @@ class _Panel:
         except ClientError:
             if not self._members:  # otherwise use the last known list
                 raise
-        now = await asyncio.gather(*map(self._find, self._members))
-        rows = rows_of(now, self._before)
-        self._before = {sample.url: sample for sample in now}
+        now = await asyncio.gather(*map(self._sample_with_fallback, self._members))
+        rows = build_rows(now, self._previous_samples)
+        self._previous_samples = {sample.url: sample for sample in now}
         return rows
 
-    async def _find(self, member: MemberRecord) -> MemberSample:
+    async def _sample_with_fallback(self, member: MemberRecord) -> MemberSample:
         """Sample a member. It may advertise a name that cannot be resolved from here."""
-        sample = await self._sample(member, self._found.get(member.id, member.client_urls[0]))
+        sample = await self._sample(
+            member, self._fallback_urls.get(member.id, member.client_urls[0])
+        )
         if sample.self_stats is None:
-            for url in self._given:
-                stats = await self._document(url, "/v2/stats/self")
+            for url in self._given_urls:
+                stats = await self._get_document(url, "/v2/stats/self")
                 if stats is not None and stats.get("id") == member.id:
-                    self._found[member.id] = url
+                    self._fallback_urls[member.id] = url
                     return await self._sample(member, url)
         return sample
 
     async def _sample(self, member: MemberRecord, url: str) -> MemberSample:
         sample = MemberSample(member.name or member.id, url, time.monotonic())
         documents, metrics, keys = await asyncio.gather(
-            asyncio.gather(*(self._document(url, path) for path in _DOCUMENTS)),
+            asyncio.gather(*(self._get_document(url, path) for path in _STATUS_PATHS)),
             self._get(url, "/metrics"),
             self._get(url, "/v2/keys/", "HEAD"),
         )
@@ -144,7 +149,7 @@ class _Panel:
         sample.headers = None if keys is None else keys.headers
         return sample
 
-    async def _document(self, url: str, path: str) -> dict[str, Any] | None:
+    async def _get_document(self, url: str, path: str) -> dict[str, Any] | None:
         """Fetch the JSON object at this path; None if the member does not return one."""
         response = await self._get(url, path)
         return None if response is None else object_of(response.body)
@@ -187,14 +192,14 @@ def _render(members: list[MemberRow], last_error: str, width: int, height: int) 
     from rich.table import Table
     from rich.text import Text
 
-    shown = Table(box=None, pad_edge=False, padding=(0, GAP, 0, 0), header_style="dim")
+    shown = Table(box=None, pad_edge=False, padding=(0, COLUMN_GAP, 0, 0), header_style="dim")
     rows = with_observers(members, max(0, height - _OTHER_LINES - len(members)))
-    head, *lines = table_within(rows, width)
+    head, *lines = fit_table(rows, width)
     for name in head:
         left = name in ("member", "state", "version", "endpoint")
         shown.add_column(name, justify="left" if left else "right", no_wrap=True)
     for row, cells in zip(rows, lines, strict=True):
         style = _STYLES.get(row.state, "red")
         shown.add_row(*(Text(visible(cell)) for cell in cells), style=style)
-    title = Text(visible(last_error or summary(members)), style="red" if last_error else "")
+    title = Text(visible(last_error or format_summary(members)), style="red" if last_error else "")
     return Group(title, "", shown, "", Text("q: quit", style="dim"))

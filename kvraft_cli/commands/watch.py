@@ -24,10 +24,10 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.flags import Flags
 from kvraft_cli.context import Context
-from kvraft_cli.output import rendered, unsupported
+from kvraft_cli.output import format_response, unsupported_format_message
 from kvraft_cli.session import EmptyBody, Session
 
-_UINT64: Final = (1 << 64) - 1
+_UINT64_MASK: Final = (1 << 64) - 1
 
 
 def watch(context: Context, flags: Flags, arguments: list[str]) -> int:
@@ -36,16 +36,18 @@ def watch(context: Context, flags: Flags, arguments: list[str]) -> int:
         raise missing("key")
     end_on_interrupt()
     recursive = flags.boolean("recursive")
-    for result in changes(api, arguments[0], recursive, wait_index(flags.number("after-index"))):
+    for result in poll_changes(
+        api, arguments[0], recursive, wait_index(flags.number("after-index"))
+    ):
         if result.node.dir:
             continue
         if recursive:
             context.stdout.write(f"[{result.action}] {result.node.key}\n")
-        text = rendered(result, context.output)
+        text = format_response(result, context.output)
         context.stdout.write(text or "")
         context.stdout.flush()
         if text is None:
-            context.stderr.write(unsupported(context.output))
+            context.stderr.write(unsupported_format_message(context.output))
             context.stderr.flush()
         if not flags.boolean("forever"):
             break
@@ -54,25 +56,25 @@ def watch(context: Context, flags: Flags, arguments: list[str]) -> int:
 
 def exec_watch(context: Context, flags: Flags, arguments: list[str]) -> int:
     api = context.api
-    key, command = key_and_command(arguments)
+    key, command = split_key_and_command(arguments)
     end_on_interrupt()
     after = flags.number("after-index")
     start = wait_index(after + 1 if after else 0)
-    for result in changes(api, key, flags.boolean("recursive"), start):
+    for result in poll_changes(api, key, flags.boolean("recursive"), start):
         if result.node.dir:
             context.stderr.write(f"Ignored dir {result.node.key} change")
             context.stderr.flush()
             continue
-        _start(command, event_environment(result))
+        _start_command(command, event_environment(result))
     return SUCCESS
 
 
 def wait_index(after: int) -> int:
     """Compute the `waitIndex` of the first change after an index; 0 means from now on."""
-    return (after + 1) & _UINT64 if after else 0
+    return (after + 1) & _UINT64_MASK if after else 0
 
 
-def key_and_command(arguments: list[str]) -> tuple[str, list[str]]:
+def split_key_and_command(arguments: list[str]) -> tuple[str, list[str]]:
     """Split the arguments of `exec-watch` into the key and the command.
 
     If a `--` follows the first word, the key is first and the command starts at the third word.
@@ -97,7 +99,7 @@ def event_environment(result: KeysResponse) -> dict[str, str]:
     }
 
 
-def changes(api: Session, key: str, recursive: bool, index: int) -> Iterator[KeysResponse]:
+def poll_changes(api: Session, key: str, recursive: bool, index: int) -> Iterator[KeysResponse]:
     """Yield each change, directories included. Raises Failure when a request fails."""
     while True:
         query = wait_query(index, recursive=recursive)
@@ -117,7 +119,7 @@ def end_on_interrupt(code: int = SUCCESS) -> None:
     signal.signal(signal.SIGINT, leave)
 
 
-def _start(command: list[str], variables: dict[str, str]) -> None:
+def _start_command(command: list[str], variables: dict[str, str]) -> None:
     """Start a command without waiting for it. Raises Failure if that is impossible."""
     environment = dict(os.environb)
     for name, value in variables.items():
@@ -128,12 +130,12 @@ def _start(command: list[str], variables: dict[str, str]) -> None:
     try:
         process = subprocess.Popen(words, stdin=subprocess.DEVNULL, env=environment)
     except OSError as error:
-        raise Failure(cannot_start(command[0], error), BAD_ARGUMENTS) from None
+        raise Failure(start_error_text(command[0], error), BAD_ARGUMENTS) from None
     # Reap the child, or it remains a zombie.
     threading.Thread(target=process.wait, daemon=True).start()
 
 
-def cannot_start(program: str, error: OSError) -> str:
+def start_error_text(program: str, error: OSError) -> str:
     """Format Go's message for a program that cannot be started, without a newline."""
     if "/" not in program and error.errno in (errno.ENOENT, errno.EACCES):
         from kvraft.lib.quoting import quote

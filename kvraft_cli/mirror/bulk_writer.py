@@ -23,18 +23,20 @@ from kvraft_cli import load_generator
 from kvraft_cli.mirror.tree import Entry
 
 BULK_TIMEOUT_S: Final = 15  # for the response to a write; etcd reports a timeout after 7 s
-BULK_WRITES: Final = 8  # concurrent writes of one worker: waiting for them costs as much as for one
+BULK_BATCH_SIZE: Final = (
+    8  # concurrent writes of one worker: waiting for them costs as much as for one
+)
 BULK_DRAIN_S: Final = 2  # for outstanding responses when the command is interrupted
 
 Outcome: TypeAlias = OutcomeUnknown | bool
 """True if the server has written it, False if the client may do so; or the outcome is unknown."""
 
-_DONE: Final = b'{"action":'  # how the response to a write begins
+_SUCCESS_PREFIX: Final = b'{"action":'  # how the response to a write begins
 # Most keys and values need no escaping, which these patterns detect quickly.
 _PLAIN_KEY: Final = re.compile(r"(?:/[\w:@-][\w:@.-]*+)+", re.ASCII).fullmatch
 _PLAIN_VALUE: Final = re.compile(r"[\w.~-]*+", re.ASCII).fullmatch
-_FIRST_ERROR: Final = 400
-_REDIRECTS: Final = range(300, _FIRST_ERROR)
+_FIRST_ERROR_STATUS: Final = 400
+_REDIRECTS: Final = range(300, _FIRST_ERROR_STATUS)
 _QUERIES: Final = {
     (False, False): "",
     (False, True): "?prevExist=false",
@@ -83,7 +85,7 @@ class _PendingWrite:
         self._body = b""
 
     def on_headers(
-        self, status: bytes, _headers: bytes, _sized: bool, body: bytes, complete: bool
+        self, status: bytes, _headers: bytes, _has_length: bool, body: bytes, complete: bool
     ) -> None:
         self._status = int(status[:3])
         self.on_body(body, complete)
@@ -92,33 +94,35 @@ class _PendingWrite:
         if len(self._body) < MAX_ERROR_BODY_BYTES:  # the beginning is enough
             self._body += data
         if complete:
-            if self._status in (200, 201) and self._body.startswith(_DONE):
+            if self._status in (200, 201) and self._body.startswith(_SUCCESS_PREFIX):
                 self._finish(True)
             else:
                 self._finish(self._classify())
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        self._finish(False if isinstance(error, ConnectError) else self._unknown(str(error)))
+        self._finish(
+            False if isinstance(error, ConnectError) else self._unknown_outcome(str(error))
+        )
 
     def time_out(self) -> None:
         sent = self.connection is not None
-        self.outcome = self._unknown("no answer in time") if sent else False
+        self.outcome = self._unknown_outcome("no answer in time") if sent else False
 
     def _classify(self) -> Outcome:
         if self._status in _REDIRECTS:
             return False
-        if self._status < _FIRST_ERROR:
-            return self._unknown("the answer makes no sense")
+        if self._status < _FIRST_ERROR_STATUS:
+            return self._unknown_outcome("the answer makes no sense")
         disposition, text = classify(self._status, self._body)
-        return self._unknown(text) if disposition is Disposition.UNKNOWN else False
+        return self._unknown_outcome(text) if disposition is Disposition.UNKNOWN else False
 
-    def _unknown(self, reason: str) -> OutcomeUnknown:
+    def _unknown_outcome(self, reason: str) -> OutcomeUnknown:
         return OutcomeUnknown(f"PUT {self._key} may have been executed: {reason}")
 
     def _finish(self, outcome: Outcome) -> None:
         self.outcome = outcome
-        self._batch.left -= 1
-        if not self._batch.left and not self._batch.finished.done():
+        self._batch.remaining -= 1
+        if not self._batch.remaining and not self._batch.finished.done():
             self._batch.finished.set_result(None)
 
 
@@ -127,7 +131,7 @@ class _Batch:
 
     def __init__(self, finished: asyncio.Future[None], left: int) -> None:
         self.finished = finished
-        self.left = left
+        self.remaining = left
 
 
 class BulkWriter:
@@ -155,7 +159,7 @@ class BulkWriter:
             self.unclaimed += sum(each.outcome is True for each in writes)
             raise
         finally:
-            if batch.left:
+            if batch.remaining:
                 for each in writes:
                     if each.outcome is None:
                         each.time_out()

@@ -34,9 +34,9 @@ from kvraft_cli.mirror.bulk_writer import BulkWriter
 from kvraft_cli.mirror.model import (
     Model,
     Remove,
-    Retime,
     Step,
-    Touched,
+    TouchedKeys,
+    UpdateTtl,
     Write,
     removals,
     removals_between,
@@ -57,10 +57,10 @@ from kvraft_cli.mirror.tree import (
 
 MIRROR_WORKERS: Final = 16  # concurrent requests: they share fsyncs, and leave room for clients
 MIRROR_INDIVIDUAL_TTLS: Final = 64  # with more keys that have a TTL, the whole tree is read instead
-MIRROR_CHECK_SHARE: Final = 10  # the pause after a check, in its durations: checks take 10%
+CHECK_PAUSE_FACTOR: Final = 10  # the pause after a check, in its durations: checks take 10%
 
 NEVER: Final = math.inf  # as a tolerance, ignores expiry times: they are compared separately
-ROUNDING_S: Final = 2.5  # both servers round TTLs up to seconds; the rest is for latency
+TTL_TOLERANCE_S: Final = 2.5  # both servers round TTLs up to seconds; the rest is for latency
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class _Root:
     def __init__(self, key: str) -> None:
         self.key = key
         self.model = Model(key)
-        self.adopted = False  # the model has been loaded from the source
+        self.loaded = False  # the model has been loaded from the source
         self.index = 0  # events up to here are in the model
         self.read_index = 0  # the source's index when this root was last read in full
         self.resyncs = 0
@@ -111,18 +111,20 @@ class Mirror:
         self._writer = TargetWriter(
             target,
             bulk_writer,
-            self._wanted,
+            self._source_entry,
             self.status,
             clock,
             delete_extra=settings.delete_extra,
             grace_s=settings.grace_s,
         )
         self._initial_target: Tree = {}  # the target's initial tree, until the first steps are made
-        self._surveyed: tuple[Tree, int, Tree] | None = None  # the source, its index, the target
+        self._survey_result: tuple[Tree, int, Tree] | None = (
+            None  # the source, its index, the target
+        )
         self._tasks: list[asyncio.Task[None]] = []
         # Serializes reads of the source, so that they apply in order
-        self._reading = asyncio.Lock()
-        self._last_event = -NEVER
+        self._read_lock = asyncio.Lock()
+        self._last_event_s = -NEVER
 
     # --- for the command ----------------------------------------------------------------
 
@@ -132,8 +134,8 @@ class Mirror:
         target, _ = await self._read_all(self._target, source)
         self.status.keys, self.status.target_keys = len(source), len(target)
         self.status.replaced = count_replaced(source)
-        self._surveyed = source, index, target
-        return list(compare(source, target, ROUNDING_S))
+        self._survey_result = source, index, target
+        return list(compare(source, target, TTL_TOLERANCE_S))
 
     async def begin(self, *, live: bool) -> None:
         """Read the source and start to copy; with `live` follow its changes from there on.
@@ -141,7 +143,7 @@ class Mirror:
         Without `live` copies need no grace: `settle` sees refreshes. It also sees what has changed
         since the survey, which therefore need not be repeated.
         """
-        surveyed, self._surveyed = self._surveyed, None
+        surveyed, self._survey_result = self._survey_result, None
         if not live:
             self._writer.grace_s = 0.0
         if live or len(self._roots) > 1:
@@ -151,25 +153,25 @@ class Mirror:
         )
         for key, entry in self._initial_target.items():
             if entry.expires_at is not None:
-                self._writer.given[key] = entry.expires_at
-        self._last_event = self._clock()
+                self._writer.copy_expiry[key] = entry.expires_at
+        self._last_event_s = self._clock()
         if live:
             for root in self._roots:
-                self._start(self._follow(root))
+                self._start_task(self._follow(root))
         elif surveyed:
-            self._adopt_first(self._roots[0], *surveyed[:2])
+            self._load_initial_tree(self._roots[0], *surveyed[:2])
             del surveyed
         else:
             for root in self._roots:
-                self._adopt_first(root, *await self._read(self._source, root.key, {}))
+                self._load_initial_tree(root, *await self._read(self._source, root.key, {}))
         for _ in range(self._settings.workers):
-            self._start(self._writer.work())
+            self._start_task(self._writer.work())
         if live:
-            await self._until(lambda: all(root.adopted for root in self._roots))
+            await self._wait_until(lambda: all(root.loaded for root in self._roots))
         self._initial_target = {}
         if live:
-            self._start(self._poll_ttls())
-            self._start(self._check_periodically())
+            self._start_task(self._poll_ttls())
+            self._start_task(self._check_periodically())
 
     @property
     def roots(self) -> list[str]:
@@ -179,14 +181,14 @@ class Mirror:
         """Add roots after `begin`. They are not watched: each check reads and copies them."""
         self._roots += map(_Root, keys)
 
-    async def drained(self) -> None:
+    async def wait_drained(self) -> None:
         """Wait until nothing is pending. Raises the error that ended the mirror."""
-        await self._until(lambda: not self._writer.pending)
+        await self._wait_until(lambda: not self._writer.pending)
 
-    async def quiet(self, seconds: float) -> None:
+    async def wait_idle(self, seconds: float) -> None:
         """Wait until the source has been unchanged for `seconds`, and nothing is pending."""
         while self.failed is None:
-            left = self._last_event + seconds - self._clock()
+            left = self._last_event_s + seconds - self._clock()
             if left <= 0 and not self._writer.pending:
                 return
             await asyncio.sleep(max(0.05, min(left, 0.5)))
@@ -203,12 +205,12 @@ class Mirror:
         await self._poll_ttls_once()
         found: list[Difference] = []
         for _ in range(max(1, rounds)):
-            await self.drained()
+            await self.wait_drained()
             await self._writer.wait_for_late_writes()
             found = await self.check()
             if not self._writer.pending or all(each.key in self.status.conflicts for each in found):
                 break
-        await self.drained()
+        await self.wait_drained()
         return found
 
     def update_source_error(self) -> None:
@@ -241,7 +243,7 @@ class Mirror:
 
         Returns those differences; TTLs count once the mirror is settling.
         """
-        async with self._reading:
+        async with self._read_lock:
             for root in self._roots:
                 await self._reread(root)
             # The oldest read counts: its root may have changed while the others were read.
@@ -258,7 +260,7 @@ class Mirror:
 
     async def _follow(self, root: _Root) -> None:
         tree, index = await self._read(self._source, root.key, self._initial_target)
-        self._adopt_first(root, tree, index)
+        self._load_initial_tree(root, tree, index)
         del tree
         watch = self._source.watch(root.key, recursive=True, after_index=index)
         async with watch as events:
@@ -266,38 +268,38 @@ class Mirror:
             async for item in events:
                 now = self._clock()
                 if isinstance(item, WatchEvent):
-                    self._event(root, item, now)
+                    self._apply_event(root, item, now)
                 else:
                     self._resync(root, item, now)
         raise ClientError(f"the watch of {root.key} at the source ended by itself")
 
-    def _event(self, root: _Root, event: WatchEvent, now: float) -> None:
+    def _apply_event(self, root: _Root, event: WatchEvent, now: float) -> None:
         self.status.events += 1
-        self._last_event = now
+        self._last_event_s = now
         if root.journal is not None:
             root.journal.append((event, now))
         if event.index <= root.index:
             return  # a tree that was read meanwhile holds it already
         root.index = event.index
-        self._add(root.model.apply(event, now))
+        self._add_steps(root.model.apply(event, now))
 
-    def _adopt_first(self, root: _Root, tree: Tree, index: int) -> None:
+    def _load_initial_tree(self, root: _Root, tree: Tree, index: int) -> None:
         root.model = Model(root.key, tree)
         root.index = index
-        root.adopted = True
-        existing = self._part_of(self._initial_target, root.model)
+        root.loaded = True
+        existing = self._select_root(self._initial_target, root.model)
         if self._settings.delete_extra:
-            self._add(removals_between(existing, tree))
-        self._add(writes_between(existing, tree, NEVER))
-        self._add(self._wrong_ttls(existing, None))
+            self._add_steps(removals_between(existing, tree))
+        self._add_steps(writes_between(existing, tree, NEVER))
+        self._add_steps(self._ttl_corrections(existing, None))
 
     def _resync(self, root: _Root, item: Resync, now: float) -> None:
         self.status.resyncs += 1
-        self._last_event = now
+        self._last_event_s = now
         root.resyncs += 1
         newer = Model(root.key, flatten(item.node, now))
         root.index = item.index
-        self._add(root.model.become(newer, ROUNDING_S))
+        self._add_steps(root.model.replace_with(newer, TTL_TOLERANCE_S))
 
     async def _reread(self, root: _Root) -> None:
         """Reload the model from the source, and replay the events that arrived during the read.
@@ -319,18 +321,18 @@ class Mirror:
                 if event.index > index:
                     newer.apply(event, arrived)
             root.index = max(root.index, index)
-            self._add(root.model.become(newer, NEVER))
+            self._add_steps(root.model.replace_with(newer, NEVER))
             root.read_index = index
         finally:
             root.journal = None
 
-    def _wanted(self, key: str) -> Entry | None:
+    def _source_entry(self, key: str) -> Entry | None:
         for root in self._roots:
             if (entry := root.model.entries.get(key)) is not None:
                 return entry
         return None
 
-    def _add(self, steps: Iterable[Step]) -> None:
+    def _add_steps(self, steps: Iterable[Step]) -> None:
         self._writer.add(steps)
         self.status.keys = sum(len(root.model.entries) for root in self._roots)
 
@@ -350,13 +352,13 @@ class Mirror:
             most = max(MIRROR_INDIVIDUAL_TTLS, len(model.entries) // 20)
             timed = [key for key, entry in model.entries.items() if entry.expires_at is not None]
             if len(timed) > most:
-                async with self._reading:
+                async with self._read_lock:
                     await self._reread(root)
                 continue
             for start in range(0, len(timed), MIRROR_WORKERS):
                 batch = timed[start : start + MIRROR_WORKERS]
                 await asyncio.gather(*(self._poll_one(model, key) for key in batch))
-        self._add(self._wrong_ttls(None, None))
+        self._add_steps(self._ttl_corrections(None, None))
 
     async def _poll_one(self, model: Model, key: str) -> None:
         try:
@@ -369,7 +371,7 @@ class Mirror:
             return  # another value: its event is on its way
         model.put(key, newer._replace(modified=entry.modified))
 
-    def _wrong_ttls(self, target: Tree | None, touched: Touched | None) -> Iterator[Step]:
+    def _ttl_corrections(self, target: Tree | None, touched: TouchedKeys | None) -> Iterator[Step]:
         """Yield a step for each key whose copy would expire too early or too late.
 
         Compares with the target's tree, or else with the expiry times that were last written.
@@ -377,7 +379,7 @@ class Mirror:
         for root in self._roots:
             for key, entry in root.model.entries.items():
                 if target is None:
-                    given = self._writer.given.get(key)
+                    given = self._writer.copy_expiry.get(key)
                 elif (found := target.get(key)) is not None:
                     given = found.expires_at
                 else:
@@ -385,15 +387,15 @@ class Mirror:
                 if entry.expires_at is given is None or not self._is_wrong_ttl(entry, given):
                     continue
                 if touched is None or key not in touched:
-                    yield Retime(key)
+                    yield UpdateTtl(key)
 
     def _is_wrong_ttl(self, entry: Entry, given: float | None) -> bool:
         wanted = entry.expires_at
         if wanted is None or given is None:
             return wanted is not given
         extra = given - wanted
-        low = self._writer.grace_s / 2 if self._writer.grace_s else -ROUNDING_S
-        return not low <= extra <= self._writer.grace_s + ROUNDING_S
+        low = self._writer.grace_s / 2 if self._writer.grace_s else -TTL_TOLERANCE_S
+        return not low <= extra <= self._writer.grace_s + TTL_TOLERANCE_S
 
     # --- checks -------------------------------------------------------------------------
 
@@ -404,7 +406,9 @@ class Mirror:
         while True:
             await asyncio.sleep(loop_s)
             now = self._clock()
-            became_quiet = self._last_event > clean_since and now - self._last_event > 2 * loop_s
+            became_quiet = (
+                self._last_event_s > clean_since and now - self._last_event_s > 2 * loop_s
+            )
             if now < next_s and not (became_quiet and not self._writer.pending):
                 continue
             try:
@@ -414,15 +418,15 @@ class Mirror:
             except ClientError as error:
                 self.status.note(error)
             took = self._clock() - now
-            loop_s = max(1.0, MIRROR_CHECK_SHARE * took)
-            next_s = self._clock() + max(self._settings.check_s, MIRROR_CHECK_SHARE * took)
+            loop_s = max(1.0, CHECK_PAUSE_FACTOR * took)
+            next_s = self._clock() + max(self._settings.check_s, CHECK_PAUSE_FACTOR * took)
 
-    def _compare(self, target: Tree, touched: Touched) -> list[Difference]:
+    def _compare(self, target: Tree, touched: TouchedKeys) -> list[Difference]:
         """Repair and return the unexplained differences; extra keys that stay are only counted."""
         found: list[Difference] = []
         extra = 0
         for root in self._roots:
-            existing = self._part_of(target, root.model)
+            existing = self._select_root(target, root.model)
             for difference in compare(root.model.entries, existing, NEVER):
                 if difference.kind is DifferenceKind.TTL or difference.key in touched:
                     continue
@@ -433,8 +437,8 @@ class Mirror:
                 found.append(difference)
         self._forget_removed_keys()
         self._repair(found)
-        times = list(self._wrong_ttls(target, touched))
-        self._add(times)
+        times = list(self._ttl_corrections(target, touched))
+        self._add_steps(times)
         self.status.checks += 1
         self.status.extra = extra
         self.status.target_keys = len(target)
@@ -442,7 +446,7 @@ class Mirror:
         if self._writer.grace_s == 0:
             found += [
                 Difference(
-                    step.key, DifferenceKind.TTL, self._wanted(step.key), target.get(step.key)
+                    step.key, DifferenceKind.TTL, self._source_entry(step.key), target.get(step.key)
                 )
                 for step in times
             ]
@@ -457,24 +461,24 @@ class Mirror:
             if difference.kind is DifferenceKind.TYPE and self._settings.delete_extra:
                 assert difference.target is not None
                 if difference.target.is_dir:
-                    self._add([Remove(difference.key)])
-            self._add([Write(difference.key)])
+                    self._add_steps([Remove(difference.key)])
+            self._add_steps([Write(difference.key)])
         extra = (difference.key for difference in found if difference.kind is DifferenceKind.EXTRA)
-        self._add(removals(extra))
+        self._add_steps(removals(extra))
 
     def _forget_removed_keys(self) -> None:
-        for key in [key for key in self._writer.given if self._wanted(key) is None]:
-            del self._writer.given[key]
-        for key in [key for key in self.status.conflicts if self._wanted(key) is None]:
+        for key in [key for key in self._writer.copy_expiry if self._source_entry(key) is None]:
+            del self._writer.copy_expiry[key]
+        for key in [key for key in self.status.conflicts if self._source_entry(key) is None]:
             del self.status.conflicts[key]
 
     # --- helpers ------------------------------------------------------------------------
 
-    def _part_of(self, tree: Tree, model: Model) -> Tree:
+    def _select_root(self, tree: Tree, model: Model) -> Tree:
         """Select the entries of `tree` that belong to the model's root."""
         if len(self._roots) == 1:
             return tree
-        return {key: entry for key, entry in tree.items() if model.shows(key)}
+        return {key: entry for key, entry in tree.items() if model.covers(key)}
 
     async def _read_all(self, server: KeyOperations, like: Tree | None) -> tuple[Tree, int]:
         """Read all roots from the server; return the merged tree and the index of the last read.
@@ -494,18 +498,18 @@ class Mirror:
         tree: Tree = {}
         return tree, await store_io.read_tree(server, root, self._clock, tree, like)
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         self._tasks.append(task)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Record the exception of a failed task, which ends the mirror."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self.failed = error
             self._writer.changed.set()
 
-    async def _until(self, done: Callable[[], bool]) -> None:
+    async def _wait_until(self, done: Callable[[], bool]) -> None:
         """Wait until `done()` is true. Raises the error that ended the mirror."""
         while not done() and self.failed is None:
             self._writer.changed.clear()

@@ -33,7 +33,7 @@ from kvraft.errors import CallerError
 from kvraft_cli.mirror.tree import clean_key, sort_key
 
 FORMAT: Final = 1
-ON_PURPOSE: Final = "or say --edited if that was on purpose"
+EDITED_HINT: Final = "or say --edited if that was on purpose"
 # Characters that some programs treat as line ends, or that UTF-8 cannot encode.
 _ESCAPED: Final = re.compile("[\x85\u2028\u2029\ud800-\udfff]")
 
@@ -41,7 +41,7 @@ _JSON: Final = json.JSONDecoder()
 _COMPACT: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _SPACE: Final = re.compile(r"[\s\ufeff]*")
 _SPACE_IN_ARRAY: Final = re.compile(r"[\s\ufeff\[,\]]*")
-_KEY: Final = re.compile(r"(?:/(?!\.\.?(?:/|\Z))[^/]+)+").fullmatch
+_VALID_KEY: Final = re.compile(r"(?:/(?!\.\.?(?:/|\Z))[^/]+)+").fullmatch
 
 
 class BadExport(CallerError):
@@ -74,7 +74,7 @@ class KeyRecord(NamedTuple):
     created_index: int = 0
 
 
-def in_order(records: Iterable[KeyRecord]) -> list[KeyRecord]:
+def sort_records(records: Iterable[KeyRecord]) -> list[KeyRecord]:
     """Sort the records by key, a directory before its content, so that exports diff well."""
     return sorted(records, key=lambda record: sort_key(record.key))
 
@@ -97,11 +97,11 @@ def encode(head: ExportHead, records: Iterable[KeyRecord]) -> Iterator[bytes]:
     digest = hashlib.sha256()
     count = -1
     for document in chain((_head_document(head),), map(_record_document, records)):
-        line = _line(document)
+        line = _encode_line(document)
         digest.update(line)
         count += 1
         yield line
-    yield _line({"end": True, "count": count, "sha256": digest.hexdigest()})
+    yield _encode_line({"end": True, "count": count, "sha256": digest.hexdigest()})
 
 
 def _head_document(head: ExportHead) -> dict[str, Any]:
@@ -125,7 +125,7 @@ def _record_document(record: KeyRecord) -> dict[str, Any]:
     return document
 
 
-def _line(document: dict[str, Any]) -> bytes:
+def _encode_line(document: dict[str, Any]) -> bytes:
     text = _COMPACT.encode(document)
     return _ESCAPED.sub(lambda found: f"\\u{ord(found[0]):04x}", text).encode() + b"\n"
 
@@ -142,8 +142,8 @@ def read(lines: Iterable[bytes], *, edited: bool = False) -> tuple[ExportHead, I
     if first is None:
         raise BadExport(1, "the file is empty", "export again")
     number, line, document = first
-    head = _head(document, number)
-    return head, _records(documents, head, _Digest(line, head), edited)
+    head = _parse_head(document, number)
+    return head, _read_records(documents, head, _Digest(line, head), edited)
 
 
 class _Digest:
@@ -151,17 +151,17 @@ class _Digest:
 
     def __init__(self, line: bytes, head: ExportHead) -> None:
         self._as_read = hashlib.sha256(line)
-        self._as_written = hashlib.sha256(_line(_head_document(head)))
+        self._as_written = hashlib.sha256(_encode_line(_head_document(head)))
 
     def add(self, line: bytes, record: KeyRecord) -> None:
         self._as_read.update(line)
-        self._as_written.update(_line(_record_document(record)))
+        self._as_written.update(_encode_line(_record_document(record)))
 
     def matches(self, digest: object) -> bool:
         return digest in (self._as_read.hexdigest(), self._as_written.hexdigest())
 
 
-def _records(
+def _read_records(
     documents: Iterator[tuple[int, bytes, dict[str, Any]]],
     head: ExportHead,
     digest: _Digest,
@@ -180,7 +180,7 @@ def _records(
             if not edited:
                 _check_end(document, number, len(keys), digest)
             return
-        record = _record(document, number)
+        record = _parse_record(document, number)
         if not whole and not any(is_within(record.key, root) for root in roots):
             reason = f"the key {record.key} is not in this export of {', '.join(roots)}"
             raise BadExport(number, reason, "remove the line, and do not trust the file")
@@ -204,7 +204,7 @@ def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[s
     text, number, between, retry_size = "", 1, _SPACE, 0  # `text` begins in line `number`
     is_first = True
     for raw in chain(lines, (None,)):
-        text += _decoded(raw or b"", text, number)
+        text += _decode_line(raw or b"", text, number)
         if raw is not None and len(text) < retry_size:
             continue
         end = 0
@@ -222,7 +222,7 @@ def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[s
                     break  # it continues in the next line
                 line += text.count("\n", start, place)
                 reason = f"invalid JSON ({getattr(error, 'msg', error)})"
-                raise _unreadable(line, reason, "\n" not in text[place:]) from None
+                raise _parse_error(line, reason, "\n" not in text[place:]) from None
             if not isinstance(document, dict):
                 raise BadExport(line, "no JSON object", "it has to be a file of `export`")
             yield line, text[start:stop].encode("utf-8", "surrogatepass") + b"\n", document
@@ -237,16 +237,16 @@ def _skip(pattern: re.Pattern[str], text: str, place: int) -> int:
     return found.end() if found else place
 
 
-def _decoded(raw: bytes, before: str, number: int) -> str:
+def _decode_line(raw: bytes, before: str, number: int) -> str:
     """Decode a line. For errors: it follows `before`, which begins in line `number`."""
     try:
         return raw.decode("utf-8", "surrogatepass")
     except UnicodeDecodeError as error:
         is_cut = error.reason == "unexpected end of data"
-        raise _unreadable(number + before.count("\n"), str(error), is_cut) from None
+        raise _parse_error(number + before.count("\n"), str(error), is_cut) from None
 
 
-def _unreadable(number: int, reason: str, is_cut: bool) -> BadExport:
+def _parse_error(number: int, reason: str, is_cut: bool) -> BadExport:
     if is_cut:
         return BadExport(
             number, "the file is truncated within this line", "export or copy it again"
@@ -254,7 +254,7 @@ def _unreadable(number: int, reason: str, is_cut: bool) -> BadExport:
     return BadExport(number, reason, "it has to be a file of `export`, saved as UTF-8")
 
 
-def _head(document: dict[str, Any], number: int) -> ExportHead:
+def _parse_head(document: dict[str, Any], number: int) -> ExportHead:
     version = document.get("kvraft_export")
     if version is None:
         raise BadExport(number, "no head of an export", "it has to be a file of `export`")
@@ -269,16 +269,16 @@ def _head(document: dict[str, Any], number: int) -> ExportHead:
     return ExportHead(
         str(document.get("key", "/")),
         tuple(str(key) for key in hidden),
-        _whole(document, "etcd_index", number) or 0,
+        _integer_field(document, "etcd_index", number) or 0,
         float(time_s),
         str(document.get("server", "")),
         str(document.get("program", "")),
     )
 
 
-def _record(document: dict[str, Any], number: int) -> KeyRecord:
+def _parse_record(document: dict[str, Any], number: int) -> KeyRecord:
     key = document.get("key")
-    if not isinstance(key, str) or not _KEY(key):
+    if not isinstance(key, str) or not _VALID_KEY(key):
         raise BadExport(
             number,
             f"{key!r} is no key",
@@ -292,14 +292,14 @@ def _record(document: dict[str, Any], number: int) -> KeyRecord:
     return KeyRecord(
         key,
         value,
-        _whole(document, "ttl", number),
+        _integer_field(document, "ttl", number),
         document.get("expiration"),
-        _whole(document, "modified_index", number) or 0,
-        _whole(document, "created_index", number) or 0,
+        _integer_field(document, "modified_index", number) or 0,
+        _integer_field(document, "created_index", number) or 0,
     )
 
 
-def _whole(document: dict[str, Any], name: str, number: int) -> int | None:
+def _integer_field(document: dict[str, Any], name: str, number: int) -> int | None:
     value = document.get(name)
     if value is None or type(value) is int:  # True would be an instance, too
         return value
@@ -311,8 +311,8 @@ def _check_end(document: dict[str, Any], number: int, count: int, digest: _Diges
         raise BadExport(
             number,
             f"{count} keys were read, but the end line says {document.get('count')}",
-            f"lines were lost or added; export again, {ON_PURPOSE}",
+            f"lines were lost or added; export again, {EDITED_HINT}",
         )
     if not digest.matches(document.get("sha256")):
         reason = "the digest does not match: the file was changed"
-        raise BadExport(number, reason, f"export or copy it again, {ON_PURPOSE}")
+        raise BadExport(number, reason, f"export or copy it again, {EDITED_HINT}")

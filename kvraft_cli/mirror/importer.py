@@ -26,7 +26,7 @@ from kvraft.client.errors import (
 from kvraft.client.operations import KeyOperations
 from kvraft.client.tree import is_within
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.bulk_writer import BULK_WRITES, put
+from kvraft_cli.mirror.bulk_writer import BULK_BATCH_SIZE, put
 from kvraft_cli.mirror.export_file import KeyRecord
 from kvraft_cli.mirror.target_writer import FIRST_BACKOFF_S, MIRROR_MAX_BACKOFF_S
 from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
@@ -34,8 +34,10 @@ from kvraft_cli.mirror.tree import Entry, Tree, entry_of, parents_of
 if TYPE_CHECKING:
     from kvraft_cli.mirror.bulk_writer import BulkWriter, Outcome
 
-LOAD_ATTEMPTS: Final = 12  # for one key: half a minute, in which a cluster elects a leader
-LOAD_AHEAD: Final = 4096  # keys that wait for their directory: far more than requests in flight
+MAX_ATTEMPTS: Final = 12  # for one key: half a minute, in which a cluster elects a leader
+MAX_BLOCKED_KEYS: Final = (
+    4096  # keys that wait for their directory: far more than requests in flight
+)
 
 
 class MissingKey(NamedTuple):
@@ -77,7 +79,7 @@ def without_expired(tree: Tree, now: float) -> Tree:
     }
 
 
-def moved(key: str, old_root: str, new_root: str | None) -> str:
+def rebase_key(key: str, old_root: str, new_root: str | None) -> str:
     """Move a key from one root to another; a key outside the old root keeps its whole path."""
     if new_root is None:
         return key
@@ -89,21 +91,21 @@ class WriteOrder:
     """Hands out the keys to write, each only after its parent directories have been written."""
 
     def __init__(self, missing_keys: Iterator[MissingKey]) -> None:
-        self._rest = missing_keys
-        self._free: deque[MissingKey] = deque()
+        self._remaining = missing_keys
+        self._ready: deque[MissingKey] = deque()
         # By the unwritten directory that they wait for
-        self._below: dict[str, list[MissingKey]] = {}
-        self._waiting = 0
+        self._blocked: dict[str, list[MissingKey]] = {}
+        self._blocked_count = 0
         self._running = 0
 
     @property
     def finished(self) -> bool:
         """Whether no key is ready, and no write is running that could unblock one."""
-        return not (self._running or self._free)
+        return not (self._running or self._ready)
 
     def take(self) -> MissingKey | None:
         """Take the next key and count it as running; None if no key is ready."""
-        found = self._free.popleft() if self._free else self._next()
+        found = self._ready.popleft() if self._ready else self._next_ready()
         self._running += found is not None
         return found
 
@@ -111,24 +113,24 @@ class WriteOrder:
         """Record that the key's write has ended, and unblock the keys below it."""
         self._running -= 1
         if missing.entry.is_dir:
-            below = self._below.pop(missing.key)
-            self._waiting -= len(below)
-            self._free.extend(below)
+            below = self._blocked.pop(missing.key)
+            self._blocked_count -= len(below)
+            self._ready.extend(below)
 
-    def _next(self) -> MissingKey | None:
-        while self._waiting < LOAD_AHEAD:
-            missing = next(self._rest, None)
+    def _next_ready(self) -> MissingKey | None:
+        while self._blocked_count < MAX_BLOCKED_KEYS:
+            missing = next(self._remaining, None)
             if missing is None:
                 return None
             above = None
-            if self._below:
-                above = next((key for key in parents_of(missing.key) if key in self._below), None)
+            if self._blocked:
+                above = next((key for key in parents_of(missing.key) if key in self._blocked), None)
             if missing.entry.is_dir:
-                self._below[missing.key] = []
+                self._blocked[missing.key] = []
             if above is None:
                 return missing
-            self._below[above].append(missing)
-            self._waiting += 1
+            self._blocked[above].append(missing)
+            self._blocked_count += 1
         return None
 
 
@@ -155,7 +157,7 @@ class Importer:
         Raises any error that retries do not overcome.
         """
         order = WriteOrder(missing_keys)
-        size = min(BULK_WRITES, writes) if self._bulk_writer else 1
+        size = min(BULK_BATCH_SIZE, writes) if self._bulk_writer else 1
         done = 0
 
         async def work() -> None:
@@ -203,7 +205,7 @@ class Importer:
         """
         key, wanted = missing.key, missing.entry
         ours = problem is not None  # an earlier write of ours may have been applied
-        for attempt in range(LOAD_ATTEMPTS):
+        for attempt in range(MAX_ATTEMPTS):
             if attempt:
                 self.retries += 1
                 await asyncio.sleep(min(FIRST_BACKOFF_S * 2**attempt, MIRROR_MAX_BACKOFF_S))

@@ -40,7 +40,7 @@ class Write(NamedTuple):
     key: str
 
 
-class Retime(NamedTuple):
+class UpdateTtl(NamedTuple):
     """A step: correct only the TTL of this key at the target."""
 
     key: str
@@ -53,7 +53,7 @@ class Remove(NamedTuple):
     gone: tuple[str, ...] = ()
 
 
-Step: TypeAlias = Write | Retime | Remove
+Step: TypeAlias = Write | UpdateTtl | Remove
 
 
 class Model:
@@ -66,7 +66,7 @@ class Model:
         self.root: Final = root
         self.entries: Tree = {} if tree is None else tree
         # The keys in each directory. Made for the first removal: many mirrors never need it.
-        self._content: dict[str, dict[str, None]] | None = None
+        self._children: dict[str, dict[str, None]] | None = None
 
     def below(self, key: str) -> Iterator[str]:
         """Yield the key, if it is an entry, and its descendants; directories before content."""
@@ -74,17 +74,17 @@ class Model:
         if entry is not None and not entry.is_dir:
             yield key
             return
-        if self._content is None:
-            self._content = {}
+        if self._children is None:
+            self._children = {}
             for each in self.entries:
-                self._content.setdefault(parent_of(each), {})[each] = None
-        waiting = [key] if entry is not None else list(self._content.get(key, ()))
+                self._children.setdefault(parent_of(each), {})[each] = None
+        waiting = [key] if entry is not None else list(self._children.get(key, ()))
         while waiting:
             found = waiting.pop()
             yield found
-            waiting.extend(self._content.get(found, ()))
+            waiting.extend(self._children.get(found, ()))
 
-    def shows(self, key: str) -> bool:
+    def covers(self, key: str) -> bool:
         """Check whether a recursive listing of the root includes the key."""
         return is_within(key, self.root) and not is_hidden(key, self.root)
 
@@ -93,26 +93,26 @@ class Model:
 
         Returns the keys that were set, directories before their content.
         """
-        made: list[str] = []
+        added: list[str] = []
         while key != "/":
             self.entries[key] = entry
-            made.append(key)
+            added.append(key)
             parent = parent_of(key)
-            if self._content is not None:
-                self._content.setdefault(parent, {})[key] = None
+            if self._children is not None:
+                self._children.setdefault(parent, {})[key] = None
             if key == self.root or parent in self.entries:
                 break
             key, entry = parent, Entry(None, None, entry.modified)
-        return made[::-1]
+        return added[::-1]
 
     def remove(self, key: str) -> tuple[str, ...]:
         """Forget the key and all below it. Returns those keys."""
         gone = tuple(self.below(key))
         for each in gone:
             del self.entries[each]
-            if self._content is not None:
-                self._content.pop(each, None)
-                self._content.get(parent_of(each), {}).pop(each, None)
+            if self._children is not None:
+                self._children.pop(each, None)
+                self._children.get(parent_of(each), {}).pop(each, None)
         return gone
 
     def apply(self, event: WatchEvent, now: float) -> list[Step]:
@@ -121,9 +121,9 @@ class Model:
         if event.action in REMOVING:
             if is_within(self.root, key):  # a directory above the root goes, and takes it along
                 key = self.root
-            gone = self.remove(key) if self.shows(key) else ()
+            gone = self.remove(key) if self.covers(key) else ()
             return [Remove(key, gone)] if gone else []
-        if not self.shows(key):
+        if not self.covers(key):
             return []  # a server's event history includes hidden keys
         entry = entry_of(event.node, now)._replace(modified=event.index)
         steps: list[Step] = []
@@ -135,11 +135,11 @@ class Model:
         # before it has been written.
         return [*steps, *map(Write, self.put(key, entry))]
 
-    def become(self, newer: Model, tolerance_s: float) -> list[Step]:
+    def replace_with(self, newer: Model, tolerance_s: float) -> list[Step]:
         """Replace the entries with those of a newer model. Returns the steps for the target."""
         steps: list[Step] = list(removals_between(self.entries, newer.entries))
         steps += writes_between(self.entries, newer.entries, tolerance_s)
-        self.entries, self._content = newer.entries, newer._content
+        self.entries, self._children = newer.entries, newer._children
         return steps
 
 
@@ -168,13 +168,13 @@ def writes_between(before: Tree, wanted: Tree, tolerance_s: float) -> Iterator[S
     """Yield the writes and TTL updates that are needed after the removals."""
     for key, kind, _, _ in compare(wanted, before, tolerance_s):
         if kind is not DifferenceKind.EXTRA:
-            yield Retime(key) if kind is DifferenceKind.TTL else Write(key)
+            yield UpdateTtl(key) if kind is DifferenceKind.TTL else Write(key)
 
 
-SCANNED: Final = 256  # waiting steps searched for runnable ones: many small directories
+MAX_SCANNED: Final = 256  # waiting steps searched for runnable ones: many small directories
 
 
-class Pending:
+class PendingSteps:
     """Steps that wait or run; `len()` counts both."""
 
     def __init__(self) -> None:
@@ -182,7 +182,7 @@ class Pending:
         self._writes: OrderedDict[str, bool] = OrderedDict()  # True: only the TTL must be set
         self._removals: OrderedDict[str, None] = OrderedDict()
         self._running: dict[str, Step] = {}
-        self._followers: list[Touched] = []
+        self._followers: list[TouchedKeys] = []
 
     def __len__(self) -> int:
         return len(self._writes) + len(self._removals) + len(self._running)
@@ -195,20 +195,22 @@ class Pending:
             if isinstance(step, Remove):
                 for key in (step.key, *step.gone):
                     self._writes.pop(key, None)
-            self._wait(step)
+            self._enqueue(step)
 
     def ready(self) -> Iterator[Step]:
         """Yield steps that may run concurrently; each counts as running once it is yielded."""
-        for removal in list(islice(self._removals, SCANNED)):
-            if self._free_for_removal(removal):
+        for removal in list(islice(self._removals, MAX_SCANNED)):
+            if self._can_remove(removal):
                 del self._removals[removal]
-                yield self._run(Remove(removal))
-        for key in list(islice(self._writes, SCANNED)):
-            if key not in self._writes or not self._free_for_write(key):
+                yield self._mark_running(Remove(removal))
+        for key in list(islice(self._writes, MAX_SCANNED)):
+            if key not in self._writes or not self._can_write(key):
                 continue  # checking the running steps is cheaper than the waiting ones
-            first = self._to_be_done_first(key)
-            if first == key or (first is not None and self._free_for_write(first)):
-                yield self._run(Retime(first) if self._writes.pop(first) else Write(first))
+            first = self._topmost_write(key)
+            if first == key or (first is not None and self._can_write(first)):
+                yield self._mark_running(
+                    UpdateTtl(first) if self._writes.pop(first) else Write(first)
+                )
 
     def done(self, step: Step) -> None:
         """Mark a running step as done, so that a later step for its key may run."""
@@ -217,11 +219,11 @@ class Pending:
     def failed(self, step: Step) -> None:
         """Try the step again, unless a newer one waits for its key."""
         del self._running[step.key]
-        self._wait(step)
+        self._enqueue(step)
 
-    def follow(self) -> Touched:
+    def follow(self) -> TouchedKeys:
         """Start recording which keys have steps, beginning with those that wait or run."""
-        touched = Touched(self._followers)
+        touched = TouchedKeys(self._followers)
         touched.keys.update(dict.fromkeys(self._writes, False))
         touched.keys.update(dict.fromkeys(self._removals, True))
         for step in self._running.values():
@@ -229,24 +231,24 @@ class Pending:
         self._followers.append(touched)
         return touched
 
-    def _wait(self, step: Step) -> None:
+    def _enqueue(self, step: Step) -> None:
         """Queue a step. A queued key keeps its place, and a write supersedes a TTL update."""
         if isinstance(step, Remove):
             self._removals[step.key] = None
         else:
-            retimes = isinstance(step, Retime)
+            retimes = isinstance(step, UpdateTtl)
             self._writes[step.key] = retimes and self._writes.get(step.key, True)
 
-    def _run(self, step: Step) -> Step:
+    def _mark_running(self, step: Step) -> Step:
         self._running[step.key] = step
         return step
 
-    def _free_for_removal(self, key: str) -> bool:
+    def _can_remove(self, key: str) -> bool:
         if not self._running.keys().isdisjoint(parents_of(key)):
             return False
         return not any(is_within(running, key) for running in self._running)
 
-    def _to_be_done_first(self, key: str) -> str | None:
+    def _topmost_write(self, key: str) -> str | None:
         """Return the topmost pending write at or above the key; None if a removal comes first."""
         first = key
         if key in self._removals:
@@ -258,15 +260,15 @@ class Pending:
                 first = parent
         return first
 
-    def _free_for_write(self, key: str) -> bool:
+    def _can_write(self, key: str) -> bool:
         running = self._running.keys()
         return key not in running and running.isdisjoint(parents_of(key))
 
 
-class Touched:
-    """The keys that had steps since `Pending.follow`. Close it after use."""
+class TouchedKeys:
+    """The keys that had steps since `PendingSteps.follow`. Close it after use."""
 
-    def __init__(self, followers: list[Touched]) -> None:
+    def __init__(self, followers: list[TouchedKeys]) -> None:
         self.keys: dict[str, bool] = {}  # whether the key was removed, and all below it
         self._followers = followers
 

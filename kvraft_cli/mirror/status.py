@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.model import KeyNode
 
-DIFFERENCE: Final = "keys that are not yet the same on both sides"
-SHOWN: Final = 10  # keys that the verdict lists
+DIFFERENCE_MEANING: Final = "keys that are not yet the same on both sides"
+MAX_LISTED: Final = 10  # keys that the verdict lists
 
 
 @dataclass(slots=True)
@@ -37,7 +37,7 @@ class MirrorStatus:
     events: int = 0
     writes: int = 0
     removals: int = 0
-    retimes: int = 0  # TTLs updated without a change of the value
+    ttl_updates: int = 0  # TTLs updated without a change of the value
     resyncs: int = 0  # the source's history was gone, and its tree was read instead
     retries: int = 0  # steps that failed and were tried again
     unknown: int = 0  # retries of steps that may have happened
@@ -62,7 +62,7 @@ class MirrorStatus:
             ("events", self.events, "changes that the source has told"),
             ("writes", self.writes, "keys written at the target"),
             ("removals", self.removals, "keys removed there"),
-            ("ttl", self.retimes, "TTLs set anew there"),
+            ("ttl", self.ttl_updates, "TTLs set anew there"),
             ("resyncs", self.resyncs, "times that the whole source had to be read again"),
             ("checks", self.checks, "comparisons of both sides"),
             ("mended", self.repaired, "keys that these found to differ"),
@@ -97,7 +97,7 @@ class MirrorStatus:
             reason = "the source is being written" if moved else "do not switch"
             return False, [
                 f"NOT IDENTICAL: {max(len(keys), self.difference)} keys differ; {reason}",
-                *(f"  {key}: {self.conflicts.get(key, 'differs')}" for key in keys[:SHOWN]),
+                *(f"  {key}: {self.conflicts.get(key, 'differs')}" for key in keys[:MAX_LISTED]),
             ]
         more = f"; {self.extra} more keys only at the target" if self.extra else ""
         advice = "it is safe to switch" if is_complete else "review `not copied` before you switch"
@@ -111,7 +111,7 @@ class MirrorStatus:
 
 
 # Of fleet, elections, the discovery service, and locks (python-etcd's too).
-WELL_KNOWN: Final = ("/_coreos.com", "/_elections", "/_etcd", "/_locks")
+KNOWN_HIDDEN_KEYS: Final = ("/_coreos.com", "/_elections", "/_etcd", "/_locks")
 _DISCOVERY: Final = "/_etcd/registry"  # each token in it has a hidden `_config` with its size
 
 
@@ -126,7 +126,7 @@ async def find_hidden(client: Client, roots: Sequence[str]) -> list[str]:
     if any(is_within(_DISCOVERY, root) for root in roots):
         registry = await _lookup(client, _DISCOVERY)
         tokens = [token.key for token in registry.nodes] if registry else []
-    candidates = [*WELL_KNOWN, *(f"{token}/_config" for token in tokens)]
+    candidates = [*KNOWN_HIDDEN_KEYS, *(f"{token}/_config" for token in tokens)]
     return [key for key in candidates if is_omitted(key) and await _lookup(client, key)]
 
 
@@ -144,7 +144,7 @@ async def omitted_data(source: Client, target: Client | None, roots: Sequence[st
     """
     found = []
     if hidden := await find_hidden(source, roots):
-        found.append(f"the hidden keys {_names(hidden)}; add --hidden KEY")
+        found.append(f"the hidden keys {_format_names(hidden)}; add --hidden KEY")
     if "/" in roots:
         found += await _omitted_auth(source, target)
     return found
@@ -155,24 +155,24 @@ async def _omitted_auth(source: Client, target: Client | None) -> list[str]:
     try:
         if await source.auth.is_enabled() and not (target and await target.auth.is_enabled()):
             found.append("authentication is enabled at the source; run `kvraftctl auth enable`")
-        accounts = await _accounts(source)
+        accounts = await _list_accounts(source)
         if accounts and target:
-            accounts -= await _accounts(target)
+            accounts -= await _list_accounts(target)
         if accounts:
             fix = "recreate with `kvraftctl user add` and `kvraftctl role add`"
-            found.append(f"{_names(sorted(accounts))}; {fix}")
+            found.append(f"{_format_names(sorted(accounts))}; {fix}")
     except ClientError as error:
         found.append(f"users and roles, which cannot be listed ({error}); compare them as root")
     return found
 
 
-async def _accounts(client: Client) -> set[str]:
+async def _list_accounts(client: Client) -> set[str]:
     """List users and roles, except the role root, which every cluster has."""
     users = {f"user {user.name}" for user in await client.auth.users()}
     return users | {f"role {role.name}" for role in await client.auth.roles()} - {"role root"}
 
 
-async def undetectable(source: Client, prefix: str) -> list[str]:
+async def undetectable_data(source: Client, prefix: str) -> list[str]:
     """Describe the data that a copy of this prefix may omit, but that no request can detect."""
     found = [] if prefix == "/" else [f"any keys outside {prefix}"]
     with suppress(ClientError):  # a gateway may forward only the keys API
@@ -181,6 +181,6 @@ async def undetectable(source: Client, prefix: str) -> list[str]:
     return [*found, "any other hidden keys (`_name`), which cannot be listed; add --hidden KEY"]
 
 
-def _names(names: Sequence[str]) -> str:
-    more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
-    return ", ".join(names[:SHOWN]) + more
+def _format_names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MAX_LISTED} more" if len(names) > MAX_LISTED else ""
+    return ", ".join(names[:MAX_LISTED]) + more

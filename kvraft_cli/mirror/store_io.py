@@ -12,7 +12,7 @@ from kvraft.client.client import Client
 from kvraft.client.errors import KeyNotFound, NotADirectory, NotAFile
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
-from kvraft_cli.json_stream import CLOSES, NotStreamable, Reader, unescape
+from kvraft_cli.json_stream import NODES_END, NotStreamable, Reader, unescape
 from kvraft_cli.mirror.export_file import KeyRecord
 from kvraft_cli.mirror.tree import Entry, Tree, flatten
 
@@ -55,7 +55,7 @@ class RecordListing(Reader):
         for key, value, directory, expiration, ttl, nodes, modified, created in self.feed(data):
             modified_index = int(modified or 0)
             created_index = modified_index if created == modified else int(created or 0)
-            if nodes == CLOSES:  # a directory's indices follow its content
+            if nodes == NODES_END:  # a directory's indices follow its content
                 opened = self._open.pop()
                 if opened is not None:
                     yield opened._replace(
@@ -75,7 +75,7 @@ class RecordListing(Reader):
                 yield record
 
 
-Take: TypeAlias = Callable[[Iterable[tuple[str, Entry]]], None]
+EntrySink: TypeAlias = Callable[[Iterable[tuple[str, Entry]]], None]
 
 
 async def write(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None) -> None:
@@ -93,7 +93,7 @@ async def write(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None
         await server.update_dir(key, ttl=ttl_s)
 
 
-async def retime(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None) -> None:
+async def update_ttl(server: KeyOperations, key: str, entry: Entry, ttl_s: int | None) -> None:
     """Set the key's TTL. This causes an event only if the key becomes permanent."""
     if ttl_s is None:
         await write(server, key, entry, None)
@@ -112,7 +112,7 @@ async def remove(server: KeyOperations, key: str) -> None:
 
 
 async def scan(
-    server: KeyOperations, key: str, clock: Callable[[], float], begin: Callable[[], Take]
+    server: KeyOperations, key: str, clock: Callable[[], float], begin: Callable[[], EntrySink]
 ) -> int:
     """Stream all entries at and below the key, from a linearizable read; return its index.
 
@@ -149,7 +149,7 @@ async def read_tree(
     Equal entries are shared with `like`: a copy of a large tree needs little memory.
     """
 
-    def begin() -> Take:
+    def begin() -> EntrySink:
         tree.clear()
         return take
 

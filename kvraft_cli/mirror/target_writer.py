@@ -22,13 +22,13 @@ from kvraft.client.errors import (
 )
 from kvraft.client.operations import KeyOperations
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.bulk_writer import BULK_WRITES, BulkWriter, Put, put, refresh
-from kvraft_cli.mirror.model import Pending, Remove, Retime, Step, Write
+from kvraft_cli.mirror.bulk_writer import BULK_BATCH_SIZE, BulkWriter, Put, put, refresh
+from kvraft_cli.mirror.model import PendingSteps, Remove, Step, UpdateTtl, Write
 from kvraft_cli.mirror.status import MirrorStatus
 from kvraft_cli.mirror.tree import Entry
 
 MIRROR_MAX_BACKOFF_S: Final = 5  # between retries at an unreachable target; it is found again soon
-MIRROR_LATE_S: Final = 10  # a write without a response is applied within etcd's 7 s, or never
+LATE_WRITE_S: Final = 10  # a write without a response is applied within etcd's 7 s, or never
 
 FIRST_BACKOFF_S: Final = 0.1
 
@@ -48,18 +48,18 @@ class TargetWriter:
         grace_s: float,
     ) -> None:
         """`wanted` gives the source's entry of a key. Copies live `grace_s` longer than that."""
-        self.pending: Final = Pending()
-        self.given: Final[dict[str, float]] = {}  # when the copies expire, as far as we know
+        self.pending: Final = PendingSteps()
+        self.copy_expiry: Final[dict[str, float]] = {}  # when the copies expire, as far as we know
         self.grace_s = grace_s
         self.changed: Final = asyncio.Event()
         self._target = target
         self._bulk_writer = bulk_writer
-        self._wanted = wanted
+        self._source_entry = wanted
         self._status = status
         self._clock = clock
         self._delete_extra = delete_extra
-        self._work = asyncio.Event()
-        self._last_unknown = -math.inf
+        self._work_available = asyncio.Event()
+        self._last_unknown_outcome_s = -math.inf
         self._backoff_until = -math.inf
         self._backoff_s = FIRST_BACKOFF_S
 
@@ -69,12 +69,12 @@ class TargetWriter:
 
     def _notify(self) -> None:
         self._status.pending = len(self.pending)
-        self._work.set()
+        self._work_available.set()
         self.changed.set()
 
     async def work(self) -> None:
         while True:
-            steps = self._take()
+            steps = self._take_batch()
             if not steps:
                 await self._wait_for_work()
                 continue
@@ -82,24 +82,24 @@ class TargetWriter:
                 problems = await self._write_in_bulk(steps)
                 while steps:
                     if steps[0] not in problems:
-                        self._succeeded(steps.pop(0))
+                        self._record_success(steps.pop(0))
                     elif self._clock() < self._backoff_until:
                         break
                     else:
-                        await self._try(steps[0], problems[steps[0]])
+                        await self._try_step(steps[0], problems[steps[0]])
                         steps.pop(0)
             finally:
                 for step in steps:
                     self.pending.failed(step)
             self._notify()
 
-    def _take(self) -> list[Step]:
+    def _take_batch(self) -> list[Step]:
         """Take a batch of steps that one worker may apply concurrently; none during a backoff."""
         if self._clock() < self._backoff_until:
             return []
-        return list(islice(self.pending.ready(), BULK_WRITES if self._bulk_writer else 1))
+        return list(islice(self.pending.ready(), BULK_BATCH_SIZE if self._bulk_writer else 1))
 
-    async def _try(self, step: Step, problem: OutcomeUnknown | None) -> None:
+    async def _try_step(self, step: Step, problem: OutcomeUnknown | None) -> None:
         """Apply one step with the client, unless an earlier attempt left a `problem`.
 
         Raises fatal errors; the step then still counts as running.
@@ -121,9 +121,9 @@ class TargetWriter:
             self.pending.done(step)  # to repeat it would not help
             self._status.conflicts[step.key] = f"the target refuses it: {error}"
         else:
-            self._succeeded(step)
+            self._record_success(step)
 
-    def _succeeded(self, step: Step) -> None:
+    def _record_success(self, step: Step) -> None:
         self.pending.done(step)
         self._status.conflicts.pop(step.key, None)
         self._backoff_s, self._status.last_error = FIRST_BACKOFF_S, ""
@@ -135,7 +135,7 @@ class TargetWriter:
         problems: dict[Step, OutcomeUnknown | None] = {}
         puts: dict[Step, Put] = {}
         for step in steps:
-            entry = None if isinstance(step, Remove) else self._wanted(step.key)
+            entry = None if isinstance(step, Remove) else self._source_entry(step.key)
             if entry is None:
                 problems[step] = None
                 continue
@@ -153,23 +153,23 @@ class TargetWriter:
             elif isinstance(step, Write):
                 self._status.writes += 1
             else:
-                self._status.retimes += 1
+                self._status.ttl_updates += 1
         return problems
 
     async def _execute(self, step: Step) -> None:
         key = step.key
         if isinstance(step, Remove):
             await store_io.remove(self._target, key)
-            self.given.pop(key, None)
+            self.copy_expiry.pop(key, None)
             self._status.removals += 1
             return
-        entry = self._wanted(key)
+        entry = self._source_entry(key)
         if entry is None:
             return  # removed at the source meanwhile; that is a step of its own
         ttl_s = self._assign_ttl(key, entry)
-        if isinstance(step, Retime):
-            await store_io.retime(self._target, key, entry, ttl_s)
-            self._status.retimes += 1
+        if isinstance(step, UpdateTtl):
+            await store_io.update_ttl(self._target, key, entry, ttl_s)
+            self._status.ttl_updates += 1
         else:
             await store_io.write(self._target, key, entry, ttl_s)
             self._status.writes += 1
@@ -178,10 +178,10 @@ class TargetWriter:
         """Compute the TTL of the target's copy, including the grace, and record its expiry."""
         ttl_s = entry.ttl_s(self._clock())
         if ttl_s is None:
-            self.given.pop(key, None)
+            self.copy_expiry.pop(key, None)
             return None
         ttl_s += math.ceil(self.grace_s)
-        self.given[key] = self._clock() + ttl_s
+        self.copy_expiry[key] = self._clock() + ttl_s
         return ttl_s
 
     def _directory_in_the_way(self, step: Step) -> None:
@@ -197,25 +197,25 @@ class TargetWriter:
     def _file_in_the_way(self, step: Step, error: EtcdError) -> None:
         """The target has a file where the source has a directory: write that directory first."""
         self.pending.failed(step)
-        wanted = self._wanted(error.cause)
+        wanted = self._source_entry(error.cause)
         if wanted is not None and wanted.is_dir:
             self.add([Write(error.cause)])
         else:
             self._back_off(error)  # the next event or check explains it
 
     async def _wait_for_work(self) -> None:
-        self._work.clear()
+        self._work_available.clear()
         pause = self._backoff_until - self._clock()
         with suppress(TimeoutError):
             async with asyncio.timeout(max(0.01, pause) if pause > 0 else None):
-                await self._work.wait()
+                await self._work_available.wait()
 
     def _back_off(self, error: ClientError) -> None:
         self._status.retries += 1
         self._status.unknown += isinstance(error, OutcomeUnknown)
         now = self._clock()
         if isinstance(error, OutcomeUnknown):
-            self._last_unknown = now
+            self._last_unknown_outcome_s = now
         if now >= self._backoff_until:
             self._backoff_until = now + self._backoff_s
             self._backoff_s = min(2 * self._backoff_s, MIRROR_MAX_BACKOFF_S)
@@ -223,6 +223,6 @@ class TargetWriter:
 
     async def wait_for_late_writes(self) -> None:
         """Wait until a step with an unknown outcome can no longer happen."""
-        left = self._last_unknown + MIRROR_LATE_S - self._clock()
+        left = self._last_unknown_outcome_s + LATE_WRITE_S - self._clock()
         if left > 0:
             await asyncio.sleep(left)

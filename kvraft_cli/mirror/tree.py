@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeAlias
 
 from kvraft.client.model import KeyNode
 
-REPLACEMENT = "\N{REPLACEMENT CHARACTER}"  # what a server shows for a byte that is not UTF-8
+REPLACEMENT_CHAR = "\N{REPLACEMENT CHARACTER}"  # what a server shows for a byte that is not UTF-8
 
 
 class Entry(NamedTuple):
@@ -110,14 +110,16 @@ def compare(
         found = target.get(key)
         if found is wanted:
             continue  # trees may share what is the same
-        if (kind := _kind_of(wanted, found, tolerance_s)) is not None:
+        if (kind := _difference_kind(wanted, found, tolerance_s)) is not None:
             yield Difference(key, kind, wanted, found)
     for key, found in target.items():
         if key not in source:
             yield Difference(key, DifferenceKind.EXTRA, None, found)
 
 
-def _kind_of(wanted: Entry, found: Entry | None, tolerance_s: float) -> DifferenceKind | None:
+def _difference_kind(
+    wanted: Entry, found: Entry | None, tolerance_s: float
+) -> DifferenceKind | None:
     if found is None:
         return DifferenceKind.MISSING
     if wanted.value != found.value:
@@ -134,5 +136,6 @@ def count_replaced(tree: Tree) -> int:
     The API substitutes it for bytes that are not UTF-8, so a copy of such an entry is not exact.
     """
     return sum(
-        REPLACEMENT in key or REPLACEMENT in (entry.value or "") for key, entry in tree.items()
+        REPLACEMENT_CHAR in key or REPLACEMENT_CHAR in (entry.value or "")
+        for key, entry in tree.items()
     )

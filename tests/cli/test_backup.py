@@ -7,7 +7,7 @@ import pytest
 from kvraft.core.storage import PosixFiles
 from kvraft.server.backup import open_directory
 from kvraft_cli.commands.backup import BackupFailed, BackupPaths, back_up
-from kvraft_cli.output import stamped
+from kvraft_cli.output import format_log_line
 from tests.server import directories
 
 
@@ -94,5 +94,5 @@ def test_damage_is_reported_with_advice(tmp_path):
 def test_lines_are_stamped():
     assert re.fullmatch(
         r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.540877 I \| file already exists\n",
-        stamped("file already exists", 1_800_000_000.540877),
+        format_log_line("file already exists", 1_800_000_000.540877),
     )

@@ -6,11 +6,11 @@ import subprocess
 import pytest
 
 from kvraft.lib.cli.flags import Command
-from kvraft_cli.table import COMMANDS, EXTRA, GLOBAL_FLAGS
+from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS
 from tests.cli.conftest import kvraftctl
 
 SHELLS = ("bash", "zsh", "fish")
-EXTRA_NAMES = [command.name for command in EXTRA]
+EXTRA_NAMES = [command.name for command in EXTRA_COMMANDS]
 
 
 @pytest.fixture

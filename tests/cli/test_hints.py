@@ -18,9 +18,9 @@ from kvraft.lib.cli.errors import (
     command_failure,
     missing,
 )
-from kvraft_cli.hints import for_failure
+from kvraft_cli.hints import failure_hint
 from kvraft_cli.main import run
-from kvraft_cli.table import EXTRA
+from kvraft_cli.table import EXTRA_COMMANDS
 from tests.cli.conftest import Stream, closed_url, kvraftctl, on_one_terminal
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer, by_path
@@ -112,7 +112,7 @@ def test_endpoints_without_a_scheme(monkeypatch):
 def test_the_help_and_the_version_name_our_own_commands_and_version():
     for words in ((), ("--help",), ("help",)):
         text = told(*words)
-        for command in EXTRA:
+        for command in EXTRA_COMMANDS:
             assert re.search(rf"^   {command.name}\t+{command.summary}$", text, re.MULTILINE)
     assert told("--version") == f"kvraftctl version {__version__}\n"
 
@@ -141,7 +141,7 @@ def test_a_wrong_password_is_told():
 
 def test_a_url_with_the_wrong_scheme():
     no_tls = TransportError("tls: first record does not look like a TLS handshake")
-    assert "an http:// URL?" in for_failure(command_failure(no_tls), [], {})
+    assert "an http:// URL?" in failure_hint(command_failure(no_tls), [], {})
     with Stub(lambda _: answer(400, "Client sent an HTTP request to an HTTPS server.\n")) as stub:
         assert "an https:// URL?" in told("--endpoints", stub.url, "get", "/a")
 
@@ -185,11 +185,11 @@ def test_a_value_that_has_to_be_typed(start_member):
 def test_nothing_to_say():
     assert told("zzzzzz") == ""
     assert told("get", "--help") == ""
-    assert for_failure(ConfigError("x"), [], {}) == ""
-    assert for_failure(missing("key"), [], {}) == ""
-    assert for_failure(Failure("x", 1), [], {}) == ""
-    assert for_failure(command_failure(ApiError(999, "", "", 0)), [], {}) == ""
-    assert for_failure(command_failure(ClusterUnavailable([TransportError("EOF")])), [], {}) == ""
+    assert failure_hint(ConfigError("x"), [], {}) == ""
+    assert failure_hint(missing("key"), [], {}) == ""
+    assert failure_hint(Failure("x", 1), [], {}) == ""
+    assert failure_hint(command_failure(ApiError(999, "", "", 0)), [], {}) == ""
+    assert failure_hint(command_failure(ClusterUnavailable([TransportError("EOF")])), [], {}) == ""
 
 
 @pytest.mark.parametrize(
@@ -204,7 +204,7 @@ def test_nothing_to_say():
     ],
 )
 def test_hints(reason, words):
-    hint = for_failure(command_failure(reason), [], {})
+    hint = failure_hint(command_failure(reason), [], {})
     assert hint.startswith("hint: ")
     assert hint.endswith("\n")
     assert words in hint
@@ -269,5 +269,5 @@ def test_hints_for_tls_name_the_missing_flags(tmp_path, command):
 def test_a_timeout_points_to_the_quorum_of_the_same_cluster():
     attempts = [TransportError("x", dialing=True), TransportError("y exceeded header timeout")]
     words = ["--endpoints", "http://h:1", "set", "/a", "1"]
-    hint = for_failure(command_failure(ClusterUnavailable(attempts)), words, {})
+    hint = failure_hint(command_failure(ClusterUnavailable(attempts)), words, {})
     assert "`kvraftctl --endpoints http://h:1 cluster-health` shows whether" in hint

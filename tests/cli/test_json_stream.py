@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft_cli.json_stream import CLOSES, NotStreamable, Reader, unescape
+from kvraft_cli.json_stream import NODES_END, NotStreamable, Reader, unescape
 
 NUMBERS = st.integers(0, 1 << 40)
 NAMES = {"key": st.text(max_size=5)}
@@ -57,7 +57,7 @@ def expected(node):
 
 def said(part):
     key, value, directory, expiration, ttl, nodes, modified, created = part
-    if nodes == CLOSES:
+    if nodes == NODES_END:
         return "the end", int(modified), int(created)
     texts = [None if text is None else unescape(text) for text in (key, value)]
     seconds = None if ttl is None else int(ttl)

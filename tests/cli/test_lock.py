@@ -83,7 +83,7 @@ def test_the_second_starts_when_the_first_ends(machines):
     second = machines.lock("x", "--", "sh", "-c", "echo $KVRAFT_FENCE; exit 7")
     before, _ = machines.wait_places(2)
     assert machines.lock("--try", "x", "--", "echo", "no").communicate() == ("", "")
-    assert machines.started[-1].returncode == lock.HELD
+    assert machines.started[-1].returncode == lock.EXIT_LOCK_HELD
     assert second.poll() is None
     first.send_signal(signal.SIGTERM)
     assert first.communicate() == ("told to end\n", "")
@@ -125,7 +125,7 @@ def test_deleting_the_key_ends_the_command(machines):
     out, complaint = process.communicate()
     assert out == "told to end\n"
     assert complaint == "kvraftctl lock: /_locks/x was lost, and COMMAND ended\n"
-    assert process.returncode == lock.LOST
+    assert process.returncode == lock.EXIT_LOCK_LOST
 
 
 def test_three_machines_run_it_once(machines, kvraft_server):
@@ -141,7 +141,7 @@ def test_three_machines_run_it_once(machines, kvraft_server):
 def test_a_machine_that_did_not_get_the_lock_leaves_the_command_to_others(machines):
     first = machines.lasting()
     once = ("--once-per", "1h")
-    assert machines.lock(*once, "--try", "x", "--", "echo", "no").wait() == lock.HELD
+    assert machines.lock(*once, "--try", "x", "--", "echo", "no").wait() == lock.EXIT_LOCK_HELD
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as a script's background jobs have it
     waiting = machines.lock(*once, "x", "--", "echo", "no")
     signal.signal(signal.SIGINT, before)
@@ -176,7 +176,7 @@ def test_one_that_waits_leaves_no_place(machines):
 def test_the_same_claim_twice_runs_once(machines):
     machines.lasting("--claim", "host-1")
     second = machines.lock("--try", "--claim", "host-1", "x", "--", "echo", "no")
-    assert (second.communicate(), second.returncode) == (("", ""), lock.HELD)
+    assert (second.communicate(), second.returncode) == (("", ""), lock.EXIT_LOCK_HELD)
     assert machines.client.get("/x").value == "host-1"
 
 
@@ -204,7 +204,7 @@ def test_a_terminal_shows_the_holder_and_the_wait_has_a_limit(machines):
     screen, terminal = os.openpty()
     with open(screen, encoding="utf-8") as shown, open(terminal, "wb") as stderr:
         second = machines.lock("--wait", "50ms", "x", "--", "echo", "no", stderr=stderr)
-        assert second.wait() == lock.HELD
+        assert second.wait() == lock.EXIT_LOCK_HELD
         holder = rf"host={re.escape(socket.gethostname())} pid={first.pid} started=\S+Z id=\w+"
         assert re.fullmatch(rf".*: {PLACES} is held by {holder}; waiting\n", shown.readline())
         assert shown.readline() == f"kvraftctl lock: timed out after 0.05s waiting for {PLACES}\n"

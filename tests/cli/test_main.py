@@ -17,7 +17,7 @@ from kvraft.lib.cli.flags import parse
 from kvraft_cli import main
 from kvraft_cli.context import Context
 from kvraft_cli.help_text import application_help, command_help, group_help
-from kvraft_cli.table import AUTH, COMMANDS, EXTRA, GLOBAL_FLAGS, PROGRAM, Group
+from kvraft_cli.table import AUTH, COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
 from tests.cli.conftest import Stream, kvraftctl
 from tests.support.scripted import Stub, answer
 
@@ -298,7 +298,7 @@ def test_every_command_has_its_function_and_help(group, command):
 
 
 def test_extra_commands_have_their_help_and_are_not_in_that_of_the_application():
-    for command in EXTRA:
+    for command in EXTRA_COMMANDS:
         helped = said(command.name, "--help")
         assert helped.startswith(f"usage: {PROGRAM} {command.name} ")
         assert said("help", command.name) == helped

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from kvraft.client.codec import KeysResponse, Node
 from kvraft.lib.cli.errors import ApiError, BadResponse
-from kvraft_cli.output import go_string, go_time, rendered
-from kvraft_cli.session import read_result
+from kvraft_cli.output import format_go_time, format_response, go_json_string
+from kvraft_cli.session import parse_result
 
 INVALID = (
     "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint."
@@ -22,7 +22,7 @@ def node(key="/k", value="", **fields):
 
 
 def read(document, index="9"):
-    return read_result(200, index, json.dumps(document).encode())
+    return parse_result(200, index, json.dumps(document).encode())
 
 
 def test_a_whole_answer():
@@ -75,10 +75,10 @@ def test_missing_fields_are_empty():
 )
 def test_invalid_answers(body):
     with pytest.raises(BadResponse) as caught:
-        read_result(200, "1", body)
+        parse_result(200, "1", body)
     assert caught.value.text == INVALID
     with pytest.raises(BadResponse):
-        read_result(201, "many", b'{"node":{}}')
+        parse_result(201, "many", b'{"node":{}}')
 
 
 @pytest.mark.parametrize(
@@ -96,19 +96,19 @@ def test_invalid_answers(body):
 def test_refusals(body, text):
     for status in (400, 404, 202, 418):
         with pytest.raises(ApiError) as caught:
-            read_result(status, "1", body)
+            parse_result(status, "1", body)
         assert caught.value.text == text
 
 
 @pytest.mark.parametrize("body", [b"", b"404 page not found\n", b"[]", b'{"errorCode":"5"}', b"{"])
 def test_invalid_refusals(body):
     with pytest.raises(BadResponse) as caught:
-        read_result(404, "1", body)
+        parse_result(404, "1", body)
     assert caught.value.text == INVALID
 
 
 def test_texts_never_hold_half_characters():
-    answer = read_result(
+    answer = parse_result(
         200, "1", b'{"node":{"key":"/\\ud800","value":"\xff\\udc80\\ud83d\\ude00"}}'
     )
     assert answer.node.key == "/\ufffd"
@@ -119,7 +119,7 @@ def shown(action, format_, prev=None, **fields):
     document = {"action": action, "node": node(value="v", **fields)}
     if prev is not None:
         document["prevNode"] = node(value=prev)
-    return rendered(read(document), format_)
+    return format_response(read(document), format_)
 
 
 def test_simple():
@@ -154,20 +154,20 @@ def test_json():
     ],
 )
 def test_times(given_time, text):
-    assert go_time(given_time) == text
+    assert format_go_time(given_time) == text
 
 
 def test_strings_as_go_writes_them():
-    assert go_string('a"b\\c<d>&e\t\n\r\b\f\x00\x1f\x7f/') == (
+    assert go_json_string('a"b\\c<d>&e\t\n\r\b\f\x00\x1f\x7f/') == (
         '"a\\"b\\\\c\\u003cd\\u003e\\u0026e\\t\\n\\r\\u0008\\u000c\\u0000\\u001f\x7f/"'
     )
-    assert go_string("h\u00e9 \u2603 \U0001f600 \u2028\u2029 \ufffd") == (
+    assert go_json_string("h\u00e9 \u2603 \U0001f600 \u2028\u2029 \ufffd") == (
         '"h\u00e9 \u2603 \U0001f600 \\u2028\\u2029 \ufffd"'
     )
 
 
 @given(st.text())
 def test_strings_read_back(text):
-    written = go_string(text)
+    written = go_json_string(text)
     assert json.loads(written) == text
     assert not re.search("[\x00-\x1f<>&\u2028\u2029]", written)

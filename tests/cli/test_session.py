@@ -166,7 +166,7 @@ def test_the_total_time_ends_the_round():
             api.request("GET", "/x")
         assert len(stub.seen) == 1
         assert api.request("GET", "/x", limited=False).body == b"late"
-        api.restart_clock()
+        api.restart_timeout()
         with pytest.raises(DeadlineExceeded):
             api.request("GET", "/x")
 
@@ -233,7 +233,7 @@ def test_the_members_urls_replace_the_given_ones():
     ) as stub:
         api = session(stub.url, lines=lines)
         api.synchronise()
-        api.announce()
+        api.report_endpoints()
     assert sorted(map(str, api.endpoints)) == ["http://a:1", "http://b:2", "http://c"]
     after = list(map(str, api.endpoints))
     assert lines == [

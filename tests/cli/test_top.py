@@ -6,14 +6,14 @@ import signal
 
 from kvraft_cli.main import run
 from kvraft_cli.member_status import (
-    HEAD,
+    COLUMNS,
     MemberSample,
+    build_rows,
     document,
-    metric_values,
-    rows_of,
-    summary,
-    table,
-    table_within,
+    fit_table,
+    format_summary,
+    format_table,
+    parse_metrics,
     with_observers,
     with_own_versions,
 )
@@ -55,22 +55,22 @@ def ours(name, state="StateFollower", sets=50):
 def test_a_member_of_kvraft_tells_everything():
     before = {"http://a": ours("a", sets=30)}
     before["http://a"].taken_s = 8.0
-    (row,) = rows_of([ours("a", "StateLeader")], before)
+    (row,) = build_rows([ours("a", "StateLeader")], before)
     assert (row.state, row.term, row.commit, row.applied, row.lag) == ("leader", 7, 120, 118, 2)
     assert (row.writes_per_s, row.watchers, row.memory_bytes) == (10.0, 3, 42_000_000)
     assert row.leader == "ab"
-    assert summary([row]) == "1 members, 1 reachable, leader a, term 7"
+    assert format_summary([row]) == "1 members, 1 reachable, leader a, term 7"
 
 
 def test_an_etcd_tells_less_and_a_dead_member_nothing():
     etcd = ours("b")
     etcd.metrics = "no metrics at all {"
     etcd.healthy = False
-    rows = rows_of([etcd, answers("c")], {})
+    rows = build_rows([etcd, answers("c")], {})
     assert (rows[0].state, rows[0].term, rows[0].applied) == ("follower, unhealthy", 1, 5)
     assert rows[0].commit is None
     assert rows[1].state == "unreachable"
-    lines = table(rows)
+    lines = format_table(rows)
     assert (
         lines[0].split()
         == (
@@ -78,14 +78,14 @@ def test_an_etcd_tells_less_and_a_dead_member_nothing():
         ).split()
     )
     assert lines[2].split() == ["c", "unreachable", *"-" * 9, "http://c"]
-    assert summary(rows) == "2 members, 1 reachable, NO LEADER, term 1"
+    assert format_summary(rows) == "2 members, 1 reachable, NO LEADER, term 1"
 
 
 def test_a_full_disk_is_told():
     full = ours("a")
     full.healthy = False
     full.metrics = METRICS + "# TYPE kvraft_disk_full gauge\nkvraft_disk_full 1.0\n"
-    assert rows_of([full], {})[0].state == "follower, disk full: takes no writes"
+    assert build_rows([full], {})[0].state == "follower, disk full: takes no writes"
 
 
 def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
@@ -103,19 +103,19 @@ def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():
 
 
 def test_two_leaders_are_told_loudly():
-    rows = rows_of([ours("a", "StateLeader"), ours("b", "StateLeader")], {})
-    assert "2 LEADERS: a, b" in summary(rows)
+    rows = build_rows([ours("a", "StateLeader"), ours("b", "StateLeader")], {})
+    assert "2 LEADERS: a, b" in format_summary(rows)
 
 
 def test_a_narrow_terminal_gets_fewer_columns_and_our_own_version():
-    rows = rows_of([ours("a", "StateLeader"), ours("b")], {})
-    assert table(with_own_versions(rows))[1].split()[-2:] == ["0.7.1", "http://a"]
+    rows = build_rows([ours("a", "StateLeader"), ours("b")], {})
+    assert format_table(with_own_versions(rows))[1].split()[-2:] == ["0.7.1", "http://a"]
     assert "own_version" not in document(rows)["members"][0]
-    head, leader, _ = table_within(rows, 200)
-    assert head == HEAD
+    head, leader, _ = fit_table(rows, 200)
+    assert head == COLUMNS
     assert leader[-2:] == ("0.7.1", "http://a")
     for width, count in ((80, 10), (40, 5), (1, 2)):
-        lines = table_within(rows, width)
+        lines = fit_table(rows, width)
         assert lines[0][:2] == ("member", "state")
         assert {len(line) for line in lines} == {count}
 
@@ -131,9 +131,9 @@ def source(name, levels, more=0):
 
 
 def test_observers_stand_below_those_that_they_follow():
-    rows = rows_of([source("a", [1, 2, 1]), ours("b")], {})
-    assert summary(rows).endswith(", term 7, 3 observers")
-    lines = table(with_observers(rows))
+    rows = build_rows([source("a", [1, 2, 1]), ours("b")], {})
+    assert format_summary(rows).endswith(", term 7, 3 observers")
+    lines = format_table(with_observers(rows))
     assert [len(line) - len(line.lstrip()) for line in lines] == [0, 0, 2, 4, 2, 0]
     assert lines[3].split() == ["a-1", "observer", *"---3-5---", "http://a-1"]
     told = document(rows)["members"]
@@ -141,7 +141,7 @@ def test_observers_stand_below_those_that_they_follow():
 
 
 def test_members_keep_their_place_however_many_observers_there_are():
-    rows = rows_of([source("a", [1] * 200, more=7), source("b", [1, 1]), ours("c")], {})
+    rows = build_rows([source("a", [1] * 200, more=7), source("b", [1, 1]), ours("c")], {})
     assert len(with_observers(rows)) == 3 + 200 + 1 + 2
     listed = with_observers(rows, room=8)
     names = [row.name.strip() for row in listed]
@@ -154,14 +154,14 @@ def test_members_keep_their_place_however_many_observers_there_are():
 def test_names_of_observers_steer_no_terminal():
     member = source("a", [10**9])
     member.observer_stats["observers"][0]["name"] = "x\n\x1b[2J"
-    name = with_observers(rows_of([member], {}))[1].name
+    name = with_observers(build_rows([member], {}))[1].name
     assert name.isprintable()
     assert len(name) < 50
 
 
 def test_metrics_without_labels_are_read():
-    assert metric_values(METRICS)["kvraft_term"] == 7
-    assert "kvraft_peer_connected" not in metric_values(METRICS)
+    assert parse_metrics(METRICS)["kvraft_term"] == 7
+    assert "kvraft_peer_connected" not in parse_metrics(METRICS)
 
 
 def test_one_table_is_printed_without_a_terminal(start_member):

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.lib.cli.errors import Failure
 from kvraft_cli.commands import watch
-from kvraft_cli.commands.watch import cannot_start, key_and_command
+from kvraft_cli.commands.watch import split_key_and_command, start_error_text
 from tests.cli.test_keys import ran_against
 from tests.support.scripted import answer
 
@@ -88,13 +88,13 @@ def test_arguments():
     ],
 )
 def test_key_and_command(arguments, key, command):
-    assert key_and_command(arguments.split()) == (key, command.split())
+    assert split_key_and_command(arguments.split()) == (key, command.split())
 
 
 @pytest.mark.parametrize("arguments", ["", "k", "k --"])
 def test_no_command(arguments):
     with pytest.raises(Failure):
-        key_and_command(arguments.split())
+        split_key_and_command(arguments.split())
 
 
 def test_exec_watch_starts_two_later():
@@ -148,7 +148,7 @@ def test_commands_that_cannot_start(program, text):
 
 
 def test_why_a_command_does_not_start():
-    assert cannot_start("x", OSError(7, "")) == "fork/exec x: argument list too long"
+    assert start_error_text("x", OSError(7, "")) == "fork/exec x: argument list too long"
 
 
 def test_an_interrupt_ends_with_the_code(monkeypatch):

@@ -14,7 +14,7 @@ from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft.errors import KvraftError
 from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.resource import load
-from kvraft.layers.confd.update import RunSettings, Updater, read
+from kvraft.layers.confd.update import RunSettings, Updater, read_group
 from tests.layers.confd.fakes import FakeStore
 
 PAGE = (Path(__file__).parents[2] / "docs" / "confd.md").read_text()
@@ -55,7 +55,7 @@ def address():
 def run(path, check_cmd, values):
     group = (load(path, path.split("/")[0], "")._replace(check_cmd=check_cmd),)
     store = FakeStore(values)
-    Updater(store, None, Commands(), RunSettings()).make(group, read(store, group)[0])
+    Updater(store, None, Commands(), RunSettings()).make(group, read_group(store, group)[0])
 
 
 def test_a_complete_configuration(address):

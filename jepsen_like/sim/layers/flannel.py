@@ -19,10 +19,10 @@ from jepsen_like.sim.layers.fakes import FakeKernel, Link, cut_links
 from jepsen_like.sim.layers.run import LayerRun, wait_until_valid
 from kvraft.client.errors import ClientError
 from kvraft.layers.flannel import settings
-from kvraft.layers.flannel.daemon import HOLD_S, Daemon
+from kvraft.layers.flannel.daemon import LOST_LEASE_HOLD_S, Daemon
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import read_listing
-from kvraft.layers.flannel.routes import Entry, Forwarding, Neighbour, Route
+from kvraft.layers.flannel.routes import Entry, FdbEntry, Neighbour, Route
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import read_subnet_file
 from kvraft.testing.fakekeys import FakeKeys
@@ -74,7 +74,7 @@ class Host:
         """The hosts and subnets that this host has a working route to."""
         entries = self.kernel.installed
         macs = {str(each.address): each.mac for each in entries if isinstance(each, Neighbour)}
-        hosts = {each.mac: str(each.host) for each in entries if isinstance(each, Forwarding)}
+        hosts = {each.mac: str(each.host) for each in entries if isinstance(each, FdbEntry)}
         found = set()
         for route in entries:
             if isinstance(route, Route):
@@ -140,7 +140,7 @@ class FlannelSim:
             with suppress(ClientError):  # that lease survives
                 await self.store.refresh(key, SHORT_S)
         await self.outage(SHORT_S * 2, self.hosts)
-        await wait_until_valid(HOLD_S, self.unleased)
+        await wait_until_valid(LOST_LEASE_HOLD_S, self.unleased)
 
 
 async def execute(run: LayerRun) -> list[str]:

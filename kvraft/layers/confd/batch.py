@@ -22,15 +22,15 @@ from kvraft.layers.confd.resource import (
     NAME_FIELD,
     Group,
     Resource,
-    file_of,
-    matching,
+    dest_for_key,
+    matching_keys,
     variables_of,
 )
 from kvraft.layers.confd.staged_file import Manifest, StagedFile
 from kvraft.lib.atomic_file import AtomicFile
 from kvraft.lib.quoting import quote
 
-SHOWN_ERRORS: Final = 10  # of one run, in one line
+MAX_SHOWN_ERRORS: Final = 10  # of one run, in one line
 
 
 class Change(NamedTuple):
@@ -54,8 +54,8 @@ class Batch(ExitStack):
 
     def __init__(self, group: Group, keep_stage_files: bool) -> None:
         super().__init__()
-        self._keep = keep_stage_files
-        self._made: list[Manifest] = []
+        self._keep_stage_files = keep_stage_files
+        self._manifests: list[Manifest] = []
         # What each destination is written for, so that no two keys or resources share one.
         self._owners = {each.dest: each.file for each in group}
         self.changes: list[Change] = []
@@ -65,7 +65,7 @@ class Batch(ExitStack):
         """Render all files of a resource. Raises KvraftError if it is in a group."""
         with self._collecting_errors(resource):
             values = without_prefix(listing.values, resource.prefix)
-            matches = matching(resource.each, values) if resource.each else []
+            matches = matching_keys(resource.each, values) if resource.each else []
             # A store that has just lost its keys must not empty a file, or remove all files.
             if len(values) < resource.min_keys:
                 raise CallerError(
@@ -91,8 +91,8 @@ class Batch(ExitStack):
 
     def apply(self) -> None:
         """Update the manifests, then replace the files. Raises FileError only before replacing."""
-        for made in self._made:
-            made.update({each.dest for each in self.changes if each.stage})
+        for manifest in self._manifests:
+            manifest.update({each.dest for each in self.changes if each.stage})
         self.try_each(Change.replace, may_fail=True)
 
     def raise_errors(self) -> None:
@@ -101,12 +101,12 @@ class Batch(ExitStack):
             errors = sorted(self.errors, key=lambda each: isinstance(each, KeySkipped))
             kind = KeySkipped if isinstance(errors[0], KeySkipped) else RunError
             retry_s = min(filter(None, map(retry_delay_s, errors)), default=None)
-            raise kind("; ".join(map(str, errors[:SHOWN_ERRORS])), retry_s)
+            raise kind("; ".join(map(str, errors[:MAX_SHOWN_ERRORS])), retry_s)
         if self.errors:
             raise self.errors[0]
 
     def _add_each(self, resource: Resource, matches: list[str], keys: Keys) -> None:
-        made, guard = Manifest(resource.dest), None
+        manifest, guard = Manifest(resource.dest), None
         if matches:
             # Stage files are named after the pattern, so the next run finds those of a killed
             # one, whatever keys there are. Spaces would split `{{.src}}` in a shell command.
@@ -115,26 +115,26 @@ class Batch(ExitStack):
             log.warning("%s: no key matches %s", resource.file, resource.each)
         for key in matches:
             with self._collecting_errors(resource):
-                dest, variables = self._claim(key, resource, made), variables_of(key)
+                dest, variables = self._claim(key, resource, manifest), variables_of(key)
                 data = render(resource.src, keys, variables)
                 self._stage(resource, dest, data, guard, variables["name"])
         if resource.prune:
-            made.gone = made.old - self._owners.keys()
-            for dest in sorted(made.gone):
+            manifest.gone = manifest.old - self._owners.keys()
+            for dest in sorted(manifest.gone):
                 self.changes.append(Change(resource, dest, [f"{dest} has lost its key"]))
-        self._made.append(made)
+        self._manifests.append(manifest)
 
-    def _claim(self, key: str, resource: Resource, made: Manifest) -> str:
+    def _claim(self, key: str, resource: Resource, manifest: Manifest) -> str:
         """Reserve the file of a key, and return its path. Raises KeySkipped."""
-        dest = file_of(key, resource.dest)
+        dest = dest_for_key(key, resource.dest)
         if dest in self._owners:
             clash = f"{dest} is already written for {self._owners[dest]}"
             raise KeySkipped(f"no file for the key {quote(key)}: {clash}, so rename one of them")
-        if dest not in made.old and os.path.lexists(dest):
+        if dest not in manifest.old and os.path.lexists(dest):
             # Retry, since no key changes when the operator moves that file away.
             raise KeySkipped(f"{dest} kept: it was not made for the key {key}", RETRY_S)
         self._owners[dest] = f"the key {quote(key)} of {resource.file}"
-        made.new.add(dest)
+        manifest.new.add(dest)
         return dest
 
     def _stage(
@@ -146,7 +146,7 @@ class Batch(ExitStack):
         name: str = "",
     ) -> None:
         with ExitStack() as own:
-            stage = own.enter_context(StagedFile(dest, self._keep, guard))
+            stage = own.enter_context(StagedFile(dest, self._keep_stage_files, guard))
             stage.fill(data, resource.mode, resource.uid, resource.gid)
             if differences := stage.differences():
                 if guard:

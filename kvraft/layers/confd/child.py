@@ -19,7 +19,9 @@ from typing import Final
 from kvraft.layers.confd.commands import SHELL, Commands
 from kvraft.layers.confd.logger import log
 
-HANDLER_S: Final = 10.0  # for a starting program to install its signal handler; most are quick
+HANDLER_TIMEOUT_S: Final = (
+    10.0  # for a starting program to install its signal handler; most are quick
+)
 HANDLER_POLL_S: Final = 0.05  # how often that is checked; it takes microseconds
 
 # Patterns of the shell's syntax; operators and assignments count outside of literal parts only.
@@ -43,7 +45,7 @@ class Child:
         self._command = command
         self._on_change = on_change
         self._lock = threading.Lock()  # held while it starts, so that `notify` knows if it has
-        words = [os.fsencode(word) for word in arguments(command)]
+        words = [os.fsencode(word) for word in to_argv(command)]
         self._supervisor = Supervisor("kvraft-confd", words, grace_s)
 
     def notify(self) -> bool:
@@ -51,8 +53,11 @@ class Child:
         with self._lock:
             pid = self._supervisor.pid
         if pid and self._on_change:
-            deadline_s = time.monotonic() + HANDLER_S
-            while not (found := _handler(pid, self._on_change)) and time.monotonic() < deadline_s:
+            deadline_s = time.monotonic() + HANDLER_TIMEOUT_S
+            while (
+                not (found := _find_signal_target(pid, self._on_change))
+                and time.monotonic() < deadline_s
+            ):
                 time.sleep(HANDLER_POLL_S)
             self._supervisor.send(found or pid, self._on_change)
         return bool(pid)
@@ -76,7 +81,7 @@ class Child:
         return status
 
 
-def arguments(command: str) -> list[str]:
+def to_argv(command: str) -> list[str]:
     """Convert a line of shell syntax to the arguments that run it.
 
     Signals go to the first process, so a single command replaces the shell. Plain words run without
@@ -93,24 +98,24 @@ def arguments(command: str) -> list[str]:
     return [SHELL, "-c", f"{command[:start]}exec {command[start:]}"]
 
 
-def _handler(pid: int, number: int) -> int:
+def _find_signal_target(pid: int, number: int) -> int:
     """Find the process of the command that is ready for the signal; 0 if there is none yet.
 
     The shell of `sh -c 'prepare; serve'` would die of the signal, which is meant for its child.
     """
     from kvraft.lib.program.process_tree import descendants, is_alive
 
-    if survives(pid, number):
+    if survives_signal(pid, number):
         return pid
     with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
         if re.match(_SHELL_WITHOUT_EXEC, file.read()):
             for child in descendants(pid):
-                if survives(child, number) and is_alive(child):
+                if survives_signal(child, number) and is_alive(child):
                     return child
     return 0
 
 
-def survives(pid: int, number: int) -> bool:
+def survives_signal(pid: int, number: int) -> bool:
     """Whether a process catches or ignores a signal, or blocks it while it waits.
 
     Shells block all signals for the moment in which they start a command.

@@ -23,7 +23,7 @@ LEVELS: Final = {
     "info": logging.INFO,
     "debug": logging.DEBUG,
 }
-_WORDS: Final = {logging.CRITICAL: "FATAL"}
+_LEVEL_NAMES: Final = {logging.CRITICAL: "FATAL"}
 
 
 class ConfdFormatter(logs.LineFormatter):
@@ -35,7 +35,7 @@ class ConfdFormatter(logs.LineFormatter):
 
     def _line(self, created: float, level: int, package: str, text: str, trace: str) -> str:
         date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(created))
-        word = _WORDS.get(level) or logging.getLevelName(level)
+        word = _LEVEL_NAMES.get(level) or logging.getLevelName(level)
         line = f"{date} {self._source}: {word} {one_line(text)}"
         return "\n".join([line, *map(one_line, trace.splitlines())])
 

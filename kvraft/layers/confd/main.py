@@ -20,9 +20,9 @@ from kvraft.layers.confd.child import Child
 from kvraft.layers.confd.commands import Commands
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped
 from kvraft.layers.confd.logger import log
-from kvraft.layers.confd.resource import Group, Resource, ResourceError, find, grouped, load
+from kvraft.layers.confd.resource import Group, Resource, ResourceError, find, group_resources, load
 from kvraft.layers.confd.settings import ConfdSettings
-from kvraft.layers.confd.update import Lock, RunSettings, Updater, read
+from kvraft.layers.confd.update import Lock, RunSettings, Updater, read_group
 from kvraft.lib.program.flags import Exit
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from kvraft.client.client import Client
 
-_WOULD_CHANGE: Final = 2
+_EXIT_WOULD_CHANGE: Final = 2
 _SIGNAL_NAMES: Final = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
 
 
@@ -43,19 +43,21 @@ class _Signalled(BaseException):
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
-    given = settings.parse(sys.argv[1:] if argv is None else argv, os.environ, toml.load)
-    if isinstance(given, Exit):
-        given.exit()
-    logger.configure(given.log_level)
-    for remark in given.remarks:
+    options = settings.parse(sys.argv[1:] if argv is None else argv, os.environ, toml.load)
+    if isinstance(options, Exit):
+        options.exit()
+    logger.configure(options.log_level)
+    for remark in options.remarks:
         log.warning("%s", remark)
-    child = Child(given.exec, given.exec_signal, given.exec_kill_after) if given.exec else None
+    child = (
+        Child(options.exec, options.exec_signal, options.exec_kill_after) if options.exec else None
+    )
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, a failed check seems to pass
     for number in _SIGNAL_NAMES:
-        signal.signal(number, _signalled)
+        signal.signal(number, _on_signal)
     pause = _Pause()
     try:
-        status = _run(given, pause, child)
+        status = _run(options, pause, child)
         if child:
             from kvraft.lib.program.supervisor import exit_as
 
@@ -66,7 +68,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         log.critical("%s", error)
         sys.exit(1)
     except _Signalled as signalled:
-        if given.onetime or given.explain:
+        if options.onetime or options.explain:
             from kvraft.lib.program.process import die_by  # the parent has to see how it ended
 
             die_by(signalled.number)
@@ -80,7 +82,7 @@ def _exit_at_once(status: int) -> NoReturn:
     os._exit(status)
 
 
-def _signalled(number: int, _frame: FrameType | None) -> None:
+def _on_signal(number: int, _frame: FrameType | None) -> None:
     signal.signal(number, signal.SIG_DFL)  # a second one ends the process at once
     raise _Signalled(signal.Signals(number))
 
@@ -105,57 +107,59 @@ class _Pause:
         return os.read(self._wakeups, 1)[0]
 
 
-def _run(given: ConfdSettings, pause: _Pause, child: Child | None) -> int:
-    log.info("Backend set to %s", given.backend)
+def _run(options: ConfdSettings, pause: _Pause, child: Child | None) -> int:
+    log.info("Backend set to %s", options.backend)
     log.info("Starting confd")
-    backend, lock = open_backend(given, os.environ)
+    backend, lock = open_backend(options, os.environ)
     commands = Commands()
     try:
-        if given.explain:
-            return _explain(given, backend)
-        show = _show if given.diff else None
-        run_settings = RunSettings(given.noop, given.sync_only, given.keep_stage_file, show, child)
+        if options.explain:
+            return _explain(options, backend)
+        show = _print_diff if options.diff else None
+        run_settings = RunSettings(
+            options.noop, options.sync_only, options.keep_stage_file, show, child
+        )
         updater = Updater(backend, lock, commands, run_settings)
-        if given.onetime:
-            return _once(given, backend, updater)
+        if options.onetime:
+            return _run_once(options, backend, updater)
         if child:
-            while _run_each(given, backend, updater):
+            while _run_each(options, backend, updater):
                 pause(RETRY_S)
             return _watch(
-                given, backend, updater, commands, lambda: child.run(pause.next_signal, commands)
+                options, backend, updater, commands, lambda: child.run(pause.next_signal, commands)
             )
-        if given.watch:
-            return _watch(given, backend, updater, commands, pause)
+        if options.watch:
+            return _watch(options, backend, updater, commands, pause)
         while True:
-            _run_each(given, backend, updater)
-            pause(given.interval)
+            _run_each(options, backend, updater)
+            pause(options.interval)
     finally:
         commands.end()
         backend.close()
 
 
-def _once(given: ConfdSettings, backend: Backend, updater: Updater) -> int:
-    error = _run_each(given, backend, updater)
+def _run_once(options: ConfdSettings, backend: Backend, updater: Updater) -> int:
+    error = _run_each(options, backend, updater)
     if error is not None:
         raise error
-    return _WOULD_CHANGE if given.exit_code and updater.changes else 0
+    return _EXIT_WOULD_CHANGE if options.exit_code and updater.changes else 0
 
 
-def _run_each(given: ConfdSettings, backend: Backend, updater: Updater) -> KvraftError | None:
+def _run_each(options: ConfdSettings, backend: Backend, updater: Updater) -> KvraftError | None:
     """Run each group once; returns the last error."""
-    groups, last = _groups(given)
+    groups, last = _load_groups(options)
     for group in groups:
         try:
-            updater.make(group, read(backend, group)[0])
+            updater.make(group, read_group(backend, group)[0])
         except KvraftError as error:
             log.error("%s", error)
-            if given.onetime or not isinstance(error, KeySkipped):
+            if options.onetime or not isinstance(error, KeySkipped):
                 last = error
     return last
 
 
 def _watch(
-    given: ConfdSettings,
+    options: ConfdSettings,
     backend: Backend,
     updater: Updater,
     commands: Commands,
@@ -163,9 +167,9 @@ def _watch(
 ) -> int:
     from kvraft.layers.confd.watcher import Watcher
 
-    groups, error = _groups(given)
+    groups, error = _load_groups(options)
     if not groups:
-        return 1 if error or given.exec else 0
+        return 1 if error or options.exec else 0
     watching = Watcher(backend, updater, groups)
     watching.start()
     try:
@@ -175,13 +179,13 @@ def _watch(
         watching.end()
 
 
-def _groups(given: ConfdSettings) -> tuple[list[Group], KvraftError | None]:
+def _load_groups(options: ConfdSettings) -> tuple[list[Group], KvraftError | None]:
     """Load the resources; return the groups of the usable ones, and the last error, if any."""
-    if not os.path.isdir(given.confdir):
-        log.warning("Cannot load template resources: confdir '%s' does not exist", given.confdir)
+    if not os.path.isdir(options.confdir):
+        log.warning("Cannot load template resources: confdir '%s' does not exist", options.confdir)
         return [], None
     try:
-        paths = find(given.confdir)
+        paths = find(options.confdir)
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise CallerError(f"stat {error.filename}: {reason}") from None
@@ -193,7 +197,7 @@ def _groups(given: ConfdSettings) -> tuple[list[Group], KvraftError | None]:
     for path in paths:
         log.debug("Loading template resource from %s", path)
         try:
-            resource = load(path, given.confdir, given.prefix)
+            resource = load(path, options.confdir, options.prefix)
             # Two resources with one pattern would remove each other's files.
             if resource.each:
                 other = patterns.setdefault(os.path.realpath(resource.dest), path)
@@ -203,59 +207,59 @@ def _groups(given: ConfdSettings) -> tuple[list[Group], KvraftError | None]:
         except ResourceError as error:
             log.error("%s", error)
             last = error
-    return grouped(found), last
+    return group_resources(found), last
 
 
-def _explain(given: ConfdSettings, backend: Backend) -> int:
+def _explain(options: ConfdSettings, backend: Backend) -> int:
     from kvraft.layers.confd.preview import explain
 
-    text, is_complete = explain(load(given.explain, given.confdir, given.prefix), backend)
+    text, is_complete = explain(load(options.explain, options.confdir, options.prefix), backend)
     sys.stdout.write(text)
     return 0 if is_complete else 1
 
 
-def _show(present: str, new: str) -> None:
-    from kvraft.layers.confd.preview import difference
+def _print_diff(present: str, new: str) -> None:
+    from kvraft.layers.confd.preview import diff_files
 
-    sys.stdout.write(difference(present, new))
+    sys.stdout.write(diff_files(present, new))
 
 
-def open_backend(given: ConfdSettings, environ: Mapping[str, str]) -> tuple[Backend, Lock | None]:
+def open_backend(options: ConfdSettings, environ: Mapping[str, str]) -> tuple[Backend, Lock | None]:
     """Open the backend; return it and its lock function, if any. Raises CallerError."""
-    if given.backend == "env":
+    if options.backend == "env":
         from kvraft.layers.confd.backends.environment import Environment
 
         return Environment(environ), None
-    if given.backend == "file":
+    if options.backend == "file":
         from kvraft.layers.confd.backends.documents import Documents
 
-        log.info("Backend source(s) set to %s", ", ".join(given.file))
-        return Documents(given.file, given.filter), None
+        log.info("Backend source(s) set to %s", ", ".join(options.file))
+        return Documents(options.file, options.filter), None
     from kvraft.layers.confd.backends.store import Store
 
-    nodes = _members(given) if given.srv_record else given.node
+    nodes = _look_up_members(options) if options.srv_record else options.node
     log.info("Backend source(s) set to %s", ", ".join(nodes))
-    plain = not (given.username or given.client_ca_keys or given.client_cert)
-    store = Store(nodes, lambda: _client(given, nodes), plain)
+    plain = not (options.username or options.client_ca_keys or options.client_cert)
+    store = Store(nodes, lambda: _make_client(options, nodes), plain)
     return store, store.lock
 
 
-def _members(given: ConfdSettings) -> tuple[str, ...]:
+def _look_up_members(options: ConfdSettings) -> tuple[str, ...]:
     """Look up the members' URLs in DNS SRV records."""
     from kvraft.lib.net.srv import ServicesUnknown, look_up
 
     try:
-        found = look_up(given.srv_record)
+        found = look_up(options.srv_record)
     except ServicesUnknown as error:
         raise CallerError(f"Cannot get nodes from SRV records {error}") from None
-    return tuple(f"{given.scheme}://{one.host}:{one.port}" for one in found)
+    return tuple(f"{options.scheme}://{one.host}:{one.port}" for one in found)
 
 
-def _client(given: ConfdSettings, nodes: tuple[str, ...]) -> Client:
+def _make_client(options: ConfdSettings, nodes: tuple[str, ...]) -> Client:
     from kvraft.client.store_access import StoreAccess  # loads the client library, see `Store`
 
-    files = given.client_ca_keys, given.client_cert, given.client_key
-    return StoreAccess(nodes, *files, given.username, given.password).client()
+    files = options.client_ca_keys, options.client_cert, options.client_key
+    return StoreAccess(nodes, *files, options.username, options.password).client()
 
 
 if __name__ == "__main__":

@@ -13,20 +13,24 @@ from kvraft.errors import KvraftError
 from kvraft.layers.confd.backends.listing import Backend, without_prefix
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.renderer import render
-from kvraft.layers.confd.resource import Resource, file_of, matching, variables_of
+from kvraft.layers.confd.resource import Resource, dest_for_key, matching_keys, variables_of
 from kvraft.lib.quoting import visible
 
 _MISSING_KEY: Final = re.compile(r"key does not exist: (.*)")
-_NO_END: Final = "\n\\ No newline at end of file\n"
+_NO_FINAL_NEWLINE: Final = "\n\\ No newline at end of file\n"
 
 
-def difference(present: str, new: str) -> str:
+def diff_files(present: str, new: str) -> str:
     """Return a unified diff between the file `present`, which may not exist, and `new`."""
-    lines = difflib.unified_diff(_lines(present), _lines(new), present, f"{present} (new)")
-    return visible("".join(line if line.endswith("\n") else line + _NO_END for line in lines))
+    lines = difflib.unified_diff(
+        _read_lines(present), _read_lines(new), present, f"{present} (new)"
+    )
+    return visible(
+        "".join(line if line.endswith("\n") else line + _NO_FINAL_NEWLINE for line in lines)
+    )
 
 
-def _lines(path: str) -> list[str]:
+def _read_lines(path: str) -> list[str]:
     try:
         with open(path, encoding="utf-8", errors="replace", newline="") as file:
             return file.read().splitlines(keepends=True)
@@ -44,23 +48,23 @@ def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
             values |= backend.read([key]).values
         except KeyNotFound as error:
             complete = complete and resource.may_lack(key)
-            text.append(f"  {error}{_hint(key, _neighbours(key, backend))}\n")
+            text.append(f"  {error}{_hint(key, _nearby_keys(key, backend))}\n")
     seen = without_prefix(values, resource.prefix)
     text += [f"  {key}\n" for key in sorted(seen)]
     if complete:
-        problem = _problem(resource, seen)
+        problem = _render_error(resource, seen)
         complete = not problem
         text.append(problem)
     return visible("".join(text)), complete
 
 
-def _problem(resource: Resource, values: Mapping[str, str]) -> str:
+def _render_error(resource: Resource, values: Mapping[str, str]) -> str:
     """Explain why the template cannot be rendered with these keys; empty if it can."""
     try:
         keys = Keys(values)
         if resource.each:
-            for key in matching(resource.each, values):
-                file_of(key, resource.dest)
+            for key in matching_keys(resource.each, values):
+                dest_for_key(key, resource.dest)
                 render(resource.src, keys, variables_of(key))
         else:
             render(resource.src, keys)
@@ -70,7 +74,7 @@ def _problem(resource: Resource, values: Mapping[str, str]) -> str:
     return ""
 
 
-def _neighbours(key: str, backend: Backend) -> list[str]:
+def _nearby_keys(key: str, backend: Backend) -> list[str]:
     """List the paths under the nearest existing directory above a missing key."""
     while key != "/":
         key = posixpath.dirname(key)
@@ -79,11 +83,11 @@ def _neighbours(key: str, backend: Backend) -> list[str]:
         except KeyNotFound:
             continue
         # The missing key may also be a misspelt directory.
-        return [name for path in below for name in _ancestry(path)]
+        return [name for path in below for name in _path_and_ancestors(path)]
     return []
 
 
-def _ancestry(path: str) -> Iterable[str]:
+def _path_and_ancestors(path: str) -> Iterable[str]:
     while path != "/":
         yield path
         path = posixpath.dirname(path)

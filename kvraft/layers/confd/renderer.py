@@ -31,7 +31,7 @@ from kvraft.lib.go.template.signatures import Function
 from kvraft.lib.go.template.values import to_bytes, to_text
 from kvraft.lib.program.optional_deps import need
 
-_JINJA_ENDING: Final = ".j2"
+_JINJA_SUFFIX: Final = ".j2"
 _JINJA_SOURCE: Final = "<template>"  # Jinja2's file name for a template made from a string
 
 
@@ -39,7 +39,7 @@ class RenderingError(CallerError):
     """A template cannot be read or rendered."""
 
 
-def render(path: str, seen: Keys, names: Mapping[str, str] | None = None) -> bytes:
+def render(path: str, visible_keys: Keys, names: Mapping[str, str] | None = None) -> bytes:
     """Render the template in this file; `names` are variables beside the keys.
 
     Raises RenderingError, TemplateError. Blocks while it looks up names, if the template does.
@@ -56,16 +56,20 @@ def render(path: str, seen: Keys, names: Mapping[str, str] | None = None) -> byt
         reason = "it is saved as UTF-16; save it as UTF-8"
         raise RenderingError(f"Unable to process template {path}, {reason}")
     text = to_text(data.removeprefix(codecs.BOM_UTF8))
-    if path.endswith(_JINJA_ENDING):
-        return to_bytes(render_jinja(path, text, seen, names))
+    if path.endswith(_JINJA_SUFFIX):
+        return to_bytes(render_jinja(path, text, visible_keys, names))
     try:
-        template = Template.parse(posixpath.basename(path), text, functions(seen, SystemHost()))
+        template = Template.parse(
+            posixpath.basename(path), text, functions(visible_keys, SystemHost())
+        )
     except TemplateError as error:
         raise RenderingError(f"Unable to process template {path}, {error}") from None
     return to_bytes(template.render(names))
 
 
-def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | None = None) -> str:
+def render_jinja(
+    path: str, text: str, visible_keys: Keys, names: Mapping[str, str] | None = None
+) -> str:
     """Render a Jinja2 template, which may include other templates of its directory.
 
     Raises RenderingError, which names the line.
@@ -77,7 +81,7 @@ def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | No
         undefined=jinja2.StrictUndefined,
         keep_trailing_newline=True,
     )
-    known = functions(seen, SystemHost())
+    known = functions(visible_keys, SystemHost())
     environment.globals |= {called: function.call for called, function in known.items()}
     environment.globals |= json_text.AS_WRITTEN
     try:
@@ -86,18 +90,18 @@ def render_jinja(path: str, text: str, seen: Keys, names: Mapping[str, str] | No
         raise RenderingError(f"template: {name}:{error.lineno}: {error.message}") from None
     except UnicodeDecodeError as error:
         reason = "a template that it includes is not UTF-8; save it in that encoding"
-        raise RenderingError(f"template: {name}:{_line(error)}: {reason}") from None
+        raise RenderingError(f"template: {name}:{_template_line(error)}: {reason}") from None
     except Exception as error:  # a template can raise any exception
-        raise RenderingError(f"template: {name}:{_line(error)}: {error}") from None
+        raise RenderingError(f"template: {name}:{_template_line(error)}: {error}") from None
 
 
-def _line(error: Exception) -> int:
+def _template_line(error: Exception) -> int:
     """Find the number of the template line that raised the error."""
     frames = traceback.extract_tb(error.__traceback__)
     return next((frame.lineno or 0 for frame in frames[::-1] if frame.filename == _JINJA_SOURCE), 0)
 
 
-def functions(seen: Keys, host: Host) -> dict[str, Function]:
+def functions(visible_keys: Keys, host: Host) -> dict[str, Function]:
     """Collect confd's template functions, without the built-in ones of Go templates.
 
     `cget` and the other functions for encrypted values are missing: confd has them only with a
@@ -107,7 +111,7 @@ def functions(seen: Keys, host: Host) -> dict[str, Function]:
         **json_text.FUNCTIONS,
         **keys.FUNCTIONS,
         **scalars.FUNCTIONS,
-        **keys.functions(seen),
+        **keys.functions(visible_keys),
         **host_functions(host),
     }
 

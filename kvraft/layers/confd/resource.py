@@ -28,15 +28,17 @@ from kvraft.lib.go.globs import PatternError, literal_start, translate
 from kvraft.lib.program.flags import FlagValueError, read_unsigned
 from kvraft.lib.quoting import quote
 
-MAX_EACH: Final = 100_000  # files of one resource: a runaway client must not use up all inodes
+MAX_EACH_FILES: Final = (
+    100_000  # files of one resource: a runaway client must not use up all inodes
+)
 MAX_NAME_BYTES: Final = 255  # of a file name, on all common file systems
 
 NAME_FIELD: Final = re.compile(r"\{\{\s*\.name\s*\}\}")
-_USABLE: Final = re.compile(r"[\w@%+=:,][\w.@%+=:,-]*")
+_SAFE_NAME: Final = re.compile(r"[\w@%+=:,][\w.@%+=:,-]*")
 
 
-ENDING: Final = "toml"  # confd takes names without a dot before it, too
-PERMISSIONS: Final = 0o777
+FILE_SUFFIX: Final = "toml"  # confd takes names without a dot before it, too
+PERMISSION_BITS: Final = 0o777
 # Common wrong names, and the settings that they mean.
 _SUGGESTIONS: Final = {
     **dict.fromkeys(("owner", "user"), "uid, which takes a number"),
@@ -108,7 +110,7 @@ Group = tuple[Resource, ...]
 """The resources of a `reload_group`, whose files change together; or a single one without."""
 
 
-def grouped(resources: Iterable[Resource]) -> list[Group]:
+def group_resources(resources: Iterable[Resource]) -> list[Group]:
     """Group the resources by `reload_group`, in the order of each group's first resource."""
     found: dict[str | int, Group] = {}
     for each in resources:
@@ -134,7 +136,7 @@ def find(confdir: str) -> list[str]:
         posixpath.join(directory, name)
         for directory, _, names in os.walk(top)
         for name in names
-        if name.endswith(ENDING)
+        if name.endswith(FILE_SUFFIX)
     )
 
 
@@ -172,7 +174,7 @@ def build(path: str, document: Table, templates: str, prefix: str = "") -> Resou
         raise TomlError(f"empty src template{hint}")
     if not table.string("dest"):
         raise TomlError("empty dest: say which file is to be written")
-    pattern = _each(table)
+    pattern = _parse_each(table)
     if (pattern or table.string("reload_group")) and FILE_FIELD.search(table.string("reload_cmd")):
         raise table.error("reload_cmd", "it runs once for many files: leave out {{.dest}}")
     return Resource(
@@ -181,24 +183,24 @@ def build(path: str, document: Table, templates: str, prefix: str = "") -> Resou
         dest=table.string("dest"),
         prefix=clean("/" + (prefix or table.string("prefix"))),
         keys=table.strings("keys"),
-        mode=_mode(table),
-        uid=_owner_id(table, "uid"),
-        gid=_owner_id(table, "gid"),
+        mode=_parse_mode(table),
+        uid=_parse_owner_id(table, "uid"),
+        gid=_parse_owner_id(table, "gid"),
         check_cmd=table.string("check_cmd"),
         reload_cmd=table.string("reload_cmd"),
         min_keys=table.integer("min_keys", 0),
-        check_timeout_s=_duration_s(table, "check_cmd_timeout"),
-        reload_timeout_s=_duration_s(table, "reload_cmd_timeout"),
-        reload_retry_s=_duration_s(table, "reload_retry"),
-        reload_lock=_lock(table),
+        check_timeout_s=_parse_duration_s(table, "check_cmd_timeout"),
+        reload_timeout_s=_parse_duration_s(table, "reload_cmd_timeout"),
+        reload_retry_s=_parse_duration_s(table, "reload_retry"),
+        reload_lock=_parse_lock_key(table),
         reload_group=table.string("reload_group"),
-        debounce_s=_duration_s(table, "debounce"),
+        debounce_s=_parse_duration_s(table, "debounce"),
         each=pattern,
         prune=table.boolean("prune"),
     )
 
 
-def _each(table: Table) -> str:
+def _parse_each(table: Table) -> str:
     """Validate and return the pattern of `each`; empty if there is only one file."""
     text = table.string("each")
     directory, name = posixpath.split(table.string("dest"))
@@ -216,7 +218,7 @@ def _each(table: Table) -> str:
     return clean("/" + text) if text else ""
 
 
-def _mode(table: Table) -> int | None:
+def _parse_mode(table: Table) -> int | None:
     """Parse `mode` in Go's syntax for numbers: without a leading 0 it is decimal."""
     text = table.string("mode")
     if not text:
@@ -229,15 +231,15 @@ def _mode(table: Table) -> int | None:
         raise table.error("mode", f"{parsing}: {reason}") from None
     if number >> _MODE_BITS:
         raise table.error("mode", f"{parsing}: value out of range")
-    return number & PERMISSIONS
+    return number & PERMISSION_BITS
 
 
-def _owner_id(table: Table, name: str) -> int | None:
+def _parse_owner_id(table: Table, name: str) -> int | None:
     number = table.integer(name, -1)
     return None if number < 0 else number
 
 
-def _duration_s(table: Table, name: str) -> float | None:
+def _parse_duration_s(table: Table, name: str) -> float | None:
     text = table.duration(name)
     if not text:
         return None
@@ -250,7 +252,7 @@ def _duration_s(table: Table, name: str) -> float | None:
     return seconds
 
 
-def _lock(table: Table) -> str:
+def _parse_lock_key(table: Table) -> str:
     text = table.string("reload_lock")
     if text and not posixpath.basename(clean("/" + text)):
         raise table.error("reload_lock", f'{quote(text)} is no key, such as "/locks/nginx"')
@@ -260,13 +262,13 @@ def _lock(table: Table) -> str:
 # --- `each`: one file per key ------------------------------------------------------------
 
 
-def matching(pattern: str, keys: Iterable[str]) -> list[str]:
+def matching_keys(pattern: str, keys: Iterable[str]) -> list[str]:
     """List the keys and directories that get a file. Raises CallerError if there are too many."""
     depth, fits = pattern.count("/") + 1, translate(pattern).fullmatch
     found = sorted(filter(fits, {"/".join(key.split("/")[:depth]) for key in keys}))
-    if len(found) > MAX_EACH:
+    if len(found) > MAX_EACH_FILES:
         raise CallerError(
-            f"{len(found)} keys match {pattern}, and the limit is {MAX_EACH}: narrow the pattern"
+            f"{len(found)} keys match {pattern}, and the limit is {MAX_EACH_FILES}: narrow the pattern"
         )
     return found
 
@@ -275,11 +277,11 @@ def variables_of(key: str) -> dict[str, str]:
     return {"name": base(key), "key": key}
 
 
-def file_of(key: str, dest: str) -> str:
+def dest_for_key(key: str, dest: str) -> str:
     """Return the path of the key's file. Raises KeySkipped if its name is not a safe file name."""
     name = base(key)
     path = NAME_FIELD.sub(lambda _: name, dest)
-    if not _USABLE.fullmatch(name):
+    if not _SAFE_NAME.fullmatch(name):
         reason = "its name may have letters, digits and _.@%+=:,- with no dot or dash in front"
     elif len(base(path).encode()) > MAX_NAME_BYTES:
         reason = f"the file name would be longer than {MAX_NAME_BYTES} bytes"

@@ -32,7 +32,7 @@ from kvraft.lib.quoting import quote
 
 BACKENDS: Final = ("etcd", "env", "file")
 DEFAULT_NODE: Final = "http://127.0.0.1:4001"
-_SYNTAX_STATUS: Final = 2
+_EXIT_USAGE: Final = 2
 
 USAGE: Final = """\
 Usage: kvraft-confd [OPTION]...
@@ -111,7 +111,7 @@ class ConfdSettings(NamedTuple):
 
 
 # The names of flags in the settings file; the others are given on the command line only.
-_IN_FILE: Final = {
+_FILE_KEYS: Final = {
     **{name: name for name in ("backend", "confdir", "interval", "watch", "noop", "sync-only")},
     **{name: name for name in ("prefix", "log-level", "file", "filter", "username", "password")},
     "node": "nodes",
@@ -128,7 +128,7 @@ _VARIABLES: Final = {
     "client-key": "CONFD_CLIENT_KEY",
     "client-ca-keys": "CONFD_CLIENT_CAKEYS",
 }
-_PEERS: Final = "ETCDCTL_PEERS"
+_PEERS_VARIABLE: Final = "ETCDCTL_PEERS"
 
 
 def parse(
@@ -143,16 +143,16 @@ def parse(
     )
     flags = FlagSet([*known, Flag("secret-keyring", reject_removed("secret-keyring"), "")])
     try:
-        left = flags.parse(argv)
+        positional = flags.parse(argv)
         if flags.boolean("version"):
             return Exit(0, f"kvraft-confd {__version__}\n", on_stdout=True)
-        if left:
+        if positional:
             advice = "a boolean takes its value as in -noop=true"
-            raise FlagSyntaxError(f"unexpected argument: {left[0]} ({advice})")
+            raise FlagSyntaxError(f"unexpected argument: {positional[0]} ({advice})")
     except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:
-        return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")
+        return Exit(_EXIT_USAGE, f"{error}\n{USAGE}")
     path = flags.text("config-file")
     remarks: tuple[str, ...] = ()
     try:
@@ -165,7 +165,7 @@ def parse(
         return Exit(1, f"{path}: {error}\n")
     _apply_variables(flags, environ)
     try:
-        return _checked(ConfdSettings(**flags.fields(ConfdSettings._fields, remarks=remarks)))
+        return _validate(ConfdSettings(**flags.fields(ConfdSettings._fields, remarks=remarks)))
     except FlagValueError as error:
         return Exit(1, f"{error}\n")
 
@@ -190,7 +190,7 @@ def _apply_file(flags: FlagSet, table: Table) -> list[str]:
     Raises TomlError, FlagValueError.
     """
     on_command_line = frozenset(flags.given)
-    for flag, name in _IN_FILE.items():
+    for flag, name in _FILE_KEYS.items():
         if name not in table:
             continue
         # Parse it even if a flag overrides it: an invalid file is always an error.
@@ -210,7 +210,7 @@ def _apply_file(flags: FlagSet, table: Table) -> list[str]:
                 flags.set(flag, text)
             except FlagValueError as error:
                 raise table.error(name, str(error)) from None
-    return table.ignored({}, _IN_FILE.values())
+    return table.ignored({}, _FILE_KEYS.values())
 
 
 def _apply_variables(flags: FlagSet, environ: Mapping[str, str]) -> None:
@@ -218,31 +218,31 @@ def _apply_variables(flags: FlagSet, environ: Mapping[str, str]) -> None:
         if not flags.text(name):
             flags.set(name, environ.get(variable, ""))
     if not flags.items("node"):
-        flags.set("node", environ.get(_PEERS, ""))
+        flags.set("node", environ.get(_PEERS_VARIABLE, ""))
 
 
-def _checked(given: ConfdSettings) -> ConfdSettings:
+def _validate(settings: ConfdSettings) -> ConfdSettings:
     """Validate the settings, and resolve the store's addresses. Raises FlagValueError."""
-    if given.backend not in BACKENDS:
+    if settings.backend not in BACKENDS:
         raise FlagValueError(
-            f"Invalid backend {quote(given.backend)}: it is one of {', '.join(BACKENDS)}"
+            f"Invalid backend {quote(settings.backend)}: it is one of {', '.join(BACKENDS)}"
         )
-    if given.log_level.lower() not in LEVELS:
-        raise FlagValueError(f"not a valid level: {quote(given.log_level)}")
-    if not given.interval:
+    if settings.log_level.lower() not in LEVELS:
+        raise FlagValueError(f"not a valid level: {quote(settings.log_level)}")
+    if not settings.interval:
         raise FlagValueError("the interval is at least 1 second")
-    if given.diff and not given.noop:
+    if settings.diff and not settings.noop:
         raise FlagValueError("-diff shows what -noop would change: give both")
-    if given.exit_code and not (given.noop and given.onetime):
+    if settings.exit_code and not (settings.noop and settings.onetime):
         raise FlagValueError("-exit-code goes with -onetime -noop")
-    if given.exec and (given.onetime or given.noop or not given.watch):
+    if settings.exec and (settings.onetime or settings.noop or not settings.watch):
         raise FlagValueError("-exec goes with -watch, and not with -onetime or -noop")
-    if given.exec_signal and not given.exec:
+    if settings.exec_signal and not settings.exec:
         raise FlagValueError("-exec-signal is for the program of -exec: give both")
-    domain = given.srv_domain
-    return given._replace(
-        node=tuple(url_list(",".join(given.node))) or (DEFAULT_NODE,),
-        srv_record=given.srv_record or (f"_{given.backend}._tcp.{domain}." if domain else ""),
-        username=given.username if given.basic_auth else "",
-        password=given.password if given.basic_auth else "",
+    domain = settings.srv_domain
+    return settings._replace(
+        node=tuple(url_list(",".join(settings.node))) or (DEFAULT_NODE,),
+        srv_record=settings.srv_record or (f"_{settings.backend}._tcp.{domain}." if domain else ""),
+        username=settings.username if settings.basic_auth else "",
+        password=settings.password if settings.basic_auth else "",
     )

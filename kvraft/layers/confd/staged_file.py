@@ -24,8 +24,8 @@ class StagedFile(AtomicFile):
 
     def differences(self) -> list[str]:
         """List how the destination differs, in confd's words. Raises FileError."""
-        wanted = _properties(self.path)
-        present = _properties(self.dest)
+        wanted = _file_properties(self.path)
+        present = _file_properties(self.dest)
         if present is None or wanted is None:
             return [f"{self.dest} does not exist"]
         names = ("UID", "GID", "mode", "md5sum")
@@ -49,7 +49,7 @@ class ReloadMarker:
 
     def is_set(self) -> bool:
         try:
-            return _is_own(os.lstat(self._path))
+            return _is_own_file(os.lstat(self._path))
         except OSError:
             return False
 
@@ -105,25 +105,25 @@ def _open_own(path: str, flags: int) -> int:
         handle = os.open(path, flags, 0o600)
     except OSError as error:
         raise failed("open", path, error) from None
-    if not _is_own(os.fstat(handle)):
+    if not _is_own_file(os.fstat(handle)):
         os.close(handle)
         raise FileError(f"open {path}: it belongs to somebody else; remove it")
     return handle
 
 
-def _open_at_once(path: str, flags: int) -> int:
+def _open_nonblocking(path: str, flags: int) -> int:
     """Open a file without waiting: others may have put a pipe there."""
     return os.open(path, flags | os.O_NONBLOCK)
 
 
-def _is_own(status: os.stat_result) -> bool:
+def _is_own_file(status: os.stat_result) -> bool:
     return stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid()
 
 
-def _properties(path: str) -> tuple[object, ...] | None:
+def _file_properties(path: str) -> tuple[object, ...] | None:
     """Read a file's owner, group, mode and digest; None if it is missing. Raises FileError."""
     try:
-        with open(path, "rb", opener=_open_at_once) as file:
+        with open(path, "rb", opener=_open_nonblocking) as file:
             status = os.fstat(file.fileno())
             digest = hashlib.md5(usedforsecurity=False)
             while block := file.read(_READ_BYTES):

@@ -16,7 +16,7 @@ from kvraft.errors import CallerError
 MAX_FILE_BYTES: Final = 1 << 20  # real settings and resources have a few thousand bytes
 
 
-_TYPES: Final[dict[type, str]] = {
+_GO_TYPE_NAMES: Final[dict[type, str]] = {
     str: "string",
     bool: "bool",
     int: "int64",
@@ -29,7 +29,7 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("yes", "on", "true"), "true"),
     **dict.fromkeys(("no", "off", "false"), "false"),
 }
-_UTF8_MARK: Final = b"\xef\xbb\xbf"
+_UTF8_BOM: Final = b"\xef\xbb\xbf"
 
 
 class TomlError(CallerError):
@@ -128,7 +128,7 @@ class Table:
         return TomlError(f"line {line}: {name}: {reason}")
 
     def _mismatch(self, name: str, value: object, wanted: str, hint: str = "") -> TomlError:
-        kind = _TYPES.get(type(value), "datetime")
+        kind = _GO_TYPE_NAMES.get(type(value), "datetime")
         reason = f"toml: cannot load TOML value of type {kind} into {wanted}"
         return self.error(name, f"{reason} ({hint})" if hint else reason)
 
@@ -136,7 +136,7 @@ class Table:
 def parse(data: bytes) -> Table:
     """Parse a document into its root table. Raises TomlError, with the line if it is known."""
     try:
-        text = data.removeprefix(_UTF8_MARK).decode()
+        text = data.removeprefix(_UTF8_BOM).decode()
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise TomlError(f"line {line}: not UTF-8; save the file in that encoding") from None
@@ -148,13 +148,13 @@ def parse(data: bytes) -> Table:
         found = re.match(r"line (\d+)", position)
         # For an error at the end of the document Python gives no line: it is the last.
         line = int(found[1]) if found else text.rstrip("\n").count("\n") + 1
-        hint = _quoted(text.split("\n")[line - 1])
+        hint = _quoting_hint(text.split("\n")[line - 1])
         raise TomlError(f"line {line}: {reason or error}{hint}") from None
     except RecursionError:
         raise TomlError("its values are nested too deeply") from None
 
 
-def _quoted(line: str) -> str:
+def _quoting_hint(line: str) -> str:
     """Suggest quotes for a line with an unquoted string, such as `mode = 0644`."""
     found = _ASSIGNMENT.fullmatch(line)
     if found is None:
@@ -165,15 +165,15 @@ def _quoted(line: str) -> str:
     try:
         tomllib.loads(f"value = {value}")
     except tomllib.TOMLDecodeError:
-        return f"; write {name} = {_BOOLEANS.get(value.lower()) or _in_quotes(value)}"
+        return f"; write {name} = {_BOOLEANS.get(value.lower()) or _add_quotes(value)}"
     return ""
 
 
-def _in_quotes(value: str) -> str:
+def _add_quotes(value: str) -> str:
     """Quote a string, or each item of a list, for TOML."""
     if value[0] == "[":
         items = (item.strip() for item in value.strip("[]").split(","))
-        return f"[{', '.join(_in_quotes(item) for item in items if item)}]"
+        return f"[{', '.join(_add_quotes(item) for item in items if item)}]"
     return f'"{value}"'
 
 

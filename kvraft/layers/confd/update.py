@@ -53,16 +53,16 @@ def _no_lock() -> None:
     """Do nothing: this is the `check_lock` of a group that needs no lock."""
 
 
-def read(backend: Backend, group: Group) -> tuple[list[Listing], int]:
+def read_group(backend: Backend, group: Group) -> tuple[list[Listing], int]:
     """Read each resource's keys, and the index up to which all are current. Raises KvraftError."""
     read_keys: Read = backend.read
     if group[0].reload_group:
         read_keys = backend.snapshot([key for each in group for key in each.store_keys])
-    listings = [_listing(read_keys, each) for each in group]
+    listings = [_read_listing(read_keys, each) for each in group]
     return listings, min((each.store_index for each in listings if each.store_index), default=0)
 
 
-def _listing(read_keys: Read, resource: Resource) -> Listing:
+def _read_listing(read_keys: Read, resource: Resource) -> Listing:
     if not resource.each:
         return read_keys(resource.store_keys)
     values: dict[str, str] = {}
@@ -98,16 +98,16 @@ class Updater:
         check_group(group)
         first = group[0]
         needs_lock = first.reload_lock and not self._settings.sync_only
-        if self._make(group, listings, None if needs_lock else _no_lock):
+        if self._try_update(group, listings, None if needs_lock else _no_lock):
             return
         if self._lock is None:
             raise CallerError(f"{first.file}: reload_lock needs the backend etcd")
         log.info("Waiting for the lock %s", first.reload_lock)
         with self._lock(first.reload_lock, LOCK_TTL_S) as held:
             # The keys may have changed while others had the lock.
-            self._make(group, read(self._backend, group)[0], held.check)
+            self._try_update(group, read_group(self._backend, group)[0], held.check)
 
-    def _make(
+    def _try_update(
         self, group: Group, listings: Sequence[Listing], check_lock: Callable[[], object] | None
     ) -> bool:
         """Apply the changes; return False if there are some, but their lock is not held.

@@ -27,13 +27,13 @@ from kvraft.layers.confd.backends.listing import Backend, Change, Closed, Listin
 from kvraft.layers.confd.errors import RETRY_S, retry_delay_s
 from kvraft.layers.confd.logger import log
 from kvraft.layers.confd.resource import Group
-from kvraft.layers.confd.update import Updater, read
+from kvraft.layers.confd.update import Updater, read_group
 
-FINISH_S: Final = 2.0  # for runs in progress at shutdown; most take milliseconds
+SHUTDOWN_GRACE_S: Final = 2.0  # for runs in progress at shutdown; most take milliseconds
 
 Clock = Callable[[], float]
 
-_INDEX: Final = re.compile(r" \[\d+\]$")  # the store's index, at the end of an error
+_INDEX_SUFFIX: Final = re.compile(r" \[\d+\]$")  # the store's index, at the end of an error
 
 
 class Progress(NamedTuple):
@@ -96,7 +96,7 @@ class Watcher:
         Runs that have begun get a moment before that: they may hold a lock that others wait for.
         """
         self._ended.set()
-        deadline_s = time.monotonic() + FINISH_S
+        deadline_s = time.monotonic() + SHUTDOWN_GRACE_S
         for each in self._watched:
             if each.running.acquire(timeout=max(0.0, deadline_s - time.monotonic())):
                 each.running.release()
@@ -124,7 +124,7 @@ class GroupWatcher:
         wanted = [key for each in self._group for key in each.store_keys]
         while not self._ended.is_set():
             try:
-                listings, index = self._begin()
+                listings, index = self._initial_read()
                 log.info("watching %s from index %d", " ".join(wanted) or "no key", index)
                 with self._backend.follow(wanted, index) as next_change:
                     self._follow(listings, index, next_change)
@@ -135,11 +135,11 @@ class GroupWatcher:
                     known = isinstance(error, KvraftError)
                     log.error("%s", error, exc_info=None if known else error)
 
-    def _begin(self) -> tuple[list[Listing] | None, int]:
+    def _initial_read(self) -> tuple[list[Listing] | None, int]:
         """Read the keys (None if some are missing) and the index to watch from, with retries."""
         while True:
             try:
-                return read(self._backend, self._group)
+                return read_group(self._backend, self._group)
             except KvraftError as error:
                 self._errors.log(error)
                 if isinstance(error, KeyNotFound) and error.index:
@@ -164,7 +164,7 @@ class GroupWatcher:
                 if self._ended.is_set():
                     raise Closed
                 if listings is None:
-                    listings, index = read(self._backend, self._group)
+                    listings, index = read_group(self._backend, self._group)
                 self._updater.make(self._group, listings)
             self._errors.clear()
         except KvraftError as error:
@@ -180,7 +180,7 @@ class _ErrorLog:
         self._last = ""
 
     def log(self, error: KvraftError) -> None:
-        text = _INDEX.sub("", str(error))
+        text = _INDEX_SUFFIX.sub("", str(error))
         log.log(logging.DEBUG if text == self._last else logging.ERROR, "%s", error)
         self._last = text
 

@@ -31,7 +31,7 @@ from kvraft.client.refresher import Clock, boot_time
 from kvraft.client.tree import Tree, parent_of
 from kvraft.errors import StorageError
 from kvraft.layers.flannel import iptables, network_config
-from kvraft.layers.flannel.interface import choose, public_address
+from kvraft.layers.flannel.interface import choose_interface, public_address
 from kvraft.layers.flannel.iptables import RuleSet
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.kernel_sync import KernelSync
@@ -53,8 +53,10 @@ REPAIR_INTERVAL_S: Final = 10.0  # how long a removed route may be missing, as f
 SETTLE_S: Final = 0.05  # after a change, so that a few passes handle a hundred joining hosts
 RETRY_S: Final = 1.0  # while the configuration is missing or the store is down, as flanneld
 RENEW_RETRY_S: Final = 60.0  # after a renewal failed: an hour is left, as flanneld
-HOLD_S: Final = 10.0  # how long other hosts may need to recreate leases that the store lost
-WAKE_S: Final = 60.0  # how late a renewal may be after the machine has slept
+LOST_LEASE_HOLD_S: Final = (
+    10.0  # how long other hosts may need to recreate leases that the store lost
+)
+MAX_SLEEP_S: Final = 60.0  # how late a renewal may be after the machine has slept
 
 _log = logger("flannel")
 KeepRules = Callable[[Iterable[RuleSet], Iterable[RuleSet]], Coroutine[Any, Any, None]]
@@ -84,16 +86,16 @@ class Daemon:
         self._clock = clock
         self._leases = Leases(store, settings.etcd_prefix)
         self._tree = Tree(self._leases.directory)
-        self._changed = asyncio.Event()
-        self._own_changed = asyncio.Event()
-        self._hold_s = HOLD_S if settings.keep_subnet else 0.0
-        self._lost = LostLeases(self._hold_s)
+        self._leases_changed = asyncio.Event()
+        self._own_lease_changed = asyncio.Event()
+        self._hold_s = LOST_LEASE_HOLD_S if settings.keep_subnet else 0.0
+        self._lost_leases = LostLeases(self._hold_s)
         self._invalid_keys = DedupLogger(_log)
 
     async def run(self) -> None:
         """Run until the lease is permanently lost. Raises KvraftError."""
         settings = self._settings
-        interface, address = choose(
+        interface, address = choose_interface(
             await self._kernel.interfaces(),
             await self._kernel.default_device(),
             settings.iface,
@@ -102,9 +104,9 @@ class Daemon:
         )
         public_ip = public_address(settings.public_ip, address)
         _log.info("Using interface with name %s and address %s", interface.name, address.ip)
-        previous = self._previous()
+        previous = self._read_previous_subnet_file()
         subnet = None if previous is None else previous.subnet
-        network = await self._config()
+        network = await self._wait_for_config()
         sync = KernelSync(self._kernel, network, interface, address, public_ip)
         try:
             await sync.prepare(self._rng)
@@ -112,7 +114,7 @@ class Daemon:
             lease = await self._acquire(network, attributes, subnet)
             await sync.start(lease.subnet)
             subnet_file = SubnetFile(network.network, lease.subnet, sync.mtu, settings.ip_masq)
-            self._write(subnet_file)
+            self._write_subnet_file(subnet_file)
             await _run_until_one_ends(
                 self._watch_leases(lease.subnet),
                 self._repair(sync, lease.subnet),
@@ -124,7 +126,7 @@ class Daemon:
 
     # --- the start ------------------------------------------------------------------------------
 
-    def _previous(self) -> SubnetFile | None:
+    def _read_previous_subnet_file(self) -> SubnetFile | None:
         path = self._settings.subnet_file
         try:
             return read_subnet_file(path)
@@ -132,13 +134,13 @@ class Daemon:
             _log.warning("Couldn't parse previous subnet from subnet file at %s: %s", path, error)
             return None
 
-    def _write(self, subnet_file: SubnetFile) -> None:
+    def _write_subnet_file(self, subnet_file: SubnetFile) -> None:
         try:
             write_subnet_file(self._settings.subnet_file, subnet_file)
         except (OSError, StorageError) as error:
             _log.warning("Failed to write subnet file: %s", error)
 
-    async def _config(self) -> NetworkConfig:
+    async def _wait_for_config(self) -> NetworkConfig:
         """Wait for a valid configuration of the network. Raises BackendError."""
         key = f"{self._settings.etcd_prefix}/config"
         problems = DedupLogger(_log, logging.ERROR)
@@ -176,14 +178,16 @@ class Daemon:
         failures = DedupLogger(_log)
         while True:
             try:
-                lease, lines = await self._leases.acquire(network, attributes, previous, self._rng)
+                lease, log_messages = await self._leases.acquire(
+                    network, attributes, previous, self._rng
+                )
             except _STORE_UNAVAILABLE as error:
                 failures.update(f"failed to acquire lease (trying again): {error}")
                 await asyncio.sleep(RETRY_S)
             except (LeaseError, ClientError) as error:
                 raise LeaseError(f"failed to acquire lease: {error}") from error
             else:
-                for line in lines:
+                for line in log_messages:
                     _log.info("%s", line)
                 host = attributes.public_ip
                 _log.info("Allocated lease (%s) to current node (%s)", lease.subnet, host)
@@ -215,9 +219,9 @@ class Daemon:
                             logged = ""
                             _log.info("the leases can be watched again")
                         changed = self._tree.take(event)
-                        self._changed.set()
+                        self._leases_changed.set()
                         if own_key in changed or isinstance(event, Resync):
-                            self._own_changed.set()
+                            self._own_lease_changed.set()
             except ClientError as error:
                 if str(error) != logged:
                     logged = str(error)
@@ -230,8 +234,8 @@ class Daemon:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPAIR_INTERVAL_S):
-                    await self._changed.wait()
-            self._changed.clear()
+                    await self._leases_changed.wait()
+            self._leases_changed.clear()
             now_s = self._clock()
             files = self._tree.files.items()
             listing = read_listing(node for key, node in files if parent_of(key) == self._tree.root)
@@ -239,7 +243,7 @@ class Daemon:
             self._invalid_keys.update(
                 *(f"{key} is no lease and does not count: {reason}" for key, reason in invalid)
             )
-            leases = self._lost.counted(listing.leases, now_s)
+            leases = self._lost_leases.with_held(listing.leases, now_s)
             # A store without our lease may have lost those of others, too.
             if own in listing.taken:
                 # The previous daemon may have known leases that their hosts are still recreating.
@@ -252,17 +256,17 @@ class Daemon:
 
     async def _renew(self, lease: Lease) -> None:
         """Renew the lease in time; returns when it is permanently lost."""
-        own, due_s = lease.attributes, self._due_s(lease)
+        own, due_s = lease.attributes, self._renewal_due_s(lease)
         failed_checks = DedupLogger(_log, logging.ERROR)
         while True:
             try:
-                async with asyncio.timeout(min(max(0.0, due_s - self._clock()), WAKE_S)):
-                    await self._own_changed.wait()
+                async with asyncio.timeout(min(max(0.0, due_s - self._clock()), MAX_SLEEP_S)):
+                    await self._own_lease_changed.wait()
             except TimeoutError:
                 if self._clock() < due_s:
                     continue
-            changed = self._own_changed.is_set()
-            self._own_changed.clear()
+            changed = self._own_lease_changed.is_set()
+            self._own_lease_changed.clear()
             try:
                 if changed:
                     found = await self._check_own_lease(lease.subnet, own)
@@ -270,12 +274,12 @@ class Daemon:
                     found = await self._leases.write(lease, own)
                     _log.info("Lease renewed, new expiration in %s s", found.ttl)
             except (KeyNotFound, CompareFailed, KeyExists):
-                self._own_changed.set()
+                self._own_lease_changed.set()
             except ClientError as error:
                 if changed:  # other hosts keep the routes of a lost lease for a few seconds only
                     failed_checks.update(f"the lease cannot be looked at (trying again): {error}")
                     await asyncio.sleep(RETRY_S)
-                    self._own_changed.set()
+                    self._own_lease_changed.set()
                 else:
                     _log.error("Error renewing lease (trying again in 1 min): %s", error)
                     due_s = self._clock() + RENEW_RETRY_S
@@ -284,11 +288,11 @@ class Daemon:
                 if found is None:
                     return
                 if found.index != lease.index:
-                    lease, due_s = found, self._due_s(found)
+                    lease, due_s = found, self._renewal_due_s(found)
                 if found.attributes != own:
                     due_s = self._clock() + RENEW_RETRY_S
 
-    def _due_s(self, lease: Lease) -> float:
+    def _renewal_due_s(self, lease: Lease) -> float:
         """Compute when to renew the lease; a reservation is never renewed."""
         if lease.ttl is None:
             return float("inf")

@@ -1,7 +1,7 @@
 """`-status`, `-check` and `-cleanup`, which work without the host's daemon.
 
 They find the daemon's device, routes and rules through its subnet file. So they touch no other
-network, and `-cleanup` works while the store is down. `rows` and `faults` are pure functions of a
+network, and `-cleanup` works while the store is down. `status_rows` and `find_faults` are pure functions of a
 `NetworkState`.
 """
 
@@ -16,17 +16,23 @@ from typing import Final, NamedTuple
 from kvraft.client.operations import KeyOperations
 from kvraft.errors import CallerError
 from kvraft.layers.flannel import iptables, network_config
-from kvraft.layers.flannel.interface import Interface, choose, public_address
+from kvraft.layers.flannel.interface import Interface, choose_interface, public_address
 from kvraft.layers.flannel.iptables import RuleError, rule_sets
 from kvraft.layers.flannel.kernel import Kernel
 from kvraft.layers.flannel.leases import Lease, Leases, Listing
 from kvraft.layers.flannel.network_config import ALLOC, NetworkConfig
-from kvraft.layers.flannel.routes import Attachment, Entry, Wanted, difference, wanted
+from kvraft.layers.flannel.routes import (
+    Attachment,
+    DesiredState,
+    Entry,
+    desired_state,
+    diff_entries,
+)
 from kvraft.layers.flannel.settings import FlannelSettings
 from kvraft.layers.flannel.subnet_file import SubnetFile, read_subnet_file, remove_subnet_file
 
-_DOCKER: Final = "docker0"
-_OURS: Final = "flannel"
+_DOCKER_BRIDGE: Final = "docker0"
+_DEVICE_PREFIX: Final = "flannel"
 _LOOPBACK: Final = "lo"
 
 
@@ -63,31 +69,31 @@ class Fault(NamedTuple):
     remedy: str
 
 
-def rows(state: NetworkState) -> list[Row]:
-    want = wanted(state.config.backend, state.here, state.listing.leases)
+def status_rows(state: NetworkState) -> list[Row]:
+    desired = desired_state(state.config.backend, state.here, state.listing.leases)
     return [
         Row(
             str(lease.subnet),
             str(lease.attributes.public_ip),
             lease.attributes.kind or state.config.backend.kind,
             lease.ttl,
-            _path(state, want, lease),
+            _path_status(state, desired, lease),
         )
         for lease in state.listing.leases
     ]
 
 
-def _path(state: NetworkState, want: Wanted, lease: Lease) -> str:
+def _path_status(state: NetworkState, desired: DesiredState, lease: Lease) -> str:
     if lease.subnet == state.here.subnet:
         return "this host"
-    if lease in want.skipped:
-        return want.skipped[lease]
-    alone = wanted(state.config.backend, state.here, [lease]).entries
-    missing = difference(alone, state.entries).put
+    if lease in desired.skipped:
+        return desired.skipped[lease]
+    alone = desired_state(state.config.backend, state.here, [lease]).entries
+    missing = diff_entries(alone, state.entries).put
     return f"missing: {missing[0]}" if missing else "ok"
 
 
-def table(found: Collection[Row]) -> str:
+def format_table(found: Collection[Row]) -> str:
     lines = [("SUBNET", "HOST", "BACKEND", "EXPIRES", "PATH")]
     for row in found:
         expires = "never" if row.expires_s is None else f"{row.expires_s // 60} min"
@@ -100,7 +106,7 @@ def table(found: Collection[Row]) -> str:
     )
 
 
-def faults(state: NetworkState) -> Iterator[Fault]:
+def find_faults(state: NetworkState) -> Iterator[Fault]:
     """Yield all faults of this host, the most basic first."""
     here = state.here
     restart = "systemctl restart kvraft-flanneld"
@@ -125,11 +131,11 @@ def faults(state: NetworkState) -> Iterator[Fault]:
     yield from _route_faults(state)
     for interface in state.interfaces:
         yield from _interface_faults(state, interface)
-    want = wanted(state.config.backend, here, state.listing.leases)
-    for lease, reason in want.skipped.items():
+    desired = desired_state(state.config.backend, here, state.listing.leases)
+    for lease, reason in desired.skipped.items():
         host = lease.attributes.public_ip
         yield Fault(f"{lease.subnet} on {host} is not reachable: {reason}", f"see to {host}")
-    for entry in difference(want.entries, state.entries).put:
+    for entry in diff_entries(desired.entries, state.entries).put:
         yield Fault(f"the kernel does not have {entry}", restart)
 
 
@@ -140,23 +146,23 @@ def _route_faults(state: NetworkState) -> Iterator[Fault]:
     hosts = defaultdict(list)
     for host, device in state.devices.items():
         hosts[device].append(str(host))
-    for device, some in hosts.items():
+    for device, addresses in hosts.items():
         if not device:
-            yield Fault(f"there is no route to {', '.join(some)}", "ip route add ...")
+            yield Fault(f"there is no route to {', '.join(addresses)}", "ip route add ...")
         elif device not in (state.here.device, _LOOPBACK):
             text = f"the network sends by {state.here.device}, but {device} leads to"
-            yield Fault(f"{text} {', '.join(some)}", f"kvraft-flanneld -iface {device}")
+            yield Fault(f"{text} {', '.join(addresses)}", f"kvraft-flanneld -iface {device}")
 
 
 def _interface_faults(state: NetworkState, interface: Interface) -> Iterator[Fault]:
     name, here = interface.name, state.here
-    if name.startswith(_OURS):
+    if name.startswith(_DEVICE_PREFIX):
         return
     networks = [address.network for address in interface.addresses]
     if here.subnet in networks and interface.mtu > state.mtu:
         text = f"{name} has an MTU of {interface.mtu}, the network one of {state.mtu}"
         yield Fault(text, f"ip link set {name} mtu {state.mtu}")
-    if name == _DOCKER and networks and here.subnet not in networks:
+    if name == _DOCKER_BRIDGE and networks and here.subnet not in networks:
         bridge = f"{here.subnet.network_address + 1}/{here.subnet.prefixlen}"
         text = f"{name} has {networks[0]}, not this host's subnet {here.subnet}"
         yield Fault(text, f"dockerd --bip={bridge} --mtu={state.mtu}")
@@ -169,19 +175,23 @@ def _interface_faults(state: NetworkState, interface: Interface) -> Iterator[Fau
 Write = Callable[[str], object]
 
 
-async def show(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
+async def show_status(
+    settings: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write
+) -> int:
     """Print the network as this host sees it; returns 0."""
-    found = rows(await _read_state(given, store, kernel))
-    if given.json:
+    found = status_rows(await _read_state(settings, store, kernel))
+    if settings.json:
         write(json.dumps([row._asdict() for row in found], indent=2) + "\n")
     else:
-        write(table(found))
+        write(format_table(found))
     return 0
 
 
-async def check(given: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write) -> int:
+async def check(
+    settings: FlannelSettings, store: KeyOperations, kernel: Kernel, write: Write
+) -> int:
     """Print each fault with its remedy; returns 1 if there is any."""
-    found = list(faults(await _read_state(given, store, kernel)))
+    found = list(find_faults(await _read_state(settings, store, kernel)))
     for fault in found:
         write(f"{fault.text}\n    {fault.remedy}\n")
     if not found:
@@ -189,10 +199,10 @@ async def check(given: FlannelSettings, store: KeyOperations, kernel: Kernel, wr
     return 1 if found else 0
 
 
-async def clean_up(given: FlannelSettings, kernel: Kernel, write: Write) -> int:
+async def clean_up(settings: FlannelSettings, kernel: Kernel, write: Write) -> int:
     """Remove what a daemon has left in the kernel, and its file; returns 0."""
-    file = _subnet_file(given)
-    own, tunnel = file.subnet, _tunnel(file, await kernel.interfaces())
+    file = _require_subnet_file(settings)
+    own, tunnel = file.subnet, _find_tunnel(file, await kernel.interfaces())
     if tunnel:
         kernel.claim(tunnel)  # raises while a daemon runs, which would put everything back
     here = Attachment("", IPv4Interface(own), own.network_address, file.network, own, tunnel)
@@ -205,35 +215,37 @@ async def clean_up(given: FlannelSettings, kernel: Kernel, write: Write) -> int:
     for rules in iptables.rule_sets(file.network, file.subnet, True):
         try:
             if count := await iptables.remove(rules):
-                write(f"removed {count} rules from {rules.table} {rules.chain}\n")
+                write(f"removed {count} rules from {rules.format_table} {rules.chain}\n")
         except RuleError as error:
             write(f"{error}\n")
-    remove_subnet_file(given.subnet_file)
-    write(f"removed {given.subnet_file}\n")
+    remove_subnet_file(settings.subnet_file)
+    write(f"removed {settings.subnet_file}\n")
     return 0
 
 
-async def _read_state(given: FlannelSettings, store: KeyOperations, kernel: Kernel) -> NetworkState:
-    file = _subnet_file(given)
+async def _read_state(
+    settings: FlannelSettings, store: KeyOperations, kernel: Kernel
+) -> NetworkState:
+    file = _require_subnet_file(settings)
     network = network_config.parse(
-        (await store.get(f"{given.etcd_prefix}/config")).node.value or ""
+        (await store.get(f"{settings.etcd_prefix}/config")).node.value or ""
     )
     interfaces = await kernel.interfaces()
     default = await kernel.default_device()
-    interface, address = choose(
-        interfaces, default, given.iface, given.iface_regex, given.public_ip
+    interface, address = choose_interface(
+        interfaces, default, settings.iface, settings.iface_regex, settings.public_ip
     )
-    name = _tunnel(file, interfaces) or f"flannel.{network.backend.vni}"
+    name = _find_tunnel(file, interfaces) or f"flannel.{network.backend.vni}"
     tunnel = await kernel.tunnel(name)
     here = Attachment(
         tunnel.parent if tunnel and tunnel.parent else interface.name,
         address,
-        public_address(given.public_ip, address),
+        public_address(settings.public_ip, address),
         file.network,
         file.subnet,
         name,
     )
-    listing = await Leases(store, given.etcd_prefix).listing()
+    listing = await Leases(store, settings.etcd_prefix).listing()
     hosts = sorted({lease.attributes.public_ip for lease in listing.leases} - {here.public_ip})
     return NetworkState(
         network,
@@ -243,12 +255,12 @@ async def _read_state(given: FlannelSettings, store: KeyOperations, kernel: Kern
         interfaces,
         await kernel.entries(here),
         kernel.forwards_packets(),
-        await iptables.listed("FORWARD"),
+        await iptables.list_chain("FORWARD"),
         {host: await kernel.device_to(host) for host in hosts},
     )
 
 
-def _tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
+def _find_tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
     """Find the name of the daemon's device by its address; empty if there is none."""
     own = file.subnet.network_address
     for interface in interfaces:
@@ -257,15 +269,15 @@ def _tunnel(file: SubnetFile, interfaces: Iterable[Interface]) -> str:
     return ""
 
 
-def _subnet_file(given: FlannelSettings) -> SubnetFile:
+def _require_subnet_file(settings: FlannelSettings) -> SubnetFile:
     """Read the daemon's subnet file. Raises CallerError."""
     try:
-        file = read_subnet_file(given.subnet_file)
+        file = read_subnet_file(settings.subnet_file)
     except (OSError, ValueError) as error:
-        raise CallerError(f"{given.subnet_file} cannot be read: {error}") from None
+        raise CallerError(f"{settings.subnet_file} cannot be read: {error}") from None
     if file is None:
         raise CallerError(
-            f"there is no {given.subnet_file}: kvraft-flanneld has not joined a network on this "
+            f"there is no {settings.subnet_file}: kvraft-flanneld has not joined a network on this "
             "host, or was given another -subnet-file"
         )
     return file

@@ -12,7 +12,7 @@ from kvraft.lib.http.aiohttp_guard import GuardedApplication
 from kvraft.lib.http.guards import Guards, RejectionTexts
 from kvraft.lib.program.logs import logger
 
-REFUSALS: Final = RejectionTexts(
+REJECTION_TEXTS: Final = RejectionTexts(
     host=b"The host name %b is not one of this machine's; use the machine's IP address\n",
     origin=b"There is nothing to change here\n",
 )
@@ -29,7 +29,7 @@ async def serve(host: str, port: int) -> GuardedApplication:
     application.router.add_get("/healthz", healthy)
     runner = web.AppRunner(application)
     await runner.setup()
-    front = GuardedApplication(runner, Guards({socket.gethostname()}, texts=REFUSALS), _log)
+    front = GuardedApplication(runner, Guards({socket.gethostname()}, texts=REJECTION_TEXTS), _log)
     try:
         await front.open(host=host, port=port)
     except OSError as error:

@@ -16,8 +16,8 @@ from kvraft.errors import CallerError
 
 _LOOPBACK: Final = "lo"
 _IN_BRACKETS: Final = re.compile(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]")
-_CLASS: Final = re.compile(r"\[:(\^?\w+):\]")
-_CLASSES: Final = {
+_POSIX_CLASS: Final = re.compile(r"\[:(\^?\w+):\]")
+_POSIX_CLASSES: Final = {
     "alnum": "0-9A-Za-z",
     "alpha": "A-Za-z",
     "digit": "0-9",
@@ -51,7 +51,7 @@ class Interface:
         return [one for one in self.addresses if not (one.is_loopback or one.is_multicast)]
 
 
-def choose(
+def choose_interface(
     interfaces: Sequence[Interface],
     default: str,
     names: Sequence[str] = (),
@@ -65,32 +65,32 @@ def choose(
     """
     if not (names or patterns):
         outside = [one for one in interfaces if one.name != _LOOPBACK]
-        if found := _with_address(outside, public_ip):
+        if found := _find_by_address(outside, public_ip):
             return found
         for interface in interfaces:
             if interface.name == default:
-                return _usable(interface)
+                return _require_usable(interface)
         raise NoInterface(
             "Failed to find any valid interface to use: failed to get default interface: "
             "Unable to find default route; choose one with -iface"
         )
     for wanted in names:
-        if found := _with_address(interfaces, wanted):
+        if found := _find_by_address(interfaces, wanted):
             return found
         for interface in interfaces:
             if interface.name == wanted:
-                return _usable(interface)
-    for pattern in map(_compiled, patterns):
-        for interface, address in _by_preference(interfaces):
+                return _require_usable(interface)
+    for pattern in map(_compile_pattern, patterns):
+        for interface, address in _addresses_by_preference(interfaces):
             if pattern.search(str(address.ip)):
-                return _usable(interface, address)
+                return _require_usable(interface, address)
         for interface in interfaces:
             if pattern.search(interface.name):
-                return _usable(interface)
-    there = ", ".join(interface.name for interface in interfaces)
+                return _require_usable(interface)
+    available = ", ".join(interface.name for interface in interfaces)
     raise NoInterface(
         "Failed to find interface to use that matches the interfaces and/or regexes provided: "
-        f"there are {there}"
+        f"there are {available}"
     )
 
 
@@ -104,42 +104,44 @@ def public_address(text: str, address: IPv4Interface) -> IPv4Address:
         raise NoInterface(f"invalid public IP address: {text}") from None
 
 
-def _with_address(
+def _find_by_address(
     interfaces: Sequence[Interface], wanted: str
 ) -> tuple[Interface, IPv4Interface] | None:
     for interface in interfaces:
         for address in interface.addresses:
             if str(address.ip) == wanted:
-                return _usable(interface, address)
+                return _require_usable(interface, address)
     return None
 
 
-def _by_preference(interfaces: Sequence[Interface]) -> list[tuple[Interface, IPv4Interface]]:
+def _addresses_by_preference(
+    interfaces: Sequence[Interface],
+) -> list[tuple[Interface, IPv4Interface]]:
     """List all usable addresses, the preferred one of each interface first."""
     found = [(each, address) for each in interfaces for address in each.usable()]
     return sorted(found, key=lambda pair: pair[1] != pair[0].address())
 
 
-def _compiled(pattern: str) -> re.Pattern[str]:
+def _compile_pattern(pattern: str) -> re.Pattern[str]:
     """Compile a pattern in Go's syntax, as for flanneld."""
     try:
-        return re.compile(_IN_BRACKETS.sub(_without_classes, pattern))
+        return re.compile(_IN_BRACKETS.sub(_expand_posix_classes, pattern))
     except re.error as error:
         raise NoInterface(f"-iface-regex {pattern!r} is no regular expression: {error}") from None
 
 
-def _without_classes(found: re.Match[str]) -> str:
+def _expand_posix_classes(found: re.Match[str]) -> str:
     """Expand POSIX classes, which Python lacks: `[[:digit:]x]` becomes `[0-9x]`."""
     text = found[0]
     if text.startswith("\\"):
         return text
-    for name in _CLASS.findall(text[1:]):
-        if name not in _CLASSES:
-            raise re.error(f"[:{name}:] is none of [:{':], [:'.join(_CLASSES)}:]")
-    return text[0] + _CLASS.sub(lambda each: _CLASSES[each[1]], text[1:])
+    for name in _POSIX_CLASS.findall(text[1:]):
+        if name not in _POSIX_CLASSES:
+            raise re.error(f"[:{name}:] is none of [:{':], [:'.join(_POSIX_CLASSES)}:]")
+    return text[0] + _POSIX_CLASS.sub(lambda each: _POSIX_CLASSES[each[1]], text[1:])
 
 
-def _usable(
+def _require_usable(
     interface: Interface, address: IPv4Interface | None = None
 ) -> tuple[Interface, IPv4Interface]:
     chosen = address or interface.address()

@@ -54,7 +54,7 @@ def rule_sets(network: IPv4Network, subnet: IPv4Network, masquerade: bool) -> li
     return sets
 
 
-def changes(rules: RuleSet, present: Sequence[str]) -> list[str]:
+def install_commands(rules: RuleSet, present: Sequence[str]) -> list[str]:
     """Compute the commands that install a rule set in a chain that has the rules `present`."""
     source_nat = (at for at, rule in enumerate(present) if _rewrites_source(rule, rules))
     before = present[: next(source_nat, len(present))]
@@ -63,10 +63,10 @@ def changes(rules: RuleSet, present: Sequence[str]) -> list[str]:
         return []
     first = 1 + sum(rule not in rules.rules for rule in before)
     put = [f"-I {rules.chain} {at} {rule}" for at, rule in enumerate(rules.rules, first)]
-    return [*_removing(rules, present), *put]
+    return [*_delete_commands(rules, present), *put]
 
 
-def _removing(rules: RuleSet, present: Sequence[str]) -> list[str]:
+def _delete_commands(rules: RuleSet, present: Sequence[str]) -> list[str]:
     return [f"-D {rules.chain} {rule}" for rule in present if rule in rules.rules]
 
 
@@ -114,19 +114,19 @@ async def keep(wanted: Iterable[RuleSet], instead_of: Iterable[RuleSet] = ()) ->
 
 async def ensure(rules: RuleSet) -> bool:
     """Install a set; False if it was already installed. Raises RuleError."""
-    needed = changes(rules, await _read(rules))
-    await _change(rules, needed)
-    return bool(needed)
+    commands = install_commands(rules, await _read_rules(rules))
+    await _apply_commands(rules, commands)
+    return bool(commands)
 
 
 async def remove(rules: RuleSet) -> int:
     """Remove all copies of a set's rules; returns how many there were."""
-    needed = _removing(rules, await _read(rules))
-    await _change(rules, needed)
-    return len(needed)
+    commands = _delete_commands(rules, await _read_rules(rules))
+    await _apply_commands(rules, commands)
+    return len(commands)
 
 
-async def listed(chain: str) -> str:
+async def list_chain(chain: str) -> str:
     """Return the output of `iptables -S` for a chain; empty if the command fails."""
     try:
         return await _call(_PROGRAM, "-S", chain)
@@ -134,17 +134,17 @@ async def listed(chain: str) -> str:
         return ""
 
 
-async def _read(rules: RuleSet) -> list[str]:
+async def _read_rules(rules: RuleSet) -> list[str]:
     """List all rules of the set's chain, without the `-A CHAIN` prefix."""
     text = await _call(_PROGRAM, "-t", rules.table, "-S", rules.chain)
     head = f"-A {rules.chain} "
     return [line.removeprefix(head) for line in text.splitlines() if line.startswith(head)]
 
 
-async def _change(rules: RuleSet, needed: Sequence[str]) -> None:
+async def _apply_commands(rules: RuleSet, commands: Sequence[str]) -> None:
     """Apply all commands atomically."""
-    if needed:
-        lines = [f"*{rules.table}", *needed, "COMMIT", ""]
+    if commands:
+        lines = [f"*{rules.table}", *commands, "COMMIT", ""]
         await _call(f"{_PROGRAM}-restore", "--noflush", given="\n".join(lines))
 
 

@@ -18,24 +18,24 @@ from typing import Any, Final, Self
 
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel.interface import Interface
-from kvraft.layers.flannel.routes import Attachment, Entry, Forwarding, Neighbour, Route, Tunnel
+from kvraft.layers.flannel.routes import Attachment, Entry, FdbEntry, Neighbour, Route, Tunnel
 from kvraft.lib.program.optional_deps import missing
 
-LIST_TRIES: Final = 100  # starting and stopping containers interrupts dumps (a few ms each)
+MAX_DUMP_ATTEMPTS: Final = 100  # starting and stopping containers interrupts dumps (a few ms each)
 
 # Linux constants, named as in the kernel's headers.
-_MAIN_TABLE: Final = 254
-_UNICAST: Final = 1
-_BY_KERNEL: Final = 2
-_BY_BOOT: Final = 3  # flanneld's routes, and those made by hand
-_ONLINK: Final = 4
-_SELF: Final = 2  # an entry of the device itself, not of a bridge above it
-_PERMANENT: Final = 0x80
-_UP: Final = 1
+_RT_TABLE_MAIN: Final = 254
+_RTN_UNICAST: Final = 1
+_RTPROT_KERNEL: Final = 2
+_RTPROT_BOOT: Final = 3  # flanneld's routes, and those made by hand
+_RTNH_F_ONLINK: Final = 4
+_NTF_SELF: Final = 2  # an entry of the device itself, not of a bridge above it
+_NUD_PERMANENT: Final = 0x80
+_IFF_UP: Final = 1
 _CAP_NET_ADMIN: Final = 12
 
-_GONE: Final = frozenset((errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL))
-_NO_ROUTE: Final = frozenset((errno.ENETUNREACH, errno.EHOSTUNREACH))
+_NOT_FOUND_ERRNOS: Final = frozenset((errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL))
+_NO_ROUTE_ERRNOS: Final = frozenset((errno.ENETUNREACH, errno.EHOSTUNREACH))
 _ADVICE: Final = {
     errno.EPERM: "run as root or with CAP_NET_ADMIN; without, only the backend alloc works",
     errno.EOPNOTSUPP: "try `modprobe vxlan`; without it, the backends host-gw and udp work",
@@ -50,8 +50,8 @@ class Kernel:
     """The kernel of this host. All methods may raise KernelError."""
 
     _ip: Any  # pyroute2 has no types
-    _error: type[Exception]
-    _interrupted: type[Exception]
+    _netlink_error: type[Exception]
+    _dump_interrupted: type[Exception]
 
     def __init__(self) -> None:
         self._claims: list[socket.socket] = []
@@ -65,8 +65,8 @@ class Kernel:
             pyroute2 = import_module("pyroute2")
         except ImportError:
             raise KernelError(missing("pyroute2", "kvraft-flanneld")) from None
-        self._error = pyroute2.NetlinkError
-        self._interrupted = pyroute2.NetlinkDumpInterrupted
+        self._netlink_error = pyroute2.NetlinkError
+        self._dump_interrupted = pyroute2.NetlinkDumpInterrupted
         self._ip = pyroute2.AsyncIPRoute()
         await self._ip.__aenter__()
 
@@ -104,7 +104,7 @@ class Kernel:
         addresses: dict[int, list[IPv4Interface]] = {}
         with self._translating_errors("Error reading the interfaces"):
             for found in await self._dump("get_addr", family=socket.AF_INET):
-                addresses.setdefault(found["index"], []).append(_address(found))
+                addresses.setdefault(found["index"], []).append(_parse_address(found))
             links = await self._dump("get_links")
         return [
             Interface(
@@ -117,15 +117,17 @@ class Kernel:
         """Return the interface of the default route; empty if there is none."""
         with self._translating_errors("Error reading the default route"):
             found = await self._dump("get_default_routes", family=socket.AF_INET)
-        return next((_name(route.get("oif")) for route in found if route.get("oif")), "")
+        return next((_device_name(route.get("oif")) for route in found if route.get("oif")), "")
 
     async def device_to(self, host: IPv4Address) -> str:
         """Return the interface that sends packets to a host; empty if there is no route."""
         device = 0
-        with self._translating_errors(f"Error reading the route to {host}", ignored=_NO_ROUTE):
+        with self._translating_errors(
+            f"Error reading the route to {host}", ignored=_NO_ROUTE_ERRNOS
+        ):
             (found,) = await self._ip.route("get", dst=str(host))
             device = found.get("oif") or 0
-        return _name(device)
+        return _device_name(device)
 
     # --- devices --------------------------------------------------------------------------------
 
@@ -134,7 +136,7 @@ class Kernel:
 
         A device of another kind gets a VNI of -1, so that it never matches.
         """
-        index = _index(name)
+        index = _device_index(name)
         if not index:
             return None
         with self._translating_errors(f"Error reading {name}"):
@@ -150,7 +152,7 @@ class Kernel:
             vni=data("id"),
             port=data("port"),
             gbp=data("gbp") is not None,
-            parent=_name(data("link") or 0),
+            parent=_device_name(data("link") or 0),
             local=IPv4Address(data("local") or 0),
             mac=link.get("address"),
         )
@@ -167,7 +169,7 @@ class Kernel:
                 ifname=tunnel.name,
                 kind="vxlan",
                 vxlan_id=tunnel.vni,
-                vxlan_link=_index(tunnel.parent),
+                vxlan_link=_device_index(tunnel.parent),
                 vxlan_local=str(tunnel.local),
                 vxlan_learning=False,
                 **options,
@@ -175,19 +177,23 @@ class Kernel:
 
     async def remove_device(self, name: str) -> None:
         """Remove a device with all its entries."""
-        if index := _index(name):
+        if index := _device_index(name):
             with self._translating_errors(f"Error removing {name}"):
                 await self._ip.link("del", index=index)
 
     async def set_up(self, device: str, address: IPv4Interface, mtu: int) -> None:
         """Set a device's only address and its MTU, and bring it up."""
-        index = _index(device)
+        index = _device_index(device)
         with self._translating_errors(f"Error setting up {device}"):
             link = (await self._dump("get_links", index))[0]
             listed = await self._dump("get_addr", family=socket.AF_INET, index=index)
-            present = [_address(message) for message in listed]
+            present = [_parse_address(message) for message in listed]
             if present != [address]:
-                ours = {"index": index, "address": str(address.ip), "prefixlen": _length(address)}
+                ours = {
+                    "index": index,
+                    "address": str(address.ip),
+                    "prefixlen": _prefix_length(address),
+                }
                 # Add it before removing the others, since a device loses its routes with its last
                 # address; and again afterwards, since removing an address may remove others in its
                 # network.
@@ -195,10 +201,10 @@ class Kernel:
                 for old in present:
                     if old != address:
                         await self._ip.addr(
-                            "del", index=index, address=str(old.ip), mask=_length(old)
+                            "del", index=index, address=str(old.ip), mask=_prefix_length(old)
                         )
                 await self._ip.addr("replace", **ours)
-            if link.get("mtu") != mtu or not link["flags"] & _UP:
+            if link.get("mtu") != mtu or not link["flags"] & _IFF_UP:
                 await self._ip.link("set", index=index, state="up", mtu=mtu)
 
     # --- entries --------------------------------------------------------------------------------
@@ -209,24 +215,24 @@ class Kernel:
         These are all entries on the tunnel's device, and the routes into the network through a
         gateway that flanneld or an operator has added, but not those of routing daemons.
         """
-        tunnel = _index(here.tunnel)
+        tunnel = _device_index(here.tunnel)
         found: set[Entry] = set()
         with self._translating_errors("Error reading the routes"):
             inet = socket.AF_INET
-            for message in await self._dump("get_routes", family=inet, table=_MAIN_TABLE):
-                route = _route(message, tunnel, here)
+            for message in await self._dump("get_routes", family=inet, table=_RT_TABLE_MAIN):
+                route = _parse_route(message, tunnel, here)
                 if route is not None:
                     found.add(route)
             if not tunnel:
                 return found
             for message in await self._dump("get_neighbours", family=inet, ifindex=tunnel):
                 mac, address = message.get("lladdr"), message.get("dst")
-                if message["state"] == _PERMANENT and mac:
+                if message["state"] == _NUD_PERMANENT and mac:
                     found.add(Neighbour(IPv4Address(address), mac, here.tunnel))
             for message in await self._dump("fdb", "dump", ifindex=tunnel):
                 if message.get("dst"):
                     host = IPv4Address(message.get("dst"))
-                    found.add(Forwarding(message.get("lladdr"), host, here.tunnel))
+                    found.add(FdbEntry(message.get("lladdr"), host, here.tunnel))
         return found
 
     async def put(self, entry: Entry) -> None:
@@ -235,7 +241,7 @@ class Kernel:
 
     async def remove(self, entry: Entry) -> None:
         """Remove exactly this entry, if it exists."""
-        await self._change("del", entry, "removing", ignored=_GONE)
+        await self._change("del", entry, "removing", ignored=_NOT_FOUND_ERRNOS)
 
     async def _change(
         self, command: str, entry: Entry, doing: str, ignored: Collection[int] = ()
@@ -246,8 +252,8 @@ class Kernel:
                 await self._ip.route(
                     command,
                     dst=str(entry.subnet),
-                    oif=_index(entry.device),
-                    proto=_BY_BOOT,
+                    oif=_device_index(entry.device),
+                    proto=_RTPROT_BOOT,
                     flags=["onlink"] if entry.onlink else [],
                     **gateway,
                 )
@@ -256,7 +262,7 @@ class Kernel:
                     command,
                     dst=str(entry.address),
                     lladdr=entry.mac,
-                    ifindex=_index(entry.device),
+                    ifindex=_device_index(entry.device),
                     state="permanent",
                 )
             else:
@@ -264,17 +270,17 @@ class Kernel:
                     command,
                     lladdr=entry.mac,
                     dst=str(entry.host),
-                    ifindex=_index(entry.device),
-                    flags=_SELF,
-                    state=_PERMANENT,
+                    ifindex=_device_index(entry.device),
+                    flags=_NTF_SELF,
+                    state=_NUD_PERMANENT,
                 )
 
     async def _dump(self, what: str, *which: object, **filters: object) -> list[Any]:
         """Dump a kernel table; retries if it changed during the dump."""
-        for _ in range(LIST_TRIES):
+        for _ in range(MAX_DUMP_ATTEMPTS):
             try:
                 return [found async for found in await getattr(self._ip, what)(*which, **filters)]
-            except self._interrupted:
+            except self._dump_interrupted:
                 # The rest of the dump would be mistaken for the next response.
                 await self._ip.__aexit__(None, None, None)
                 await self._open()
@@ -285,7 +291,7 @@ class Kernel:
         """Turn the errors of pyroute2 into KernelErrors that name the attempt."""
         try:
             yield
-        except self._error as error:
+        except self._netlink_error as error:
             code = getattr(error, "code", 0)
             if code in ignored:
                 return
@@ -293,27 +299,27 @@ class Kernel:
             raise KernelError(f"{doing}: {os.strerror(code).lower()}{advice}") from error
 
 
-def _route(message: Any, tunnel: int, here: Attachment) -> Route | None:
+def _parse_route(message: Any, tunnel: int, here: Attachment) -> Route | None:
     """Parse the route in a netlink message; None if it does not belong to the network."""
-    if message.get("table") != _MAIN_TABLE or message["type"] != _UNICAST:
+    if message.get("table") != _RT_TABLE_MAIN or message["type"] != _RTN_UNICAST:
         return None
     length, device = message["dst_len"], message.get("oif")
-    if not device or not length or message["proto"] == _BY_KERNEL:
+    if not device or not length or message["proto"] == _RTPROT_KERNEL:
         return None
     subnet, gateway = IPv4Network((message.get("dst"), length)), message.get("gateway")
     if device != tunnel and (
-        message["proto"] != _BY_BOOT or not gateway or not subnet.subnet_of(here.network)
+        message["proto"] != _RTPROT_BOOT or not gateway or not subnet.subnet_of(here.network)
     ):
         return None
-    onlink = bool(message["flags"] & _ONLINK)
-    return Route(subnet, IPv4Address(gateway) if gateway else None, _name(device), onlink)
+    onlink = bool(message["flags"] & _RTNH_F_ONLINK)
+    return Route(subnet, IPv4Address(gateway) if gateway else None, _device_name(device), onlink)
 
 
-def _address(message: Any) -> IPv4Interface:
+def _parse_address(message: Any) -> IPv4Interface:
     return IPv4Interface((message.get("local") or message.get("address"), message["prefixlen"]))
 
 
-def _index(device: str) -> int:
+def _device_index(device: str) -> int:
     """Look up the interface index of a device; 0 if it does not exist."""
     try:
         return socket.if_nametoindex(device) if device else 0
@@ -321,12 +327,12 @@ def _index(device: str) -> int:
         return 0
 
 
-def _name(index: int) -> str:
+def _device_name(index: int) -> str:
     try:
         return socket.if_indextoname(index)
     except OSError:
         return ""
 
 
-def _length(address: IPv4Interface) -> int:
+def _prefix_length(address: IPv4Interface) -> int:
     return address.network.prefixlen

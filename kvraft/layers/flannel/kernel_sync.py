@@ -26,12 +26,19 @@ from kvraft.layers.flannel.network_config import (
     VXLAN,
     NetworkConfig,
 )
-from kvraft.layers.flannel.routes import Attachment, Entry, Route, Tunnel, difference, wanted
+from kvraft.layers.flannel.routes import (
+    Attachment,
+    Entry,
+    Route,
+    Tunnel,
+    desired_state,
+    diff_entries,
+)
 from kvraft.layers.flannel.udp import Forwarder
 from kvraft.lib.program.logs import DedupLogger, logger
 
 _log = logger("flannel")
-_PRIVATE_MAC: Final = 0x02  # in the first byte of a MAC: locally administered, unicast
+_LOCAL_MAC_BIT: Final = 0x02  # in the first byte of a MAC: locally administered, unicast
 
 
 class KernelSync:
@@ -54,7 +61,7 @@ class KernelSync:
         self._public_ip = public_ip
         self._tunnel: Tunnel | None = None
         self._forwarder: Forwarder | None = None
-        self._here: Attachment | None = None
+        self._attachment: Attachment | None = None
         self._inherited: frozenset[Entry] | None = None  # the entries before the first `apply`
         self._problems = DedupLogger(_log)
 
@@ -95,7 +102,7 @@ class KernelSync:
             self._forwarder.start(subnet)
         elif self._tunnel is not None:
             device = self._tunnel.name
-        self._here = Attachment(
+        self._attachment = Attachment(
             self._interface.name,
             self._address,
             self._public_ip,
@@ -103,22 +110,22 @@ class KernelSync:
             subnet,
             device,
         )
-        await self._set_up(self._here)
+        await self._set_up(self._attachment)
 
     async def apply(self, leases: Iterable[Lease], *, keep_inherited: bool = False) -> None:
         """Bring the kernel's state in line with all leases.
 
         With `keep_inherited`, entries of an earlier daemon stay: it may have known more leases.
         """
-        here = self._here
+        here = self._attachment
         assert here is not None
         if self._config.backend.kind == ALLOC:
             return
-        want = wanted(self._config.backend, here, leases)
+        desired = desired_state(self._config.backend, here, leases)
         if self._forwarder is not None:
-            self._forwarder.learn(want.peers)
+            self._forwarder.set_peers(desired.peers)
         problems = {
-            f"{lease.subnet} is not reachable: {why}" for lease, why in want.skipped.items()
+            f"{lease.subnet} is not reachable: {why}" for lease, why in desired.skipped.items()
         }
         try:
             if self._tunnel is not None:
@@ -127,7 +134,7 @@ class KernelSync:
             present = await self._kernel.entries(here)
             if self._inherited is None:
                 self._inherited = frozenset(present)
-            todo = difference(want.entries, present)
+            todo = diff_entries(desired.entries, present)
         except KernelError as error:
             self._problems.update(str(error))
             return
@@ -151,25 +158,25 @@ class KernelSync:
         if self._forwarder is not None:
             self._forwarder.close()
 
-    async def _ensure_tunnel(self, want: Tunnel, rng: random.Random | None) -> Tunnel:
+    async def _ensure_tunnel(self, desired: Tunnel, rng: random.Random | None) -> Tunnel:
         """Make the tunnel's device unless it exists; without `rng` its MAC is known already."""
-        present = await self._kernel.tunnel(want.name)
+        present = await self._kernel.tunnel(desired.name)
         if present is not None:
-            conflict = want.conflict(present)
+            conflict = desired.conflict(present)
             if not conflict:
                 return present
             _log.warning(
                 '"%s" already exists with incompatable configuration: %s; recreating device',
-                want.name,
+                desired.name,
                 conflict,
             )
-            await self._kernel.remove_device(want.name)
+            await self._kernel.remove_device(desired.name)
         if rng is not None:
             # Choose the MAC here, since service managers replace a random one set by the kernel.
-            mac = bytes([rng.randrange(256) & 0xFC | _PRIVATE_MAC]) + rng.randbytes(5)
-            want = replace(want, mac=mac.hex(":"))
-        await self._kernel.make_tunnel(want)
-        return want
+            mac = bytes([rng.randrange(256) & 0xFC | _LOCAL_MAC_BIT]) + rng.randbytes(5)
+            desired = replace(desired, mac=mac.hex(":"))
+        await self._kernel.make_tunnel(desired)
+        return desired
 
     async def _set_up(self, here: Attachment) -> None:
         if here.tunnel:

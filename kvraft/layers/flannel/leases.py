@@ -28,7 +28,7 @@ MAX_ATTEMPTS: Final = 10  # lost races for a subnet before the start is given up
 
 _KEY_NAME: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3}){3})-([0-9]{1,2})")
 _MAC: Final = re.compile(r"[0-9a-fA-F]{2}(?::[0-9a-fA-F]{2}){5}")
-_UNNAMED: Final = (UDP, ALLOC)  # leases of these backends have no type
+_UNTYPED_BACKENDS: Final = (UDP, ALLOC)  # leases of these backends have no type
 
 
 class LeaseError(CallerError):
@@ -75,7 +75,7 @@ class Listing(NamedTuple):
 
 
 def attributes_of(public_ip: IPv4Address, kind: str, mac: str = "") -> Attributes:
-    return Attributes(public_ip, "" if kind in _UNNAMED else kind, mac)
+    return Attributes(public_ip, "" if kind in _UNTYPED_BACKENDS else kind, mac)
 
 
 def key_name(subnet: IPv4Network) -> str:
@@ -136,21 +136,21 @@ def read_lease(node: KeyNode, subnet: IPv4Network) -> Lease:
 # --- which subnet to take -----------------------------------------------------------------------
 
 
-class Take(NamedTuple):
+class ReuseLease(NamedTuple):
     """Overwrite this host's lease with its attributes."""
 
     lease: Lease
     reason: str
 
 
-class Discard(NamedTuple):
+class DeleteLease(NamedTuple):
     """Delete this host's lease, and list the leases again."""
 
     lease: Lease
     reason: str
 
 
-class Create(NamedTuple):
+class CreateLease(NamedTuple):
     """Take one of these free subnets."""
 
     subnets: Sequence[IPv4Network]
@@ -159,7 +159,7 @@ class Create(NamedTuple):
 
 def next_step(
     config: NetworkConfig, listing: Listing, public_ip: IPv4Address, previous: IPv4Network | None
-) -> Take | Discard | Create:
+) -> ReuseLease | DeleteLease | CreateLease:
     """Decide this host's next step towards a lease. Raises LeaseError if no subnet is free.
 
     `previous` is the subnet in this host's subnet file. The host takes it again if it is free, but
@@ -171,11 +171,11 @@ def next_step(
         lease = mine[0]
         found = f"Found lease ({lease.subnet}) for current IP ({public_ip})"
         if config.allows(lease.subnet):
-            return Take(lease, f"{found}, reusing")
-        return Discard(lease, f"{found} but not compatible with current config, deleting")
+            return ReuseLease(lease, f"{found}, reusing")
+        return DeleteLease(lease, f"{found} but not compatible with current config, deleting")
     if previous is not None and config.allows(previous):
         if not any(previous.overlaps(subnet) for subnet in listing.taken):
-            return Create([previous], f"Found previously leased subnet ({previous}), reusing")
+            return CreateLease([previous], f"Found previously leased subnet ({previous}), reusing")
     free = free_subnets(config, listing.taken)
     if not free:
         raise LeaseError(
@@ -183,7 +183,7 @@ def next_step(
             "delete leases of hosts that are gone, or widen the Network"
         )
     picking = f"Picking subnet in range {config.subnet_min} ... {config.subnet_max}"
-    return Create(free, picking)
+    return CreateLease(free, picking)
 
 
 def free_subnets(
@@ -219,17 +219,17 @@ class Leases:
         rng: random.Random,
     ) -> tuple[Lease, list[str]]:
         """Get a lease for this host; also returns log lines. Raises LeaseError, ClientError."""
-        lines = []
+        log_messages = []
         for _ in range(MAX_ATTEMPTS):
             listing = await self.listing()
             step = next_step(config, listing, attributes.public_ip, previous)
-            lines.append(step.reason)
+            log_messages.append(step.reason)
             try:
-                if isinstance(step, Create):
+                if isinstance(step, CreateLease):
                     subnet = rng.choice(step.subnets)
-                    return await self.create(subnet, attributes), lines
-                if isinstance(step, Take):
-                    return await self.write(step.lease, attributes), lines
+                    return await self.create(subnet, attributes), log_messages
+                if isinstance(step, ReuseLease):
+                    return await self.write(step.lease, attributes), log_messages
                 await self._store.compare_and_delete(
                     self.key(step.lease.subnet), prev_index=step.lease.index
                 )
@@ -249,8 +249,8 @@ class Leases:
 
     async def create(self, subnet: IPv4Network, attributes: Attributes) -> Lease:
         """Take a free subnet. Raises KeyExists."""
-        made = await self._store.create(self.key(subnet), attributes.to_json(), ttl=LEASE_TTL_S)
-        return Lease(subnet, attributes, LEASE_TTL_S, made.node.modified_index)
+        created = await self._store.create(self.key(subnet), attributes.to_json(), ttl=LEASE_TTL_S)
+        return Lease(subnet, attributes, LEASE_TTL_S, created.node.modified_index)
 
     async def write(self, lease: Lease, attributes: Attributes) -> Lease:
         """Renew a lease if it has not changed. Raises KeyNotFound, CompareFailed."""
@@ -281,7 +281,7 @@ class LostLeases:
         self._present: dict[IPv4Network, Lease] = {}
         self._lost: dict[IPv4Network, tuple[Lease, float]] = {}  # with its expiry time
 
-    def counted(self, leases: Sequence[Lease], now_s: float) -> list[Lease]:
+    def with_held(self, leases: Sequence[Lease], now_s: float) -> list[Lease]:
         """Record the current leases; return them plus the ended ones that are still held."""
         present = {lease.subnet: lease for lease in leases}
         for subnet, lease in self._present.items():

@@ -29,31 +29,31 @@ _log = logs.logger("flannel")
 
 
 def main(argv: list[str] | None = None) -> None:
-    given = settings.parse(sys.argv[1:] if argv is None else argv, os.environ)
-    if isinstance(given, Exit):
-        given.exit()
-    level = logging.DEBUG if given.v else logging.INFO
+    options = settings.parse(sys.argv[1:] if argv is None else argv, os.environ)
+    if isinstance(options, Exit):
+        options.exit()
+    level = logging.DEBUG if options.v else logging.INFO
     logs.configure(level, formatter=process.log_formatter("text", os.environ))
     process.prepare()
     # Not uvloop, which does not support netlink.
-    if given.status or given.check or given.cleanup:
-        sys.exit(asyncio.run(run_action(given)))
-    logs.emit(given.log_messages)
-    how = asyncio.run(daemon.run(partial(start, given)))
-    if isinstance(how, signal.Signals):
+    if options.status or options.check or options.cleanup:
+        sys.exit(asyncio.run(run_action(options)))
+    logs.emit(options.log_messages)
+    outcome = asyncio.run(daemon.run(partial(start, options)))
+    if isinstance(outcome, signal.Signals):
         _log.info("Exiting cleanly...")
-        how = 0
-    sys.exit(how)
+        outcome = 0
+    sys.exit(outcome)
 
 
-async def run_action(given: FlannelSettings) -> int:
+async def run_action(options: FlannelSettings) -> int:
     """Run `-status`, `-check` or `-cleanup`; returns the exit status."""
     try:
-        async with Kernel() as kernel, client(given) as store:
-            if given.cleanup:
-                return await diagnostics.clean_up(given, kernel, sys.stdout.write)
-            action = diagnostics.show if given.status else diagnostics.check
-            return await action(given, store, kernel, sys.stdout.write)
+        async with Kernel() as kernel, make_client(options) as store:
+            if options.cleanup:
+                return await diagnostics.clean_up(options, kernel, sys.stdout.write)
+            action = diagnostics.show_status if options.status else diagnostics.check
+            return await action(options, store, kernel, sys.stdout.write)
     except KvraftError as error:
         sys.stderr.write(f"{error}\n")
         return 1
@@ -62,19 +62,19 @@ async def run_action(given: FlannelSettings) -> int:
 class FlannelServer(Server):
     """The daemon as a `Server`."""
 
-    def __init__(self, given: FlannelSettings, shutdown: Shutdown) -> None:
+    def __init__(self, options: FlannelSettings, shutdown: Shutdown) -> None:
         self._daemon: Daemon | None = None
-        self._work = asyncio.create_task(self._run(given, shutdown))
+        self._work = asyncio.create_task(self._run(options, shutdown))
 
-    async def _run(self, given: FlannelSettings, shutdown: Shutdown) -> None:
+    async def _run(self, options: FlannelSettings, shutdown: Shutdown) -> None:
         runner = None
         try:
-            if given.healthz_port:
+            if options.healthz_port:
                 from kvraft.layers.flannel import health  # an HTTP server takes a moment to load
 
-                runner = await health.serve(given.healthz_ip, given.healthz_port)
-            async with Kernel() as kernel, client(given) as store:
-                self._daemon = Daemon(given, store, kernel, random.Random())
+                runner = await health.serve(options.healthz_ip, options.healthz_port)
+            async with Kernel() as kernel, make_client(options) as store:
+                self._daemon = Daemon(options, store, kernel, random.Random())
                 await self._daemon.run()
             shutdown.begin(0)
         except KvraftError as error:
@@ -97,15 +97,15 @@ class FlannelServer(Server):
         await asyncio.wait((self._work,))
 
 
-async def start(given: FlannelSettings, shutdown: Shutdown) -> FlannelServer:
+async def start(options: FlannelSettings, shutdown: Shutdown) -> FlannelServer:
     """Start the daemon; this is the `Start` callback of `program.daemon`."""
-    return FlannelServer(given, shutdown)
+    return FlannelServer(options, shutdown)
 
 
-def client(given: FlannelSettings) -> Client:
+def make_client(options: FlannelSettings) -> Client:
     """Create a client of the store. Raises KvraftError for invalid endpoints or TLS files."""
     try:
-        return given.access.client()
+        return options.store_access.client()
     except InvalidStoreSettings as error:
         raise KvraftError(f"Failed to create SubnetManager: {error}") from error
 

@@ -25,8 +25,8 @@ ALLOC: Final = "alloc"
 OVERHEAD_BYTES: Final = {UDP: 28, VXLAN: 50, HOST_GW: 0, ALLOC: 0}
 """The headers that each backend adds to a packet; they reduce the MTU."""
 
-_DEFAULT_LEN: Final = 24
-_LONGEST_LEN: Final = 30  # an address for the host's bridge and one for a container
+_DEFAULT_SUBNET_LEN: Final = 24
+_MAX_SUBNET_LEN: Final = 30  # an address for the host's bridge and one for a container
 _SPARE_BITS: Final = 2  # four subnets: the first is never used
 _MAX_PORT: Final = 0xFFFF
 _MAX_VNI: Final = 0xFFFFFF
@@ -71,18 +71,18 @@ class NetworkConfig:
 
 def parse(text: str) -> NetworkConfig:
     """Read a configuration. Raises ConfigError, or BackendError if only the backend is wrong."""
-    fields = _object(text)
+    fields = _parse_object(text)
     if "network" not in fields:
         raise ConfigError('Network is missing: write for example {"Network": "10.5.0.0/16"}')
-    network = _network(fields["network"])
-    subnet_len = _subnet_len(fields.get("subnetlen"), network)
-    subnet_min = _address(fields.get("subnetmin"))
-    subnet_max = _address(fields.get("subnetmax"))
+    network = _parse_network(fields["network"])
+    subnet_len = _parse_subnet_len(fields.get("subnetlen"), network)
+    subnet_min = _parse_address(fields.get("subnetmin"))
+    subnet_max = _parse_address(fields.get("subnetmax"))
     options = fields.get("backend")
     if options is not None and not isinstance(options, dict):
         raise ConfigError(
             "error decoding Backend property of config: json: cannot unmarshal "
-            f"{_kind(options)} into Go value of type struct {{ Type string }}"
+            f"{_go_type_name(options)} into Go value of type struct {{ Type string }}"
         )
     size = 1 << (32 - subnet_len)
     given = (("SubnetMin", subnet_min), ("SubnetMax", subnet_max))
@@ -96,11 +96,11 @@ def parse(text: str) -> NetworkConfig:
     last = network.broadcast_address - (size - 1) if subnet_max is None else subnet_max
     if first > last:
         raise ConfigError(f"SubnetMin {first} is above SubnetMax {last}: no subnet is left")
-    backend = _backend({"type": UDP} if options is None else lower_names(options))
+    backend = _parse_backend({"type": UDP} if options is None else lower_names(options))
     return NetworkConfig(network, subnet_len, first, last, backend)
 
 
-def _object(text: str) -> dict[str, object]:
+def _parse_object(text: str) -> dict[str, object]:
     if len(text) > MAX_CONFIG_BYTES:
         raise ConfigError(f"it has more than {MAX_CONFIG_BYTES} characters")
     text = text.removeprefix("\ufeff")
@@ -109,7 +109,7 @@ def _object(text: str) -> dict[str, object]:
     except gojson.JsonError as error:
         raise ConfigError(str(error)) from None
     if not isinstance(document, dict):
-        kind = _kind(document)
+        kind = _go_type_name(document)
         raise ConfigError(f"json: cannot unmarshal {kind} into Go value of type subnet.Config")
     return lower_names(document)
 
@@ -119,13 +119,13 @@ def lower_names(document: Mapping[str, object]) -> dict[str, object]:
     return {name.lower(): value for name, value in document.items() if value is not None}
 
 
-def _kind(value: object) -> str:
+def _go_type_name(value: object) -> str:
     """Return Go's name for the type of a JSON value, for error messages."""
     kind = gojson.kind(value)
     return f"{kind} {value}" if kind == "number" else kind
 
 
-def _network(value: object) -> IPv4Network:
+def _parse_network(value: object) -> IPv4Network:
     text = value.strip() if isinstance(value, str) else json.dumps(value)
     address, slash, length = text.partition("/")
     if not (slash and length.isascii() and length.isdecimal()):
@@ -138,7 +138,7 @@ def _network(value: object) -> IPv4Network:
         raise ConfigError(f"invalid CIDR address: {text}") from None
 
 
-def _address(value: object) -> IPv4Address | None:
+def _parse_address(value: object) -> IPv4Address | None:
     if value is None:
         return None
     try:
@@ -147,32 +147,32 @@ def _address(value: object) -> IPv4Address | None:
         raise ConfigError("Invalid IP address format") from None
 
 
-def _subnet_len(value: object, network: IPv4Network) -> int:
+def _parse_subnet_len(value: object, network: IPv4Network) -> int:
     if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < 0):
         field = "Go struct field Config.SubnetLen of type uint"
-        raise ConfigError(f"json: cannot unmarshal {_kind(value)} into {field}")
+        raise ConfigError(f"json: cannot unmarshal {_go_type_name(value)} into {field}")
     if value:
-        if value > _LONGEST_LEN:
+        if value > _MAX_SUBNET_LEN:
             raise ConfigError("SubnetLen must be less than /31")
         if value < network.prefixlen + _SPARE_BITS:
             raise ConfigError("Network must be able to accommodate at least four subnets")
         return value
-    if network.prefixlen + _SPARE_BITS > _LONGEST_LEN:
+    if network.prefixlen + _SPARE_BITS > _MAX_SUBNET_LEN:
         raise ConfigError("Network is too small. Minimum useful network prefix is /28")
-    return max(_DEFAULT_LEN, network.prefixlen + _SPARE_BITS)
+    return max(_DEFAULT_SUBNET_LEN, network.prefixlen + _SPARE_BITS)
 
 
-def _backend(fields: Mapping[str, object]) -> Backend:
+def _parse_backend(fields: Mapping[str, object]) -> Backend:
     kind = str(fields.get("type", "")).lower()
     if kind == UDP:
-        return Backend(kind, port=_number(kind, fields, "Port", _UDP_PORT, _MAX_PORT))
+        return Backend(kind, port=_integer_option(kind, fields, "Port", _UDP_PORT, _MAX_PORT))
     if kind == VXLAN:
         return Backend(
             kind,
-            port=_number(kind, fields, "Port", 0, _MAX_PORT),
-            vni=_number(kind, fields, "VNI", 1, _MAX_VNI),
-            gbp=_boolean(kind, fields, "GBP"),
-            direct_routing=_boolean(kind, fields, "DirectRouting"),
+            port=_integer_option(kind, fields, "Port", 0, _MAX_PORT),
+            vni=_integer_option(kind, fields, "VNI", 1, _MAX_VNI),
+            gbp=_boolean_option(kind, fields, "GBP"),
+            direct_routing=_boolean_option(kind, fields, "DirectRouting"),
         )
     if kind in OVERHEAD_BYTES:
         return Backend(kind)
@@ -180,14 +180,16 @@ def _backend(fields: Mapping[str, object]) -> Backend:
     raise BackendError(f"Error fetching backend: unknown backend type: {kind} (there are {known})")
 
 
-def _number(kind: str, fields: Mapping[str, object], name: str, default: int, highest: int) -> int:
+def _integer_option(
+    kind: str, fields: Mapping[str, object], name: str, default: int, highest: int
+) -> int:
     value = fields.get(name.lower(), default)
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value <= highest:
         return value
     raise _bad_option(kind, name, f"a whole number up to {highest}", value)
 
 
-def _boolean(kind: str, fields: Mapping[str, object], name: str) -> bool:
+def _boolean_option(kind: str, fields: Mapping[str, object], name: str) -> bool:
     value = fields.get(name.lower(), False)
     if isinstance(value, bool):
         return value

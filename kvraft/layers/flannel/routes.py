@@ -52,7 +52,7 @@ class Neighbour:
 
 
 @dataclass(frozen=True, slots=True)
-class Forwarding:
+class FdbEntry:
     """A forwarding database (FDB) entry: the host that has a MAC on the tunnel's device."""
 
     mac: str
@@ -63,8 +63,12 @@ class Forwarding:
         return f"{self.mac} dev {self.device} dst {self.host} self permanent"
 
 
-Entry = Route | Neighbour | Forwarding
-_ORDER: Final = {Neighbour: 0, Forwarding: 1, Route: 2}  # so a route works from its first packet on
+Entry = Route | Neighbour | FdbEntry
+_INSTALL_ORDER: Final = {
+    Neighbour: 0,
+    FdbEntry: 1,
+    Route: 2,
+}  # so a route works from its first packet on
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +108,7 @@ class Attachment:
     tunnel: str = ""
 
 
-class Wanted(NamedTuple):
+class DesiredState(NamedTuple):
     """The kernel entries that the leases call for, and the unreachable leases with the reason.
 
     `peers` is the table of the udp backend, for which the kernel has one route for all subnets.
@@ -115,14 +119,14 @@ class Wanted(NamedTuple):
     skipped: Mapping[Lease, str]
 
 
-class Difference(NamedTuple):
+class EntryChanges(NamedTuple):
     """Entries to remove first, and entries to add afterwards, which may replace others."""
 
     remove: tuple[Entry, ...]
     put: tuple[Entry, ...]
 
 
-def wanted(backend: Backend, here: Attachment, leases: Iterable[Lease]) -> Wanted:
+def desired_state(backend: Backend, here: Attachment, leases: Iterable[Lease]) -> DesiredState:
     """Compute the entries that make every other host's subnet reachable."""
     entries: set[Entry] = set()
     peers: dict[IPv4Network, IPv4Address] = {}
@@ -134,7 +138,7 @@ def wanted(backend: Backend, here: Attachment, leases: Iterable[Lease]) -> Wante
         host, mac = lease.attributes.public_ip, lease.attributes.mac
         if backend.kind == ALLOC or lease.subnet == here.subnet or host == here.public_ip:
             continue
-        if problem := _problem(backend, here, lease):
+        if problem := _unreachable_reason(backend, here, lease):
             skipped[lease] = problem
         elif backend.kind == UDP:
             peers[lease.subnet] = host
@@ -147,13 +151,13 @@ def wanted(backend: Backend, here: Attachment, leases: Iterable[Lease]) -> Wante
             gateway = lease.subnet.network_address
             entries |= {
                 Neighbour(gateway, mac, here.tunnel),
-                Forwarding(mac, host, here.tunnel),
+                FdbEntry(mac, host, here.tunnel),
                 Route(lease.subnet, gateway, here.tunnel, onlink=True),
             }
-    return Wanted(frozenset(entries), peers, skipped)
+    return DesiredState(frozenset(entries), peers, skipped)
 
 
-def _problem(backend: Backend, here: Attachment, lease: Lease) -> str:
+def _unreachable_reason(backend: Backend, here: Attachment, lease: Lease) -> str:
     """Explain why the subnet of another host cannot be reached; empty if it can.
 
     A lease must not be able to attract packets that do not belong to the network.
@@ -170,12 +174,12 @@ def _problem(backend: Backend, here: Attachment, lease: Lease) -> str:
     return ""
 
 
-def difference(want: Collection[Entry], have: Collection[Entry]) -> Difference:
+def diff_entries(want: Collection[Entry], have: Collection[Entry]) -> EntryChanges:
     """Compute the changes that turn `have` into `want`, leaving correct entries alone."""
-    put = sorted(set(want) - set(have), key=_order)
+    put = sorted(set(want) - set(have), key=_install_order)
     replaced = {_slot(entry) for entry in put}
     extra = (entry for entry in set(have) - set(want) if _slot(entry) not in replaced)
-    return Difference(tuple(sorted(extra, key=_order, reverse=True)), tuple(put))
+    return EntryChanges(tuple(sorted(extra, key=_install_order, reverse=True)), tuple(put))
 
 
 def _slot(entry: Entry) -> IPv4Network | IPv4Address | str:
@@ -185,5 +189,5 @@ def _slot(entry: Entry) -> IPv4Network | IPv4Address | str:
     return entry.address if isinstance(entry, Neighbour) else entry.mac
 
 
-def _order(entry: Entry) -> tuple[int, str]:
-    return _ORDER[type(entry)], str(entry)
+def _install_order(entry: Entry) -> tuple[int, str]:
+    return _INSTALL_ORDER[type(entry)], str(entry)

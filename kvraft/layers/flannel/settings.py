@@ -26,10 +26,10 @@ from kvraft.lib.program.flags import (
 )
 from kvraft.lib.program.logs import LogLine
 
-MAX_MARGIN_MIN: Final = 1439  # just below the lease's TTL; more would renew continuously
+MAX_RENEW_MARGIN_MINUTES: Final = 1439  # just below the lease's TTL; more would renew continuously
 
-PREFIX: Final = "FLANNELD"
-_SYNTAX_STATUS: Final = 2
+ENV_PREFIX: Final = "FLANNELD"
+_EXIT_USAGE: Final = 2
 _MAX_PORT: Final = 0xFFFF
 
 USAGE: Final = """\
@@ -90,7 +90,7 @@ class FlannelSettings(NamedTuple):
     cleanup: bool = False
 
     @property
-    def access(self) -> StoreAccess:
+    def store_access(self) -> StoreAccess:
         return StoreAccess(
             self.etcd_endpoints,
             ca_file=self.etcd_cafile,
@@ -105,20 +105,20 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> FlannelSettings | 
     """Parse the settings; a flag overrides its variable, and an empty variable is ignored."""
     flags = FlagSet(known_flags())
     try:
-        left = flags.parse(argv)
+        positional = flags.parse(argv)
         if flags.boolean("version"):
             return Exit(0, f"kvraft-flanneld {__version__}\n")
-        if left:
+        if positional:
             advice = "a boolean takes its value as in -ip-masq=true"
-            raise FlagSyntaxError(f"unexpected argument: {left[0]} ({advice})")
-        flags.read_environment(environ, PREFIX)
+            raise FlagSyntaxError(f"unexpected argument: {positional[0]} ({advice})")
+        flags.read_environment(environ, ENV_PREFIX)
         logged = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
         fields = flags.fields(FlannelSettings._fields, log_messages=logged)
-        return _checked(FlannelSettings(**fields))
+        return _validate(FlannelSettings(**fields))
     except HelpRequested:
         return Exit(0, USAGE)
     except FlagSyntaxError as error:
-        return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")
+        return Exit(_EXIT_USAGE, f"{error}\n{USAGE}")
     except (FlagValueError, ConfigError) as error:
         return Exit(1, f"{error}\n")
 
@@ -143,25 +143,25 @@ def _read_endpoints(text: str) -> tuple[str, ...]:
     return tuple(endpoint.strip() for endpoint in text.split(","))
 
 
-def _checked(given: FlannelSettings) -> FlannelSettings:
+def _validate(settings: FlannelSettings) -> FlannelSettings:
     """Validate the settings, and return them with `etcd_prefix` normalized.
 
     Raises FlagValueError, FlagSyntaxError or ConfigError.
     """
-    if not 1 <= given.subnet_lease_renew_margin <= MAX_MARGIN_MIN:
+    if not 1 <= settings.subnet_lease_renew_margin <= MAX_RENEW_MARGIN_MINUTES:
         raise FlagValueError(
             "Invalid subnet-lease-renew-margin option, out of acceptable range: "
-            f"1 to {MAX_MARGIN_MIN} minutes"
+            f"1 to {MAX_RENEW_MARGIN_MINUTES} minutes"
         )
-    if given.healthz_port > _MAX_PORT:
-        raise FlagValueError(f"-healthz-port: {given.healthz_port} is no port")
-    for endpoint in given.etcd_endpoints:
+    if settings.healthz_port > _MAX_PORT:
+        raise FlagValueError(f"-healthz-port: {settings.healthz_port} is no port")
+    for endpoint in settings.etcd_endpoints:
         if not endpoint.startswith(("http://", "https://")):
             text = f"{endpoint!r} does not begin with http:// or https://"
             raise FlagValueError(f"Failed to create SubnetManager: -etcd-endpoints: {text}")
-    actions = [name for name in ("status", "check", "cleanup") if getattr(given, name)]
+    actions = [name for name in ("status", "check", "cleanup") if getattr(settings, name)]
     if len(actions) > 1:
         raise FlagSyntaxError(f"give only one of -{' and -'.join(actions)}")
-    if given.net_config:
-        network_config.parse(given.net_config)
-    return given._replace(etcd_prefix="/" + given.etcd_prefix.strip("/"))
+    if settings.net_config:
+        network_config.parse(settings.net_config)
+    return settings._replace(etcd_prefix="/" + settings.etcd_prefix.strip("/"))

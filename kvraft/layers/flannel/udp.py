@@ -21,16 +21,16 @@ from typing import Final
 from kvraft.layers.flannel.kernel import KernelError
 
 _HEADER_BYTES: Final = 20
-_VERSION: Final = 4
+_IP_VERSION: Final = 4
 _TTL, _PROTOCOL, _CHECKSUM, _SOURCE, _DESTINATION = 8, 9, 10, 12, 16
-_ICMP: Final = 1
-_UNREACHABLE: Final = 3  # the ICMP type; its code 0 means network unreachable
+_IPPROTO_ICMP: Final = 1
+_ICMP_DEST_UNREACH: Final = 3  # the ICMP type; its code 0 means network unreachable
 _REPLY_TTL: Final = 8
 _QUOTED_BYTES: Final = 8  # after the header: the ports, for the sender
 _FIRST_MULTICAST: Final = 224
 
 
-class Switch:
+class ForwardingTable:
     """The forwarding table: which host has which subnet."""
 
     def __init__(self, own: IPv4Network) -> None:
@@ -39,7 +39,7 @@ class Switch:
         self._tables: list[tuple[int, dict[int, str]]] = []  # longest mask first
         self._hosts: frozenset[str] = frozenset()
 
-    def learn(self, peers: Mapping[IPv4Network, IPv4Address]) -> None:
+    def set_peers(self, peers: Mapping[IPv4Network, IPv4Address]) -> None:
         tables: dict[int, dict[int, str]] = {}
         for subnet, host in peers.items():
             tables.setdefault(int(subnet.netmask), {})[int(subnet.network_address)] = str(host)
@@ -61,12 +61,12 @@ class Switch:
         return sender in self._hosts and destination & self._own_mask == self._own
 
 
-def hop(packet: bytes) -> bytes:
+def decrement_ttl(packet: bytes) -> bytes:
     """Return the packet with its TTL decremented; empty if that has expired or it is not IPv4.
 
     The checksum is updated incrementally (RFC 1624).
     """
-    if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _VERSION or packet[_TTL] <= 1:
+    if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _IP_VERSION or packet[_TTL] <= 1:
         return b""
     changed = bytearray(packet)
     changed[_TTL] -= 1
@@ -76,26 +76,30 @@ def hop(packet: bytes) -> bytes:
     return bytes(changed)
 
 
-def unreachable(packet: bytes, address: IPv4Address) -> bytes:
+def icmp_unreachable(packet: bytes, address: IPv4Address) -> bytes:
     """Build the ICMP error from `address` for a packet to an unleased subnet; empty if not due."""
-    if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _VERSION:
+    if len(packet) < _HEADER_BYTES or packet[0] >> 4 != _IP_VERSION:
         return b""
     later_fragment = (packet[6] & 0x1F) << 8 | packet[7]
-    if packet[_PROTOCOL] == _ICMP or later_fragment or packet[_DESTINATION] >= _FIRST_MULTICAST:
+    if (
+        packet[_PROTOCOL] == _IPPROTO_ICMP
+        or later_fragment
+        or packet[_DESTINATION] >= _FIRST_MULTICAST
+    ):
         return b""
     quoted = packet[: (packet[0] & 0xF) * 4 + _QUOTED_BYTES]
-    body = struct.pack("!BBHI", _UNREACHABLE, 0, 0, 0) + quoted
+    body = struct.pack("!BBHI", _ICMP_DEST_UNREACH, 0, 0, 0) + quoted
     body = body[:2] + _checksum(body) + body[4:]
     source = packet[_SOURCE : _SOURCE + 4]
     header = struct.pack(
         "!BBHHHBBH4s4s",
-        _VERSION << 4 | _HEADER_BYTES // 4,
+        _IP_VERSION << 4 | _HEADER_BYTES // 4,
         0,
         _HEADER_BYTES + len(body),
         0,
         0,
         _REPLY_TTL,
-        _ICMP,
+        _IPPROTO_ICMP,
         0,
         address.packed,
         source,
@@ -114,7 +118,7 @@ def _checksum(data: bytes) -> bytes:
 
 PACKETS_PER_BATCH: Final = 64  # read in a row from one side: below a millisecond, then the other
 
-_TUN: Final = "/dev/net/tun"
+_TUN_PATH: Final = "/dev/net/tun"
 _TUNSETIFF: Final = 0x400454CA
 _IFF_TUN_NO_PI: Final = 0x1001
 _MAX_PACKET_BYTES: Final = 0xFFFF  # of an IPv4 packet
@@ -129,7 +133,7 @@ class Forwarder:
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._socket.setblocking(False)
         self._port = port
-        self._switch: Switch | None = None
+        self._table: ForwardingTable | None = None
         self._own = address
         try:
             self._socket.bind((str(address), port))
@@ -144,41 +148,41 @@ class Forwarder:
             ) from None
 
     def start(self, own: IPv4Network) -> None:
-        self._switch = Switch(own)
+        self._table = ForwardingTable(own)
         self._own = own.network_address
         loop = asyncio.get_running_loop()
-        loop.add_reader(self._tun, self._from_containers, self._switch)
-        loop.add_reader(self._socket, self._from_hosts, self._switch)
+        loop.add_reader(self._tun, self._from_containers, self._table)
+        loop.add_reader(self._socket, self._from_hosts, self._table)
 
-    def learn(self, peers: Mapping[IPv4Network, IPv4Address]) -> None:
-        assert self._switch is not None
-        self._switch.learn(peers)
+    def set_peers(self, peers: Mapping[IPv4Network, IPv4Address]) -> None:
+        assert self._table is not None
+        self._table.set_peers(peers)
 
     def close(self) -> None:
         """Close the socket and the tun file, which removes the device."""
-        if self._switch is not None:
+        if self._table is not None:
             loop = asyncio.get_running_loop()
             loop.remove_reader(self._tun)
             loop.remove_reader(self._socket)
         os.close(self._tun)
         self._socket.close()
 
-    def _from_containers(self, switch: Switch) -> None:
+    def _from_containers(self, table: ForwardingTable) -> None:
         for _ in range(PACKETS_PER_BATCH):
             try:
                 packet = os.read(self._tun, _MAX_PACKET_BYTES)
             except OSError:  # nothing more, or the device is down
                 return
-            host = switch.host_for(packet)
+            host = table.host_for(packet)
             if not host:
-                self._to_containers(unreachable(packet, self._own))
-            elif sent := hop(packet):
+                self._to_containers(icmp_unreachable(packet, self._own))
+            elif sent := decrement_ttl(packet):
                 try:
                     self._socket.sendto(sent, (host, self._port))
                 except OSError:
                     continue
 
-    def _from_hosts(self, switch: Switch) -> None:
+    def _from_hosts(self, table: ForwardingTable) -> None:
         for _ in range(PACKETS_PER_BATCH):
             try:
                 packet, sender = self._socket.recvfrom(_MAX_PACKET_BYTES)
@@ -186,8 +190,8 @@ class Forwarder:
                 return
             except OSError:  # a host has reported that its port is closed
                 continue
-            if switch.admits(packet, sender[0]):
-                self._to_containers(hop(packet))
+            if table.admits(packet, sender[0]):
+                self._to_containers(decrement_ttl(packet))
 
     def _to_containers(self, packet: bytes) -> None:
         if packet:
@@ -201,9 +205,9 @@ def _open_tun() -> tuple[str, int]:
     """Make a tun device; returns its name and its open file."""
     advice = "the backends vxlan and host-gw work without it"
     try:
-        handle = os.open(_TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+        handle = os.open(_TUN_PATH, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError as error:
-        reason = f"{_TUN}: {error.strerror}"
+        reason = f"{_TUN_PATH}: {error.strerror}"
         raise KernelError(
             f"{reason}; the backend udp needs it (`modprobe tun`); {advice}"
         ) from None

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.client.errors import OutcomeUnknown
-from kvraft_cli.extra_command import pool_of
-from kvraft_cli.load_generator import server_of
+from kvraft_cli.extra_command import open_pool
+from kvraft_cli.load_generator import make_server
 from kvraft_cli.mirror.bulk_writer import BulkWriter, put, refresh
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.conftest import closed_url
@@ -21,8 +21,8 @@ PUT = put("/a", Entry("1"), None, new=True)
 
 @asynccontextmanager
 async def writer_to(url):
-    async with pool_of(("", "", "")) as pool:
-        yield BulkWriter(lambda: server_of(url, ("root", "secret"), pool))
+    async with open_pool(("", "", "")) as pool:
+        yield BulkWriter(lambda: make_server(url, ("root", "secret"), pool))
 
 
 async def outcome(act):

@@ -54,7 +54,7 @@ class Pair:
     async def live(self):
         await self.mirror.begin(live=True)
         try:
-            await self.mirror.drained()
+            await self.mirror.wait_drained()
             yield
         finally:
             await self.mirror.stop()
@@ -103,7 +103,7 @@ async def test_a_copy_is_the_same_with_ttls_and_empty_directories(pair):
     source, target = await pair.trees()
     assert list(source) == list(target)
     assert pair.mirror.status.difference == 0
-    assert pair.mirror.status.retimes == 0
+    assert pair.mirror.status.ttl_updates == 0
 
 
 async def test_a_copy_that_was_broken_off_writes_the_rest_only(pair):
@@ -148,7 +148,7 @@ async def test_a_key_that_is_kept_alive_at_the_source_stays_at_the_target(pair):
             await pair.source.refresh("/lock", 10)
             await asyncio.sleep(0.05)
             assert (await pair.target.get("/lock")).value == "owner"
-        assert pair.mirror.status.retimes >= 3
+        assert pair.mirror.status.ttl_updates >= 3
         assert await pair.mirror.settle(5) == []
         assert await pair.differences() == []
 
@@ -193,7 +193,7 @@ async def test_changes_by_others_at_the_target_are_found_and_mended(pair):
 
         async def repaired():
             await pair.mirror.check()
-            await pair.mirror.drained()
+            await pair.mirror.wait_drained()
             return [each.key for each in await pair.differences(100)] == ["/mine"]
 
         await pair.until(repaired)
@@ -306,7 +306,7 @@ async def test_wrong_credentials_end_the_mirror(pair):
     pair.target.before = refuse
     await pair.mirror.begin(live=False)
     with pytest.raises(Unauthorized):
-        await pair.mirror.drained()
+        await pair.mirror.wait_drained()
     await pair.mirror.stop()
 
 
@@ -349,7 +349,7 @@ class Faults:
 async def test_under_random_changes_and_failures_both_end_up_the_same(pair, seed, monkeypatch):
     monkeypatch.setattr("kvraft_cli.mirror.target_writer.FIRST_BACKOFF_S", 0.001)
     monkeypatch.setattr("kvraft_cli.mirror.target_writer.MIRROR_MAX_BACKOFF_S", 0.002)
-    monkeypatch.setattr("kvraft_cli.mirror.target_writer.MIRROR_LATE_S", 0.0)
+    monkeypatch.setattr("kvraft_cli.mirror.target_writer.LATE_WRITE_S", 0.0)
     if seed % 2:  # TTLs are polled by reading the tree, at the same time as it is checked
         monkeypatch.setattr("kvraft_cli.mirror.engine.MIRROR_INDIVIDUAL_TTLS", 0)
     rng = random.Random(seed)

@@ -12,9 +12,9 @@ from kvraft_cli.mirror.export_file import (
     ExportHead,
     KeyRecord,
     encode,
-    in_order,
     read,
     records_of,
+    sort_records,
 )
 
 HEAD = ExportHead("/", ("/_hidden",), 42, 1795286400.125, "2.3.8", "kvraftctl 1")
@@ -59,7 +59,7 @@ def test_a_listing_is_written_in_order_and_directories_first():
             KeyNode("/0", "late", expiration="before"),
         ),
     )
-    assert in_order(records_of(node)) == [
+    assert sort_records(records_of(node)) == [
         KeyRecord("/0", "late", 0, "before"),
         KeyRecord("/a", None),
         KeyRecord("/a/c", "3", 4, "then"),

@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.client.errors import DidNotHappen, OutcomeUnknown
 from kvraft_cli.mirror.export_file import KeyRecord
-from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, moved, without_expired
+from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, rebase_key, without_expired
 from kvraft_cli.mirror.tree import Entry
 from tests.cli.mirror.server import Server
 
@@ -30,12 +30,12 @@ def test_ttls_are_the_remaining_time():
 
 
 def test_keys_move_with_their_root():
-    assert moved("/a/b", "/a", "/x") == "/x/b"
-    assert moved("/a", "/a", "/x") == "/x"
-    assert moved("/a/b", "/", "/x") == "/x/a/b"
-    assert moved("/_h/b", "/a", "/x") == "/x/_h/b"
-    assert moved("/a/b", "/a", "/") == "/b"
-    assert moved("/a/b", "/a", None) == "/a/b"
+    assert rebase_key("/a/b", "/a", "/x") == "/x/b"
+    assert rebase_key("/a", "/a", "/x") == "/x"
+    assert rebase_key("/a/b", "/", "/x") == "/x/a/b"
+    assert rebase_key("/_h/b", "/a", "/x") == "/x/_h/b"
+    assert rebase_key("/a/b", "/a", "/") == "/b"
+    assert rebase_key("/a/b", "/a", None) == "/a/b"
 
 
 @pytest.mark.asyncio

@@ -9,7 +9,7 @@ import pytest
 
 from kvraft.client.model import KeyNode, WatchEvent
 from kvraft.client.tree import is_within
-from kvraft_cli.mirror.model import Model, Pending, Remove, Retime, Write, removals
+from kvraft_cli.mirror.model import Model, PendingSteps, Remove, UpdateTtl, Write, removals
 from kvraft_cli.mirror.tree import Entry, parents_of
 
 
@@ -78,9 +78,9 @@ def test_a_file_in_place_of_a_directory_means_that_the_directory_went():
 def test_a_newer_tree_leads_to_the_missing_steps():
     followed = model()
     newer = {"/a": Entry(None, 50.0), "/x": Entry("3"), "/n": Entry(None), "/n/k": Entry("")}
-    assert followed.become(Model("/", newer), 2.0) == [
+    assert followed.replace_with(Model("/", newer), 2.0) == [
         Remove("/a/b", ("/a/b", "/a/b/c")),
-        Retime("/a"),
+        UpdateTtl("/a"),
         Write("/x"),
         Write("/n"),
         Write("/n/k"),
@@ -90,7 +90,7 @@ def test_a_newer_tree_leads_to_the_missing_steps():
 
 def test_a_directory_that_became_a_file_goes_first():
     followed = Model("/", {"/a": Entry(None), "/a/b": Entry("1")})
-    assert followed.become(Model("/", {"/a": Entry("2")}), 0) == [
+    assert followed.replace_with(Model("/", {"/a": Entry("2")}), 0) == [
         Remove("/a", ("/a", "/a/b")),
         Write("/a"),
     ]
@@ -113,7 +113,7 @@ def take(pending):
 
 
 def test_nothing_is_written_below_a_key_that_is_to_be_removed():
-    pending = Pending()
+    pending = PendingSteps()
     pending.add([Write("/a/b"), Remove("/a", ("/a", "/a/b")), Write("/a/c"), Write("/x")])
     assert len(pending) == 3
     assert take(pending) == Remove("/a")
@@ -125,7 +125,7 @@ def test_nothing_is_written_below_a_key_that_is_to_be_removed():
 
 
 def test_nothing_is_removed_while_something_below_is_written():
-    pending = Pending()
+    pending = PendingSteps()
     pending.add([Write("/a/b")])
     assert take(pending) == Write("/a/b")
     pending.add([Remove("/a", ("/a", "/a/b")), Write("/a/b")])
@@ -135,28 +135,28 @@ def test_nothing_is_removed_while_something_below_is_written():
 
 
 def test_a_directory_is_written_before_its_content():
-    pending = Pending()
-    pending.add([Write("/a/b/c"), Write("/a"), Retime("/a/b")])
+    pending = PendingSteps()
+    pending.add([Write("/a/b/c"), Write("/a"), UpdateTtl("/a/b")])
     assert take(pending) == Write("/a")
     assert take(pending) is None
     pending.done(Write("/a"))
-    assert take(pending) == Retime("/a/b")
-    pending.done(Retime("/a/b"))
+    assert take(pending) == UpdateTtl("/a/b")
+    pending.done(UpdateTtl("/a/b"))
     assert take(pending) == Write("/a/b/c")
 
 
 def test_a_key_waits_once_and_a_write_beats_a_new_time():
-    pending = Pending()
-    pending.add([Retime("/a"), Write("/a"), Retime("/a"), Write("/a")])
+    pending = PendingSteps()
+    pending.add([UpdateTtl("/a"), Write("/a"), UpdateTtl("/a"), Write("/a")])
     assert len(pending) == 1
     assert take(pending) == Write("/a")
-    pending.add([Retime("/a")])
+    pending.add([UpdateTtl("/a")])
     pending.failed(Write("/a"))
     assert take(pending) == Write("/a")
 
 
 def test_keys_with_steps_are_noted():
-    pending = Pending()
+    pending = PendingSteps()
     pending.add([Write("/before")])
     touched = pending.follow()
     pending.add([Remove("/gone", ("/gone",)), Write("/now")])
@@ -200,7 +200,7 @@ class World:
         self.source = Store()
         self.target = Store()
         self.model = Model("/")
-        self.pending = Pending()
+        self.pending = PendingSteps()
         self.running = []
         self.index = 0
 

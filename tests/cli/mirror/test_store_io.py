@@ -14,7 +14,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft_cli.json_stream import NotStreamable
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.export_file import in_order, records_of
+from kvraft_cli.mirror.export_file import records_of, sort_records
 from kvraft_cli.mirror.store_io import Listing, RecordListing
 from kvraft_cli.mirror.tree import Entry, flatten
 from tests.support.scripted import Stub, answer
@@ -65,7 +65,9 @@ def test_pieces_say_the_same_as_the_whole(content, timed, size):
     for start in range(0, len(body), size):
         records += listing.records(body[start : start + size])
     listing.end()
-    assert in_order(records) == in_order(records_of(result_of(ApiResponse(200, {}, body)).node))
+    assert sort_records(records) == sort_records(
+        records_of(result_of(ApiResponse(200, {}, body)).node)
+    )
 
 
 async def read_tree(client, key):

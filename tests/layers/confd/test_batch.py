@@ -10,9 +10,9 @@ import pytest
 
 from kvraft.errors import CallerError, KvraftError
 from kvraft.layers.confd.errors import RETRY_S, KeySkipped, RunError
-from kvraft.layers.confd.resource import MAX_EACH, file_of, matching
+from kvraft.layers.confd.resource import MAX_EACH_FILES, dest_for_key, matching_keys
 from kvraft.layers.confd.staged_file import StagedFile
-from kvraft.layers.confd.update import RunSettings, read
+from kvraft.layers.confd.update import RunSettings, read_group
 from kvraft.lib.atomic_file import AtomicFile
 from tests.layers.confd.fakes import DEFAULT_SETTINGS, FakeStore, resource, updater_for
 
@@ -30,24 +30,26 @@ KEYS = ("/sites/a", "/sites/b/port", "/sites/b/user", "/sites", "/other/c")
     ],
 )
 def test_keys_and_directories_fit(pattern, found):
-    assert matching(pattern, KEYS) == found
+    assert matching_keys(pattern, KEYS) == found
 
 
 def test_there_is_a_bound():
-    with pytest.raises(CallerError, match=f"keys match /a/\\*, and the limit is {MAX_EACH}: "):
-        matching("/a/*", [f"/a/{number}" for number in range(MAX_EACH + 1)])
+    with pytest.raises(
+        CallerError, match=f"keys match /a/\\*, and the limit is {MAX_EACH_FILES}: "
+    ):
+        matching_keys("/a/*", [f"/a/{number}" for number in range(MAX_EACH_FILES + 1)])
 
 
 @pytest.mark.parametrize("name", ["example.com", "a_b-c", "user@host", "é", "10:80"])
 def test_names(name):
-    assert file_of(f"/sites/{name}", "/etc/{{ .name }}.conf") == f"/etc/{name}.conf"
+    assert dest_for_key(f"/sites/{name}", "/etc/{{ .name }}.conf") == f"/etc/{name}.conf"
 
 
 @pytest.mark.parametrize("name", ["..", ".a", "-rf", "a b", "a;b", "$(a)", "a\nb", "'", "\udc80"])
 def test_names_that_could_be_commands_are_refused(name):
     """Names get into shell commands; writing a key must not mean running a command."""
     with pytest.raises(CallerError, match="no file for the key "):
-        file_of(f"/sites/{name}", "/etc/{{.name}}.conf")
+        dest_for_key(f"/sites/{name}", "/etc/{{.name}}.conf")
 
 
 def sites(directory, **settings):
@@ -67,7 +69,7 @@ def sites(directory, **settings):
 def make(wanted, values, settings=DEFAULT_SETTINGS, others=()):
     """A run that knows nothing of earlier ones; `others` are the rest of the group."""
     store, group = FakeStore(values), (wanted, *others)
-    updater_for(store, settings).make(group, read(store, group)[0])
+    updater_for(store, settings).make(group, read_group(store, group)[0])
 
 
 def files(directory):

@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 
 from jepsen_like.cluster.members import wait_until
-from kvraft.layers.confd.child import arguments, survives
+from kvraft.layers.confd.child import survives_signal, to_argv
 from kvraft.lib.program.process_tree import is_alive
 
 # Logs its signals, and ends with a status of its own.
@@ -104,9 +104,9 @@ def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", busy], cwd=tmp_path, **pipes) as process:
         process.stdout.readline()
-        survived = survives(process.pid, signal.SIGUSR1)
+        survived = survives_signal(process.pid, signal.SIGUSR1)
         (tmp_path / "go").touch()
-        wait_until("it waits", lambda: survives(process.pid, signal.SIGUSR1))
+        wait_until("it waits", lambda: survives_signal(process.pid, signal.SIGUSR1))
         assert not survived
 
 
@@ -200,4 +200,4 @@ def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
     ],
 )
 def test_a_single_command_replaces_its_shell(command, line):
-    assert arguments(command) == ["/bin/sh", "-c", line]
+    assert to_argv(command) == ["/bin/sh", "-c", line]

@@ -11,7 +11,7 @@ import pytest
 from kvraft.errors import CallerError
 from kvraft.layers.confd import main, settings, toml
 from kvraft.layers.confd.main import open_backend
-from kvraft.layers.confd.preview import difference, explain
+from kvraft.layers.confd.preview import diff_files, explain
 from kvraft.layers.confd.settings import ConfdSettings
 from kvraft.lib.net.srv import Service, ServicesUnknown
 from tests.layers.confd.fakes import FakeStore, resource, updater_for
@@ -32,7 +32,7 @@ def parse(*words):
 
 @pytest.fixture
 def pause():
-    before = signal.signal(signal.SIGTERM, main._signalled)
+    before = signal.signal(signal.SIGTERM, main._on_signal)
     descriptor = signal.set_wakeup_fd(-1)
     yield main._Pause()
     signal.set_wakeup_fd(descriptor)
@@ -69,7 +69,7 @@ def test_two_resources_do_not_share_the_files_of_keys(tmp_path, same):
     for name, dest in (("a", "{{.name}}"), ("b", same), ("c", "c-{{.name}}")):
         text = f'[template]\nsrc = "a"\neach = "/{name}/*"\ndest = "/out/{dest}"'
         (directory / f"{name}.toml").write_text(text)
-    groups, error = main._groups(parse("-confdir", str(tmp_path)))
+    groups, error = main._load_groups(parse("-confdir", str(tmp_path)))
     assert [group[0].each for group in groups] == ["/a/*", "/c/*"]
     assert str(error) == f"{directory}/b.toml and {directory}/a.toml have the same dest: change one"
 
@@ -132,11 +132,11 @@ def test_a_unified_difference(tmp_path):
     old, new = tmp_path / "old", tmp_path / "new"
     new.write_text("a\nc")
     shown = f"--- {old}\n+++ {old} (new)\n"
-    assert difference(str(old), str(new)) == (
+    assert diff_files(str(old), str(new)) == (
         shown + "@@ -0,0 +1,2 @@\n+a\n+c\n\\ No newline at end of file\n"
     )
     old.write_text("a\nb\n")
-    assert difference(str(old), str(new)) == (
+    assert diff_files(str(old), str(new)) == (
         shown + "@@ -1,2 +1,2 @@\n a\n-b\n+c\n\\ No newline at end of file\n"
     )
 

@@ -16,7 +16,7 @@ from kvraft.layers.confd import errors, watcher
 from kvraft.layers.confd.backends.environment import Environment
 from kvraft.layers.confd.backends.listing import Change, Closed
 from kvraft.layers.confd.commands import Commands
-from kvraft.layers.confd.resource import grouped
+from kvraft.layers.confd.resource import group_resources
 from kvraft.layers.confd.update import RunSettings, Updater
 from kvraft.layers.confd.watcher import Progress, Watcher, after_change, after_run
 from tests.layers.confd.fakes import FakeStore, resource
@@ -33,7 +33,9 @@ def _retries_come_soon(monkeypatch):
 @contextmanager
 def watched(store, *resources, lock=None, clock=time.monotonic):
     commands = Commands()
-    watch = Watcher(store, Updater(store, lock, commands, RunSettings()), grouped(resources), clock)
+    watch = Watcher(
+        store, Updater(store, lock, commands, RunSettings()), group_resources(resources), clock
+    )
     watch.start()
     yield
     commands.end()
@@ -113,7 +115,7 @@ def test_a_slow_command_holds_up_no_other_resource(tmp_path):
 
 
 def test_a_lock_is_released_at_the_end(tmp_path, monkeypatch):
-    monkeypatch.setattr(watcher, "FINISH_S", 30.0)
+    monkeypatch.setattr(watcher, "SHUTDOWN_GRACE_S", 30.0)
     store, begun = FakeStore({"/a": "1"}), tmp_path / "begun"
     reload = f"touch {begun}; sleep 0.1"
     locked = resource(tmp_path, reload_lock="/locks/a", reload_cmd=reload)

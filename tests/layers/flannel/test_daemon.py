@@ -41,7 +41,7 @@ def _soon(monkeypatch):
     for name in ("REPAIR_INTERVAL_S", "RETRY_S", "RENEW_RETRY_S"):
         monkeypatch.setattr(f"kvraft.layers.flannel.daemon.{name}", 0.01)
     monkeypatch.setattr("kvraft.layers.flannel.daemon.SETTLE_S", 0.0)
-    monkeypatch.setattr("kvraft.layers.flannel.daemon.HOLD_S", SHORT_HOLD_S)
+    monkeypatch.setattr("kvraft.layers.flannel.daemon.LOST_LEASE_HOLD_S", SHORT_HOLD_S)
 
 
 @pytest.fixture(autouse=True)
@@ -163,7 +163,7 @@ async def test_a_lost_lease_is_taken_back_if_that_is_wanted(store, kernel, tmp_p
 async def test_the_network_stays_up_while_all_hosts_take_their_leases_back(
     store, kernel, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("kvraft.layers.flannel.daemon.HOLD_S", 3600.0)
+    monkeypatch.setattr("kvraft.layers.flannel.daemon.LOST_LEASE_HOLD_S", 3600.0)
     async with running(store, kernel, given(tmp_path, "-keep-subnet")):
         key = await own_key(store)
         await store.delete(SECOND)  # the daemon sees the end of this lease before that of its own

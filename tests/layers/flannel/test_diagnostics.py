@@ -12,7 +12,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.flannel import diagnostics, network_config
 from kvraft.layers.flannel.diagnostics import NetworkState
 from kvraft.layers.flannel.leases import Attributes, Lease, Listing
-from kvraft.layers.flannel.routes import Attachment, Route, wanted
+from kvraft.layers.flannel.routes import Attachment, Route, desired_state
 from kvraft.layers.flannel.subnet_file import SubnetFile, write_subnet_file
 from tests.layers.flannel.hosts import SUBNETS, given, interface
 
@@ -37,7 +37,7 @@ def facts(*leases):
         here=HERE,
         mtu=1500,
         interfaces=[interface("eth0", "192.168.77.1/24"), interface("docker0", "10.5.1.1/24")],
-        entries=wanted(network.backend, HERE, leases).entries,
+        entries=desired_state(network.backend, HERE, leases).entries,
         forwards_packets=True,
         forward_rules="-P FORWARD ACCEPT",
         devices={lease.attributes.public_ip: "eth0" for lease in leases[1:]},
@@ -53,7 +53,7 @@ def test_each_host_has_a_line():
         entries=[entry for entry in WELL.entries if "10.5.3.0" not in str(entry)],
         listing=WELL.listing._replace(leases=(*WELL.listing.leases, lease(4, 4, "vxlan"))),
     )
-    assert diagnostics.table(diagnostics.rows(lost)) == (
+    assert diagnostics.format_table(diagnostics.status_rows(lost)) == (
         "SUBNET       HOST          BACKEND  EXPIRES   PATH\n"
         "10.5.1.0/24  192.168.77.1  host-gw  1433 min  this host\n"
         "10.5.2.0/24  192.168.77.2  host-gw  1433 min  ok\n"
@@ -95,13 +95,13 @@ BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
 )
 def test_each_fault_has_a_remedy(changes, text, remedy):
     found = changes if isinstance(changes, NetworkState) else WELL._replace(**changes)
-    (fault,) = diagnostics.faults(found)
+    (fault,) = diagnostics.find_faults(found)
     assert text in fault.text
     assert remedy in fault.remedy
 
 
 def test_a_healthy_network_has_no_faults():
-    assert not list(diagnostics.faults(WELL))
+    assert not list(diagnostics.find_faults(WELL))
 
 
 @pytest.mark.asyncio
@@ -111,11 +111,11 @@ async def test_orders_on_a_host(store, tmp_path, monkeypatch):
     kernel = FakeKernel()
     output = []
     with pytest.raises(CallerError, match="has not joined a network on this host"):
-        await diagnostics.show(options, store, kernel, output.append)
+        await diagnostics.show_status(options, store, kernel, output.append)
     write_subnet_file(options.subnet_file, SubnetFile(NETWORK, OWN, 1500, False))
     await store.set("/coreos.com/network/config", CONFIG)
     await store.set(f"{SUBNETS}/10.5.2.0-24", WELL.listing.leases[1].attributes.to_json())
-    assert await diagnostics.show(options, store, kernel, output.append) == 0
+    assert await diagnostics.show_status(options, store, kernel, output.append) == 0
     assert await diagnostics.check(options, store, kernel, output.append) == 1
     assert json.loads(output[0]) == [
         {

@@ -6,7 +6,7 @@ from ipaddress import IPv4Address, IPv4Interface
 
 import pytest
 
-from kvraft.layers.flannel.interface import NoInterface, choose, public_address
+from kvraft.layers.flannel.interface import NoInterface, choose_interface, public_address
 from tests.layers.flannel.hosts import interface
 
 INTERFACES = [
@@ -35,7 +35,7 @@ INTERFACES = [
     ],
 )
 def test_choice(names, patterns, name, address):
-    chosen, at = choose(INTERFACES, "eth0", names, patterns)
+    chosen, at = choose_interface(INTERFACES, "eth0", names, patterns)
     assert (chosen.name, str(at.ip)) == (name, address)
 
 
@@ -54,7 +54,7 @@ def test_choice(names, patterns, name, address):
 )
 def test_no_choice(default, names, patterns, text):
     with pytest.raises(NoInterface) as refusal:
-        choose(INTERFACES, default, names, patterns)
+        choose_interface(INTERFACES, default, names, patterns)
     assert text in str(refusal.value)
 
 
@@ -65,10 +65,12 @@ def test_the_interface_that_has_the_public_address():
         ("1.2.3.4", "eth0"),  # others see this host under it
         ("10.0.0.7", "eth0"),  # announced to a router
     ):
-        chosen, address = choose([lo, *INTERFACES[1:]], "eth0", public_ip=public_ip)
+        chosen, address = choose_interface([lo, *INTERFACES[1:]], "eth0", public_ip=public_ip)
         assert chosen.name == name
-    assert choose(INTERFACES, "", public_ip="192.168.77.1")[0].name == "eth1"
-    assert choose(INTERFACES, "eth0", ["eth2"], public_ip="192.168.77.1")[0].name == "eth2"
+    assert choose_interface(INTERFACES, "", public_ip="192.168.77.1")[0].name == "eth1"
+    assert (
+        choose_interface(INTERFACES, "eth0", ["eth2"], public_ip="192.168.77.1")[0].name == "eth2"
+    )
 
 
 def test_others_may_know_this_host_by_another_address():

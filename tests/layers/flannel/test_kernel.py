@@ -11,8 +11,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.layers.flannel.kernel import LIST_TRIES, Kernel, KernelError
-from kvraft.layers.flannel.routes import Forwarding, Tunnel
+from kvraft.layers.flannel.kernel import MAX_DUMP_ATTEMPTS, Kernel, KernelError
+from kvraft.layers.flannel.routes import FdbEntry, Tunnel
 
 pytestmark = pytest.mark.asyncio
 
@@ -102,7 +102,7 @@ async def test_a_kernel_error_names_the_remedy(monkeypatch, code, text):
 
 async def test_removing_what_is_gone_is_no_failure(monkeypatch):
     use(monkeypatch, lambda: Failing(errno.ENOENT))
-    entry = Forwarding("0a:00:00:00:00:01", HOST, "flannel.1")
+    entry = FdbEntry("0a:00:00:00:00:01", HOST, "flannel.1")
     async with Kernel() as kernel:
         await kernel.remove(entry)
         with pytest.raises(KernelError, match=r"^Error adding 0a:00:00:00:00:01 dev flannel"):
@@ -114,7 +114,7 @@ async def test_an_interrupted_list_is_read_again(monkeypatch):
     use(monkeypatch, Busy)
     async with Kernel() as kernel:
         assert await kernel.default_device() == socket.if_indextoname(1)
-    monkeypatch.setattr(Busy, "opened", -LIST_TRIES)
+    monkeypatch.setattr(Busy, "opened", -MAX_DUMP_ATTEMPTS)
     async with Kernel() as kernel:
         with pytest.raises(KernelError, match="changes all the time"):
             await kernel.default_device()

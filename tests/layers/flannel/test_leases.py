@@ -14,13 +14,13 @@ from kvraft.client.errors import KeyExists
 from kvraft.client.model import KeyNode
 from kvraft.layers.flannel.leases import (
     Attributes,
-    Create,
-    Discard,
+    CreateLease,
+    DeleteLease,
     Lease,
     LeaseError,
     Leases,
     LostLeases,
-    Take,
+    ReuseLease,
     attributes_of,
     free_subnets,
     key_name,
@@ -96,24 +96,24 @@ def test_a_wrong_lease_is_named_and_takes_its_subnet():
 @pytest.mark.parametrize(
     ("nodes", "previous", "kind", "subnets"),
     [
-        ([], None, Create, [1, 2, 3]),
-        ([mine(2, last=2)], None, Create, [1, 3]),
-        ([mine(2)], None, Take, [2]),
-        ([mine(1), mine(2)], 2, Take, [2]),  # of several, the one that was used before
-        ([mine(9)], None, Discard, [9]),
-        ([mine(2)], 3, Take, [2]),
-        ([], 3, Create, [3]),
-        ([], 9, Create, [1, 2, 3]),  # no longer allowed
-        ([mine(3, last=2)], 3, Create, [1, 2]),  # another host's: the subnet file was copied
-        ([mine(3, last=2, ttl=None)], 3, Create, [1, 2]),
-        ([node("10.5.2.0-23", "{}")], 3, Create, [1]),
+        ([], None, CreateLease, [1, 2, 3]),
+        ([mine(2, last=2)], None, CreateLease, [1, 3]),
+        ([mine(2)], None, ReuseLease, [2]),
+        ([mine(1), mine(2)], 2, ReuseLease, [2]),  # of several, the one that was used before
+        ([mine(9)], None, DeleteLease, [9]),
+        ([mine(2)], 3, ReuseLease, [2]),
+        ([], 3, CreateLease, [3]),
+        ([], 9, CreateLease, [1, 2, 3]),  # no longer allowed
+        ([mine(3, last=2)], 3, CreateLease, [1, 2]),  # another host's: the subnet file was copied
+        ([mine(3, last=2, ttl=None)], 3, CreateLease, [1, 2]),
+        ([node("10.5.2.0-23", "{}")], 3, CreateLease, [1]),
     ],
 )
 def test_next_step(nodes, previous, kind, subnets):
     before = None if previous is None else subnet(previous)
     step = next_step(CONFIG, read_listing(nodes), ME, before)
     assert isinstance(step, kind)
-    found = step.subnets if isinstance(step, Create) else [step.lease.subnet]
+    found = step.subnets if isinstance(step, CreateLease) else [step.lease.subnet]
     assert found == [subnet(third) for third in subnets]
 
 
@@ -232,23 +232,23 @@ ONE, TWO, THREE = (lease(f"10.5.{number}.0/24", number) for number in (1, 2, 3))
 
 def test_a_lost_lease_counts_for_a_while():
     lost = LostLeases(10.0)
-    assert lost.counted([ONE, TWO, THREE], 0.0) == [ONE, TWO, THREE]
-    assert lost.counted([ONE, THREE], 100.0) == [ONE, THREE, TWO]
-    assert lost.counted([ONE], 105.0) == [ONE, TWO, THREE]
-    assert lost.counted([ONE], 110.0) == [ONE, THREE]
-    assert lost.counted([ONE, THREE], 114.0) == [ONE, THREE]
-    assert lost.counted([ONE], 116.0) == [ONE, THREE], "the time begins anew"
+    assert lost.with_held([ONE, TWO, THREE], 0.0) == [ONE, TWO, THREE]
+    assert lost.with_held([ONE, THREE], 100.0) == [ONE, THREE, TWO]
+    assert lost.with_held([ONE], 105.0) == [ONE, TWO, THREE]
+    assert lost.with_held([ONE], 110.0) == [ONE, THREE]
+    assert lost.with_held([ONE, THREE], 114.0) == [ONE, THREE]
+    assert lost.with_held([ONE], 116.0) == [ONE, THREE], "the time begins anew"
 
 
 def test_a_lost_lease_ends_when_its_host_or_subnet_has_another():
     for instead in (lease("10.5.9.0/24", 2), lease("10.5.2.128/25", 9)):
         lost = LostLeases(10.0)
-        lost.counted([ONE, TWO], 0.0)
-        assert lost.counted([ONE], 1.0) == [ONE, TWO]
-        assert lost.counted([ONE, instead], 2.0) == [ONE, instead]
+        lost.with_held([ONE, TWO], 0.0)
+        assert lost.with_held([ONE], 1.0) == [ONE, TWO]
+        assert lost.with_held([ONE, instead], 2.0) == [ONE, instead]
 
 
 def test_without_a_hold_a_lost_lease_ends_at_once():
     lost = LostLeases(0.0)
-    lost.counted([ONE, TWO], 0.0)
-    assert lost.counted([ONE], 0.0) == [ONE]
+    lost.with_held([ONE, TWO], 0.0)
+    assert lost.with_held([ONE], 0.0) == [ONE]

@@ -14,13 +14,13 @@ from kvraft.layers.flannel.leases import Attributes, Lease
 from kvraft.layers.flannel.network_config import Backend
 from kvraft.layers.flannel.routes import (
     Attachment,
-    Difference,
-    Forwarding,
+    EntryChanges,
+    FdbEntry,
     Neighbour,
     Route,
     Tunnel,
-    difference,
-    wanted,
+    desired_state,
+    diff_entries,
 )
 
 HERE = Attachment(
@@ -75,7 +75,7 @@ VIA_TUNNEL = [
     ],
 )
 def test_every_other_subnet_becomes_reachable(backend, leases, expected):
-    found = wanted(backend, HERE, leases)
+    found = desired_state(backend, HERE, leases)
     assert sorted(map(str, found.entries)) == expected
     assert not found.skipped
 
@@ -90,7 +90,7 @@ def test_leases_that_cannot_be_reached_are_named():
         Lease(IPv4Network("0.0.0.0/1"), NEAR.attributes),
         Lease(IPv4Network("10.5.0.0/17"), NEAR.attributes),
     ]
-    found = wanted(VXLAN, HERE, leases)
+    found = desired_state(VXLAN, HERE, leases)
     assert sorted(map(str, found.entries)) == VIA_TUNNEL
     assert list(found.skipped.values()) == [
         "its backend is host-gw, not vxlan",
@@ -103,32 +103,32 @@ def test_leases_that_cannot_be_reached_are_named():
 
 
 def test_udp_has_a_table_of_its_own():
-    assert wanted(Backend("udp"), HERE, [OWN, NEAR, FAR]).peers == {
+    assert desired_state(Backend("udp"), HERE, [OWN, NEAR, FAR]).peers == {
         NEAR.subnet: IPv4Address("192.168.77.3"),
         FAR.subnet: IPv4Address("172.31.0.9"),
     }
 
 
 def test_a_route_comes_last_and_goes_first():
-    want = wanted(VXLAN, HERE, [NEAR]).entries
+    want = desired_state(VXLAN, HERE, [NEAR]).entries
     route, neighbour, forwarding = (
         next(entry for entry in want if isinstance(entry, kind))
-        for kind in (Route, Neighbour, Forwarding)
+        for kind in (Route, Neighbour, FdbEntry)
     )
-    assert difference(want, ()) == Difference((), (neighbour, forwarding, route))
-    assert difference((), want) == Difference((route, forwarding, neighbour), ())
-    assert difference(want, want) == Difference((), ())
+    assert diff_entries(want, ()) == EntryChanges((), (neighbour, forwarding, route))
+    assert diff_entries((), want) == EntryChanges((route, forwarding, neighbour), ())
+    assert diff_entries(want, want) == EntryChanges((), ())
 
 
 def test_what_is_replaced_is_not_removed_before():
     """Only the forwarding entry of the old MAC is removed, since nothing replaces it."""
     other = "0a:00:00:00:00:01"
-    have = wanted(VXLAN, HERE, [NEAR]).entries
-    want = wanted(VXLAN, HERE, [lease(13, "192.168.77.3", mac=other)]).entries
+    have = desired_state(VXLAN, HERE, [NEAR]).entries
+    want = desired_state(VXLAN, HERE, [lease(13, "192.168.77.3", mac=other)]).entries
     gateway, host = IPv4Address("10.5.13.0"), IPv4Address("192.168.77.3")
-    assert difference(want, have) == Difference(
-        (Forwarding(MAC, host, "flannel.1"),),
-        (Neighbour(gateway, other, "flannel.1"), Forwarding(other, host, "flannel.1")),
+    assert diff_entries(want, have) == EntryChanges(
+        (FdbEntry(MAC, host, "flannel.1"),),
+        (Neighbour(gateway, other, "flannel.1"), FdbEntry(other, host, "flannel.1")),
     )
 
 
@@ -136,8 +136,8 @@ def test_a_second_route_to_the_same_subnet_is_removed():
     subnet = IPv4Network("10.5.13.0/24")
     right = Route(subnet, IPv4Address("192.168.77.3"), "eth0")
     wrong = Route(subnet, IPv4Address("192.168.77.4"), "eth0")
-    assert difference([right], [wrong]) == Difference((), (right,))
-    assert difference([right], [right, wrong]) == Difference((wrong,), ())
+    assert diff_entries([right], [wrong]) == EntryChanges((), (right,))
+    assert diff_entries([right], [right, wrong]) == EntryChanges((wrong,), ())
 
 
 def entries():
@@ -149,7 +149,7 @@ def entries():
         st.one_of(
             st.builds(Route, subnets, addresses, st.just("eth0"), st.booleans()),
             st.builds(Neighbour, addresses, macs, st.just("flannel.1")),
-            st.builds(Forwarding, macs, addresses, st.just("flannel.1")),
+            st.builds(FdbEntry, macs, addresses, st.just("flannel.1")),
         ),
         max_size=8,
     )
@@ -165,7 +165,7 @@ def test_two_passes_lead_to_what_is_wanted(want, have):
         kernel = FakeKernel()
         kernel.installed = set(have)
         for _ in range(2):
-            todo = difference(unique.values(), kernel.installed)
+            todo = diff_entries(unique.values(), kernel.installed)
             for entry in todo.remove:
                 await kernel.remove(entry)
             for entry in todo.put:

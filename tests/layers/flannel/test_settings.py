@@ -8,13 +8,13 @@ import pytest
 
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel import settings
-from kvraft.layers.flannel.main import client
+from kvraft.layers.flannel.main import make_client
 from kvraft.layers.flannel.settings import USAGE, Exit, parse
 
 
 def test_defaults_are_those_of_flanneld():
     given = parse([], {})
-    assert given.access.endpoints == ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
+    assert given.store_access.endpoints == ("http://127.0.0.1:4001", "http://127.0.0.1:2379")
     assert given.etcd_prefix == "/coreos.com/network"
     assert given.subnet_file == "/run/flannel/subnet.env"
     assert given.subnet_lease_renew_margin == 60
@@ -32,7 +32,7 @@ def test_flags_may_be_repeated_and_beat_variables():
 
 def test_the_log_contains_no_password():
     given = parse([], {"FLANNELD_ETCD_PASSWORD": "secret", "FLANNELD_IFACE": "eth1"})
-    assert given.access.password == "secret"
+    assert given.store_access.password == "secret"
     texts = [line.text for line in given.log_messages]
     assert texts == ["recognized and used environment variable FLANNELD_IFACE=eth1"]
 
@@ -70,7 +70,7 @@ def test_what_ends_at_once(words, variables, code, text):
 def test_files_for_https_are_looked_at(words, text):
     given = parse(words, {})
     with pytest.raises(KvraftError, match=f"^Failed to create SubnetManager: .*{text}"):
-        client(given)
+        make_client(given)
 
 
 def test_the_help_names_every_flag():

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from kvraft.layers.flannel.udp import Switch, hop, unreachable
+from kvraft.layers.flannel.udp import ForwardingTable, decrement_ttl, icmp_unreachable
 
 SOURCE, DESTINATION = IPv4Address("10.5.1.2"), IPv4Address("10.5.2.9")
 TUN = IPv4Address("10.5.1.0")
@@ -34,7 +34,7 @@ def test_each_hop_costs_one():
     rng = random.Random(5)
     for _ in range(2000):  # sums near 0xffff are rare and easily got wrong
         sent = packet(ttl=rng.randrange(2, 256), identity=rng.randrange(1 << 16))
-        passed = hop(sent)
+        passed = decrement_ttl(sent)
         assert passed[8] == sent[8] - 1
         assert total(passed[:20]) == 0xFFFF
         assert (passed[:8], passed[12:]) == (sent[:8], sent[12:])
@@ -44,14 +44,14 @@ def test_each_hop_costs_one():
     "data", [b"", b"E", packet(ttl=1), packet(ttl=0), b"\x60" + bytes(60), packet()[:19]]
 )
 def test_a_packet_without_ttl_or_header_is_dropped(data):
-    assert hop(data) == b""
+    assert decrement_ttl(data) == b""
 
 
 def test_a_switch_knows_the_subnets_of_others():
-    switch = Switch(IPv4Network("10.5.1.0/24"))
+    switch = ForwardingTable(IPv4Network("10.5.1.0/24"))
     assert switch.host_for(packet()) == ""
     near, far = IPv4Address("192.168.77.2"), IPv4Address("192.168.77.3")
-    switch.learn({IPv4Network("10.5.0.0/20"): far, IPv4Network("10.5.2.0/24"): near})
+    switch.set_peers({IPv4Network("10.5.0.0/20"): far, IPv4Network("10.5.2.0/24"): near})
     assert switch.host_for(packet()) == str(near)
     assert switch.host_for(packet(destination=IPv4Address("10.5.3.1"))) == str(far)
     assert switch.host_for(packet(destination=IPv4Address("10.6.0.1"))) == ""
@@ -59,8 +59,8 @@ def test_a_switch_knows_the_subnets_of_others():
 
 
 def test_only_hosts_of_the_network_are_let_in():
-    switch = Switch(IPv4Network("10.5.2.0/24"))
-    switch.learn({IPv4Network("10.5.1.0/24"): IPv4Address("192.168.77.1")})
+    switch = ForwardingTable(IPv4Network("10.5.2.0/24"))
+    switch.set_peers({IPv4Network("10.5.1.0/24"): IPv4Address("192.168.77.1")})
     assert switch.admits(packet(), "192.168.77.1")
     assert not switch.admits(packet(), "192.168.77.66")
     assert not switch.admits(packet(destination=IPv4Address("10.5.3.1")), "192.168.77.1")
@@ -68,7 +68,7 @@ def test_only_hosts_of_the_network_are_let_in():
 
 def test_an_unroutable_packet_gets_an_icmp_reply():
     sent = packet()
-    reply = unreachable(sent, TUN)
+    reply = icmp_unreachable(sent, TUN)
     assert reply[8:10] == bytes((8, 1))  # TTL and ICMP
     assert reply[12:20] == TUN.packed + SOURCE.packed
     assert reply[20:22] == bytes((3, 0))  # the network is unreachable
@@ -88,4 +88,4 @@ def test_an_unroutable_packet_gets_an_icmp_reply():
     ],
 )
 def test_some_packets_get_no_reply(data):
-    assert unreachable(data, TUN) == b""
+    assert icmp_unreachable(data, TUN) == b""

@@ -11,7 +11,7 @@ import termios
 import pytest
 
 from jepsen_like.cluster.members import wait_until
-from kvraft.layers.confd.child import survives
+from kvraft.layers.confd.child import survives_signal
 from kvraft.lib.program.process_tree import (
     descendants,
     is_alive,
@@ -20,7 +20,7 @@ from kvraft.lib.program.process_tree import (
     parent,
     send,
 )
-from kvraft_cli.commands.lock import LOST
+from kvraft_cli.commands.lock import EXIT_LOCK_LOST
 from tests.cli.test_lock import Machines
 from tests.cli.test_main import PROGRAM_WORDS, environment
 
@@ -150,7 +150,7 @@ def test_the_command_is_stopped_before_the_lock_of_a_frozen_wrapper_expires(mach
     process.send_signal(signal.SIGSTOP)
     wait_until("the daemon is gone", lambda: not is_alive(daemon))
     process.send_signal(signal.SIGCONT)
-    assert process.wait() == LOST
+    assert process.wait() == EXIT_LOCK_LOST
 
 
 def test_processes_that_outlive_the_command_are_stopped(machines):
@@ -212,7 +212,7 @@ def test_the_wrapper_is_suspended_and_resumed_with_its_command(machines):
         kill(process.pid, signal.SIGCONT)
         print("runs", file=process.stdin, flush=True)
         assert process.stdout.readline() == "runs\n"
-        wait_until("the handler is back", lambda: survives(process.pid, signal.SIGTSTP))
+        wait_until("the handler is back", lambda: survives_signal(process.pid, signal.SIGTSTP))
     assert process.communicate() == ("", "")
 
 

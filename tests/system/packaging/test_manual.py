@@ -13,7 +13,7 @@ from kvraft.layers.fleet.settings import USAGE as FLEETD_USAGE
 from kvraft.server.bootstrap import server_flags
 from kvraft.tools.admin import commands as tools
 from kvraft_cli import table
-from kvraft_cli.extra_command import parser_of
+from kvraft_cli.extra_command import build_parser
 from tests.system.packaging.test_files import (
     METRIC,
     PACKAGING,
@@ -48,8 +48,8 @@ def flags_of_tool(command: str, capsys: pytest.CaptureFixture[str]) -> set[str]:
 def flags_of_kvraftctl() -> set[str]:
     """Those of its own commands, and the global ones."""
     found = {name for flag in table.GLOBAL_FLAGS for name in flag.names}
-    for command in table.EXTRA:
-        found |= set(FLAG.findall(parser_of(command).format_help()))
+    for command in table.EXTRA_COMMANDS:
+        found |= set(FLAG.findall(build_parser(command).format_help()))
     return found
 
 

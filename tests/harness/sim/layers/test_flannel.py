@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from jepsen_like.sim.layers.flannel import COMPLETE_S, CONFIG, PREFIX, SHORT_S, FlannelSim, Host
 from jepsen_like.sim.layers.run import LayerRun
-from kvraft.layers.flannel.daemon import HOLD_S
+from kvraft.layers.flannel.daemon import LOST_LEASE_HOLD_S
 from kvraft.testing.fakekeys import Fault
 
 pytestmark = pytest.mark.asyncio(loop_factories=["virtual"])
@@ -34,7 +34,7 @@ async def test_a_lost_lease_is_taken_back_soon_though_the_first_try_fails(
     first = len(sim.store.calls) + len(sim.hosts)
     sim.store.faults = dict.fromkeys(range(first, first + 6), Fault.REFUSED)
     await sim.lose_leases()
-    await asyncio.sleep(2 * HOLD_S)
+    await asyncio.sleep(2 * LOST_LEASE_HOLD_S)
     assert not sim.problems
 
 
@@ -47,9 +47,9 @@ async def test_a_new_daemon_waits_for_leases_that_are_being_taken_back(sim: Flan
         host.link.cut = True
     await asyncio.sleep(2 * SHORT_S)
     one.start()
-    await asyncio.sleep(HOLD_S / 2)
+    await asyncio.sleep(LOST_LEASE_HOLD_S / 2)
     for host in others:
         host.link.cut = False
-    await asyncio.sleep(2 * HOLD_S)
+    await asyncio.sleep(2 * LOST_LEASE_HOLD_S)
     assert not sim.problems
     assert not await sim.incomplete()

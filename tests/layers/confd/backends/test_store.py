@@ -11,7 +11,7 @@ from kvraft import Client
 from kvraft.client.errors import KeyNotFound
 from kvraft.layers.confd.backends.listing import BackendError, Closed
 from kvraft.layers.confd.backends.store import Store, get_once, outermost
-from kvraft.layers.confd.update import read
+from kvraft.layers.confd.update import read_group
 from tests.layers.confd.fakes import resource
 from tests.support.scripted import Stub, breaks
 
@@ -98,7 +98,7 @@ def read_while_writing(store, kvraft_server, monkeypatch, tmp_path):
         monkeypatch.setattr(store, "_read", write_then_read)
         group = tuple(resource(tmp_path, keys=(key,), reload_group="web") for key in wanted)
         with kvraft_server.client() as client:
-            listings, _ = read(store, group)
+            listings, _ = read_group(store, group)
         return [each.values[key] for each, key in zip(listings, wanted, strict=True)], requests
 
     return run
