@@ -128,7 +128,7 @@ class FleetSim:
             return ended
         fleet = self.registry_state()
         found = misplaced(fleet, self.hosts) + self.commands.problems(fleet.units.values())
-        return found + unused(self.store, KEYS)
+        return found + unused_contents(self.store, KEYS)
 
     def moves(self) -> list[str]:
         """Every change of the machine that a unit is assigned to."""

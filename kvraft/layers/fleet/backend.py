@@ -56,7 +56,7 @@ class UnitBackend(Protocol):
     async def start(self, name: str) -> None:
         """Start a unit without waiting for it; a running unit keeps running.
 
-        Raises BackendError with the reason, also for a unit that is BAD.
+        Raises BackendError with the reason, also for a unit in `BAD_UNIT_STATE`.
         """
 
     async def stop(self, name: str) -> None:
@@ -66,13 +66,13 @@ class UnitBackend(Protocol):
         """Return the states of these units; NOT_FOUND once a unit is unloaded and stopped."""
 
     async def unchanged_for_s(self, name: str) -> float:
-        """The time since the state of a unit last changed."""
+        """Return the time since the state of a unit last changed."""
 
     async def close(self) -> None:
         """Close connections; units keep running."""
 
     async def status(self, name: str) -> tuple[str, int]:
-        """The text of `systemctl status` for a unit, and its exit status."""
+        """Return the text of `systemctl status` for a unit, and its exit status."""
 
     def journal(
         self, name: str, lines: int, *, follow: bool = False, output: str = "short"

@@ -24,7 +24,7 @@ _ACTIVE = "active"
 
 
 class BoundUnits:
-    """Is informed of each stop, and of the states of all units once a second."""
+    """Tracks which units stopped with which, from each stop and from periodic state samples."""
 
     def __init__(self, backend: UnitBackend) -> None:
         self._backend = backend
@@ -42,7 +42,7 @@ class BoundUnits:
         }
 
     def forget(self, name: str) -> None:
-        """Called when a unit was started again, or is to be stopped itself."""
+        """Stop tracking a unit that was started again, or is to be stopped itself."""
         self._stopped_by.pop(name, None)
         self._last_active_s.pop(name, None)
 
@@ -115,7 +115,7 @@ class BoundUnits:
                 self._stopped_by.setdefault(unit.name, set()).update(causes)
 
     async def _started_since(self, moment_s: float, names: Set[str]) -> set[str]:
-        """The units that are not active, or were started since then."""
+        """Return the named units that are not active, or were started after `moment_s`."""
         return {
             name
             for name in names

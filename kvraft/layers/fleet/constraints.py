@@ -212,15 +212,15 @@ class _PatternRelation:
         }
 
     def matched_by(self, name: str) -> set[str]:
-        """The units that match a pattern of this one."""
+        """Return the units that match a pattern of the named unit."""
         return set().union(*self._matched.get(name, ()))
 
     def matching(self, name: str, placed_units: Set[str]) -> Set[str]:
-        """Return the units among `placed_units` that have a pattern matching this one."""
+        """Return the `placed_units` that have a pattern matching the named unit."""
         return _other_members(name, self._matching.get(name), placed_units)
 
     def related(self, name: str, placed_units: Set[str]) -> Set[str]:
-        """Like `matching`, plus the units that match a pattern of this one."""
+        """Return the `placed_units` that match the named unit's patterns, or vice versa."""
         return _other_members(name, self._related.get(name), placed_units)
 
 
@@ -253,7 +253,7 @@ def _unmet_requirement(unit: Unit, machine: Machine) -> str:
 
 
 def _machine_weight(machine: Machine) -> float:
-    """The weight in the metadata; 1 if there is no valid one."""
+    """Return the weight in a machine's metadata; 1 if it is missing or invalid."""
     try:
         weight = float(machine.metadata.get(WEIGHT, "1"))
     except ValueError:

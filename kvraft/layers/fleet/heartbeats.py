@@ -145,5 +145,5 @@ class Heartbeats:
 
 
 def heartbeat_interval_s(ttl: int) -> float:
-    """The seconds between two writes of the same value, as in fleet."""
+    """Return the seconds between two writes of the same value, as in fleet."""
     return ttl * 4 / 5 if ttl > 10 else ttl / 2

@@ -1,10 +1,10 @@
 """A live view of the fleet, kept current by one watch per process.
 
-    await live.wait_for_index(0)            # until the first view exists
+    await cache.wait_for_index(0)            # until the first view exists
     while True:
-        seen = live.changes
-        act(live.fleet())
-        await live.wait_for_change(seen)    # returns at once if it changed meanwhile
+        seen = cache.changes
+        act(cache.fleet())
+        await cache.wait_for_change(seen)    # returns at once if it changed meanwhile
 
 While the store is unreachable, the view stays as it was and reports its age. An idle watch looks
 like a broken connection, so the store is probed every few seconds.
@@ -32,7 +32,7 @@ _log = logger("fleet")
 
 
 class RegistryCache:
-    """A view of the fleet that `run` keeps current."""
+    """An in-memory copy of the registry, which `run` keeps current."""
 
     def __init__(self, store: KeyOperations, keys: records.KeyLayout) -> None:
         self.changes = 0
@@ -66,11 +66,11 @@ class RegistryCache:
         return self.view.index
 
     def age_s(self) -> float:
-        """Seconds since the last contact with the store; later changes may be missing."""
+        """Return the seconds since the store last responded; later changes may be missing."""
         return asyncio.get_running_loop().time() - self._last_contact_s
 
     def uptime_s(self) -> float:
-        """Seconds for which the store has been reachable without interruption."""
+        """Return the seconds for which the store has been reachable without interruption."""
         return (
             asyncio.get_running_loop().time() - self._reachability_changed_s
             if self._reachable

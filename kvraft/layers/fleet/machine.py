@@ -35,9 +35,9 @@ ID_FILE: Final = "/etc/machine-id"
 _ID_PATTERN: Final = re.compile(r"[0-9a-zA-Z_.-]{1,64}")  # a part of keys, and of URLs
 _MISSING_ID_ADVICE: Final = "run systemd-machine-id-setup, or set FLEET_MACHINE_ID"
 _ROUTE_TABLE_FILE: Final = "/proc/net/route"
-_RTF_UP: Final = 1  # RTF_UP of linux/route.h
-_SIOCGIFADDR: Final = 0x8915  # SIOCGIFADDR, of netdevice(7)
-_ADDRESS_OFFSET: Final = 20  # in its result: a name of 16 bytes, family and port before it
+_RTF_UP: Final = 1  # from linux/route.h
+_SIOCGIFADDR: Final = 0x8915  # gets an interface's address, see netdevice(7)
+_ADDRESS_OFFSET: Final = 20  # in struct ifreq: after a 16-byte name, family and port
 
 _log = logger("fleet")
 
@@ -47,7 +47,7 @@ class NoMachineId(KvraftError):
 
 
 def local_machine_id(given: str = "") -> str:
-    """The id of this machine, unless one is given. Raises NoMachineId."""
+    """Return the `given` id, or else that of this machine. Raises NoMachineId."""
     text, source = given.strip(), "FLEET_MACHINE_ID"
     if not text:
         source = ID_FILE
@@ -65,7 +65,7 @@ def local_machine_id(given: str = "") -> str:
 
 
 def default_device(routes: str) -> str:
-    """The interface of the default route, from the kernel's table; "" if there is none."""
+    """Return the default route's interface in the kernel's route table; "" for none."""
     rows = [line.split() for line in routes.splitlines()[1:]]
     found = [
         (int(metric), name)
@@ -76,7 +76,7 @@ def default_device(routes: str) -> str:
 
 
 def local_address() -> str:
-    """The IPv4 address of that interface, as others may reach it; "" if there is none."""
+    """Return the default interface's IPv4 address if others can reach it; "" otherwise."""
     try:
         with open(_ROUTE_TABLE_FILE, encoding="ascii") as file:
             device = default_device(file.read())
@@ -115,7 +115,7 @@ class Registration:
         return self._key in self._lease.keys
 
     def uptime_s(self) -> float:
-        """Seconds for which every refresh of the key succeeded in time, up to the last one.
+        """Return the seconds for which the key was refreshed in time, up to the last refresh.
 
         If this machine could not reach the store, however briefly, other machines may not have
         either. The time since the last refresh does not count: the store may be down now.
@@ -148,7 +148,7 @@ class Registration:
                     await self._lease.lost.wait()
 
     async def _warn_of_duplicate_id(self) -> None:
-        """Cloned disks share an id, and would overwrite each other's key indefinitely."""
+        """Log an error if another machine writes this key, as happens with cloned disks."""
         with suppress(ClientError):
             stored_value = (await self._store.get(self._key, quorum=True)).value
             if stored_value != self._written_value:
@@ -181,7 +181,7 @@ class Registration:
         return True
 
     async def leave(self) -> None:
-        """Leave the fleet."""
+        """Delete this machine's key."""
         try:
             await self._lease.revoke()
         except ClientError as error:

@@ -81,11 +81,11 @@ class Unit:
     started_by: str = ""
 
     def started_units(self) -> frozenset[str]:
-        """The units that systemd starts with this one."""
+        """Return the units that systemd starts with this one."""
         return self._units_named_by("Requires", "BindsTo", "Wants")
 
     def bound_to(self) -> frozenset[str]:
-        """The units whose stop also stops this one."""
+        """Return the units whose stop also stops this one."""
         return self._units_named_by("Requires", "BindsTo", "Requisite", "PartOf")
 
     def _units_named_by(self, *options: str) -> frozenset[str]:

@@ -53,7 +53,7 @@ def split(name: str) -> UnitName:
 
 
 def check(name: str) -> None:
-    """Raises UnitNameError unless systemd and every fleet accept the name."""
+    """Raise UnitNameError unless systemd and every fleet accept the name."""
     if not name:
         raise UnitNameError("unit name cannot be empty")
     if len(name.encode("utf-8", "replace")) > MAX_NAME_BYTES:

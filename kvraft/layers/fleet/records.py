@@ -36,7 +36,7 @@ class InvalidRecord(CallerError):
 
 
 class KeyLayout:
-    """The keys below a prefix."""
+    """Builds the names of the registry's keys below a prefix."""
 
     def __init__(self, prefix: str = DEFAULT_KEY_PREFIX) -> None:
         self.root = "/" + prefix.strip("/")
@@ -49,25 +49,25 @@ class KeyLayout:
         return f"{self.root}/machines/{machine}/object"
 
     def metadata(self, machine: str, name: str) -> str:
-        """The key of one metadata entry that was set at run time."""
+        """Return the key of one metadata entry that was set at run time."""
         return f"{self.root}/machines/{machine}/metadata/{name}"
 
     def content(self, file_hash: str) -> str:
         return f"{self.root}/unit/{file_hash}"
 
     def job(self, unit: str, part: str = "") -> str:
-        """A unit, or one part of it: `object`, `target-state`, `target`, `job-state`."""
+        """Return a unit's directory, or its `object`, `target-state`, `target` or `job-state`."""
         return f"{self.root}/job/{unit}" + (f"/{part}" if part else "")
 
     def state(self, unit: str, machine: str) -> str:
         return f"{self.root}/states/{unit}/{machine}"
 
     def last_state(self, unit: str) -> str:
-        """The state key for old readers, which assume one machine per unit."""
+        """Return the state key for old readers, which assume one machine per unit."""
         return f"{self.root}/state/{unit}"
 
     def tail(self, unit: str) -> str:
-        """The key with the last log lines of a failed unit."""
+        """Return the key with the last log lines of a failed unit."""
         return f"{self.root}/tail/{unit}"
 
 
@@ -129,7 +129,7 @@ def encode_content(file: UnitFile) -> str:
 
 
 def decode_content(text: str) -> UnitFile:
-    """The content of a unit. Raises UnitFileError, too."""
+    """Decode the unit file of a content record. Also raises UnitFileError."""
     return parse(text_field(_decode_object(text), "Raw"))
 
 
@@ -153,7 +153,7 @@ def encode_state(state: UnitState) -> str:
 
 
 def decode_state(unit: str, text: str) -> UnitState:
-    """Raises InvalidRecord for a state that names no machine."""
+    """Decode a unit's state. Raises InvalidRecord if it names no machine."""
     fields = _decode_object(text)
     machine = fields.get("machineState")
     machine_id = text_field(machine, "ID") if isinstance(machine, dict) else ""
@@ -169,7 +169,7 @@ def encode_lease(machine: str) -> str:
 
 
 def decode_lease(text: str) -> tuple[str, int]:
-    """The holder of the lease, and its engine's version; very old engines wrote their id alone."""
+    """Decode the lease's holder and engine version; very old engines wrote only their id."""
     try:
         fields = _decode_object(text)
     except InvalidRecord:

@@ -9,7 +9,7 @@ Deletes also compare the version that was read, so a late request cannot affect 
 content is rewritten for each unit that uses it, so that no engine removes it as unused in between.
 
 Every change returns the store's index of its last write, or of the write that it found already
-done: a caller that waits for it (`LiveFleet.wait_for_index`) reads its own write. A call that
+done: a caller that waits for it (`RegistryCache.wait_for_index`) reads its own write. A call that
 raised OutcomeUnknown may be retried.
 """
 

@@ -71,7 +71,7 @@ class Requirements:
 
 
 def read(file: UnitFile, name: str = "") -> Requirements:
-    """The requirements of a unit; without its name `%i` and the like stay as they are."""
+    """Parse the requirements of a unit; without its `name`, specifiers stay unexpanded."""
     found: dict[str, list[str]] = {}
     for meaning, spellings in _SPELLINGS.items():
         lines = [line for each in spellings for line in file.values(SECTION, each)]
@@ -128,13 +128,13 @@ _EXCLUSIVE_PAIRS: Final = (
 
 
 def unknown_options(file: UnitFile) -> list[str]:
-    """Unknown names in the section, most likely misspelt."""
+    """Return the unknown option names in the section, which are most likely misspelled."""
     given = (option.name for option in file.options if option.section == SECTION)
     return [name for name in dict.fromkeys(given) if name not in KNOWN_OPTIONS]
 
 
 def _split_values(line: str) -> list[str]:
-    """One value, or several if the line begins and ends with a quotation mark."""
+    """Split a line into values if it begins and ends with a quotation mark; else it is one."""
     if len(line) < 2 or not (line.startswith('"') and line.endswith('"')):
         return [line] if line else []
     words = (word.replace('"', "") for word in _WORD.findall(line))
@@ -142,7 +142,7 @@ def _split_values(line: str) -> list[str]:
 
 
 def expand(value: str, name: str) -> str:
-    """A value with the name of its unit in place of `%i` and the like."""
+    """Replace `%i` and the other specifiers in a value with parts of the unit's name."""
     if "%" not in value:
         return value
     own = names.split(name)

@@ -60,11 +60,11 @@ def plan(
     homes: Mapping[str, str] = MappingProxyType({}),
     weighted: bool = False,
 ) -> list[Schedule | Unschedule]:
-    """Return the tasks, sorted by unit.
+    """Return the tasks that bring the fleet to a valid placement, sorted by unit.
 
-    Units on `absent` machines stay there for now. Draining waits for units that are `starting_units`
-    elsewhere, unless they have `timed_out`. Units that already run (see `orphans`) prefer their
-    `homes`.
+    Units on `absent` machines stay there for now. Draining waits for units that are
+    `starting_units` elsewhere, unless they have `timed_out`. Units that already run (see `orphans`)
+    prefer their `homes`.
     """
     planner = _Planner(fleet, absent, weighted, homes)
     planner.settle()
@@ -272,14 +272,14 @@ class _Planner:
         return moves
 
     def _is_group_leader(self, name: str, group: list[str]) -> bool:
-        """Whether all others of a group follow a unit when it moves."""
+        """True if all other units of a group follow the named unit when it moves."""
         return all(
             set(self._placement.units[each].needs.peers).isdisjoint(group) == (each == name)
             for each in group
         )
 
     def _colocated_group(self, name: str) -> list[str]:
-        """A unit, and those on its machine that can only leave together with it."""
+        """Return a unit and the units on its machine that can only move together with it."""
         placement = self._placement
         place = placement.machine_of.get(name)
 
@@ -369,7 +369,7 @@ class LostMachines:
         return frozenset(self._silent_since_s)
 
     def log_lines(self, fleet: Fleet, now_s: float) -> dict[str, str]:
-        """A line for the log about each absent machine that has units."""
+        """Return a log line for each absent machine that has units."""
         units = Counter(unit.target for unit in fleet.units.values())
         return {
             name: f"{name[:SHORT_ID_LENGTH]} silent for {now_s - since_s + self._ttl_s:.0f}s, "

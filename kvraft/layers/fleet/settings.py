@@ -186,7 +186,7 @@ def _known_flags() -> list[Flag]:
 
 
 def _read_file(flags: FlagSet, load: Callable[[str], bytes]) -> None:
-    """Fill what neither the command line nor a variable has given. Raises FlagValueError."""
+    """Read from the config file the flags that are still unset. Raises FlagValueError."""
     path = flags.text("config")
     try:
         text = _decode_config(load(path or DEFAULT_CONFIG_FILE))
@@ -231,7 +231,7 @@ def _decode_config(data: bytes) -> str:
 
 
 def _parse_settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str, str]]:
-    """Line, name and value of each setting. Raises FlagValueError for any other line."""
+    """Yield each setting's line number, name and value. Raises FlagValueError for bad syntax."""
     section = ""
     for number, line in enumerate(text.splitlines(), 1):
         line = line.strip()
@@ -282,7 +282,7 @@ def _read_ttl(text: str) -> str:
 
 
 def _read_words(text: str) -> tuple[str, ...]:
-    """A list, bare or in brackets, its words bare or in quotes."""
+    """Parse a comma-separated list, with optional brackets and quotes."""
     words = (_unquote(word.strip()) for word in text.strip().strip("[]").split(","))
     return tuple(word for word in words if word)
 

@@ -148,7 +148,7 @@ class StateReporter:
         )
 
     def _withdraw_removed_units(self) -> None:
-        """Also withdraw what a previous daemon reported about units that are gone."""
+        """Adopt the state keys of removed units, even a previous daemon's, so they are deleted."""
         gone, self._agent.removed_units = self._agent.removed_units, set()
         self._heartbeats.adopt({self._keys.state(name, self._machine): None for name in gone})
 

@@ -50,14 +50,14 @@ class UnitFile:
 
     @staticmethod
     def of(options: tuple[Option, ...]) -> UnitFile:
-        """A unit file of options in any order."""
+        """Build a unit file from options in any order, grouping them by section."""
         sections: dict[str, list[Option]] = {}
         for option in options:
             sections.setdefault(option.section, []).append(option)
         return UnitFile(tuple(chain.from_iterable(sections.values())))
 
     def values(self, section: str, name: str) -> list[str]:
-        """All values of an option, in order."""
+        """Return all values of an option, in order."""
         return [option.value for option in self.options if option[:2] == (section, name)]
 
     @cached_property
@@ -124,14 +124,14 @@ class _Parser:
         return self._position
 
     def _read_line(self) -> str:
-        """The rest of the line; moves to the next one."""
+        """Return the rest of the line, and advance to the next one."""
         end = self._text.find("\n", self._position)
         line = self._text[self._position : end if end >= 0 else len(self._text)]
         self._position += len(line) + 1
         return line
 
     def _skip_comment(self) -> None:
-        """After a backslash a comment continues in the next line, as any line does."""
+        """Skip a comment, which continues in the next line after a backslash."""
         while self._read_line().removesuffix(" ").endswith("\\") and self._position < len(
             self._text
         ):
@@ -164,7 +164,7 @@ class _Parser:
         return self._text[start:end].strip(GO_WHITESPACE)
 
     def _read_value(self) -> str:
-        """A value with the lines that continue it; a blank line ends it, and leaves a newline."""
+        """Read a value and its continuation lines; a blank line ends it, leaving a newline."""
         lines: list[str] = []
         while True:
             self._check_length()

@@ -55,7 +55,7 @@ class World:
 
     async def start(self):
         words = ["-config", str(self.file)]
-        given = main.settings.parse(words, {}, main._load)
+        given = main.settings.parse(words, {}, main._read_config_file)
         self.shutdown = Shutdown()
         self.host = await main.start(words, given, self.shutdown)
 

@@ -76,13 +76,13 @@ class OutputHandlers:
         self._followers: set[asyncio.Timeout] = set()
 
     async def status(self, request: web.Request) -> web.Response:
-        """`.../status`"""
+        """Serve `.../status`."""
         text, code = await self._backend.status(request.match_info["name"])
         headers = {EXIT_STATUS_HEADER: str(code), MACHINE_ID_HEADER: self._machine}
         return web.Response(text=text, headers=headers)
 
     async def journal(self, request: web.Request) -> web.StreamResponse:
-        """`.../journal?lines=10&follow=true&output=short`"""
+        """Serve `.../journal?lines=10&follow=true&output=short`."""
         name, count = (
             request.match_info["name"],
             _parse_line_count(request.query.get("lines", "10")),

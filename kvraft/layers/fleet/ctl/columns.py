@@ -48,7 +48,7 @@ def short_id(machine_id: str) -> str:
 
 
 def machine_label(machine_id: str, machines: Mapping[str, Machine], *, full: bool = False) -> str:
-    """The id of a machine with its address, if that is known."""
+    """Return a machine's id, followed by its address if that is known."""
     if not machine_id:
         return EMPTY_CELL
     shown = machine_id if full else short_id(machine_id)

@@ -87,7 +87,7 @@ def _create_store_driver(options: Flags, endpoints: str, warn: Callable[[str], N
 
 
 def _open_tunnel(options: Flags, endpoints: str, *, tcp: bool = False) -> Tunnel | None:
-    """The tunnel to the first endpoint if --tunnel is given. Raises Failure."""
+    """Open a tunnel to the first endpoint if --tunnel is given. Raises Failure."""
     if not options.text("tunnel"):
         return None
     from kvraft.layers.fleet.ctl.ssh import SshError

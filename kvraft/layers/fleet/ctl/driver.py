@@ -59,7 +59,7 @@ class Driver(Protocol):
         """Change a machine's metadata at run time; None removes the key."""
 
     def tail(self, name: str) -> str | None:
-        """The last lines of a unit that has failed; None if none are kept."""
+        """Return the last log lines of a failed unit; None if none are stored."""
 
     def local_status(self, name: str) -> UnitStatus | None:
         """Return a unit's status; None if this fleetd does not run it or cannot report it."""

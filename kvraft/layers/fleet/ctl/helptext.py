@@ -36,7 +36,7 @@ def command_help(command: Command) -> str:
 
 
 def _format_sections(*blocks: tuple[str, Sequence[str]]) -> str:
-    """Titles with the lines below them, without those that have none."""
+    """Format each title with its lines below it, omitting empty sections."""
     return "\n".join(
         f"{title}:\n" + "".join(f"\t{line}\n" for line in lines) for title, lines in blocks if lines
     )
@@ -51,7 +51,7 @@ def _flag_lines(flags: Sequence[Flag]) -> list[str]:
 
 
 def _flag_label(flag: Flag) -> str:
-    """`--lines=10, -n`: the names, and what counts without the flag."""
+    """Format a flag's names and default value, such as `--lines=10, -n`."""
     first, *others = (f"--{name}" if len(name) > 1 else f"-{name}" for name in flag.names)
     value = "" if flag.kind is BOOL and not flag.default else f"={flag.default}"
     return ", ".join([first + value, *others])

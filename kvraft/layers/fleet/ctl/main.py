@@ -1,4 +1,4 @@
-"""The command `kvraft-fleetctl`: from the words of the command line to the function of a command.
+"""`kvraft-fleetctl`: parses the command line, and dispatches to the command's function.
 
 Bad usage is exit status 2, anything else that goes wrong 1.
 """
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.driver import Driver
 
 _COMMON_FLAGS: Final = (*GLOBAL_FLAGS, *LEGACY_FLAGS)
-_ACTION_FLAGS: Final = ("help", "version")  # no variable gives them: they say what to do, not how
+_ACTION_FLAGS: Final = ("help", "version")  # actions, so not settable by a variable
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
@@ -48,7 +48,7 @@ def run(
         return Context(options, environ, streams, connect or _connect, clock)
 
     try:
-        # a variable is a flag that comes first: what is given on the line comes later, and wins
+        # Flags from variables come first, so that those on the command line override them.
         return _run([*_flags_from_environment(environ), *words], stdout, make_context)
     except Failure as failure:
         stdout.flush()
@@ -99,7 +99,7 @@ def _usage_error(text: str) -> Failure:
 
 
 def find_command(name: str) -> Command:
-    """The command that a word means: its name, or the beginning of one. Raises Failure.
+    """Return the command with this name or unique prefix. Raises Failure.
 
     fleet's own commands come first, so that `re` keeps the meaning it has there.
     """

@@ -37,7 +37,7 @@ _CLEAR_LINE: Final = "\r\x1b[K"
 
 
 def read_fleet(context: Context, *parts: str, only: Collection[str] | None = None) -> Fleet:
-    """The fleet, once. Raises Failure."""
+    """Read the fleet once. Raises Failure."""
     try:
         return context.driver.fleet(*parts, names=only)
     except DriverError as error:
@@ -73,7 +73,7 @@ def require_unit(fleet: Fleet, name: str) -> Unit:
 
 
 def states_of(fleet: Fleet, unit: Unit) -> list[UnitState]:
-    """The states of a unit on its machines; a global one may have many."""
+    """Return the states of a unit on its machines; a global unit may have many."""
     if unit.needs.is_global:
         return [state for (name, _), state in sorted(fleet.states.items()) if name == unit.name]
     state = fleet.states.get((unit.name, unit.target))
@@ -152,9 +152,9 @@ class Poller:
 def wait(
     context: Context, units: Collection[str], goals: Sequence[DesiredState], attempts: int = 0
 ) -> None:
-    """Wait until each unit is at one of its goals, or for so many attempts. Raises Failure.
+    """Wait until each unit has reached a goal, for at most `attempts`. Raises Failure.
 
-    Each is printed when it gets there.
+    Each unit is printed when it reaches a goal. 0 attempts means no limit.
     """
     timeout_s = attempts * ATTEMPT_S if attempts > 0 else math.inf
     poller = Poller(context, timeout_s, lambda error: _wait_failure([str(error)]))
@@ -172,7 +172,7 @@ def wait(
 def _print_arrived(
     context: Context, fleet: Fleet, units: Collection[str], goals: Sequence[DesiredState]
 ) -> list[str]:
-    """Print the units that have come so far; returns the others."""
+    """Print the units that have reached one of the goals; return the others."""
     others = []
     for name in units:
         unit = fleet.units.get(name)
@@ -264,7 +264,7 @@ class ProgressReports:
         self._reported: dict[str, str] = {}
 
     def report(self, fleet: Fleet, units: Collection[str]) -> None:
-        """`fleet` needs no more than these units, their states, and all machines."""
+        """Report on these units; `fleet` needs only them, their states, and all machines."""
         now_s = self._context.now_s()
         if now_s < self._next_report_s:
             return
@@ -282,7 +282,7 @@ class ProgressReports:
 
 
 def describe(fleet: Fleet, unit: Unit) -> str:
-    """The state of a unit, or the reasons why no machine has it."""
+    """Describe the state of a unit, or the reasons why no machine has it."""
     if unit.target:
         where = machine_label(unit.target, fleet.machines)
         state = fleet.states.get((unit.name, unit.target))
@@ -294,7 +294,7 @@ def describe(fleet: Fleet, unit: Unit) -> str:
 
 
 def _format_rejections(fleet: Fleet, unit: Unit) -> str:
-    """The reasons against a unit on all machines, a line for each; "" if one machine suits."""
+    """Format the reasons why all machines reject a unit, one per line; "" if one accepts it."""
     from kvraft.layers.fleet.constraints import rejection_reasons
 
     found = rejection_reasons(fleet, unit)

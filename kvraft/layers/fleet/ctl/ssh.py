@@ -44,9 +44,9 @@ def command(
     port: int = DEFAULT_PORT,
     forward_agent: bool = False,
 ) -> list[str]:
-    """The command line that runs a command on a host, or a shell.
+    """Return the command line that runs a command, or a shell, on a host.
 
-    Its shell gets the words joined by blanks.
+    The remote shell gets the words joined by spaces.
     """
     agent = ["-A"] if forward_agent else []
     through = []
@@ -57,7 +57,7 @@ def command(
 
 
 def forward(ssh_options: SshOptions, local: str, remote: str) -> list[str]:
-    """The command line that makes a local socket lead to an endpoint, as the tunnel's host sees it.
+    """Return the command line that forwards a local socket to an endpoint via the tunnel's host.
 
     The endpoint is the path of a socket or `HOST:PORT`. The command prints a line once the socket
     works, and ends with its input, however that comes about.
@@ -94,7 +94,7 @@ def _common_options(ssh_options: SshOptions, port: int) -> list[str]:
 
 
 def machine_by_id(fleet: Fleet, word: str) -> Machine:
-    """The machine whose id begins like this."""
+    """Return the machine whose id starts with `word`. Raises SshError."""
     found = [machine for machine in fleet.machines.values() if machine.id.startswith(word)]
     if not found:
         raise SshError("machine does not exist")
@@ -116,7 +116,7 @@ def machine_of_unit(fleet: Fleet, word: str) -> Machine:
 
 
 def machine_or_unit(fleet: Fleet, word: str) -> Machine:
-    """The machine that a word means, be it a machine's id or a unit's name."""
+    """Return the machine that `word` denotes, as an id or as a unit's name. Raises SshError."""
     found = []
     for find in (machine_by_id, machine_of_unit):
         try:

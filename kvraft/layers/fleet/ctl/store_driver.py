@@ -81,7 +81,7 @@ class StoreDriver:
         return self._call(self._registry.tail, name)
 
     def local_status(self, name: str) -> UnitStatus | None:
-        """The store runs no units."""
+        """Return None, since the store runs no units."""
         return None
 
     def local_journal(self, name: str, query: Mapping[str, str], write: Write) -> None:
@@ -115,20 +115,20 @@ def _check_not_template(name: str, desired: DesiredState) -> None:
 
 
 def newer_version(versions: Iterable[str]) -> str:
-    """The highest of these versions, if that is above this program's; "" otherwise."""
+    """Return the highest of the versions if it is newer than this program; "" otherwise."""
     found = [(_parse_version(version), version) for version in versions if _parse_version(version)]
     highest, text = max(found, default=((), ""))
     return text if highest > _parse_version(FLEET_VERSION) else ""
 
 
 def _parse_version(version: str) -> tuple[int, ...]:
-    """A version to compare, () for what is none."""
+    """Parse a version into comparable numbers; () if it is malformed."""
     found = _VERSION.match(version)
     return tuple(map(int, found.groups())) if found else ()
 
 
 def version_warning(newer: str) -> str:
-    """The warning of the original when machines are newer than itself."""
+    """Return the original fleetctl's warning that machines run a newer version."""
     return (
         f"{_BANNER_RULE}\n"
         f"WARNING: fleetctl ({FLEET_VERSION}) is older than the latest registered\n"

@@ -50,20 +50,20 @@ def path_of(argument: str) -> str:
 
 
 def template_path(path: str) -> str:
-    """The path of an instance's template, "" for other units."""
+    """Return the path of an instance's template, "" for other units."""
     directory, slash, name = path.rpartition("/")
     parts = names.split(name)
     return directory + slash + parts.template if parts.instance else ""
 
 
 def read_unit_file(path: str) -> UnitFile | None:
-    """The unit in a file, None if there is no file. Raises UnitSourceError."""
+    """Read and parse a unit file; None if it does not exist. Raises UnitSourceError."""
     data = read_bytes(path)
     return None if data is None else parse_content(data, path)
 
 
 def read_bytes(path: str) -> bytes | None:
-    """The content of a file, None if there is no file. Raises UnitSourceError."""
+    """Return the content of a file, None if there is no file. Raises UnitSourceError."""
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_BYTES + 1)
@@ -77,7 +77,7 @@ def read_bytes(path: str) -> bytes | None:
 
 
 def parse_content(data: bytes, path: str) -> UnitFile:
-    """The unit that the content of a file means. Raises UnitSourceError."""
+    """Decode and parse the content of a unit file. Raises UnitSourceError."""
     text = decode(data, path)
     try:
         return parse(text)
@@ -89,7 +89,7 @@ def parse_content(data: bytes, path: str) -> UnitFile:
 
 
 def decode(data: bytes, path: str) -> str:
-    """The content of a file as text, without what editors have added. Raises UnitSourceError."""
+    """Decode a file, dropping a byte order mark and trailing spaces. Raises UnitSourceError."""
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
@@ -109,7 +109,7 @@ class SubmissionRejected(CallerError):
 def new_files(
     context: Context, arguments: Sequence[str], desired: DesiredState, *, replace: bool
 ) -> dict[str, UnitFile]:
-    """The files to create, by name, for units that are to get to this state.
+    """Return the unit files to submit, by name, for a command with this desired state.
 
     Prints what is left alone. Raises SubmissionRejected, UnitNameError, or DriverError.
     """
@@ -143,7 +143,7 @@ class Submission:
         self.warnings: list[str] = []
 
     def choose(self, argument: str) -> UnitFile | None:
-        """What to create for an argument, None if the fleet's unit is to stay.
+        """Return the unit file to submit for an argument; None to keep the fleet's unit.
 
         Raises SubmissionRejected.
         """
@@ -156,7 +156,7 @@ class Submission:
         return file
 
     def _find_new_file(self, name: str, path: str) -> UnitFile:
-        """The file of a unit that the fleet does not have."""
+        """Find the file, or the template, of a unit that the fleet does not have."""
         if file := self._read_local_file(path, name, "file"):
             return file
         if not (template_file := template_path(path)):
@@ -172,7 +172,7 @@ class Submission:
         )
 
     def _find_replacement(self, unit: Unit, path: str) -> UnitFile | None:
-        """The new content for a unit that the fleet has; None if that is to stay."""
+        """Return the new content for an existing unit; None to keep the current one."""
         name = unit.name
         try:
             file = read_unit_file(path)

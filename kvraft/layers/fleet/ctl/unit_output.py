@@ -83,9 +83,9 @@ class OutputReader:
         sudo: bool = False,
         write: Write | None = None,
     ) -> int:
-        """Print what a unit has put out: `lines`, `output` as of journalctl, perhaps `follow`.
+        """Print a unit's journal; `query` has journalctl's `lines`, `output` and `follow`.
 
-        With `write`, that gets it instead.
+        With `write`, the output goes to that function instead.
         """
         with self._find_fleetd(fleet, unit) as found:
             if found:
@@ -100,7 +100,7 @@ class OutputReader:
         return self._run_on_machine(fleet, unit, command, write)
 
     def ssh(self, machine: Machine, words: Sequence[str], *, forward_agent: bool) -> int:
-        """Run a command on a machine, or a shell; its exit status."""
+        """Run a command, or a shell, on a machine; return its exit status."""
         return self._run(self._ssh_command(machine, words, forward_agent=forward_agent))
 
     @contextmanager
@@ -118,7 +118,7 @@ class OutputReader:
             yield None
 
     def _candidate_fleetds(self, machine: Machine | None) -> Generator[Driver]:
-        """The fleetd that the options name, then that of the machine."""
+        """Yield the fleetd that the options name, then the machine's own."""
         yield self._context.driver
         # With a tunnel, the machine's address may lead somewhere else from here.
         url = machine.api_url if machine and not self._flags.text("tunnel") else ""
@@ -127,7 +127,7 @@ class OutputReader:
                 yield driver
 
     def _writer(self) -> Write:
-        """Print bytes as they come; a character may come in two pieces."""
+        """Return a function that prints bytes as they arrive, even if a character is split."""
         decode = codecs.getincrementaldecoder("utf-8")("replace").decode
         out = self._context.stdout
 
@@ -151,7 +151,7 @@ class OutputReader:
     def _command_on_machine(
         self, fleet: Fleet, unit: Unit, command: Sequence[str]
     ) -> Sequence[str]:
-        """The command line that runs a command on the unit's machine."""
+        """Return the command line that runs a command on the unit's machine."""
         if unit.target in _local_ids(self._context.environ):
             return command
         return self._ssh_command(fleet.machines.get(unit.target), [shlex.join(command)])

@@ -114,7 +114,7 @@ class ProcessBackend:
         jobs.stop(self._directory, name, forget=True)
 
     async def reload(self) -> None:
-        """Plans are made when units are loaded."""
+        """Do nothing: plans are written when units are loaded."""
 
     @_in_thread
     def start(self, name: str) -> None:
@@ -136,7 +136,7 @@ class ProcessBackend:
         return time.time() - self._unit(name).status().since
 
     async def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing: this backend has no connections."""
 
     @_in_thread
     def status(self, name: str) -> tuple[str, int]:
@@ -177,14 +177,14 @@ class ProcessBackend:
         return UnitDirectory(self._directory, name)
 
     def _unit_names(self) -> list[str]:
-        """All directories; `.registry` and the like belong to the daemon."""
+        """List the unit directories; `.registry` and other dot files belong to the daemon."""
         try:
             return sorted(name for name in os.listdir(self._directory) if name[0] != ".")
         except FileNotFoundError:
             return []
 
     def _is_intact(self, unit: UnitDirectory) -> bool:
-        """True if a unit is as it was left; one that only lost its runner gets a new one.
+        """True if a unit is as the last fleetd left it; respawn its runner if only that is lost.
 
         After a reboot, or if a unit died together with fleetd, the unit is unloaded. It may run on
         another machine by now, which only the agent knows.

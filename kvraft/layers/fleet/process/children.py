@@ -139,7 +139,7 @@ class Children:
                 processes.kill_marked(self._mark)
 
     def are_gone(self) -> bool:
-        """The processes that the KillMode names have ended."""
+        """True if the processes that the KillMode covers have exited."""
         if self._plan.kill_mode == "process":
             return not self._started
         return self._plan.kill_mode == "none" or not (self._has_children or self._orphans)
@@ -149,11 +149,11 @@ class Children:
         return self._plan.kill_mode == "mixed" and not self._started
 
     def _all_pids(self) -> dict[int, None]:
-        """Each once, and parents first."""
+        """Return all processes of the unit, without duplicates, parents first."""
         return dict.fromkeys((*self._orphans, *processes.descendants(os.getpid())))
 
     def _all_end_with_unit(self) -> bool:
-        """All processes end with the unit."""
+        """True if stopping the unit kills all its processes."""
         return self._plan.kill_mode in ("control-group", "mixed") and bool(self._plan.final_signal)
 
     def _build_environ(self) -> dict[str, str]:
@@ -176,5 +176,5 @@ class Children:
 
 
 def _expand_file_pattern(path: str) -> list[str]:
-    """The files that EnvironmentFile= names, in order; the pattern itself if there are none."""
+    """Return the files that match an EnvironmentFile= pattern, sorted; else the pattern itself."""
     return (sorted(glob.glob(path)) if glob.has_magic(path) else []) or [path]

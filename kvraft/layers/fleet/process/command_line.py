@@ -52,7 +52,7 @@ def expand(text: str, specifiers: Mapping[str, str]) -> str:
 
 
 def parse(line: str, specifiers: Mapping[str, str]) -> list[Command]:
-    """The commands of a line; those of one line are separated by a `;` that stands alone."""
+    """Parse a line into its commands, which are separated by a standalone `;`."""
     commands: list[Command] = []
     words: list[str] = []
     for word, is_separator in _tokenize(line):
@@ -65,7 +65,7 @@ def parse(line: str, specifiers: Mapping[str, str]) -> list[Command]:
 
 
 def arguments(command: Command, environ: Mapping[str, str]) -> list[str]:
-    """The words to start a program with, the program first.
+    """Return a command's argument vector, the program first, with variables substituted.
 
     `${NAME}` is replaced within a word; a word that is a variable alone, `$NAME`, becomes as many
     words as its value has, and none if it is unset.
@@ -82,7 +82,7 @@ def arguments(command: Command, environ: Mapping[str, str]) -> list[str]:
 
 
 def split(text: str) -> list[str]:
-    """The words of a text, without their quotes."""
+    """Split a text into words, removing their quotes."""
     return [word for word, _ in _tokenize(text)]
 
 
@@ -91,7 +91,7 @@ def _variable_value(found: re.Match[str], environ: Mapping[str, str]) -> str:
 
 
 def _tokenize(line: str) -> Iterator[tuple[str, bool]]:
-    """Each word, and whether it is the end of a command."""
+    """Yield each word, and whether it is a command separator."""
     line = _LINE_CONTINUATION.sub(" ", line).strip()
     word: str | None = None
     raw = at = 0
@@ -115,7 +115,7 @@ def _finish_word(word: str, raw: str) -> tuple[str, bool]:
 
 
 def _unescape(text: str) -> str:
-    """Unknown escapes stay as they are: regular expressions need them."""
+    """Decode C-style escapes, keeping unknown ones: regular expressions need them."""
     return _ESCAPE.sub(_decode_escape, text) if "\\" in text else text
 
 
@@ -158,7 +158,7 @@ def _parse_command(words: list[str], specifiers: Mapping[str, str]) -> list[Comm
 
 
 def assignments(words: Iterable[str]) -> dict[str, str]:
-    """The words `NAME=value` that are assignments."""
+    """Parse the words of the form `NAME=value`, ignoring the others."""
     pairs = (word.partition("=") for word in words)
     return {
         name: value for name, equals, value in pairs if equals and _VARIABLE_NAME.fullmatch(name)
@@ -166,7 +166,7 @@ def assignments(words: Iterable[str]) -> dict[str, str]:
 
 
 def read_environment_file(text: str) -> dict[str, str]:
-    """A file of such assignments, as `/etc/environment` is.
+    """Parse a file of `NAME=value` lines, such as `/etc/environment`.
 
     Lines that begin with `#` or `;` are comments. A value may begin with quoted parts, which may
     have several lines; after them quotes are nothing special. A backslash continues a line.
@@ -202,7 +202,7 @@ def _parse_assignments(text: str) -> Iterator[tuple[str, str]]:
 
 
 def _read_value(text: str, at: int) -> tuple[str, int]:
-    """The value that begins there, and where its line ends."""
+    """Return the value that starts at offset `at`, and the offset of its line's end."""
     value = ""
     while quoted := _QUOTED_VALUE.match(text, at):
         double = quoted["double"]

@@ -49,7 +49,10 @@ class ConditionTest(NamedTuple):
 
 
 def unmet(conditions: Iterable[Condition]) -> Condition | None:
-    """Return the first condition that prevents a start. All must hold, and one triggering one."""
+    """Return the first condition that prevents a start; None if there is none.
+
+    All ordinary conditions must hold, and at least one of the triggering conditions.
+    """
     triggers = [each for each in conditions if each.triggers]
     for condition in conditions:
         if not condition.triggers and not _holds(condition):
@@ -93,7 +96,7 @@ def _is_architecture(text: str) -> bool:
 
 
 def _is_on_command_line(text: str) -> bool:
-    """A word, or a word with any value."""
+    """True if the kernel command line has this word, alone or with any value."""
     with open("/proc/cmdline", encoding="utf-8", errors="replace") as file:
         words = file.read().split()
     return text in words or ("=" not in text and any(w.startswith(f"{text}=") for w in words))
@@ -105,7 +108,7 @@ def _is_variable_set(text: str) -> bool:
 
 
 def _is_user(text: str) -> bool:
-    """By number or name; `@system` for those of programs."""
+    """True if this process runs as the user with this id or name; `@system` is any system user."""
     uid = os.getuid()
     if text == "@system":
         return uid < 1000
@@ -137,7 +140,7 @@ def _has_memory(text: str) -> bool:
 
 
 def parse_size(text: str) -> int:
-    """A number of bytes such as `4G`. Raises ValueError."""
+    """Parse a number of bytes, such as `4G`. Raises ValueError."""
     found = _SIZE.fullmatch(text)
     if found is None:
         raise ValueError("no number of bytes such as 512M")
@@ -170,4 +173,4 @@ CONDITION_TESTS: Final[Mapping[str, ConditionTest]] = {
     "CPUs": ConditionTest(_has_cpus, _has_cpus),
     "Memory": ConditionTest(_has_memory, _has_memory),
 }
-"""By the name after `Condition` or `Assert`."""
+"""The tests, keyed by the directive's name after `Condition` or `Assert`."""

@@ -50,7 +50,7 @@ class Dependencies:
                     relation[other][name] = None
 
     def waits_for(self, name: str, other: str, waiting: Iterable[str]) -> bool:
-        """Whether `name` also comes before `other`, by way of units that wait."""
+        """True if `name` is also ordered before `other`, through a chain of `waiting` units."""
         among = set(waiting)
         chain = [other]
         for each in chain:
@@ -59,7 +59,7 @@ class Dependencies:
         return name in chain
 
     def started_with(self, name: str, is_known: Callable[[str], bool]) -> list[str]:
-        """A unit and all that is started with it, in the order in which to begin."""
+        """Return a unit and all units that are started with it, in start order."""
         found = [name]
         for each in found:
             others = (*self.needed[each], *self.wanted[each])
@@ -73,9 +73,9 @@ class Dependencies:
             return found
 
     def stopped_with(self, name: str) -> dict[str, tuple[str, ...]]:
-        """A unit and all that is stopped with it; for each, which of these have to end before it.
+        """Map a unit, and each unit that stops with it, to those that must stop first.
 
-        In a circle no unit waits.
+        If the ordering has a cycle, no unit waits.
         """
         found = [name]
         for each in found:

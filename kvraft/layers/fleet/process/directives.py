@@ -335,7 +335,7 @@ SECTIONS: Final = tuple(dict.fromkeys(group.section for group in GROUPS))
 
 
 def is_known(option: Option) -> bool:
-    """Whether systemd has such a directive in this section."""
+    """True if systemd has this directive in this section."""
     return option[:2] in _DIRECTIVES
 
 

@@ -64,7 +64,7 @@ class Identity(NamedTuple):
 
 
 def identity(plan: Plan) -> Identity:
-    """The identity that a plan names; raises KeyError for an unknown user or group."""
+    """Look up the user and groups that a plan names. Raises KeyError for an unknown one."""
     if not plan.user and not plan.group and not plan.groups:
         return Identity(os.getuid(), os.getgid())
 
@@ -192,7 +192,7 @@ class _Execution:
 
 
 def set_limits(limits: Mapping[str, tuple[int, int]]) -> None:
-    """Apply them to this process, as far as it may raise them."""
+    """Apply resource limits to this process, capped at the hard limits that it cannot raise."""
     for name, (soft, hard) in limits.items():
         number = getattr(resource, f"RLIMIT_{name}")
         try:
@@ -226,7 +226,7 @@ def _open_output(stream: str, journal: int) -> int:
 
 
 def _change_directory(directory: str, home: str) -> None:
-    """Go to a directory, or to `/` if it may be missing and is."""
+    """Change to a directory; to `/` if it is optional (prefixed with `-`) and unavailable."""
     path = directory.removeprefix("-")
     try:
         os.chdir(home if path == "~" else path or "/")
@@ -237,7 +237,7 @@ def _change_directory(directory: str, home: str) -> None:
 
 
 def _keep_capabilities(capabilities: Iterable[int]) -> None:
-    """Keep these, also in the program, and no others. Raises OSError."""
+    """Retain only these capabilities, and make them ambient to survive exec. Raises OSError."""
     mask = sum(1 << number for number in capabilities)
     parts = [part for part in (mask & 0xFFFFFFFF, mask >> 32) for _ in _CAPABILITY_SETS]
     header = (ctypes.c_uint32 * 2)(_LINUX_CAPABILITY_VERSION_3, 0)
@@ -248,7 +248,7 @@ def _keep_capabilities(capabilities: Iterable[int]) -> None:
 
 
 def _prctl(operation: int, value: int, more: int = 0) -> None:
-    """Let the kernel change what this process may do. Raises OSError."""
+    """Call prctl(2). Raises OSError."""
     if LIBC.prctl(operation, value, more, 0, 0):
         raise kernel_error()
 
@@ -292,7 +292,7 @@ def private_tmp_paths(plan: Plan, name: str) -> dict[str, str]:
 
 
 def remove_private_tmp(name: str) -> None:
-    """Called at the end of the run, or once a later runner finds that it has ended."""
+    """Remove a run's private directories, at its end or when a later runner finds it ended."""
     for path in PRIVATE_PATHS if name else ():
         shutil.rmtree(f"{path}/{name}", ignore_errors=True)
 

@@ -76,7 +76,7 @@ UNKNOWN_EXIT: Final = Exit(-1)
 
 
 def signal_name(number: int) -> str:
-    """`TERM`, `RTMIN+3`."""
+    """Return a signal's name without `SIG`, such as `TERM` or `RTMIN+3`."""
     if signal.SIGRTMIN <= number <= signal.SIGRTMAX:
         return f"RTMIN+{number - signal.SIGRTMIN}"
     try:
@@ -86,7 +86,7 @@ def signal_name(number: int) -> str:
 
 
 def signal_number(text: str) -> int:
-    """The signal that is meant by `15`, `TERM`, `SIGTERM` or `RTMIN+3`. Raises ValueError."""
+    """Parse a signal given as `15`, `TERM`, `SIGTERM` or `RTMIN+3`. Raises ValueError."""
     name = text.removeprefix("SIG")
     if text.isdecimal():
         number = int(text)

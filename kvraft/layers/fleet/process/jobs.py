@@ -176,14 +176,14 @@ def _can_run(unit: UnitDirectory) -> bool:
 
 
 def _reason_without_plan(unit: UnitDirectory) -> str:
-    """Why a unit that has no plan cannot start."""
+    """Return why a unit that has no plan cannot start."""
     if not unit.is_loaded():
         return f"Unit {unit.name} not found."
     return unit.read(REJECTION) or f"Unit {unit.name} has no plan."
 
 
 def _is_left_running(unit: UnitDirectory, before: Status) -> bool:
-    """Whether a unit still runs without its runner; `before` is the last status that one wrote."""
+    """True if a unit still runs without its runner; `before` is that runner's last status."""
     if before.state is State.EXITED:
         return True
     main = before.main

@@ -107,7 +107,7 @@ class JournalReader:
         self._partial_line = b""
 
     def last(self, count: int) -> list[JournalEntry]:
-        """The last entries; `new` continues after them."""
+        """Return the last `count` entries; `new` continues after them."""
         found: list[JournalEntry] = []
         with _open_if_exists(self._path + ROTATED_SUFFIX) or io.BytesIO() as older:
             if self._file is None or not _is_file_at(self._file, self._path + ROTATED_SUFFIX):
@@ -176,7 +176,7 @@ class OutputPipes:
         self._sources: dict[int, _Source] = {}
 
     def add(self, pipe: int, author: str, pid: int) -> None:
-        """Read from a pipe until all that write to it have closed it."""
+        """Start reading a pipe, until all its writers have closed it."""
         os.set_blocking(pipe, False)
         self._sources[pipe] = _Source(author, pid, LineSplitter())
         self._poll.register(pipe, select.POLLIN)

@@ -21,7 +21,7 @@ from typing import Final
 class State(StrEnum):
     """The states of a unit."""
 
-    WAITING = "waiting"  # for others that are to be started before
+    WAITING = "waiting"  # for units that are ordered before this one
     CONDITION = "condition"
     START_PRE = "start-pre"
     START = "start"
@@ -102,12 +102,12 @@ ACTIVE_STATE: Final[Mapping[State, str]] = {
 STARTING: Final = (State.CONDITION, State.START_PRE, State.START, State.START_POST)
 
 AT_REST: Final = frozenset((State.DEAD, State.FAILED))
-"""The unit has no runner any more."""
+"""The states in which a unit has no runner."""
 
 ENDING: Final = AT_REST | {
     state for state, active in ACTIVE_STATE.items() if active == "deactivating"
 }
-"""The run is over, or will be soon."""
+"""The states in which a run is over, or soon will be."""
 
 _TRANSITION_TABLE: Final = """
               done          broken        ended kept   empty     timeout       stop
@@ -130,7 +130,7 @@ failed        .             .             .     .      .         .             .
 
 
 def _parse_transitions(table: str) -> dict[tuple[State, Event], State]:
-    """A dot means that the state stays."""
+    """Parse the transition table, in which a dot means that the state is unchanged."""
     header, *rows = (line.split() for line in table.strip().splitlines())
     return {
         (State(state), Event(event)): State(state if cell == "." else cell)
@@ -143,9 +143,9 @@ TRANSITIONS: Final[Mapping[tuple[State, Event], State]] = _parse_transitions(_TR
 
 
 def end_state(result: Result, restart: Restart, *, final: bool, force: bool | None = None) -> State:
-    """The state after the end of a run; after a `final` one the unit does not start by itself.
+    """Return the state after a run has ended; after a `final` run the unit does not restart.
 
-    `force` if the way in which the main process ended decides about that, whatever `restart` is.
+    `force`, unless None, overrides `restart`: the main process's exit status has decided.
     """
     if result in _SKIPPED_RESULTS:
         return State.DEAD

@@ -21,9 +21,9 @@ from typing import Final
 from kvraft.layers.fleet.process.plan import Mount, MountKind
 from kvraft.layers.fleet.process.processes import LIBC, kernel_error
 
-CLONE_NEWNS: Final = 0x20000  # CLONE_NEWNS
+CLONE_NEWNS: Final = 0x20000
 MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32  # of mount(2)
-MS_BIND, MS_REC, MS_SLAVE = 4096, 16384, 1 << 19  # MS_SLAVE: the host's mounts propagate
+MS_BIND, MS_REC, MS_SLAVE = 4096, 16384, 1 << 19  # a slave receives the host's mounts
 _OPTION_FLAGS: Final = {
     "nosuid": MS_NOSUID,
     "nodev": MS_NODEV,
@@ -52,7 +52,7 @@ def unshare_mounts() -> None:
 
 
 def apply(mounts: Iterable[Mount], private: Mapping[str, str]) -> None:
-    """Mount all of these, outer paths first; `private` has the directories for some."""
+    """Perform the mounts, outer paths first; `private` has the sources of PRIVATE mounts."""
     read_only: dict[str, bool] = {}
     for mount in mounts:
         path = os.path.realpath(mount.path)
@@ -106,7 +106,7 @@ def _hide(path: str) -> None:
 
 
 def _make_mount_point(path: str, source: str) -> None:
-    """Make something that can be mounted over."""
+    """Create a directory or a file at `path`, whichever `source` can be mounted on."""
     if os.path.isdir(source):
         os.makedirs(path, exist_ok=True)
     elif not os.path.exists(path):
@@ -129,7 +129,7 @@ def _make_private_dev(path: str) -> None:
 
 
 def mount_points() -> dict[str, int]:
-    """All mounted paths, with the flags of the topmost mount."""
+    """Return all mount points, each with the flags of its topmost mount."""
     with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
         fields = [line.split() for line in file]
     return {

@@ -36,7 +36,10 @@ _DROPPED_CAPABILITIES: Final = {
 
 
 def mounts(values: Values, plan: Plan) -> tuple[Mount, ...]:
-    """The mounts, outer paths first. Raises BackendError."""
+    """Return the mounts that a unit's directives require, outer paths first.
+
+    Raises BackendError.
+    """
     found: dict[str, Mount] = {}
     for mount in (*_protection_mounts(values), *_path_list_mounts(values), *_bind_mounts(values)):
         before = found.get(mount.path)
@@ -52,7 +55,7 @@ def mounts(values: Values, plan: Plan) -> tuple[Mount, ...]:
 
 
 def dropped_capabilities(values: Values) -> list[int]:
-    """Capabilities, by number, with which a program could undo the view."""
+    """Return the numbers of the capabilities with which a program could undo the protections."""
     lost = (numbers for name, numbers in _DROPPED_CAPABILITIES.items() if values.boolean(name))
     return [number for numbers in lost for number in numbers]
 
@@ -62,7 +65,7 @@ def _strictness(mount: Mount) -> int:
 
 
 def _protection_mounts(values: Values) -> Iterator[Mount]:
-    """The directives that stand for many paths, of which some may be missing."""
+    """Yield the mounts of `Protect*=` and `Private*=`, some of whose paths may be missing."""
     system = values.last_raw("ProtectSystem")
     if system == "strict":
         yield Mount(MountKind.READ_ONLY, "/")

@@ -34,7 +34,7 @@ class NotifySocket:
         poll.register(self.descriptor, select.POLLIN)
 
     def messages(self, senders: Collection[int]) -> Iterator[str]:
-        """The messages from these processes, one assignment each: `READY=1`."""
+        """Yield the pending assignments, such as `READY=1`, that `senders` have sent."""
         while True:
             try:
                 data, ancillary, _, _ = self._socket.recvmsg(

@@ -52,7 +52,7 @@ class ExitStatusSet(NamedTuple):
     signals: tuple[int, ...] = ()
 
     def has(self, code: int, number: int) -> bool:
-        """Whether they include this code, or a death by this signal."""
+        """True if the set has the signal `number` or, without a signal, the exit code."""
         return number in self.signals if number else code in self.codes
 
 
@@ -60,7 +60,7 @@ class ManagedDirectory(NamedTuple):
     """A directory that a unit gets before it starts, such as RuntimeDirectory=."""
 
     path: str
-    variable: str  # names it in the environment
+    variable: str  # the environment variable that holds the path
     mode: int = 0o755
     removed: str = "no"  # or `always`: with each run; `stop`: not if the unit starts again
 
@@ -97,13 +97,13 @@ class Relations(NamedTuple):
     binds_to: tuple[str, ...] = ()
     wants: tuple[str, ...] = ()
     part_of: tuple[str, ...] = ()
-    stops: tuple[str, ...] = ()  # when it is stopped itself
+    stops: tuple[str, ...] = ()  # PropagatesStopTo=
     conflicts: tuple[str, ...] = ()
     on_failure: tuple[str, ...] = ()
     on_success: tuple[str, ...] = ()
     required_by: tuple[str, ...] = ()
     wanted_by: tuple[str, ...] = ()
-    present: tuple[str, ...] = ()  # those above that count as there without being loaded
+    present: tuple[str, ...] = ()  # required units that count as present without being loaded
 
 
 class Plan(NamedTuple):
@@ -118,7 +118,7 @@ class Plan(NamedTuple):
     oneshot: bool = False  # it has started when ExecStart has ended
     awaits_exec: bool = False  # it has started when exec has succeeded
     heard: str = ""  # NotifyAccess= of a Type=notify unit: `main`, `exec` or `all`
-    remain: bool = False  # it counts as active when all processes have ended well
+    remain: bool = False  # RemainAfterExit=: stays active after a successful exit
     start_timeout_s: float | None = None
     stop_timeout_s: float | None = None
     run_limit_s: float | None = None
@@ -127,18 +127,18 @@ class Plan(NamedTuple):
     restart_delay_s: float = 0.0
     start_limit: int = 0  # 0 for none
     start_limit_interval_s: float = 0.0
-    clean: ExitStatusSet = ExitStatusSet()  # these count as success
+    clean: ExitStatusSet = ExitStatusSet()  # SuccessExitStatus=
     never_again: ExitStatusSet = ExitStatusSet()  # RestartPreventExitStatus=
     always_again: ExitStatusSet = ExitStatusSet()  # RestartForceExitStatus=
     # --- how it ends
     kill_mode: str = "control-group"
     kill_signal: int = signal.SIGTERM
     final_signal: int = signal.SIGKILL  # 0 for none
-    hangs_up: bool = False  # SIGHUP is sent, too
+    hangs_up: bool = False  # SendSIGHUP=
     # --- the environment of its processes
     environ: Mapping[str, str] = {}
     environ_files: tuple[str, ...] = ()  # those after a "-" may be missing
-    passed: tuple[str, ...] = ()  # variables of the runner that programs get, too
+    passed: tuple[str, ...] = ()  # PassEnvironment=: variables inherited from the runner
     unset: tuple[str, ...] = ()
     directory: str = ""  # "~" for that of the user; one after a "-" may be missing
     folders: tuple[ManagedDirectory, ...] = ()
@@ -151,10 +151,10 @@ class Plan(NamedTuple):
     group: str = ""
     groups: tuple[str, ...] = ()
     root: str = ""
-    root_for_main: bool = False  # other commands see the disk as it is
-    has_kernel_in_root: bool = True  # /proc, /sys, /dev and /run are there, too
+    root_for_main: bool = False  # RootDirectoryStartOnly=: other commands are not chrooted
+    has_kernel_in_root: bool = True  # MountAPIVFS=: mount /proc, /sys, /dev and /run in `root`
     mounts: tuple[Mount, ...] = ()
-    own_mounts: bool = False  # what is mounted by its programs is seen by them alone
+    own_mounts: bool = False  # PrivateMounts=: only its own programs see what they mount
     umask: int = 0o022
     capabilities: tuple[int, ...] | None = None  # None for all
     given: tuple[int, ...] = ()  # ambient capabilities
@@ -174,7 +174,7 @@ class Plan(NamedTuple):
         return code == 0
 
     def to_json(self) -> str:
-        """Without the fields that have their defaults."""
+        """Encode the plan, omitting the fields that have their defaults."""
         fields = _changed_fields(self, _DEFAULT_PLAN)
         fields["relations"] = _changed_fields(self.relations, Relations())
         fields["commands"] = {
@@ -212,7 +212,7 @@ def relations(fields: Mapping[str, Any]) -> Relations:
 
 
 def _changed_fields(record: Any, default: Any) -> dict[str, Any]:
-    """The fields that differ from their defaults."""
+    """Return the fields that differ from their defaults."""
     pairs = zip(record._asdict().items(), default, strict=True)
     return {name: value for (name, value), usual in pairs if value != usual}
 

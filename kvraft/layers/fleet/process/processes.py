@@ -44,7 +44,7 @@ _OUTPUT_DESCRIPTORS: Final = (1, 2)  # the descriptors of stdout and stderr
 
 
 def reap_children() -> Iterator[tuple[int, Exit]]:
-    """The children that have ended since; raises ChildProcessError if no child is left."""
+    """Reap and yield the children that have exited. Raises ChildProcessError if none is left."""
     for pid, how in reap():
         code = os.waitstatus_to_exitcode(how)
         yield pid, Exit(code) if code >= 0 else Exit(int(os.WCOREDUMP(how)), -code)
@@ -66,9 +66,9 @@ def _mark_matcher(mark: str) -> Callable[[bytes], bool]:
 
 
 def kill_by_environment(matches: Callable[[bytes], bool]) -> bool:
-    """Kill all other processes with such an environment, also those born meanwhile.
+    """Kill all other processes whose environment `matches`, also those forked meanwhile.
 
-    False if some of them stay.
+    Returns False if some survive.
     """
     deadline_s = time.monotonic() + KILL_TIMEOUT_S
     while found := list(_find_by_environment(matches)):
@@ -109,7 +109,7 @@ class OrphanedProcesses:
         return len(self._pids)
 
     def adopt(self) -> None:
-        """Look for new ones."""
+        """Start watching the marked processes that are not known yet."""
         known = {*self._pids.values(), *descendants(os.getpid())}
         for pid in find_marked(self._mark):
             if pid in known:
@@ -121,7 +121,7 @@ class OrphanedProcesses:
             self._pids[descriptor] = pid
             self._poll.register(descriptor, select.POLLIN)
 
-    def reap_children(self, descriptor: int) -> int | None:
+    def ended(self, descriptor: int) -> int | None:
         """Return the process whose exit this descriptor signals, if any."""
         pid = self._pids.pop(descriptor, None)
         if pid is not None:
@@ -130,7 +130,7 @@ class OrphanedProcesses:
         return pid
 
     def outputs(self) -> Iterator[tuple[int, int]]:
-        """The pipes that they write to, each once, with a process that writes there."""
+        """Reopen and yield each output pipe of the orphans, with the PID of one of its writers."""
         seen = set()
         for pid in self:
             for number in _OUTPUT_DESCRIPTORS:
@@ -145,7 +145,7 @@ class OrphanedProcesses:
 
 
 def kernel_error(what: str = "") -> OSError:
-    """The error of the last call of `LIBC`."""
+    """Return an OSError for the errno of the last `LIBC` call."""
     number = ctypes.get_errno()
     reason = os.strerror(number)
     return OSError(number, f"{what}: {reason}" if what else reason)

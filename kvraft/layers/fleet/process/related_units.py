@@ -45,7 +45,7 @@ class RelatedUnits:
         self._dependencies = Dependencies(unit_directory.relations(self._own.directory))
 
     def are_starting(self) -> bool:
-        """Whether a unit that comes first is being started, or ends, as after a failed start."""
+        """True if a unit ordered before this one is starting, or stopping as after a failure."""
         return any(map(self._comes_first, self._dependencies.earlier[self._plan.name]))
 
     def _comes_first(self, name: str) -> bool:
@@ -60,7 +60,7 @@ class RelatedUnits:
         return self._own.other(name).status().state
 
     def prevent_start(self) -> bool:
-        """Whether a needed unit has not started. Otherwise it is watched from now on."""
+        """True if a required unit has not started; otherwise start watching the bound units."""
         earlier = self._dependencies.earlier[self._plan.name]
         for name in self._dependencies.needed[self._plan.name]:
             status = self._own.other(name).status()
@@ -95,13 +95,13 @@ class RelatedUnits:
                     other.send(BOUND_UNIT_STOPPED, self._plan.name)
 
     def wait_for_ends(self, names: Iterable[str]) -> None:
-        """These have to end before this unit may."""
+        """Watch the units that must stop before this one."""
         for name in names:
             self._watch(self._own.other(name), self._awaited_stops)
 
     @property
     def are_ending(self) -> bool:
-        """A unit is left that has to end before this one."""
+        """True while a unit that must stop before this one is still running."""
         return bool(self._awaited_stops)
 
     def ended(self, descriptor: int) -> str | None:
@@ -122,7 +122,7 @@ class RelatedUnits:
         self._awaited_stops.clear()
 
     def _watch(self, other: UnitDirectory, among: dict[int, str]) -> bool:
-        """Watch for its end; False if it has no runner."""
+        """Watch for the exit of another unit's runner; False if it has none."""
         descriptor = other.watch()
         if descriptor is None:
             return False

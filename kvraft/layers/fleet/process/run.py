@@ -46,9 +46,7 @@ from kvraft.layers.fleet.process.unit_directory import (
 
 DEPENDENCY_POLL_S: Final = 0.1  # between checks of a unit that has to start first
 _EXEC_CONDITION: Final = "ExecCondition"
-_SKIP_EXIT_CODES: Final = range(
-    1, 255
-)  # codes of ExecCondition that only say that the unit is not to run
+_SKIP_EXIT_CODES: Final = range(1, 255)  # of ExecCondition=: skip the unit without failing it
 _STOP_DIRECTIVES: Final = ("ExecStop", "ExecStopPost")
 
 
@@ -75,8 +73,8 @@ class Run:
         self._exec_error_pipe = (
             -1
         )  # the pipe that reports whether the main program's exec succeeded
-        self._passed_start_checks = False  # nothing has prevented the run
-        self._was_active = False  # the unit has been active
+        self._passed_start_checks = False  # no limit, condition or dependency blocked it
+        self._was_active = False  # at some time since the last start
         self._hit_start_limit = False
         self._deadline_s: float | None = None
         self._run_again = False  # another run is to follow
@@ -130,13 +128,13 @@ class Run:
             self._request_stop()
 
     def run(self) -> None:
-        """Work until the unit is at rest."""
+        """Process events until the unit is at rest."""
         while self._status.state not in AT_REST:
             self._poll_once()
             self._save_status()
 
     def finish(self) -> bool:
-        """Close everything; whether the unit is to be started again."""
+        """Close the run's pipes and journal; return whether another run was requested."""
         self._read_commands()
         self._outputs.close()
         self._journal.close()
@@ -189,7 +187,7 @@ class Run:
             self._on_deadline()
 
     def _handle(self, event: Event | None) -> None:
-        """Go to the next state; its beginning may cause an event already."""
+        """Apply an event, and any further events that entering the next state causes."""
         while event is not None:
             state = lifecycle.TRANSITIONS[self._status.state, event]
             if state is self._status.state:
@@ -253,7 +251,7 @@ class Run:
                 self._run_again = self._status.state in ENDING
 
     def _request_stop(self, earlier: Iterable[str] = ()) -> None:
-        """Stop as soon as these units have ended."""
+        """Stop the unit as soon as the `earlier` units have stopped."""
         self._run_again = False
         self._status = self._status._replace(asked=True)
         self._related.wait_for_ends(earlier)
@@ -264,7 +262,7 @@ class Run:
         self._handle(Event.STOP)
 
     def _read_signals(self) -> None:
-        """A signal has arrived: a child has ended, or the machine shuts down."""
+        """Handle pending signals: a child has exited, or the machine is shutting down."""
         signals = os.read(self._signal_pipe, READ_BYTES)
         if signal.SIGTERM in signals:
             self._request_stop()
@@ -275,7 +273,7 @@ class Run:
         self._handle(self._check_all_exited())
 
     def _child_ended(self, pid: int, command: Command, process_exit: Exit) -> None:
-        """A process has ended that was started here."""
+        """Handle the exit of a process that this runner started."""
         main = self._record_exit(pid, process_exit)
         succeeded = self._plan.accepts(command, process_exit.code, process_exit.signal, main=main)
         if not succeeded and self._is_exec_condition_unmet(pid, process_exit):
@@ -303,14 +301,14 @@ class Run:
         )
 
     def _main_ended(self) -> None:
-        """The main process has ended, and no state has waited for that."""
+        """Handle an exit of the main process that no state was waiting for."""
         if self._status.state is State.RUNNING:
             self._handle(self._event_after_main_exit())
         elif self._status.state is State.STOP_POST and not self._control_pid:
             self._handle(Event.DONE)
 
     def _orphan_ended(self, pid: int) -> None:
-        """A process of an earlier runner has ended, and it is not known how."""
+        """Handle the exit of a previous runner's process, whose exit status is unknown."""
         main = self._status.main
         if main is not None and main.pid == pid and main.exit is None:
             self._record_exit(pid, UNKNOWN_EXIT)
@@ -326,7 +324,7 @@ class Run:
         self._handle(self._check_all_exited())
 
     def _record_exit(self, pid: int, process_exit: Exit) -> bool:
-        """Record the end of a process; whether it was the main process."""
+        """Record the exit of a process; return whether it was the main process."""
         status = self._status
         if status.main is not None and status.main.pid == pid:
             self._status = status._replace(main=status.main._replace(exit=process_exit))
@@ -339,7 +337,7 @@ class Run:
         return False
 
     def _check_exec_result(self) -> None:
-        """Find out whether the main program could be loaded, if that is known by now."""
+        """Handle the outcome of the main program's exec, if it is known yet."""
         if self._exec_error_pipe < 0:
             return
         with contextlib.suppress(BlockingIOError):
@@ -354,7 +352,7 @@ class Run:
                 self._handle(Event.DONE)
 
     def _read_notifications(self, notify_socket: NotifySocket) -> None:
-        """A program reports its state; only READY=1 counts."""
+        """Read sd_notify messages; only READY=1 has an effect."""
         main = self._status.main
         senders = self._children.notifiers(main.pid if main is not None else 0)
         if "READY=1" in list(notify_socket.messages(senders)) and self._status.state is State.START:
@@ -362,7 +360,7 @@ class Run:
             self._handle(Event.DONE)
 
     def _related_ended(self, name: str) -> None:
-        """A unit has ended that this one is bound to, or had to wait for."""
+        """Handle the stop of a unit that this one is bound to, or was waiting for."""
         if name:
             self._log(f"{self._plan.name}: Bound to unit {name}, but unit isn't active.")
         if name or not self._related.are_ending:
@@ -448,7 +446,7 @@ class Run:
         return self._check_all_exited()
 
     def _check_all_exited(self) -> Event | None:
-        """An event if all processes have ended that had to."""
+        """Return EMPTY if the processes to stop have exited, TIMEOUT to kill the rest at once."""
         if self._children.are_gone():
             return Event.EMPTY
         if self._status.state is State.STOP_SIGTERM and self._children.skips_grace_period():
@@ -510,7 +508,7 @@ class Run:
 
     def _run_next_command(self) -> Event | None:
         if not self._pending_commands:
-            # One that must not be killed gets the rest of the time.
+            # A main process that must not be killed gets the rest of the timeout.
             stays = self._status.state is State.STOP_POST and self._has_main()
             return None if stays else Event.DONE
         directive, command = self._pending_commands.pop(0)
@@ -563,12 +561,12 @@ class Run:
         )
 
     def _record_failure(self, result: Result) -> None:
-        """The first reason counts."""
+        """Record why the run failed, unless an earlier reason is recorded."""
         if self._status.result is Result.SUCCESS:
             self._status = self._status._replace(result=result)
 
     def _save_status(self) -> None:
-        """On a full disk the next change tries again."""
+        """Write the status file if it has changed; after a failure the next call retries."""
         if self._status != self._saved_status:
             with contextlib.suppress(OSError):
                 self._unit.write(STATUS, self._status.to_json())
@@ -576,7 +574,7 @@ class Run:
 
 
 def _command_index(process: Process, commands: Sequence[Command]) -> int:
-    """The index of the command that was started as this process."""
+    """Return the index of the command that was started as this process."""
     lines = [" ".join(command.words) for command in commands]
     return lines.index(process.line) if process.line in lines else len(lines) - 1
 

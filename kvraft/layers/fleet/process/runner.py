@@ -58,7 +58,7 @@ def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) ->
 
 
 def main() -> None:
-    """Returns when the unit is being started; status 1 if that cannot be."""
+    """Fork the runner; exit once the unit is starting, or with status 1 if it cannot start."""
     directory, name, *found = sys.argv[1:]
     unit = UnitDirectory(directory, name)
     commands = unit.listen()
@@ -73,7 +73,7 @@ def main() -> None:
 
 
 def _catch_signals() -> int:
-    """A pipe with the numbers of signals that arrive."""
+    """Install signal handlers; return a pipe that receives the numbers of arriving signals."""
     reading, writing = os.pipe()
     for descriptor in (reading, writing):
         os.set_blocking(descriptor, False)

@@ -85,7 +85,7 @@ class Host(NamedTuple):
 
 
 def this_host(machine_id: str, units: str) -> Host:
-    """The machine and the user of this process."""
+    """Describe the machine and the user of this process."""
     machine = os.uname()
     uid, gid = os.getuid(), os.getgid()
     try:
@@ -147,7 +147,7 @@ def translate(
     environ: Mapping[str, str],
     is_present: Callable[[str], bool] = lambda _name: False,
 ) -> Plan:
-    """The plan of a unit; `environ` is what all units get.
+    """Translate a unit file into a plan; `environ` is the environment that all units get.
 
     Other units that are `present` need not be loaded. Raises BackendError.
     """
@@ -327,7 +327,7 @@ def _with_privileges(plan: Plan, values: Values) -> Plan:
 
 
 def _conditions(file: UnitFile, values: Values) -> Iterator[Condition]:
-    """Conditions in their order: an empty value takes back all before it, whatever they test."""
+    """Yield the conditions in order; an empty value resets all earlier ones, of any kind."""
     for prefix in ("Condition", "Assert"):
         found: list[Condition] = []
         for option in file.options:
@@ -372,7 +372,7 @@ def _words_of_both(values: Values, name: str, other: str) -> tuple[str, ...]:
 
 
 def specifiers(own: names.UnitName, host: Host) -> dict[str, str]:
-    """The values of `%n`, `%i` and the other specifiers, as systemd.unit(5) has them."""
+    """Return the values of `%n`, `%i` and the other specifiers of systemd.unit(5)."""
     instance = own.instance or ""
     last = own.prefix.rpartition("-")[2]
     return {
@@ -418,6 +418,6 @@ def specifiers(own: names.UnitName, host: Host) -> dict[str, str]:
 
 
 def _unescape_name(text: str) -> str:
-    """systemd writes paths in names with `-` for a slash, and `\\x2d` for what is none."""
+    r"""Undo systemd's escaping of paths in names: `-` for a slash, `\x2d` for a dash."""
     codes = _HEX_ESCAPE.sub(lambda found: chr(int(found[1], 16)), text.replace("-", "/"))
     return codes.encode("latin-1", "replace").decode("utf-8", "replace") if codes != text else text

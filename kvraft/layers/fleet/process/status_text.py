@@ -37,14 +37,14 @@ class Source(NamedTuple):
 
 
 def sub_state(state: State) -> str:
-    """The state in systemd's words: a unit that only waits for others is dead there."""
+    """Return systemd's name for a state; a unit that only waits for others is `dead`."""
     return str(State.DEAD if state is State.WAITING else state)
 
 
 def describe(
     title: str, path: str, status: Status, now_s: float, rejection: str = ""
 ) -> tuple[str, int]:
-    """The lines about a unit, and the exit code of `systemctl status`."""
+    """Return the text and the exit code of `systemctl status` for a unit."""
     active = ACTIVE_STATE[status.state]
     loaded = f"bad-setting (Reason: {rejection})" if rejection else f"loaded ({path})"
     rows = [("Loaded", loaded), ("Active", _active_text(status, now_s))]
@@ -65,7 +65,7 @@ def describe(
 
 
 def format_age(seconds: float) -> str:
-    """A time in the past; the longer ago, the rougher."""
+    """Format the time since an event, with less precision the longer ago it was."""
     whole = int(seconds)
     if whole >= _WEEK_S:
         weeks, days = divmod(whole // _DAY_S, 7)
@@ -86,7 +86,7 @@ def format_age(seconds: float) -> str:
 
 
 def formatter(output: str, source: Source) -> Callable[[JournalEntry], str]:
-    """A function that shows entries as `journalctl --output` does. Raises BackendError."""
+    """Return a function that formats entries as `journalctl --output` does. Raises BackendError."""
     if output not in _OUTPUT_FORMATS:
         raise BackendError(f"Unknown output format '{output}': choose {', '.join(_OUTPUT_FORMATS)}")
     write = _OUTPUT_FORMATS[output]

@@ -35,8 +35,8 @@ from kvraft.layers.fleet.process.plan import Plan, Relations
 from kvraft.lib.files import PosixFiles
 
 START: Final = "start"
-STOP: Final = "stop"  # the units named after it have to end before
-BOUND_UNIT_STOPPED: Final = "left"  # the unit named after it has ended, and is about to start again
+STOP: Final = "stop"  # its arguments are units that must stop first
+BOUND_UNIT_STOPPED: Final = "left"  # its argument is a unit that has stopped and will restart
 UNIT: Final = "unit"
 PLAN: Final = "plan.json"
 RELATIONS: Final = "relations.json"
@@ -70,11 +70,11 @@ class Status(NamedTuple):
     runner: int = 0
     since: float = 0.0  # when `ACTIVE[state]` last changed
     main: Process | None = None
-    processes: tuple[Process, ...] = ()  # the others
+    processes: tuple[Process, ...] = ()  # the commands other than the main one
     asked: bool = False  # a stop was requested
     restarts: int = 0
     private: str = ""  # see `execution.make_private_tmp`
-    starts_s: tuple[float, ...] = ()  # monotonic: too many recent ones prevent another
+    starts_s: tuple[float, ...] = ()  # monotonic times of recent starts, for the start limit
 
     def to_json(self) -> str:
         return json.dumps(self._asdict())
@@ -99,14 +99,14 @@ def _decode_process(values: list[Any]) -> Process:
 
 
 def boot_id() -> str:
-    """Changes whenever the machine starts."""
+    """Return the kernel's boot id, which changes at every boot."""
     with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
         return file.read().strip().replace("-", "")
 
 
 @functools.cache
 def start_id() -> str:
-    """Changes whenever the machine, or the container that stands for one, starts."""
+    """Return an id that changes whenever the machine, or the container in its place, starts."""
     try:
         with open("/proc/1/stat", encoding="utf-8", errors="replace") as file:
             began = file.read().rpartition(")")[2].split()[_START_TIME_FIELD]
@@ -116,7 +116,7 @@ def start_id() -> str:
 
 
 def relations(directory: str) -> dict[str, Relations]:
-    """The relations of all loaded units that name others."""
+    """Return the relations of all loaded units that name others."""
     found = {}
     with contextlib.suppress(FileNotFoundError):
         for name in sorted(os.listdir(directory)):
@@ -176,7 +176,7 @@ class UnitDirectory:
         os.rename(path + _TEMPORARY_SUFFIX, path)
 
     def read(self, name: str) -> str | None:
-        """A file as it is now; None if there is none."""
+        """Return the text of one of the unit's files; None if it does not exist."""
         try:
             with open(f"{self.path}/{name}", encoding="utf-8") as file:
                 return file.read()
@@ -212,7 +212,7 @@ class UnitDirectory:
             return False
 
     def rejection(self) -> str:
-        """Why it can never run here; empty if it can."""
+        """Return why the unit can never run here; "" if it can."""
         return "" if self.can_run() else self.read(REJECTION) or "it has no plan"
 
     def is_planned(self) -> bool:
@@ -222,14 +222,14 @@ class UnitDirectory:
         return self.read(REJECTION) is not None
 
     def plan(self) -> Plan:
-        """Raises FileNotFoundError if there is none."""
+        """Read the unit's plan. Raises FileNotFoundError if there is none."""
         text = self.read(PLAN)
         if not text:  # empty after a power cut
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), self.path)
         return plan.from_json(text)
 
     def status(self) -> Status:
-        """The status of the last run. A run that has lost its runner has failed."""
+        """Return the status of the last run; a run that has lost its runner has failed."""
         found = self.last_status()
         if found.state in AT_REST or self.has_runner():
             return found
@@ -239,12 +239,12 @@ class UnitDirectory:
         return found._replace(state=State.FAILED, result=Result.LOST)
 
     def last_status(self) -> Status:
-        """The last status that was written; one from before the last boot does not count."""
+        """Return the last status that was written, ignoring one from before the last boot."""
         text = self.read(STATUS)
         return status_from_json(text) if text and self.is_of_this_boot() else Status()
 
     def is_of_this_boot(self) -> bool:
-        """Whether the unit has not run yet, or since the machine has started."""
+        """True if the unit has never run, or last ran during the current boot."""
         text = self.read(STATUS)
         return not text or start_id().startswith(status_from_json(text).boot_id)
 
@@ -259,7 +259,7 @@ class UnitDirectory:
         return os.open(self._control, os.O_RDWR | os.O_NONBLOCK)
 
     def watch(self) -> int | None:
-        """A descriptor that has an error as soon as the runner ends; None if there is none."""
+        """Open a descriptor that reports an error when the runner exits; None without a runner."""
         try:
             return os.open(self._control, os.O_WRONLY | os.O_NONBLOCK)
         except (FileNotFoundError, NotADirectoryError):

@@ -48,7 +48,7 @@ _CAPABILITIES: Final = (
     "SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG "
     "WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE"
 ).split()
-"""In the order of their numbers, without the `CAP_`."""
+"""The names of the capabilities without `CAP_`, indexed by number."""
 ALL_CAPABILITIES: Final = frozenset(range(len(_CAPABILITIES)))
 
 
@@ -63,22 +63,22 @@ class Values:
                 self._values_by_name.setdefault(option.name, []).append(option.value)
 
     def all(self, name: str) -> list[str]:
-        """All values in any section, since some have moved; an empty one resets the list."""
+        """Return a directive's values in any section (some have moved); an empty one resets."""
         found = self.raw(name)
         while "" in found:
             found = found[found.index("") + 1 :]
         return found
 
     def raw(self, name: str) -> list[str]:
-        """All values verbatim, for directives with their own rule for empty ones."""
+        """Return all values verbatim, for directives with their own rule for empty ones."""
         return self._values_by_name.get(name, [])
 
     def last_raw(self, name: str) -> str:
-        """The last value, unexpanded; "" for none."""
+        """Return a directive's last value, unexpanded; "" for none."""
         return (self.all(name) or [""])[-1]
 
     def text(self, name: str) -> str:
-        """The last value, with its specifiers."""
+        """Return a directive's last value, with specifiers expanded."""
         return self.expand_specifiers(self.last_raw(name))
 
     def expand_specifiers(self, text: str) -> str:
@@ -99,11 +99,11 @@ class Values:
         return self.parse_last(name, parse_boolean, default)
 
     def seconds(self, name: str, default: float | None) -> float | None:
-        """None for no limit."""
+        """Return a directive's time span in seconds; None for no limit."""
         return self.parse_last(name, parse_timespan, default)
 
     def mode(self, name: str, default: int) -> int:
-        """The bits of a file's mode."""
+        """Return a directive's octal file mode."""
         return self.parse_last(name, _parse_mode, default)
 
     def choice(self, name: str, known: tuple[str, ...], default: str) -> str:
@@ -115,14 +115,14 @@ class Values:
         return value
 
     def words(self, name: str) -> tuple[str, ...]:
-        """The words of all values, with their specifiers, each once."""
+        """Return the distinct words of a directive's values, with specifiers expanded."""
         lists = [self.parse(name, command_line.split, value) for value in self.all(name)]
         return tuple(
             dict.fromkeys(self.expand_specifiers(word) for words in lists for word in words)
         )
 
     def exits(self, name: str) -> ExitStatusSet:
-        """Exit codes and signals, by name or number."""
+        """Return the exit codes and signals that a directive lists by name or number."""
         codes, signals = [], []
         for word in self.words(name):
             if word.isdecimal() and int(word) <= exit_status.MAX_CODE:
@@ -134,7 +134,7 @@ class Values:
         return ExitStatusSet(tuple(codes), tuple(signals))
 
     def limits(self) -> dict[str, tuple[int, int]]:
-        """The soft and the hard limit of `LimitNOFILE=` and the like, by `NOFILE`."""
+        """Return the soft and hard limits of `LimitNOFILE=` and the like, keyed as `NOFILE`."""
         return {
             name: self.parse(f"Limit{name}", partial(_parse_limit, read), value)
             for name, read in _LIMIT_PARSERS.items()
@@ -142,7 +142,7 @@ class Values:
         }
 
     def capabilities(self, name: str, default: frozenset[int]) -> frozenset[int]:
-        """Their numbers."""
+        """Return the numbers of the capabilities that a directive selects."""
         found = self.raw(name)
         return self.parse(name, lambda _: _parse_capabilities(found, default), " ".join(found))
 
@@ -155,7 +155,7 @@ class Values:
 
 
 def parse_boolean(text: str) -> bool:
-    """Raises ValueError."""
+    """Parse `yes`, `no` and their synonyms. Raises ValueError."""
     if text.lower() not in _BOOLEANS:
         raise ValueError("neither yes nor no")
     return _BOOLEANS[text.lower()]
@@ -168,7 +168,7 @@ def _parse_mode(text: str) -> int:
 
 
 def parse_timespan(text: str) -> float | None:
-    """Seconds, None for no end. Raises ValueError."""
+    """Parse a time span into seconds; None for `infinity`. Raises ValueError."""
     if text.strip() == "infinity":
         return None
     total_s, at = 0.0, 0
@@ -198,7 +198,7 @@ def _parse_microseconds(text: str) -> int:
 
 
 def _parse_nice(text: str) -> int:
-    """A nice level with its sign, or the number that the kernel has for it."""
+    """Parse a signed nice level, or the kernel's unsigned limit value for one."""
     return 20 - int(text) if text[:1] in ("+", "-") else int(text)
 
 
@@ -224,7 +224,7 @@ def _parse_limit(read: Callable[[str], int], text: str) -> tuple[int, int]:
 
 
 def _parse_capabilities(values: Iterable[str], default: frozenset[int]) -> frozenset[int]:
-    """The first list replaces the default, later ones are added; `~` subtracts."""
+    """Merge capability lists: the first replaces the default, later ones add; `~` subtracts."""
     found = default
     for value in values:
         named = frozenset(map(_capability_number, value.removeprefix("~").split()))

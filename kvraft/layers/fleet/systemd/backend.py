@@ -189,7 +189,7 @@ class SystemdBackend:
             await asyncio.sleep(STOPPING_INTERVAL_S)
 
     async def _forget_stopped(self) -> bool:
-        """Returns whether there were any."""
+        """Forget the unloaded units that have stopped; return whether there were any."""
         states = await self.states(self._stopping)
         stopped = [name for name, state in states.items() if state.at_rest]
         for name in stopped:
@@ -217,7 +217,7 @@ class SystemdBackend:
 
 
 def _is_runnable_name(name: str) -> bool:
-    """Whether systemd can have a unit of this name."""
+    """True if the name is valid for systemd, and not a template."""
     try:
         names.check(name)
     except names.UnitNameError:
@@ -230,7 +230,7 @@ async def unit_status(name: str, user: bool) -> tuple[str, int]:
 
 
 async def last_change_s(name: str, user: bool) -> float:
-    """The time of a unit's last change, by `time.monotonic`; 0 if there was none."""
+    """Return the `time.monotonic` time of a unit's last state change; 0 if there was none."""
     text, _ = await _systemctl(user, "show", f"--property={_STATE_CHANGE_PROPERTY}", "--", name)
     since_us = text.strip().removeprefix(f"{_STATE_CHANGE_PROPERTY}=")
     if not since_us.isdecimal():
@@ -239,7 +239,7 @@ async def last_change_s(name: str, user: bool) -> float:
 
 
 async def _systemctl(user: bool, *words: str) -> tuple[str, int]:
-    """Returns its output and its exit status."""
+    """Run systemctl; return its output and exit status."""
     scope = ["--user"] if user else []
     async with _subprocess("systemctl", *scope, *words) as process:
         try:

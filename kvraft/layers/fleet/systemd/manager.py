@@ -106,7 +106,7 @@ async def _wait_for_disconnect(bus: Any) -> None:
 
 
 def bus_address(user: bool, environ: Mapping[str, str]) -> str:
-    """The address of the machine's bus, or of the user's. Raises SystemdError."""
+    """Return the address of the system bus, or of the user's bus. Raises SystemdError."""
     if not user:
         return environ.get("DBUS_SYSTEM_BUS_ADDRESS") or _SYSTEM_BUS
     if address := environ.get("DBUS_SESSION_BUS_ADDRESS"):

@@ -210,8 +210,8 @@ async def test_status_with_the_exit_status_of_systemctl(world):
     path = f"{OURS}/status"
     async with world.client.get(path) as response:
         assert await response.text() == "● a.service\n"
-        assert response.headers[api.EXIT_STATUS] == "3"
-        assert response.headers[api.MACHINE_ID] == MACHINE
+        assert response.headers[api.EXIT_STATUS_HEADER] == "3"
+        assert response.headers[api.MACHINE_ID_HEADER] == MACHINE
 
 
 @pytest.mark.parametrize(

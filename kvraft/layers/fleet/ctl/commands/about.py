@@ -21,7 +21,7 @@ def version(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
 
 
 def verify(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
-    """Units are not signed any more."""
+    """Warn that the command is obsolete: units are no longer signed."""
     context.warn('Command "verify" is deprecated, DEPRECATED - No longer works')
     context.warn("WARNING: The signed/verified units feature is DEPRECATED and cannot be used.")
     return OWN_USAGE

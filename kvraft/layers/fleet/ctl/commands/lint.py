@@ -80,7 +80,7 @@ def _verify_with_systemd(path: str) -> list[Finding]:
 
 
 def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[Finding]:
-    """All findings about a unit; `other` gives the text of another unit, if there is one."""
+    """Return all findings about a unit; `other` returns the text of another unit, or None."""
     found = []
     try:
         names.check(name)
@@ -149,7 +149,7 @@ def _is_complete(name: str) -> bool:
 def _check_activated_unit(
     name: str, file: UnitFile, other: Callable[[str], str | None]
 ) -> list[Finding]:
-    """A timer does nothing without its service, and has to be on the same machine."""
+    """Check that the service of a timer, socket or path exists and is placed with it."""
     own = names.split(name)
     kind = name.rpartition(".")[2]
     if kind not in _ACTIVATING_TYPES:
@@ -203,7 +203,7 @@ def _matching_line(text: str, pattern: str) -> int:
 
 
 def parse_systemd_findings(path: str, lines: Sequence[str]) -> list[Finding]:
-    """The lines of `systemd-analyze verify` about the file itself.
+    """Parse the lines of `systemd-analyze verify` that concern the file itself.
 
     The others are about this machine, where the unit may never run: a program that is not
     installed, a unit that is not there.

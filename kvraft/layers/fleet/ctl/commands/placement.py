@@ -43,7 +43,7 @@ def why(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def reasons(fleet: Fleet, unit: Unit) -> list[str]:
-    """A line for each machine, or one that says why none matters."""
+    """Explain a unit's placement: a line per machine, or one line if no machine is relevant."""
     if unit.desired not in (DesiredState.LOADED, DesiredState.LAUNCHED):
         return [f"nobody has asked for it: fleetctl start {unit.name}"]
     if not fleet.machines:
@@ -121,7 +121,7 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
 
 
 def _format_stuck_units(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
-    """The units that are left, with the reasons against other machines."""
+    """List the units left on a machine, with the reasons why other machines reject them."""
     lines = [f"{machine[:SHORT_ID_LENGTH]} is not empty, and gets nothing new until drain --undo:"]
     for name in left:
         rejections = constraints.rejection_reasons(fleet, fleet.units[name])

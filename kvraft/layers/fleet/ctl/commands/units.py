@@ -66,7 +66,7 @@ start = partial(_activate, _START)
 def _create(
     verb: _Verb, context: Context, flags: Flags, arguments: Sequence[str]
 ) -> Collection[str]:
-    """Submit what the fleet does not have; returns the names of the new units."""
+    """Submit the new or replaced units; return their names."""
     files = new_files(context, arguments, verb.goals[0], replace=flags.boolean("replace"))
     for name, file in files.items():
         try:
@@ -160,12 +160,12 @@ def _warn_no_units(context: Context) -> int:
 
 
 def _unit_names(arguments: Sequence[str]) -> list[str]:
-    """The names that arguments mean, each once."""
+    """Return the unit names that the arguments denote, without duplicates."""
     return list(dict.fromkeys(map(names.complete, arguments)))
 
 
 def _read_units(verb: _Verb, context: Context, arguments: Sequence[str]) -> list[Unit]:
-    """The units as the fleet has them. Raises Failure if one does not exist."""
+    """Read the named units from the fleet. Raises Failure if one does not exist."""
     given = _unit_names(arguments)
     with on_driver_error(f"Error {verb.participle} units"):
         units = context.driver.fleet("units", names=given).units
