@@ -172,7 +172,7 @@ class CommittedLog:
         if rejection is None:
             self._note_members(change)
             self.changes[context.request] = self.changes.get(context.request, 0) + 1
-            for write in membership.writes_of(change, context, self.model.records.get):
+            for write in membership.record_writes(change, context, self.model.records.get):
                 result = execute(self.model, write)
                 assert isinstance(result, Change), result
                 record.changes.append(result)

@@ -74,7 +74,7 @@ def _skip_own_term_rule(core: RaftCore) -> None:
 
 
 def _vote_twice() -> list[Patch]:
-    return [(election, "_has_vote_for", lambda core, candidate: True)]
+    return [(election, "_may_vote_for", lambda core, candidate: True)]
 
 
 def _vote_for_shorter_log() -> list[Patch]:
@@ -91,7 +91,7 @@ def _known_term_vote_before_sync(core: RaftCore, message: Any) -> None:
     durable = (
         log.durable == log.last
         and core._durable_term == core.term
-        and core._outstanding is None
+        and core._outstanding_persist is None
         and not core.messages_after_persist
         and not core.install_pending
     )

@@ -78,7 +78,11 @@ def _leaves_at_once() -> list[Patch]:
         return after
 
     return [
-        (Removals, "may_leave", lambda removals, others, now_ns: removals.own_ns is not None),
+        (
+            Removals,
+            "may_leave",
+            lambda removals, others, now_ns: removals.own_removal_ns is not None,
+        ),
         (RaftCore, "apply_conf_change", apply_conf_change),
     ]
 

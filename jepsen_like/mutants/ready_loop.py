@@ -33,7 +33,7 @@ def _written_without_sync(loop: ReadyLoop, persist: Persist) -> None:
         loop._storage.save(persist.hard_state, persist.entries, False)
         return 0.0
 
-    loop._runtime.write_log(job, partial(loop._saved, persist))
+    loop._runtime.write_log(job, partial(loop._on_saved, persist))
 
 
 @wraps(ReadyLoop, "_persist")
@@ -41,19 +41,19 @@ def _votes_without_sync(original: Function, loop: ReadyLoop, persist: Persist) -
     if persist.entries or persist.snapshot is not None:
         original(loop, persist)
     else:
-        loop._unsaved = persist.hard_state
+        loop._unsaved_hard_state = persist.hard_state
         loop._persisted(persist)
 
 
 def _believed(kind: type[BaseException]) -> list[Patch]:
-    original = ReadyLoop._saved
+    original = ReadyLoop._on_saved
 
     def saved(loop: ReadyLoop, persist: Persist, took: Any, error: BaseException | None) -> None:
         if isinstance(error, kind):
             took, error = 0.0, None
         original(loop, persist, took, error)
 
-    return [(ReadyLoop, "_saved", saved)]
+    return [(ReadyLoop, "_on_saved", saved)]
 
 
 def _full_disk_believed() -> list[Patch]:
@@ -64,7 +64,7 @@ def _broken_disk_believed() -> list[Patch]:
     return _believed(BaseException)
 
 
-@wraps(ReadyLoop, "_saved")
+@wraps(ReadyLoop, "_on_saved")
 def _given_up_on_a_full_disk(
     original: Function, loop: ReadyLoop, persist: Persist, took: Any, error: BaseException | None
 ) -> None:

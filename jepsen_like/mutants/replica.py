@@ -71,7 +71,7 @@ def _late_reply_to_a_read(original: Function, queue: ReadQueue, ctx: int, index:
     original(queue, queue._round_ctx, index)
 
 
-@wraps(Replica, "_timed_out")
+@wraps(Replica, "_timeout_outcome")
 def _timeout_called_definite(
     original: Function, replica: Replica, created_ns: int, definite: bool
 ) -> Any:
@@ -102,7 +102,7 @@ def _serve_while_replaying() -> list[Patch]:
 
 
 def _old_authorization_counts() -> list[Patch]:
-    return [(AuthChanges, "since", lambda changes, authorization: 0)]
+    return [(AuthChanges, "outdated_by", lambda changes, authorization: 0)]
 
 
 def _inherited_changes_unknown() -> list[Patch]:

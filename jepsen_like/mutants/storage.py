@@ -73,9 +73,9 @@ def _state_before_snapshot(original: Function, log: wal.Wal, meta: Any, adopted:
 
 @replaces(snapshots.SnapshotFile, "finish")
 def _record_without_file(file: snapshots.SnapshotFile) -> None:
-    file._put(snapshots.SnapshotFrameKind.TRAILER, (file._chunks, file._total_bytes))
+    file._append_fields(snapshots.SnapshotFrameKind.TRAILER, (file._chunks, file._total_bytes))
     handle, file._handle = file._handle, -1
-    file._files.rename(file._temporary, file.path)
+    file._files.rename(file._temporary_path, file.path)
     file._files.close(handle)
 
 

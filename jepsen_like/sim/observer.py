@@ -116,14 +116,14 @@ class Observer(Process):
 
     def _begin_search(self) -> None:
         self._search.begin()
-        self._round_current_ns = self.replica.current_ns
+        self._round_current_ns = self.replica.up_to_date_ns
         self._try_next()
 
     def _try_next(self) -> None:
         self._attempt += 1
         url = self._search.next()
         if url is None:
-            stale = self.replica.current_ns == self._round_current_ns
+            stale = self.replica.up_to_date_ns == self._round_current_ns
             if stale and self._search.found_other_cluster():
                 self._exit("another cluster")
                 return

@@ -206,7 +206,7 @@ class Replacements:
             kept = {n: v for n, v in records.items() if not membership.is_member_record(n)}
             for info in infos:
                 document = json.dumps({"peerURLs": info.peer_urls})
-                kept[membership.base_record(info.id)] = document.encode()
+                kept[membership.raft_attributes_record(info.id)] = document.encode()
             return kept
 
         chunks = list(with_records(replica.store.snapshot().chunks(SNAPSHOT_CHUNK_NODES), edit))

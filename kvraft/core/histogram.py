@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-__all__ = ["Histogram", "doubling"]
+__all__ = ["Histogram", "exponential_buckets"]
 
 
-def doubling(first: float, count: int) -> tuple[float, ...]:
+def exponential_buckets(first: float, count: int) -> tuple[float, ...]:
     """Return `count` bucket bounds from `first` on, each twice the one before."""
     return tuple(first * 2**power for power in range(count))
 

@@ -30,12 +30,12 @@ def member_id(peer_urls: Iterable[str], token: str, unix_seconds: int | None = N
     text = "".join(sorted(peer_urls)) + token
     if unix_seconds is not None:
         text += str(unix_seconds)
-    return _first_bytes(text.encode("utf-8", "surrogateescape"))
+    return _hash_to_id(text.encode("utf-8", "surrogateescape"))
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
     """The id of a cluster that starts with these members, in any order."""
-    return _first_bytes(b"".join(i.to_bytes(_ID_BYTES, "big") for i in sorted(member_ids)))
+    return _hash_to_id(b"".join(i.to_bytes(_ID_BYTES, "big") for i in sorted(member_ids)))
 
 
 def first_request_id(member: int, incarnation: int) -> int:
@@ -45,7 +45,7 @@ def first_request_id(member: int, incarnation: int) -> int:
     for that id. Taken from a hash, all 64 bits differ between starts. With a few bits of the member
     id as a prefix, two members that share those bits would count alike when they start together.
     """
-    return _first_bytes(b"requests %x %x" % (member, incarnation))
+    return _hash_to_id(b"requests %x %x" % (member, incarnation))
 
 
 def format_id(number: int) -> str:
@@ -63,6 +63,6 @@ def parse_id(text: str) -> int:
     return number
 
 
-def _first_bytes(data: bytes) -> int:
+def _hash_to_id(data: bytes) -> int:
     digest = hashlib.sha1(data, usedforsecurity=False).digest()
     return int.from_bytes(digest[:_ID_BYTES], "big")

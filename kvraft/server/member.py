@@ -532,7 +532,7 @@ class Member:
                 connection.abort()  # the handshake of its next connection reports the removal
         if self._network is not None:
             self._network.notify_removed(self.member_id, rejected_members)
-        if self._replica.removals.own_ns is not None:
+        if self._replica.removals.own_removal_ns is not None:
             self._announcer.log_removal()
 
     def _on_removal_notice(self, by: int) -> None:

@@ -425,7 +425,7 @@ def _process_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
     yield _histogram(
         "kvraft_ttl_error_seconds",
         "How late keys have expired, by the time of the log.",
-        store.lateness,
+        store.expiry_delays,
     )
     yield _histogram(
         "kvraft_loop_lag_seconds", "How late the event loop runs what is due.", metrics.loop_lag

@@ -13,7 +13,7 @@ from collections import deque
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.errors import DiskFull
 from kvraft.lib.program.logs import logger
 
@@ -96,10 +96,10 @@ class Delays:
         return (cause, share_s) if share_s >= _MIN_SHARE * (ended_s - began_s) else None
 
 
-DURATION_BOUNDS_S: Final = doubling(0.001, 14)
+DURATION_BOUNDS_S: Final = exponential_buckets(0.001, 14)
 """Of proposals, syncs and snapshots: those of etcd 2.3."""
-LAG_BOUNDS_S: Final = doubling(0.0005, 13)
-BATCH_BOUNDS: Final = doubling(1, 11)
+LAG_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
+BATCH_BOUNDS: Final = exponential_buckets(1, 11)
 
 
 class Probe(NamedTuple):

@@ -13,7 +13,7 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.core.raft.message import Append, AppendReply, Heartbeat, HeartbeatReply
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _RATE_WINDOW = 200
 _RATE_EXPIRY_NS = 10**9
 _NEVER_REACHED_MS = 9223372036854776000.0  # about 2**63, as in etcd 2.3
-SENT_BOUNDS_S: Final = doubling(0.0005, 13)
+SENT_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
 
 
 class SentFrames:

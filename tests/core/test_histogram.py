@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.histogram import Histogram, exponential_buckets
 
 
 def test_bounds_double() -> None:
-    assert doubling(0.5, 4) == (0.5, 1.0, 2.0, 4.0)
+    assert exponential_buckets(0.5, 4) == (0.5, 1.0, 2.0, 4.0)
 
 
 def test_an_observation_counts_up_to_and_with_its_bound() -> None:

@@ -46,7 +46,7 @@ class Access(NamedTuple):
     write: Names | None = None
 
     @property
-    def given(self) -> bool:
+    def has_patterns(self) -> bool:
         return bool(self.read or self.write)
 
 
@@ -61,7 +61,9 @@ class Role(NamedTuple):
     @property
     def changes(self) -> bool:
         """True if this request modifies an existing role."""
-        return any(access is not None and access.given for access in (self.grant, self.revoke))
+        return any(
+            access is not None and access.has_patterns for access in (self.grant, self.revoke)
+        )
 
 
 class User(NamedTuple):
@@ -99,7 +101,7 @@ def role_record(name: str) -> bytes:
 
 _LONE_SURROGATE: Final = "[\ud800-\udfff]"
 _NULLABLE: Final = frozenset(("roles", "grant", "revoke", "read", "write"))
-_NAMES: Final = _NULLABLE | {"user", "password", "role", "permissions", "kv"}
+_KNOWN_FIELDS: Final = _NULLABLE | {"user", "password", "role", "permissions", "kv"}
 _BAD_JSON: Final = "Invalid JSON in request body."
 
 
@@ -113,22 +115,22 @@ def _fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     A repeated object is merged into the earlier one; null resets only nullable fields.
     """
     fields: dict[str, Any] = {}
-    _fill(fields, pairs)
+    _merge_fields(fields, pairs)
     return fields
 
 
-def _fill(fields: dict[str, Any], pairs: Iterable[tuple[str, Any]]) -> None:
+def _merge_fields(fields: dict[str, Any], pairs: Iterable[tuple[str, Any]]) -> None:
     """Merge pairs into `fields` in place: a name may be repeated tens of thousands of times.
 
     For the same reason unknown names are dropped at once.
     """
     for name, value in pairs:
         folded = name.lower()
-        if folded not in _NAMES:
+        if folded not in _KNOWN_FIELDS:
             continue
         before = fields.get(folded)
         if isinstance(value, dict) and isinstance(before, dict):
-            _fill(before, value.items())
+            _merge_fields(before, value.items())
         elif value is not None or folded in _NULLABLE:
             fields[folded] = value
 
@@ -219,7 +221,7 @@ def requested_role(body: bytes, name: str) -> Role:
     request = parse_role(body)
     if not request.name or request.name != name:
         raise AuthError(400, "Role JSON name does not match the name in the URL")
-    if request.changes and request.permissions.given:
+    if request.changes and request.permissions.has_patterns:
         raise AuthError(400, "Role JSON contains both permissions and grant/revoke")
     for access in (request.permissions, request.grant):
         if access is not None and ("" in (access.read or ()) or "" in (access.write or ())):
@@ -285,7 +287,7 @@ def put_user(old: User | None, request: User, password_hash: str) -> User:
     if (creates or request.roles) and not request.password:
         raise AuthError(400, f"auth: Cannot create user {name} with an empty password")
     if old is not None and request.roles:
-        raise user_exists(name)
+        raise user_exists_error(name)
     if creates:
         return with_root_role(User(name, password_hash, request.roles))
     if old is None:
@@ -311,7 +313,7 @@ def put_role(old: Role | None, request: Role) -> Role:
     """Return the role after a PUT. Raises AuthError."""
     name = request.name
     if name == ROOT:
-        raise root_role_is_fixed()
+        raise root_role_error()
     if not request.changes:
         if old is not None:
             raise AuthError(409, f"auth: Role {name} already exists.")
@@ -345,12 +347,12 @@ def _sorted(names: set[str]) -> Names:
     return tuple(sorted(names, key=lambda name: name.encode("utf-8", "surrogateescape")))
 
 
-def user_exists(name: str) -> AuthError:
+def user_exists_error(name: str) -> AuthError:
     """Build the error for creating a user that exists."""
     return AuthError(409, f"auth: User {name} already exists.")
 
 
-def root_role_is_fixed() -> AuthError:
+def root_role_error() -> AuthError:
     """Build the error for modifying the role root."""
     return AuthError(403, "auth: Cannot modify role root: is root role.")
 

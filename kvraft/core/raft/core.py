@@ -116,11 +116,11 @@ class RaftCore:
         "_durable_term",
         "_durable_vote",
         "_flush_commit",
-        "_outstanding",
+        "_outstanding_persist",
         "_persisting_commit",
         "_persisting_term",
         "_persisting_vote",
-        "_seen",
+        "_last_soft_state",
         "_sync_commit",
         "acknowledged_round",
         "applied",
@@ -216,10 +216,12 @@ class RaftCore:
         self.messages_after_persist: list[Message] = []  # held until the next Persist is durable
         self.reads: list[ReadState] = []  # confirmed reads, for the next Ready
         self.reads_failed: list[int] = []  # contexts of reads that lost their leader
-        self.state_changed = True  # role, term or leader may differ from `_seen`
-        self._seen = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
+        self.state_changed = True  # role, term or leader may differ from `_last_soft_state`
+        self._last_soft_state = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
 
-        self._outstanding: Persist | None = None  # the one write that the driver is executing
+        self._outstanding_persist: Persist | None = (
+            None  # the one write that the driver is executing
+        )
         self._durable_term = self.term  # the term on disk
         self._durable_vote = self.vote  # the vote on disk
         self._persisting_term = self.term  # the term in the latest Persist
@@ -269,7 +271,7 @@ class RaftCore:
 
     def report_snapshot(self, member: int, ok: bool) -> None:
         """Record the outcome of a snapshot transfer to this member."""
-        replication.snapshot_outcome(self, member, ok)
+        replication.end_snapshot_transfer(self, member, ok)
 
     # --- input: proposals ----------------------------------------------------------------
 
@@ -335,7 +337,7 @@ class RaftCore:
         progress = self.progress.get(member)
         return (
             progress is not None
-            and progress.heard
+            and progress.has_replied
             and self.ticks - progress.active_tick < self.settings.election_ticks
         )
 
@@ -474,7 +476,7 @@ class RaftCore:
             log.durable == log.last
             and self._durable_term == self.term
             and self._durable_vote == self.vote
-            and self._outstanding is None
+            and self._outstanding_persist is None
             and not self.messages_after_persist
             and not self.install_pending
         ):
@@ -499,7 +501,7 @@ class RaftCore:
         log = self.log
         if self.messages or self.send_pending or self.state_changed or self.reads:
             return True
-        if self._outstanding is None and (
+        if self._outstanding_persist is None and (
             log.last > log.persisting_index
             or self.messages_after_persist
             or self._flush_commit
@@ -536,13 +538,13 @@ class RaftCore:
         elif self.forwarded.waiting:
             self._send_read_request(self.forwarded.batch())
         messages, self.messages = self.messages, []
-        persist = self._next_persist() if self._outstanding is None else None
+        persist = self._next_persist() if self._outstanding_persist is None else None
         leader_changed = False
         if self.state_changed:
             self.state_changed = False
             seen = (self.role, self.term, self.leader)
-            leader_changed = seen != self._seen
-            self._seen = seen
+            leader_changed = seen != self._last_soft_state
+            self._last_soft_state = seen
         done, self.reads = self.reads, []
         failed, self.reads_failed = self.reads_failed, []
         committed = self._next_committed() if self.delivered < self.commit else []
@@ -571,7 +573,7 @@ class RaftCore:
         self.install_pending = False
         log.persisting_index = log.last
         after, self.messages_after_persist = self.messages_after_persist, []
-        self._outstanding = persist = Persist(hard_state, entries, snapshot, after, sync)
+        self._outstanding_persist = persist = Persist(hard_state, entries, snapshot, after, sync)
         return persist
 
     def _next_committed(self) -> list[Entry]:
@@ -587,8 +589,8 @@ class RaftCore:
 
     def persisted(self, persist: Persist) -> None:
         """Record that `persist` is durable and that its `after` messages have been sent."""
-        assert persist is self._outstanding, "only the last persist can be outstanding"
-        self._outstanding = None
+        assert persist is self._outstanding_persist, "only the last persist can be outstanding"
+        self._outstanding_persist = None
         log = self.log
         log.durable = log.persisting_index
         hard_state = persist.hard_state

@@ -63,7 +63,7 @@ def set_leader(core: RaftCore, leader: int) -> None:
         core.leader_reads = None
 
 
-def _enter(core: RaftCore, term: int, role: Role, leader: int) -> None:
+def _enter_role(core: RaftCore, term: int, role: Role, leader: int) -> None:
     if term != core.term:
         assert term > core.term, "the term would fall"
         core.term = term
@@ -83,7 +83,7 @@ def _enter(core: RaftCore, term: int, role: Role, leader: int) -> None:
 
 def become_follower(core: RaftCore, term: int, leader: int) -> None:
     """Follow `leader` (0: not known yet) in `term`."""
-    _enter(core, term, FOLLOWER, leader)
+    _enter_role(core, term, FOLLOWER, leader)
 
 
 def note_leader_contact(core: RaftCore, leader: int) -> None:
@@ -97,7 +97,7 @@ def note_leader_contact(core: RaftCore, leader: int) -> None:
 
 
 def _become_leader(core: RaftCore) -> None:
-    _enter(core, core.term, LEADER, core.member_id)
+    _enter_role(core, core.term, LEADER, core.member_id)
     log = core.log
     core.term_start_index = log.last + 1
     core.leader_reads = LeaderReads()
@@ -147,7 +147,7 @@ def campaign(core: RaftCore) -> None:
     if not core.settings.pre_vote:
         _start_election(core, forced=False)
         return
-    _enter(core, core.term, PRE_CANDIDATE, 0)
+    _enter_role(core, core.term, PRE_CANDIDATE, 0)
     core.votes[core.member_id] = True
     log = core.log
     me, term, last, last_term = core.member_id, core.term + 1, log.last, log.last_term()
@@ -155,11 +155,11 @@ def campaign(core: RaftCore) -> None:
     for voter in core.membership.voters:
         if voter != me:
             core.messages.append(PreVote(voter, me, term, last, last_term, commit, commit_term))
-    _count(core)
+    _count_votes(core)
 
 
 def _start_election(core: RaftCore, *, forced: bool) -> None:
-    _enter(core, core.term + 1, CANDIDATE, 0)
+    _enter_role(core, core.term + 1, CANDIDATE, 0)
     core.vote = core.member_id
     log = core.log
     me, term, last, last_term = core.member_id, core.term, log.last, log.last_term()
@@ -174,10 +174,10 @@ def _start_election(core: RaftCore, *, forced: bool) -> None:
 def own_vote_durable(core: RaftCore) -> None:
     """Count the candidate's vote for itself, now that it is durable."""
     core.votes[core.member_id] = True
-    _count(core)
+    _count_votes(core)
 
 
-def _count(core: RaftCore) -> None:
+def _count_votes(core: RaftCore) -> None:
     result = vote_result(core.membership.voters, core.votes)
     if result is VoteResult.WON:
         if core.role is PRE_CANDIDATE:
@@ -259,7 +259,7 @@ def _pre_vote_reply(core: RaftCore, to: int, term: int, *, granted: bool) -> Pre
     return PreVoteReply(to, core.member_id, term, granted, commit, commit_term, core.context)
 
 
-def _has_vote_for(core: RaftCore, candidate: int) -> bool:
+def _may_vote_for(core: RaftCore, candidate: int) -> bool:
     return core.vote == candidate or (core.vote == 0 and core.leader == 0)
 
 
@@ -267,7 +267,7 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
     """Reply whether this member would grant the vote; neither vote nor timer changes."""
     _learn_commit(core, message)
     granted = (
-        message.term > core.term or _has_vote_for(core, message.sender)
+        message.term > core.term or _may_vote_for(core, message.sender)
     ) and core.log.is_up_to_date(message.last_index, message.last_term)
     term = message.term if granted else core.term
     core.reply(_pre_vote_reply(core, message.sender, term, granted=granted))
@@ -281,14 +281,14 @@ def handle_pre_vote_reply(core: RaftCore, message: PreVoteReply) -> None:
     if message.granted and message.term != core.term + 1:
         return
     core.votes.setdefault(message.sender, message.granted)
-    _count(core)
+    _count_votes(core)
 
 
 def handle_vote(core: RaftCore, message: Vote) -> None:
     """Vote once per term, for a log that is at least as up to date as this one."""
     to = message.sender
     _learn_commit(core, message)
-    if _has_vote_for(core, to) and core.log.is_up_to_date(message.last_index, message.last_term):
+    if _may_vote_for(core, to) and core.log.is_up_to_date(message.last_index, message.last_term):
         core.vote = to
         core.elapsed = 0
         core.send_after_persist(_vote_reply(core, to, granted=True))
@@ -300,7 +300,7 @@ def handle_vote_reply(core: RaftCore, message: VoteReply) -> None:
     _learn_commit(core, message)
     if core.role is CANDIDATE:
         core.votes.setdefault(message.sender, message.granted)
-        _count(core)
+        _count_votes(core)
 
 
 def handle_timeout_now(core: RaftCore, message: TimeoutNow) -> None:

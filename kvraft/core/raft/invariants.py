@@ -87,10 +87,10 @@ def check(core: RaftCore, entries: bool = True) -> None:
     if core.role is Role.LEADER:
         _check_leader(core)
     else:
-        _check_other(core)
+        _check_non_leader(core)
 
 
-def _check_other(core: RaftCore) -> None:
+def _check_non_leader(core: RaftCore) -> None:
     me = core.member_id
     if core.progress:
         raise _violation(me, "progress without leading")
@@ -190,12 +190,12 @@ def check_cluster(cores: Sequence[RaftCore]) -> None:
             other = leaders.setdefault(core.term, core.member_id)
             if other != core.member_id:
                 raise _violation(core.member_id, f"{other:x} leads the same term")
-            _check_complete(core, cores)
+            _check_leader_completeness(core, cores)
     for one, another in combinations(cores, 2):
         _check_pair(one, another)
 
 
-def _check_complete(leader: RaftCore, cores: Sequence[RaftCore]) -> None:
+def _check_leader_completeness(leader: RaftCore, cores: Sequence[RaftCore]) -> None:
     """Check Leader Completeness: a leader has all entries committed earlier (Paper 5.4.3)."""
     for core in cores:
         if core.term > leader.term:

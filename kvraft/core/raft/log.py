@@ -101,7 +101,7 @@ class RaftLog:
             return last
         return offset + max(bisect_right(sizes, limit, start + 1, end) - 1, start + 1)
 
-    def before_tail(self, last: int, max_bytes: int) -> int:
+    def index_before_tail(self, last: int, max_bytes: int) -> int:
         """The lowest index such that the entries after it, up to `last`, fit in `max_bytes`."""
         offset = self.first - 1
         return offset + bisect_left(self.sizes, self.sizes[last - offset] - max_bytes)

@@ -215,8 +215,8 @@ MESSAGE_KINDS: Final[tuple[type[Any], ...]] = (
 
 _APPEND: Final = MESSAGE_KINDS.index(Append)
 _SNAPSHOT: Final = MESSAGE_KINDS.index(InstallSnapshot)
-_FIELDS: Final = tuple(len(kind._fields) for kind in MESSAGE_KINDS)
-_FLAGS: Final = tuple(
+_FIELD_COUNTS: Final = tuple(len(kind._fields) for kind in MESSAGE_KINDS)
+_BOOLEAN_POSITIONS: Final = tuple(
     frozenset(
         position
         for position, name in enumerate(kind._fields)
@@ -232,10 +232,10 @@ def from_wire(number: object, fields: Sequence[Any]) -> Message:
     """The message of kind `number` with these fields; raises MalformedMessage."""
     if type(number) is not int or not 0 <= number < len(MESSAGE_KINDS):
         raise MalformedMessage(f"unknown kind of message {number!r}")
-    if type(fields) not in (list, tuple) or len(fields) != _FIELDS[number]:
+    if type(fields) not in (list, tuple) or len(fields) != _FIELD_COUNTS[number]:
         raise MalformedMessage(f"kind {number} has the wrong number of fields")
     values = list(fields)
-    flags = _FLAGS[number]
+    flags = _BOOLEAN_POSITIONS[number]
     for position, value in enumerate(values):
         if type(value) is int:
             if 0 <= value <= MAX_ID and position not in flags:
@@ -250,18 +250,20 @@ def from_wire(number: object, fields: Sequence[Any]) -> Message:
     if values[0] == 0 or values[1] == 0:
         raise MalformedMessage("a message needs a receiver and a sender")
     if number == _APPEND:
-        values[_ENTRIES_FIELD] = _entries(values[_ENTRIES_FIELD], values[3], values[4], values[2])
+        values[_ENTRIES_FIELD] = _decode_entries(
+            values[_ENTRIES_FIELD], values[3], values[4], values[2]
+        )
     elif number == _SNAPSHOT:
-        values[_META_FIELD] = _snapshot_meta(values[_META_FIELD], values[2])
+        values[_META_FIELD] = _decode_snapshot_meta(values[_META_FIELD], values[2])
     message: Message = tuple.__new__(MESSAGE_KINDS[number], values)
     return message
 
 
-def _entries(raw: Any, index: int, term: int, newest: int) -> list[Entry]:
-    """Validate and decode the entries after (index, term); no term may exceed `newest`."""
+def _decode_entries(raw: Any, index: int, term: int, message_term: int) -> list[Entry]:
+    """Validate and decode the entries after (index, term); no term may exceed `message_term`."""
     if type(raw) not in (list, tuple):
         raise MalformedMessage("entries are not a sequence")
-    if term > newest:
+    if term > message_term:
         raise MalformedMessage("an append from an earlier term than what it follows")
     entries: list[Entry] = []
     add = entries.append
@@ -275,7 +277,7 @@ def _entries(raw: Any, index: int, term: int, newest: int) -> list[Entry]:
             or type(kind) is not int
             or type(data) is not bytes
             or entry_index != index
-            or not term <= entry_term <= newest
+            or not term <= entry_term <= message_term
             or not 0 <= kind <= 1
         ):
             raise MalformedMessage(f"entry {index} is not acceptable")
@@ -284,23 +286,23 @@ def _entries(raw: Any, index: int, term: int, newest: int) -> list[Entry]:
     return entries
 
 
-def _snapshot_meta(raw: Any, newest: int) -> SnapshotMeta:
+def _decode_snapshot_meta(raw: Any, message_term: int) -> SnapshotMeta:
     if type(raw) not in (list, tuple) or len(raw) != 3:
         raise MalformedMessage("a snapshot's description does not have three fields")
     index, term, membership = raw
     if type(index) is not int or not 0 < index <= MAX_ID:
         raise MalformedMessage("a snapshot of an impossible index")
-    if type(term) is not int or not 0 < term <= newest:
+    if type(term) is not int or not 0 < term <= message_term:
         raise MalformedMessage("a snapshot of an impossible term")
     if type(membership) not in (list, tuple) or len(membership) != 2:
         raise MalformedMessage("a membership does not have two parts")
-    voters, learners = (_members(part) for part in membership)
+    voters, learners = (_decode_member_ids(part) for part in membership)
     if not voters or not set(voters).isdisjoint(learners):
         raise MalformedMessage("an impossible membership")
     return SnapshotMeta(index, term, Membership(voters, learners))
 
 
-def _members(raw: Any) -> tuple[int, ...]:
+def _decode_member_ids(raw: Any) -> tuple[int, ...]:
     if type(raw) not in (list, tuple):
         raise MalformedMessage("members are not a sequence")
     previous = 0

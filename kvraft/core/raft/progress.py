@@ -39,7 +39,7 @@ class Progress:
     __slots__ = (
         "active_tick",
         "commit_sent",
-        "heard",
+        "has_replied",
         "inflight",
         "inflight_bytes",
         "match",
@@ -66,7 +66,7 @@ class Progress:
         self.commit_sent = 0  # the highest commit index sent in an append
         self.read_round = 0  # the last read round confirmed
         self.active_tick = now_tick  # its last reply, or the start of this leadership
-        self.heard = False  # it has replied to this leader at least once
+        self.has_replied = False  # it has replied to this leader at least once
         self.retry_tick = now_tick - 1  # when a heartbeat reply last triggered a retry
         self.max_count = max_count
         self.max_bytes = max_bytes

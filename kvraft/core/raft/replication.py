@@ -125,9 +125,9 @@ def tick_leader(core: RaftCore) -> None:
     """Advance a leader's timers: check-quorum, the transfer timeout, and heartbeats."""
     peers = core.voter_peers
     if peers and core.settings.check_quorum:
-        heard = [progress.active_tick for progress in peers]
-        heard.append(core.ticks)
-        if core.ticks - reached_by_majority(heard) >= core.settings.election_ticks:
+        active_ticks = [progress.active_tick for progress in peers]
+        active_ticks.append(core.ticks)
+        if core.ticks - reached_by_majority(active_ticks) >= core.settings.election_ticks:
             election.become_follower(core, core.term, 0)
             return
     if core.transferee:
@@ -170,7 +170,7 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     if progress is None:
         return
     progress.active_tick = core.ticks
-    progress.heard = True
+    progress.has_replied = True
     index = message.index
     if not message.ok:
         _handle_rejection(core, progress, message)
@@ -210,7 +210,7 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
     if progress is None:
         return
     progress.active_tick = core.ticks
-    progress.heard = True
+    progress.has_replied = True
     if message.read_round > progress.read_round:
         progress.read_round = message.read_round
         confirm_reads(core)
@@ -223,7 +223,7 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
         send_append(core, progress, even_empty=True)
 
 
-def snapshot_outcome(core: RaftCore, member: int, ok: bool) -> None:
+def end_snapshot_transfer(core: RaftCore, member: int, ok: bool) -> None:
     """End the SNAPSHOT state after a transfer; appends resume at the next heartbeat reply."""
     progress = core.progress.get(member)
     if progress is None or progress.state is not SNAPSHOT:
@@ -233,7 +233,7 @@ def snapshot_outcome(core: RaftCore, member: int, ok: bool) -> None:
 
 def handle_snapshot_report(core: RaftCore, message: SnapshotReport) -> None:
     """Handle a receiver's report of how a snapshot transfer ended."""
-    snapshot_outcome(core, message.sender, message.ok)
+    end_snapshot_transfer(core, message.sender, message.ok)
 
 
 # --- leadership transfer ---------------------------------------------------------------

@@ -65,10 +65,12 @@ class AuthChanges:
     def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._term = 0
-        self._newest = 0
-        self._changed = [0] * RECORD_BITS  # the index of the last change, by the bit of the record
+        self._newest_change_index = 0
+        self._change_index_by_bit = [
+            0
+        ] * RECORD_BITS  # the index of the last change, by the bit of the record
 
-    def since(self, authorization: Authorization) -> int:
+    def outdated_by(self, authorization: Authorization) -> int:
         """Return the index of a change that outdates the authorization, or 0 if it still holds.
 
         The leader calls it before appending. Reauthorization must wait until that index is applied.
@@ -77,9 +79,9 @@ class AuthChanges:
         if not bits:
             return 0
         self._follow_term()
-        if index >= self._newest:
+        if index >= self._newest_change_index:
             return 0
-        changed = max(at for bit, at in enumerate(self._changed) if bits >> bit & 1)
+        changed = max(at for bit, at in enumerate(self._change_index_by_bit) if bits >> bit & 1)
         return changed if changed > index else 0
 
     def appended(self, first: int, payloads: Sequence[bytes]) -> None:
@@ -87,16 +89,16 @@ class AuthChanges:
         for offset, payload in enumerate(payloads):
             if op_of(payload) in RECORD_OPS:
                 self._follow_term()
-                self._note(first + offset, decode_request(payload)[1].path)
+                self._record_change(first + offset, decode_request(payload)[1].path)
 
-    def _note(self, index: int, record: bytes) -> None:
+    def _record_change(self, index: int, record: bytes) -> None:
         if record.startswith(_BELOW_RECORDS):
-            self._newest = index
-            self._changed[record_bit(record).bit_length() - 1] = index
+            self._newest_change_index = index
+            self._change_index_by_bit[record_bit(record).bit_length() - 1] = index
 
     def _follow_term(self) -> None:
         core = self._core
         if self._term != core.term:
             self._term = core.term
-            self._newest = core.term_start_index - 1
-            self._changed = [self._newest] * RECORD_BITS
+            self._newest_change_index = core.term_start_index - 1
+            self._change_index_by_bit = [self._newest_change_index] * RECORD_BITS

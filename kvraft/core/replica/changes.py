@@ -53,7 +53,7 @@ RESEND_TICKS = 3
 SAFETY_WAIT_TICKS = 3
 """Ticks that an unsafe change waits: connected members have replied to the leader by then."""
 
-_KINDS = {
+_CONF_CHANGE_KINDS = {
     ChangeKind.ADD: ConfChangeKind.ADD_LEARNER,
     ChangeKind.UPDATE: ConfChangeKind.UPDATE,
     ChangeKind.REMOVE: ConfChangeKind.REMOVE,
@@ -145,7 +145,7 @@ def prepare(
     if type(member) is not int or not 0 < member <= MAX_ID:
         return MemberChangeError(ChangeRejection.UNKNOWN_MEMBER)
     context = membership.encode_context(ChangeContext(urls, "", request))
-    return ConfChange(int(_KINDS[change.kind]), member, context)
+    return ConfChange(int(_CONF_CHANGE_KINDS[change.kind]), member, context)
 
 
 class PendingChanges:
@@ -156,7 +156,7 @@ class PendingChanges:
         self.waiting: dict[int, WaitingChange] = {}
         self._sent: WaitingChange | None = None  # sent to the leader, no reply yet
         self._number = incarnation << 20
-        self._quiet_ticks = 0
+        self._ticks_without_reply = 0
 
     def is_full(self) -> bool:
         """True if further changes must be rejected."""
@@ -175,15 +175,15 @@ class PendingChanges:
         """True if a change can be sent to a leader now."""
         if self._sent is not None or not self.waiting:
             return False
-        return any(map(_is_next, self.waiting.values()))
+        return any(map(_is_sendable, self.waiting.values()))
 
     def next(self, leader: int, term: int) -> ChangeRequest:
         """Build the request for the next unsent change; call only if `has_next` is True."""
-        waiting = next(filter(_is_next, self.waiting.values()))
+        waiting = next(filter(_is_sendable, self.waiting.values()))
         waiting.term = term
         self._sent = waiting
         self._number += 1
-        self._quiet_ticks = 0
+        self._ticks_without_reply = 0
         return self._frame(waiting, leader)
 
     def tick(self, leader: int, term: int) -> list[ChangeRequest]:
@@ -191,8 +191,8 @@ class PendingChanges:
         sent = self._sent
         if sent is None or sent.term != term or leader == 0:
             return []
-        self._quiet_ticks += 1
-        if self._quiet_ticks % RESEND_TICKS:
+        self._ticks_without_reply += 1
+        if self._ticks_without_reply % RESEND_TICKS:
             return []
         return [self._frame(sent, leader)]
 
@@ -278,7 +278,7 @@ class PendingChanges:
         )
 
 
-def _is_next(waiting: WaitingChange) -> bool:
+def _is_sendable(waiting: WaitingChange) -> bool:
     return waiting.term == NOT_SENT and not waiting.held
 
 
@@ -291,17 +291,17 @@ class _QueuedChange:
         "frame",
         "held",
         "wait_ticks",
-        "since_ns",
+        "queued_ns",
         "transferred",
     )
 
     def __init__(
-        self, frame: ChangeRequest, change: ConfChange, context: ChangeContext, since_ns: int
+        self, frame: ChangeRequest, change: ConfChange, context: ChangeContext, queued_ns: int
     ) -> None:
         self.frame = frame
         self.change = change
         self.context = context
-        self.since_ns = since_ns
+        self.queued_ns = queued_ns
         self.confirming = False  # a round of heartbeats is under way
         self.confirmed = False  # that round has ended
         self.held = False  # until the next tick
@@ -327,7 +327,7 @@ class LeaderChanges:
         if core.role is not Role.LEADER or core.term != frame.term:
             return  # the sender learns from the log that this leader is gone
         if self._term != frame.term:
-            self._begin(frame.term)
+            self._begin_term(frame.term)
         number, reply = self._handled.get(frame.sender, (0, None))
         if frame.number <= number:
             if frame.number == number and reply is not None:
@@ -347,12 +347,12 @@ class LeaderChanges:
         if self._core.role is not Role.LEADER:
             self.queue.clear()
             return
-        while self.queue and self.queue[0].since_ns <= expired_ns:
+        while self.queue and self.queue[0].queued_ns <= expired_ns:
             self._reply(self.queue.popleft(), ChangeVerdict.TIMED_OUT)
         if not self.queue:
-            self._promote()
+            self._promote_learner()
         elif self.queue[0].held:
-            self._promote()  # retries of an unsafe change can keep the queue occupied indefinitely
+            self._promote_learner()  # retries of an unsafe change can keep the queue occupied indefinitely
             self.queue[0].held = False
             self.queue[0].wait_ticks -= 1
 
@@ -367,7 +367,7 @@ class LeaderChanges:
         replies, self.replies = self.replies, []
         return replies
 
-    def _begin(self, term: int) -> None:
+    def _begin_term(self, term: int) -> None:
         self._term = term
         self._handled.clear()
         self.queue.clear()
@@ -388,7 +388,7 @@ class LeaderChanges:
 
     def _handle(self, head: _QueuedChange) -> None:
         change, core, frame = head.change, self._core, head.frame
-        changed_at = self._view.auth_changes.since(
+        changed_at = self._view.auth_changes.outdated_by(
             Authorization(frame.auth_index, frame.auth_records)
         )
         if changed_at:
@@ -402,7 +402,7 @@ class LeaderChanges:
             if head.confirmed:
                 self._reject(head, rejection)
             else:
-                self._confirm(head)
+                self._confirm_leadership(head)
             return
         if self._strict:
             status = MembershipStatus(self._view.members, core.membership.voters, core.is_active)
@@ -424,7 +424,7 @@ class LeaderChanges:
         self.queue.popleft()
         self._reply(head, ChangeVerdict.APPENDED)
 
-    def _confirm(self, head: _QueuedChange) -> None:
+    def _confirm_leadership(self, head: _QueuedChange) -> None:
         """Confirm that this member still leads, so that its records are current."""
 
         def done(failure: Unavailable | None) -> None:
@@ -463,7 +463,7 @@ class LeaderChanges:
             self._handled[frame.sender] = (frame.number, reply)
         self.replies.append(reply)
 
-    def _promote(self) -> None:
+    def _promote_learner(self) -> None:
         """Promote a learner that has caught up."""
         core = self._core
         if core.log.configs or self._view.disk_full:

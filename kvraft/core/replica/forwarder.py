@@ -87,7 +87,7 @@ class ForwardOutbox:
         self._leader = 0
         self._term = 0
         self._in_flight: deque[_Batch] = deque()
-        self._quiet_ticks = 0
+        self._ticks_without_reply = 0
 
     def follow_leader(self, leader: int, term: int) -> None:
         """Open a new session if the leader or its term has changed.
@@ -115,10 +115,10 @@ class ForwardOutbox:
         """Resend batches that have had no reply for a few heartbeats."""
         if not self._in_flight:
             return []
-        self._quiet_ticks += 1
-        if self._quiet_ticks < self.RESEND_TICKS:
+        self._ticks_without_reply += 1
+        if self._ticks_without_reply < self.RESEND_TICKS:
             return []
-        self._quiet_ticks = 0
+        self._ticks_without_reply = 0
         return [self._frame(batch) for batch in self._in_flight]
 
     def handle_reply(self, reply: ForwardReply) -> list[PendingWrite]:
@@ -128,7 +128,7 @@ class ForwardOutbox:
         """
         if reply.session != self._session or reply.sender != self._leader:
             return []
-        self._quiet_ticks = 0
+        self._ticks_without_reply = 0
         if reply.verdict != ForwardVerdict.UNKNOWN_SESSION:
             while self._in_flight and self._in_flight[0].number <= reply.number:
                 self._in_flight.popleft()
@@ -148,7 +148,7 @@ class ForwardOutbox:
         self._session += 1
         self._next_number = 1
         self._in_flight.clear()
-        self._quiet_ticks = 0
+        self._ticks_without_reply = 0
 
     def _frame(self, batch: _Batch) -> Forward:
         payloads = [proposal.payload for proposal in batch.proposals]

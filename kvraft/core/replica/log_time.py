@@ -28,11 +28,11 @@ from kvraft.core.replica import limits
 if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
 
-_WRONG_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
+_MAX_AHEAD_NS = int(limits.CLOCK_DIFFERENCE_S * 1_000_000_000)
 _SKEW_NS = int(limits.CLOCK_SKEW_S * 1_000_000_000)
 _MIN_LAG_NS = int(limits.LOG_TIME_MIN_LAG_S * 1_000_000_000)
 _MAX_LAG_NS = int(limits.LOG_TIME_LAG_S * 1_000_000_000)
-_PACE = 50  # at most 2% slower or faster than the clock: no TTL is off by 3%
+_SLEW_DIVISOR = 50  # at most 2% slower or faster than the clock: no TTL is off by 3%
 
 
 class LogTime:
@@ -48,25 +48,25 @@ class LogTime:
         self._term = 0  # the term whose leader supplied this time; 0: derived from the wall clock
         self._slow = False
         self._behind_ns = 0  # by how much a follower was ahead of this leader since the last tick
-        self._ticked_ns = self._monotonic_ns
-        self._wall_since_ns = clock.wall_ns() - self._monotonic_ns
-        self._wall_set_ns = 0  # the sum of the wall clock's jumps since the start
+        self._last_tick_ns = self._monotonic_ns
+        self._wall_offset_ns = clock.wall_ns() - self._monotonic_ns
+        self._wall_jumps_ns = 0  # the sum of the wall clock's jumps since the start
 
     def now_ns(self) -> int:
         """Return the time to stamp into the log, and to compute remaining TTLs with."""
         elapsed_ns = self._clock.monotonic_ns() - self._monotonic_ns
         if self._slow:
-            elapsed_ns -= elapsed_ns // _PACE
+            elapsed_ns -= elapsed_ns // _SLEW_DIVISOR
         return self._log_ns + elapsed_ns
 
     def tick(self) -> None:
         """Make up for a slow clock, and choose how fast to go until the next tick."""
-        ticked_ns, self._ticked_ns = self._ticked_ns, self._clock.monotonic_ns()
-        gain_ns = min(self._behind_ns, (self._ticked_ns - ticked_ns) // _PACE)
+        ticked_ns, self._last_tick_ns = self._last_tick_ns, self._clock.monotonic_ns()
+        gain_ns = min(self._behind_ns, (self._last_tick_ns - ticked_ns) // _SLEW_DIVISOR)
         self._set(self.now_ns() + gain_ns)
         self._behind_ns = 0
-        self._watch_wall()
-        self._slow = self.ahead_ns() > _WRONG_NS
+        self._detect_wall_clock_jump()
+        self._slow = self.ahead_ns() > _MAX_AHEAD_NS
 
     def ahead_ns(self) -> int:
         """Log time minus wall clock; 0 until a leader has sent its time."""
@@ -78,12 +78,12 @@ class LogTime:
         If the wall clock has jumped, either its old or its new reading may be right. The longer of
         the two lags expires no TTL early. A lag of hours means a wrong clock.
         """
-        self._watch_wall()
+        self._detect_wall_clock_jump()
         lag_ns = self._clock.wall_ns() - self.now_ns()
-        either_ns = lag_ns, lag_ns - self._wall_set_ns
+        either_ns = lag_ns, lag_ns - self._wall_jumps_ns
         return max((each for each in either_ns if 0 < each <= _MAX_LAG_NS), default=0)
 
-    def known_ns(self, term: int = 0) -> int:
+    def leader_time_ns(self, term: int = 0) -> int:
         """Return `now_ns` if it stems from a leader of `term` or later; else 0."""
         return self.now_ns() if self._term and self._term >= term else 0
 
@@ -117,12 +117,12 @@ class LogTime:
         """Note a follower's time: if it is ahead, this leader's clock is slow."""
         self._behind_ns = max(self._behind_ns, reported_ns - self.now_ns())
 
-    def _watch_wall(self) -> None:
+    def _detect_wall_clock_jump(self) -> None:
         """Record jumps of the wall clock; mere drift is too slow to count as one."""
-        since_ns = self._clock.wall_ns() - self._clock.monotonic_ns()
-        if abs(since_ns - self._wall_since_ns) > _SKEW_NS:
-            self._wall_set_ns += since_ns - self._wall_since_ns
-        self._wall_since_ns = since_ns
+        offset_ns = self._clock.wall_ns() - self._clock.monotonic_ns()
+        if abs(offset_ns - self._wall_offset_ns) > _SKEW_NS:
+            self._wall_jumps_ns += offset_ns - self._wall_offset_ns
+        self._wall_offset_ns = offset_ns
 
     def _set(self, log_ns: int) -> None:
         self._monotonic_ns = self._clock.monotonic_ns()

@@ -31,7 +31,7 @@ _REMOVED: Final = b"/0/removed_members/"
 _RAFT_ATTRIBUTES: Final = b"/raftAttributes"
 _ATTRIBUTES: Final = b"/attributes"
 
-ADDING: Final = (ConfChangeKind.ADD_VOTER, ConfChangeKind.ADD_LEARNER)
+ADD_KINDS: Final = (ConfChangeKind.ADD_VOTER, ConfChangeKind.ADD_LEARNER)
 
 
 class ChangeContext(NamedTuple):
@@ -91,33 +91,35 @@ def removal_record(member_id: int) -> bytes:
     return b"%b%x" % (_REMOVED, member_id)
 
 
-def writes_of(
+def record_writes(
     change: ConfChange, context: ChangeContext, get_record: Callable[[bytes], bytes | None]
 ) -> list[Request]:
     """Return the record writes of a valid change; each advances the index by one.
 
     A member that was added or moved at run time is marked: its id does not follow from the flags.
     """
-    home = b"%b%x" % (_MEMBERS, change.member)
+    member_prefix = b"%b%x" % (_MEMBERS, change.member)
     if change.kind == ConfChangeKind.PROMOTE:
         return []
     if change.kind == ConfChangeKind.REMOVE:
         return [
-            Request.delete_record(home, below=True),
+            Request.delete_record(member_prefix, below=True),
             Request.put_record(removal_record(change.member), b"", new=True),
         ]
-    if change.kind in ADDING:
+    if change.kind in ADD_KINDS:
         document: dict[str, object] = {"peerURLs": [], "name": context.name}
     else:
-        document = json.loads(get_record(home + _RAFT_ATTRIBUTES) or b"{}")
+        document = json.loads(get_record(member_prefix + _RAFT_ATTRIBUTES) or b"{}")
     document["peerURLs"] = list(context.peer_urls)
     if change.kind != ConfChangeKind.ADD_VOTER:
         document["changed"] = True
     value = json.dumps(document).encode()
-    return [Request.put_record(home + _RAFT_ATTRIBUTES, value, new=change.kind in ADDING)]
+    return [
+        Request.put_record(member_prefix + _RAFT_ATTRIBUTES, value, new=change.kind in ADD_KINDS)
+    ]
 
 
-def base_record(member_id: int) -> bytes:
+def raft_attributes_record(member_id: int) -> bytes:
     """The name of the record that holds a member's peer URLs."""
     return b"%b%x%b" % (_MEMBERS, member_id, _RAFT_ATTRIBUTES)
 
@@ -173,7 +175,7 @@ def count_lookup(stats: Stats, records: Mapping[bytes, bytes]) -> None:
 
 def was_changed(records: Mapping[bytes, bytes], member_id: int) -> bool:
     """True if the member was added or moved while the cluster was running."""
-    record = records.get(base_record(member_id), b"{}")
+    record = records.get(raft_attributes_record(member_id), b"{}")
     return bool(json.loads(record).get("changed"))
 
 
@@ -190,7 +192,7 @@ def validation_error(
     member = change.member
     if is_removed(member):
         return MemberChangeError(ChangeRejection.REMOVED_MEMBER)
-    if change.kind in ADDING:
+    if change.kind in ADD_KINDS:
         if member in members:
             return MemberChangeError(ChangeRejection.ID_EXISTS)
     elif member not in members:
@@ -215,7 +217,7 @@ def quorum_risk(status: MembershipStatus, change: ConfChange) -> str | None:
     A member counts if it has started (it has published a name) and is connected. Adding a second
     member to a single one is safe: the new member votes only after it has joined.
     """
-    if change.kind in ADDING:
+    if change.kind in ADD_KINDS:
         return _risk_of_adding(status)
     if change.kind == ConfChangeKind.REMOVE:
         return _risk_of_removing(status, change.member)
@@ -229,9 +231,9 @@ def _risk_of_adding(status: MembershipStatus) -> str | None:
         return None
     needed = (len(members) + 1) // 2 + 1
     if len(started) < needed:
-        return _too_few("add", "started", len(started), needed)
+        return _quorum_error_text("add", "started", len(started), needed)
     connected = sum(map(is_active, started))
-    return _too_few("add", "connected", connected, needed) if connected < needed else None
+    return _quorum_error_text("add", "connected", connected, needed) if connected < needed else None
 
 
 def _risk_of_removing(status: MembershipStatus, target: int) -> str | None:
@@ -239,19 +241,19 @@ def _risk_of_removing(status: MembershipStatus, target: int) -> str | None:
     started = [member for member, info in members.items() if info.name and member != target]
     needed = (len(members) - 1) // 2 + 1
     if len(started) < needed:
-        return _too_few("remove", "started", len(started), needed)
+        return _quorum_error_text("remove", "started", len(started), needed)
     connected = sum(map(is_active, started))
     if connected < needed:
-        return _too_few("remove", "connected", connected, needed)
+        return _quorum_error_text("remove", "connected", connected, needed)
     if target in voters:
         rest = [voter for voter in voters if voter != target]
         voting, needed = sum(map(is_active, rest)), len(rest) // 2 + 1
         if voting < needed:
-            return _too_few("remove", "connected and voting", voting, needed)
+            return _quorum_error_text("remove", "connected and voting", voting, needed)
     return None
 
 
-def _too_few(what: str, which: str, number: int, needed: int) -> str:
+def _quorum_error_text(what: str, which: str, number: int, needed: int) -> str:
     return (
         f"Reject {what} member request: the number of {which} member ({number}) will be less than "
         f"the quorum number of the cluster ({needed})"
@@ -278,15 +280,15 @@ class Removals:
     def __init__(self, own_id: int, election_ns: int, tick_ns: int) -> None:
         self.rejected: frozenset[int] = frozenset()
         """Members whose removal this one has saved since its start; their frames are rejected."""
-        self.own_ns: int | None = None
+        self.own_removal_ns: int | None = None
         """When this member learned of its own removal."""
-        self._own_is_applied = False
+        self._own_removal_applied = False
         self._own_id = own_id
         self._election_ns = election_ns
         self._tick_ns = tick_ns
         self._unsaved: dict[int, int] = {}
         self._reported_by: set[int] = set()
-        self._reported_ns: int | None = None
+        self._first_report_ns: int | None = None
 
     # --- others -------------------------------------------------------------------------
 
@@ -312,37 +314,37 @@ class Removals:
 
     def own_removal_found(self, now_ns: int) -> None:
         """Record that this member's removal was found in the log or in a snapshot."""
-        self._own_is_applied = True
-        if self.own_ns is None:
-            self.own_ns = now_ns
+        self._own_removal_applied = True
+        if self.own_removal_ns is None:
+            self.own_removal_ns = now_ns
 
     def undo_own_removal(self) -> None:
         """Undo this member's removal; only forcing a new cluster does that."""
-        self.own_ns = None
-        self._own_is_applied = False
+        self.own_removal_ns = None
+        self._own_removal_applied = False
         self._reported_by.clear()
-        self._reported_ns = None
+        self._first_report_ns = None
 
     def reported_by(self, by: int, now_ns: int) -> None:
         """Record that member `by` has rejected this one as removed."""
-        if self.own_ns is None:
-            self.own_ns = now_ns
+        if self.own_removal_ns is None:
+            self.own_removal_ns = now_ns
         self._reported_by.add(by)
-        if self._reported_ns is None:
-            self._reported_ns = now_ns
+        if self._first_report_ns is None:
+            self._first_report_ns = now_ns
 
     def may_leave(self, others: Sequence[int], now_ns: int) -> bool:
         """True if the cluster no longer needs this member; `others` are the remaining voters."""
-        if self.own_ns is None:
+        if self.own_removal_ns is None:
             return False
         if not others:
-            return now_ns - self.own_ns >= self._election_ns
-        if self._reported_ns is None:
+            return now_ns - self.own_removal_ns >= self._election_ns
+        if self._first_report_ns is None:
             return False
-        waited_ns = now_ns - self._reported_ns
+        waited_ns = now_ns - self._first_report_ns
         silent = len(set(others) - self._reported_by)
         if silent < majority(len(others)):
             return waited_ns >= TICKS_BEFORE_LEAVING * self._tick_ns
-        if self._own_is_applied:
+        if self._own_removal_applied:
             return False
         return waited_ns >= ELECTIONS_BEFORE_LEAVING * self._election_ns

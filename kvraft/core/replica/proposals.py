@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.core.replica import limits
 from kvraft.core.replica.authorization import NO_AUTHORIZATION, Authorization, AuthorizedChange
 from kvraft.core.replica.limits import BATCH_WAIT_ITERATIONS
@@ -23,7 +23,7 @@ from kvraft.core.store.machine import Applied
 from kvraft.core.store.request import Request, decode_request
 
 
-class BatchSize:
+class BatchDelay:
     """Delays a small batch for clients that are about to send their next request.
 
     Closed-loop clients fall into two halves: one half's writes accumulate while the other's are
@@ -49,7 +49,7 @@ class BatchSize:
         self._iterations = self._iterations + 1 if self.holding else 0
         self.holding = False
 
-    def holds(self, queued: int) -> bool:
+    def should_wait(self, queued: int) -> bool:
         """True if this many queued requests should wait for more."""
         self.holding = queued < self._expected and self._iterations < BATCH_WAIT_ITERATIONS
         if not self.holding:
@@ -61,7 +61,7 @@ Outcome = Event | StoreError | Applied | Unavailable
 Done = Callable[[Event | StoreError | Unavailable], None]
 CommandDone = Callable[[Applied | Unavailable], None]
 
-DURATION_BOUNDS_S = doubling(0.001, 14)
+DURATION_BOUNDS_S = exponential_buckets(0.001, 14)
 
 NOT_SENT = 0
 """The term of a proposal that no leader has been given, or that is certainly lost."""
@@ -109,7 +109,7 @@ class ProposalTable:
         self._pending: dict[int, PendingWrite] = {}
         self._bytes = 0
         self.queue: deque[PendingWrite] = deque()
-        self.batching = BatchSize()
+        self.batching = BatchDelay()
         self.durations = Histogram(DURATION_BOUNDS_S)  # latencies of applied writes
         self.failed = 0  # writes completed without having been seen in the log
         self._now_ns = 0  # when the current batch was applied: precise enough, and read once

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from kvraft.core.replica import limits
 from kvraft.core.replica.outcomes import MemberInfo, Unavailable
-from kvraft.core.replica.proposals import BatchSize
+from kvraft.core.replica.proposals import BatchDelay
 
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
@@ -35,11 +35,11 @@ class ReadQueue:
 
     def __init__(self) -> None:
         self.waiting: _Waiting = []
-        self.batching = BatchSize()
+        self.batching = BatchDelay()
         self._round: _Waiting = []
         self._round_ctx = 0
         self._next_ctx = 1
-        self._hold = False
+        self._wait_for_tick = False
         self._confirmed: deque[tuple[int, _Waiting]] = deque()
 
     def add(self, now_ns: int, done: Barrier) -> None:
@@ -51,9 +51,9 @@ class ReadQueue:
 
     def wants_round(self) -> bool:
         """Whether a round should be started now."""
-        if not self.waiting or self._round or self._hold:
+        if not self.waiting or self._round or self._wait_for_tick:
             return False
-        return not self.batching.holds(len(self.waiting))
+        return not self.batching.should_wait(len(self.waiting))
 
     def start_round(self, core: ReadIndexSource) -> None:
         """Have the core confirm the leadership for all waiting reads."""
@@ -73,7 +73,7 @@ class ReadQueue:
         if ctx == self._round_ctx and self._round:
             self.waiting[:0] = self._round
             self._round = []
-            self._hold = True
+            self._wait_for_tick = True
 
     def release(self, applied: int) -> None:
         """Complete the reads whose index has been applied."""
@@ -85,7 +85,7 @@ class ReadQueue:
 
     def tick(self, created_before_ns: int, outcome: Unavailable) -> None:
         """Allow another round, and fail the reads created before `created_before_ns`."""
-        self._hold = False
+        self._wait_for_tick = False
         self.waiting = _drop_overdue(self.waiting, created_before_ns, outcome)
         self._round = _drop_overdue(self._round, created_before_ns, outcome)
         while self._confirmed:

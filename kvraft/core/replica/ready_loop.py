@@ -123,8 +123,8 @@ class ReadyLoop:
         self._max_snapshots = max_snapshots
         self._max_wals = max_wals
         self._purge_deferred = False
-        self._unsaved: HardState | None = None
-        self._snapshot_pause_s = 0.0  # before the next attempt; 0 if the last one had space
+        self._unsaved_hard_state: HardState | None = None
+        self._snapshot_backoff_s = 0.0  # before the next attempt; 0 if the last one had space
 
     def work(self) -> bool:
         """Do all available work. Returns True if some is left for another iteration."""
@@ -153,10 +153,10 @@ class ReadyLoop:
         if not persist.sync:
             # A commit index alone promises nothing to anyone: it is written with the next
             # batch, or with the next tick.
-            self._unsaved = persist.hard_state
+            self._unsaved_hard_state = persist.hard_state
             self._persisted(persist)
             return
-        self._unsaved = None
+        self._unsaved_hard_state = None
         self._listener.saving(persist)
         self._save(persist)
 
@@ -170,9 +170,11 @@ class ReadyLoop:
             storage.save(persist.hard_state, persist.entries, True)
             return now_s() - began_s
 
-        self._runtime.write_log(job, partial(self._saved, persist))
+        self._runtime.write_log(job, partial(self._on_saved, persist))
 
-    def _saved(self, persist: Persist, took_s: float | None, error: BaseException | None) -> None:
+    def _on_saved(
+        self, persist: Persist, took_s: float | None, error: BaseException | None
+    ) -> None:
         if isinstance(error, DiskFull):
             self._reject_writes(error)
             self._runtime.later(limits.DISK_FULL_RETRY_MS / 1000, partial(self._save, persist))
@@ -202,9 +204,11 @@ class ReadyLoop:
 
         A restart can then apply more at once.
         """
-        state, self._unsaved = self._unsaved, None
+        state, self._unsaved_hard_state = self._unsaved_hard_state, None
         if state is not None:
-            self._runtime.write_log(partial(self._storage.save, state, [], False), _unless_full)
+            self._runtime.write_log(
+                partial(self._storage.save, state, [], False), _raise_unless_disk_full
+            )
 
     # --- snapshots and old files ----------------------------------------------------------
 
@@ -221,17 +225,17 @@ class ReadyLoop:
         if error is not None:
             self._defer_snapshot(error)
             return
-        self._snapshot_pause_s = 0.0
+        self._snapshot_backoff_s = 0.0
         self._replica.snapshot_done(task.meta)
         self._listener.snapshot_saved(task.meta, task.took_s, task.encoding_s)
         self.purge()
 
     def _defer_snapshot(self, error: SnapshotError) -> None:
         """Schedule a retry with exponential backoff: each attempt reads the whole store."""
-        self._listener.snapshot_deferred(error, again=bool(self._snapshot_pause_s))
-        longer_s = max(2 * self._snapshot_pause_s, limits.SNAPSHOT_RETRY_S)
-        self._snapshot_pause_s = min(longer_s, limits.SNAPSHOT_MAX_RETRY_S)
-        self._runtime.later(self._snapshot_pause_s, self._replica.snapshot_failed)
+        self._listener.snapshot_deferred(error, again=bool(self._snapshot_backoff_s))
+        longer_s = max(2 * self._snapshot_backoff_s, limits.SNAPSHOT_RETRY_S)
+        self._snapshot_backoff_s = min(longer_s, limits.SNAPSHOT_MAX_RETRY_S)
+        self._runtime.later(self._snapshot_backoff_s, self._replica.snapshot_failed)
 
     def purge_regularly(self) -> None:
         """Remove old files now and every PURGE_INTERVAL_S."""
@@ -241,9 +245,9 @@ class ReadyLoop:
     def purge(self) -> None:
         """Remove old files; deferred on a full file system that needs space to remove them."""
         purge = partial(self._storage.purge, self._max_snapshots, self._max_wals)
-        self._runtime.write_files(purge, self._purged)
+        self._runtime.write_files(purge, self._on_purged)
 
-    def _purged(self, paths: list[str] | None, error: BaseException | None) -> None:
+    def _on_purged(self, paths: list[str] | None, error: BaseException | None) -> None:
         if isinstance(error, DiskFull):
             if not self._purge_deferred:
                 self._purge_deferred = True
@@ -274,40 +278,40 @@ class SnapshotTask:
 
     def begin(self, storage: Storage) -> None:
         """Open the file; the callbacks drive all later steps."""
-        self._runtime.write_files(partial(storage.snapshot_writer, self.meta), self._begun)
+        self._runtime.write_files(partial(storage.snapshot_writer, self.meta), self._on_opened)
 
-    def _begun(self, writer: SnapshotWriter | None, error: BaseException | None) -> None:
-        if self._failed(error):
+    def _on_opened(self, writer: SnapshotWriter | None, error: BaseException | None) -> None:
+        if self._handle_error(error):
             return
         assert writer is not None, "a job that has not raised gives one"
         self._writer = writer
-        self._written(None, None)
+        self._write_next_chunk(None, None)
 
-    def _written(self, _: object, error: BaseException | None) -> None:
-        if self._failed(error):
+    def _write_next_chunk(self, _: object, error: BaseException | None) -> None:
+        if self._handle_error(error):
             return
         began_s = self._runtime.now_s()
         try:
             chunk = next(self._chunks, None)
         except MachineNotSaved as failure:
-            self._runtime.write_files(self._writer.abort, partial(self._aborted, failure))
+            self._runtime.write_files(self._writer.abort, partial(self._on_aborted, failure))
             return
         self.encoding_s += self._runtime.now_s() - began_s
         if chunk is None:
-            self._runtime.write_files(self._writer.commit, self._committed)
+            self._runtime.write_files(self._writer.commit, self._on_committed)
         else:
-            self._runtime.write_files(partial(self._writer.write, chunk), self._written)
+            self._runtime.write_files(partial(self._writer.write, chunk), self._write_next_chunk)
 
-    def _aborted(self, failure: SnapshotError, _: object, error: BaseException | None) -> None:
-        if not self._failed(error):
+    def _on_aborted(self, failure: SnapshotError, _: object, error: BaseException | None) -> None:
+        if not self._handle_error(error):
             self._on_snapshot_done(self, failure)
 
-    def _committed(self, _: object, error: BaseException | None) -> None:
-        if not self._failed(error):
+    def _on_committed(self, _: object, error: BaseException | None) -> None:
+        if not self._handle_error(error):
             self.took_s = self._runtime.now_s() - self._began_s
             self._on_snapshot_done(self, None)
 
-    def _failed(self, error: BaseException | None) -> bool:
+    def _handle_error(self, error: BaseException | None) -> bool:
         if error is None:
             return False
         if not isinstance(error, DiskFull):
@@ -316,6 +320,6 @@ class SnapshotTask:
         return True
 
 
-def _unless_full(_: object, error: BaseException | None) -> None:
+def _raise_unless_disk_full(_: object, error: BaseException | None) -> None:
     if error is not None and not isinstance(error, DiskFull):
         raise error

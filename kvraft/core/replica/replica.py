@@ -170,7 +170,7 @@ class Replica:
         self.skipped_command: tuple[int, str] | None = None
         # The clock by which keys expire.
         self.log_time = LogTime(time, store.now_ns, _lag_at_last_stamp(core, store, time.wall_ns()))
-        self._stamped_ns = 0  # when this leader last appended a SYNC
+        self._last_sync_ns = 0  # when this leader last appended a SYNC
 
         self.disk_full = False  # set by the Ready loop; new writes are rejected meanwhile
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
@@ -195,9 +195,11 @@ class Replica:
 
         self.snapshot_index = core.applied  # the last entry of the newest snapshot
         self._snapshot_running = False  # a local snapshot is being written
-        self._incoming: dict[SnapshotMeta, Store] = {}  # snapshots received but not installed
+        self._incoming_snapshots: dict[
+            SnapshotMeta, Store
+        ] = {}  # snapshots received but not installed
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
-        self.current_ns = started_ns  # for observers: the store has all commits up to this time
+        self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time
 
         # Decides when clients may be served. A leader gets two election timeouts to appear.
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)
@@ -222,8 +224,8 @@ class Replica:
         limit_ns = now_ns - self.settings.request_timeout_ms * _NANOS_PER_MS
         for request_id, pending in self.proposals.overdue(limit_ns):
             definite = pending.term == 0
-            self.proposals.complete(request_id, self._timed_out(pending.created_ns, definite))
-        self._reads.tick(limit_ns, self._timed_out(limit_ns, definite=True))
+            self.proposals.complete(request_id, self._timeout_outcome(pending.created_ns, definite))
+        self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._tick_changes(limit_ns)
         if not self._published and self.core.leader:
             self._publish()
@@ -237,7 +239,7 @@ class Replica:
         if isinstance(frame, _WITH_LOG_TIME):
             self._receive_log_time(frame)
         elif isinstance(frame, _VOTE_REQUESTS):
-            self.core.context = self.log_time.known_ns(frame.last_term)
+            self.core.context = self.log_time.leader_time_ns(frame.last_term)
         self.core.step(frame)
 
     def _receive_replica_frame(self, frame: _ReplicaFrame) -> None:
@@ -263,7 +265,7 @@ class Replica:
         """Make heartbeats and their replies carry log time."""
         core, log_time = self.core, self.log_time
         leads = core.role is Role.LEADER
-        core.context = log_time.lead(core.term) if leads else log_time.known_ns()
+        core.context = log_time.lead(core.term) if leads else log_time.leader_time_ns()
 
     def _receive_log_time(
         self, frame: Heartbeat | HeartbeatReply | PreVoteReply | VoteReply
@@ -364,19 +366,23 @@ class Replica:
 
     def receive_snapshot(self, message: InstallSnapshot, store: Store) -> None:
         """Pass a leader's snapshot, already decoded into `store`, to the Raft core."""
-        self._incoming = {m: s for m, s in self._incoming.items() if m.index > self.applied_index}
-        if len(self._incoming) < limits.MAX_INCOMING_SNAPSHOTS:
-            self._incoming[message.meta] = store
+        self._incoming_snapshots = {
+            m: s for m, s in self._incoming_snapshots.items() if m.index > self.applied_index
+        }
+        if len(self._incoming_snapshots) < limits.MAX_INCOMING_SNAPSHOTS:
+            self._incoming_snapshots[message.meta] = store
             self.core.step(message)
             if self.core.installing != message.meta:
-                self._incoming.pop(message.meta, None)  # of an old term, or not needed any more
+                self._incoming_snapshots.pop(
+                    message.meta, None
+                )  # of an old term, or not needed any more
 
     def reload(self, meta: SnapshotMeta, store: Store) -> None:
         """On an observer: replace the state by a snapshot at the applied index, which Raft would
         ignore as redundant."""
-        self._incoming[meta] = store
+        self._incoming_snapshots[meta] = store
         self.core.log.reset(meta.index, meta.term)
-        self._install(meta)
+        self._install_snapshot(meta)
 
     def propose_check(self, number: int) -> bool:
         """As the leader, have all members compare their data at one entry of the log."""
@@ -391,7 +397,7 @@ class Replica:
         """
         if self.core.role is not Role.LEADER:
             return False
-        return self._append([self._stamp(self.clock.monotonic_ns())], timed=False)
+        return self._append([self._make_sync_payload(self.clock.monotonic_ns())], timed=False)
 
     def transfer_leadership(self) -> None:
         """As the leader, transfer leadership if another voter can take it."""
@@ -426,17 +432,17 @@ class Replica:
         """Return the pending work; None if there is none."""
         # Requests that are rejected here and reauthorized return to these queues. So the caller
         # must call again after each step, even if the step put nothing into the core.
-        moved = False
+        progressed = False
         proposals = self.proposals
         queue = proposals.queue
-        if queue and self._may_propose() and not proposals.batching.holds(len(queue)):
-            moved = True
+        if queue and self._may_propose() and not proposals.batching.should_wait(len(queue)):
+            progressed = True
             self._propose_queued()
         if self._own_changes.waiting or self._leader_changes.queue or self._leader_changes.replies:
-            moved |= self._work_on_changes()
+            progressed |= self._work_on_changes()
         if self._reads.wants_round():
             self._reads.start_round(self.core)
-        if not moved and not self._send and not self.core.has_ready():
+        if not progressed and not self._send and not self.core.has_ready():
             return None
         ready = self.core.ready()
         if ready.leader_changed:
@@ -454,7 +460,7 @@ class Replica:
     def persisted(self, persist: Persist) -> list[Message]:
         """Record that `persist` is durable, and return the frames that were held back for it."""
         if persist.snapshot is not None:
-            self._install(persist.snapshot)
+            self._install_snapshot(persist.snapshot)
         self.core.persisted(persist)
         if persist.sync and persist.hard_state is not None:
             self.removals.commit_saved(persist.hard_state.commit)
@@ -539,7 +545,9 @@ class Replica:
         log = self.core.log
         if meta.index >= log.first:
             by_count = meta.index - self.settings.snapshot_keep_entries
-            self.core.compact(max(by_count, log.before_tail(meta.index, limits.KEPT_LOG_BYTES)))
+            self.core.compact(
+                max(by_count, log.index_before_tail(meta.index, limits.KEPT_LOG_BYTES))
+            )
 
     def snapshot_failed(self) -> None:
         """Record that the snapshot could not be written; another one is due at once."""
@@ -595,7 +603,7 @@ class Replica:
         )
         if not batch:
             return
-        changed_at = self.auth_changes.since(authorization_of(batch))
+        changed_at = self.auth_changes.outdated_by(authorization_of(batch))
         if changed_at:
             self._reauthorizer.add_writes(batch, changed_at)
         elif self._append([pending.payload for pending in batch], timed):
@@ -614,7 +622,7 @@ class Replica:
             and self._inbox.expects(frame)  # first: only a seen batch is rejected definitely
             and not self.disk_full
         ):
-            changed_at = self.auth_changes.since(
+            changed_at = self.auth_changes.outdated_by(
                 Authorization(frame.auth_index, frame.auth_records)
             )
             if changed_at:
@@ -634,8 +642,8 @@ class Replica:
         """Append payloads to the leader's log, after a SYNC if one is due; False if rejected."""
         if timed or self.store.has_ttls():
             now_ns = self.clock.monotonic_ns()
-            if timed or now_ns - self._stamped_ns >= limits.STAMP_INTERVAL_MS * _NANOS_PER_MS:
-                payloads = [self._stamp(now_ns), *payloads]
+            if timed or now_ns - self._last_sync_ns >= limits.STAMP_INTERVAL_MS * _NANOS_PER_MS:
+                payloads = [self._make_sync_payload(now_ns), *payloads]
         try:
             first = self.core.propose(payloads)
         except ProposalRefused:
@@ -643,35 +651,35 @@ class Replica:
         self.auth_changes.appended(first, payloads)
         return True
 
-    def _stamp(self, now_ns: int) -> bytes:
-        self._stamped_ns = now_ns
+    def _make_sync_payload(self, now_ns: int) -> bytes:
+        self._last_sync_ns = now_ns
         now_ns, lag_ns = self.log_time.lead(self.core.term), self.log_time.lag_ns()
         return encode_request(0, Request.sync(now_ns, lag_ns))
 
     def _expire_keys(self, now_ns: int) -> None:
         if not self.store.has_ttls():
             return
-        overdue = now_ns - self._stamped_ns >= limits.SYNC_INTERVAL_MS * _NANOS_PER_MS
+        overdue = now_ns - self._last_sync_ns >= limits.SYNC_INTERVAL_MS * _NANOS_PER_MS
         if overdue or self.store.expiry_due():
-            self._append([self._stamp(now_ns)], timed=False)
+            self._append([self._make_sync_payload(now_ns)], timed=False)
 
     # --- changes of the membership --------------------------------------------------------
 
     def _work_on_changes(self) -> bool:
         """Send this member's changes and process those of the leader; True on any progress."""
         core = self.core
-        moved = False
+        progressed = False
         if core.leader and self._own_changes.has_next():
-            moved = True
+            progressed = True
             self._send_change(self._own_changes.next(core.leader, core.term))
         if self._leader_changes.has_work():
-            moved = True
+            progressed = True
             for reply in self._leader_changes.work():
                 if reply.to == core.member_id:
                     self._handle_change_reply(reply)
                 else:
                     self._send.append(reply)
-        return moved
+        return progressed
 
     def _send_change(self, frame: ChangeRequest) -> None:
         if frame.to == self.core.member_id:
@@ -695,7 +703,7 @@ class Replica:
             self.wake()
 
     def _tick_changes(self, limit_ns: int) -> None:
-        self._own_changes.expire(limit_ns, self._timed_out)
+        self._own_changes.expire(limit_ns, self._timeout_outcome)
         for frame in self._own_changes.tick(self.core.leader, self.core.term):
             self._send_change(frame)
         self._leader_changes.tick(limit_ns)
@@ -747,7 +755,7 @@ class Replica:
                 now_ns = self.clock.monotonic_ns()
                 self.removals.applied(change.member, entry.index, now_ns)
         self._own_changes.applied(context.request, change, outcome)
-        if self.removals.own_ns is not None:
+        if self.removals.own_removal_ns is not None:
             self._retire()
 
     def _retire(self) -> None:
@@ -769,7 +777,7 @@ class Replica:
         if reason is not None:
             return MemberChangeError(ChangeRejection.NOT_SAFE, reason)
         self.core.apply_conf_change(change)
-        for write in membership.writes_of(change, context, self.store.get_record):
+        for write in membership.record_writes(change, context, self.store.get_record):
             self.store.apply(write)
         self.members = membership.members_from_records(self.store.records())
         return self.members.get(change.member)
@@ -780,8 +788,8 @@ class Replica:
             if owner is not None:
                 owner.watch_ready(watcher)
 
-    def _install(self, meta: SnapshotMeta) -> None:
-        old, self.store = self.store, self._incoming.pop(meta)
+    def _install_snapshot(self, meta: SnapshotMeta) -> None:
+        old, self.store = self.store, self._incoming_snapshots.pop(meta)
         self.store.attach(self._machine)
         # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)
@@ -795,7 +803,7 @@ class Replica:
         unknown = Unavailable(CONNECTION_LOST, definite=False)
         self.proposals.fail_uncertain(meta.term, unknown)
         self._own_changes.after_snapshot(meta.term, self, unknown)
-        if self.removals.own_ns is not None:
+        if self.removals.own_removal_ns is not None:
             self._retire()
         self._reads.release(meta.index)
         self._reauthorizer.release()
@@ -824,12 +832,12 @@ class Replica:
         if not self.settings.name:
             return  # an observer, which only reads the log
         info = MemberInfo(self.core.member_id, self.settings.name, (), self.settings.client_urls)
-        self.propose(membership.publish_record(info), self._published_outcome)
+        self.propose(membership.publish_record(info), self._on_publish_done)
 
-    def _published_outcome(self, outcome: object) -> None:
+    def _on_publish_done(self, outcome: object) -> None:
         self._published = not isinstance(outcome, Unavailable)
 
-    def _timed_out(self, created_ns: int, definite: bool) -> Unavailable:
+    def _timeout_outcome(self, created_ns: int, definite: bool) -> Unavailable:
         core = self.core
         window_ns = 2 * self.settings.election_ticks * self.settings.tick_ms * _NANOS_PER_MS
         if core.leader == 0:

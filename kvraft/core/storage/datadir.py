@@ -55,8 +55,8 @@ from kvraft.lib.files import (
 
 _LENGTH_BYTES: Final = 8
 _CHECKSUM_RECORD: Final = b"\x08\x04"
-_PADDED: Final = 0x80
-MIGRATION: Final = (
+_PADDING_FLAG: Final = 0x80
+MIGRATION_ADVICE: Final = (
     "kvraft keeps a format of its own and has changed nothing here. To move: leave this directory"
     " to etcd, start kvraft with another, empty --data-dir, and copy the keys through the v2 API"
     " while both run (docs/operations: moving from etcd)"
@@ -73,13 +73,15 @@ def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list
     """
     with disk_errors(snap_dir):
         if files.exists(f"{snap_dir}/db"):
-            raise ForeignData(f"{data_dir} was written by etcd 3 ({snap_dir}/db); {MIGRATION}")
+            raise ForeignData(
+                f"{data_dir} was written by etcd 3 ({snap_dir}/db); {MIGRATION_ADVICE}"
+            )
     for path in segments[:1]:
         with disk_errors(path):
             start = snapshots.read_prefix(files, path, _LENGTH_BYTES + len(_CHECKSUM_RECORD))
         if not start.startswith(MAGIC) and start.endswith(_CHECKSUM_RECORD):
-            version = "etcd 3" if start[_LENGTH_BYTES - 1] & _PADDED else "etcd 2"
-            raise ForeignData(f"{data_dir} was written by {version} ({path}); {MIGRATION}")
+            version = "etcd 3" if start[_LENGTH_BYTES - 1] & _PADDING_FLAG else "etcd 2"
+            raise ForeignData(f"{data_dir} was written by {version} ({path}); {MIGRATION_ADVICE}")
 
 
 INCOMPLETE: Final = "incomplete"
@@ -133,7 +135,7 @@ class Paths(NamedTuple):
     def lock(self) -> str:
         return f"{self.member}/{_LOCK_NAME}"
 
-    def from_flags(self) -> tuple[str, ...]:
+    def dirs_from_flags(self) -> tuple[str, ...]:
         """Return the directories that flags name; the operator may have created them."""
         return (self.data,) if parent(self.wal) == self.member else (self.data, self.wal)
 
@@ -175,7 +177,7 @@ class Storage:
         """Use `create` or `open`."""
         self._files = files
         self._paths = paths
-        self._held, self.remarks = locks
+        self._held_handles, self.remarks = locks
         """Warnings about the file system that do not prevent a start."""
         self._wal = log
         self._writer_numbers = count(1)
@@ -198,14 +200,14 @@ class Storage:
         is `restoring` again.
         """
         paths = Paths.of(data_dir, wal_dir)
-        names = _list(files, paths.wal)
+        names = _list_dir(files, paths.wal)
         segments = wal.segment_names(names)
         reject_etcd_files(
             files, paths.data, paths.snap, [f"{paths.wal}/{name.file_name()}" for name in segments]
         )
         if segments:
             return True
-        if INCOMPLETE in _list(files, paths.data):
+        if INCOMPLETE in _list_dir(files, paths.data):
             if restoring:
                 return False
             raise Incomplete(
@@ -216,7 +218,7 @@ class Storage:
         rest = [name for name in names if name.endswith(wal.SUFFIX + SET_ASIDE)]
         rest += [
             name
-            for name in _list(files, paths.snap)
+            for name in _list_dir(files, paths.snap)
             if name.endswith((snapshots.SUFFIX, snapshots.SUFFIX + SET_ASIDE))
         ]
         if rest:
@@ -249,7 +251,7 @@ class Storage:
         locks = _create_directories(files, paths, restoring)
         writer: snapshots.SnapshotFile | None = None
         try:
-            for name in snapshots.snapshot_names(_list(files, paths.snap) if restoring else ()):
+            for name in snapshots.snapshot_names(_list_dir(files, paths.snap) if restoring else ()):
                 files.remove(f"{paths.snap}/{name.file_name()}")
             if snapshot is not None:
                 log_end = entries[-1].index if entries else snapshot.index
@@ -355,7 +357,7 @@ class Storage:
 
     def _missing_path(self) -> str:
         """Return an open path that was removed or replaced; empty if there is none."""
-        opened = {**self._held, self._wal.path: self._wal.handle}
+        opened = {**self._held_handles, self._wal.path: self._wal.handle}
         for path, handle in opened.items():
             if self._files.is_gone(path, handle):
                 return path
@@ -373,7 +375,7 @@ class Storage:
             try:
                 self._wal.close()
             finally:
-                _release(self._files, self._held)
+                _release(self._files, self._held_handles)
 
     def _commit_snapshot(self, file: snapshots.SnapshotFile) -> None:
         file.finish()
@@ -404,7 +406,7 @@ class Storage:
             return []
         directory = self._paths.wal
         names = wal.segment_names(self._files.list_dir(directory))
-        needed = recover.needed_from(names, recorded[-SNAPSHOTS_KEPT].index)
+        needed = recover.first_needed_segment(names, recorded[-SNAPSHOTS_KEPT].index)
         removable = max(0, min(needed, len(names) - keep))
         removed = [f"{directory}/{name.file_name()}" for name in names[:removable]]
         self._remove(directory, removed)
@@ -433,7 +435,7 @@ def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:
     return _lock_and_clean(files, paths)
 
 
-def _list(files: Files, path: str) -> list[str]:
+def _list_dir(files: Files, path: str) -> list[str]:
     """List a directory; empty if it does not exist."""
     with disk_errors(path):
         return files.list_dir(path) if files.exists(path) else []
@@ -463,7 +465,7 @@ def _lock_and_clean(files: Files, paths: Paths) -> Locks:
         for directory in (paths.wal, paths.snap):
             held[directory] = files.hold(directory)
         for directory in (paths.wal, paths.snap):
-            for name in _list(files, directory):
+            for name in _list_dir(files, directory):
                 if name.endswith(TEMPORARY):
                     files.remove(f"{directory}/{name}")
         return held, _file_system_warnings(files, paths)
@@ -491,10 +493,10 @@ def _restrict_modes(files: Files, paths: Paths) -> None:
     directories = (paths.member, paths.wal, paths.snap)
     ours = dict.fromkeys(directories, DIRECTORY_MODE)
     for directory in directories:
-        names = [name for name in _list(files, directory) if name.endswith(_OWN_FILES)]
+        names = [name for name in _list_dir(files, directory) if name.endswith(_OWN_FILES)]
         ours.update(dict.fromkeys((f"{directory}/{name}" for name in names), FILE_MODE))
     for path, mode in ours.items():
-        if path not in paths.from_flags() and files.mode(path) & _GROUP_AND_OTHERS:
+        if path not in paths.dirs_from_flags() and files.mode(path) & _GROUP_AND_OTHERS:
             with suppress(OSError):
                 files.set_mode(path, mode)
 
@@ -511,13 +513,13 @@ def _file_system_warnings(files: Files, paths: Paths) -> list[str]:
         remarks += [
             f"{path} has mode {files.mode(path):04o}, which lets other users in; what this member"
             f" keeps there is closed to them. To close the directory, too: chmod 700 {path}"
-            for path in paths.from_flags()
+            for path in paths.dirs_from_flags()
             if files.mode(path) & _GROUP_AND_OTHERS
         ]
     remarks += [
         f"the file system of {path} cannot sync directories, so a power cut may take new files of"
         " the log, and acknowledged writes with them; use a local disk"
-        for path in paths.from_flags()
+        for path in paths.dirs_from_flags()
         if not files.sync_dir(path)
     ]
     return remarks

@@ -32,7 +32,7 @@ class DataDirStatus(NamedTuple):
 
 def read(files: Files, data_dir: str, wal_dir: str | None = None) -> Recovered:
     """Read the state that a start would begin with. Raises Corrupt, ForeignData or DiskFailed."""
-    return recovered(_plan(files, Paths.of(data_dir, wal_dir)))
+    return recovered(_plan_recovery(files, Paths.of(data_dir, wal_dir)))
 
 
 def read_snapshot(
@@ -46,7 +46,7 @@ def read_snapshot(
 def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> DataDirStatus:
     """Read every file. Raises as `read` does if a start would be refused."""
     paths = Paths.of(data_dir, wal_dir)
-    plan = _plan(files, paths)
+    plan = _plan_recovery(files, paths)
     problems: list[str] = []
     remarks: list[str] = []
     with disk_errors(paths.data):
@@ -59,14 +59,14 @@ def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> Data
         )
     set_aside = [name for name in [*names, *snapshot_names] if name.endswith(SET_ASIDE)]
     remarks += [f"{name} was set aside by an earlier start" for name in sorted(set_aside)]
-    problems += _earlier_segments(files, paths.wal, plan)
-    whole, damaged = _check_snapshots(files, paths.snap, plan)
+    problems += _check_earlier_segments(files, paths.wal, plan)
+    intact, damaged = _check_snapshots(files, paths.snap, plan)
     problems += damaged
-    count = len(recover.consecutive(segment_names(names)))
-    return DataDirStatus(recovered(plan), count, whole, problems, remarks)
+    count = len(recover.consecutive_segments(segment_names(names)))
+    return DataDirStatus(recovered(plan), count, intact, problems, remarks)
 
 
-def _plan(files: Files, paths: Paths) -> recover.RecoveryPlan:
+def _plan_recovery(files: Files, paths: Paths) -> recover.RecoveryPlan:
     if not Storage.exists(files, paths.data, paths.wal):
         where = "give the directory that --data-dir names, and --wal-dir if the member has one"
         raise Corrupt(paths.wal, 0, "there is no log", where)
@@ -79,13 +79,13 @@ def _plan(files: Files, paths: Paths) -> recover.RecoveryPlan:
         raise advice.with_data_dir(error, paths.data) from error
 
 
-def _earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) -> list[str]:
+def _check_earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPlan) -> list[str]:
     """Describe any corruption in the segments that a start no longer reads."""
-    names = recover.consecutive(segment_names(files.list_dir(wal_dir)))
+    names = recover.consecutive_segments(segment_names(files.list_dir(wal_dir)))
     index = plan.snapshot.index if plan.snapshot is not None else 0
     problems: list[str] = []
     previous: recover.Segment | None = None
-    for name in names[: recover.needed_from(names, index) + 1]:
+    for name in names[: recover.first_needed_segment(names, index) + 1]:
         try:
             segment = recover.read_segment(files, wal_dir, name)
         except (Corrupt, ForeignData) as error:
@@ -104,7 +104,7 @@ def _check_snapshots(
     files: Files, snap_dir: str, plan: recover.RecoveryPlan
 ) -> tuple[int, list[str]]:
     """Verify all snapshot files; return the number of intact ones and the others' problems."""
-    whole = 0
+    intact = 0
     problems: list[str] = []
     for name in snapshots.snapshot_names(files.list_dir(snap_dir)):
         try:
@@ -112,5 +112,5 @@ def _check_snapshots(
         except Corrupt as error:
             problems.append(f"{error.path}: {error.reason} (at byte {error.offset})")
         else:
-            whole += 1
-    return whole, problems
+            intact += 1
+    return intact, problems

@@ -14,7 +14,7 @@ import os
 
 from kvraft.lib.files import DIRECTORY_MODE, FILE_MODE, parent
 
-_PLENTY_BYTES = 1 << 40  # enough for any member; the machine's memory is not measured
+_REPORTED_FREE_BYTES = 1 << 40  # enough for any member; the machine's memory is not measured
 
 
 class MemoryFiles:
@@ -109,7 +109,7 @@ class MemoryFiles:
         """Nothing to do: there are no other users."""
 
     def free_bytes(self, path: str) -> int:
-        return _PLENTY_BYTES
+        return _REPORTED_FREE_BYTES
 
     def hold(self, path: str) -> int:
         self._require_directory(path)

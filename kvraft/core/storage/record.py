@@ -40,21 +40,21 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 _HEAD: Final = Struct("<IIQI")  # tag, length, position, crc: what chain and check cover
-_PROOF: Final = Struct("<II")  # chain, check
+_CHECKSUMS: Final = Struct("<II")  # chain, check
 _HEADER: Final = Struct("<IIQIII")
 MAGIC: Final = b"kvR"
-_MARK: Final = b"\xa5"
+_END_MARK: Final = b"\xa5"
 _TAG: Final = int.from_bytes(MAGIC, "little")
 _TAG_MASK: Final = 0x00FF_FFFF
 _U32: Final = 0xFFFF_FFFF
 
 HEAD_BYTES: Final = _HEAD.size
 HEADER_BYTES: Final = _HEADER.size
-OVERHEAD_BYTES: Final = HEADER_BYTES + len(_MARK)
+OVERHEAD_BYTES: Final = HEADER_BYTES + len(_END_MARK)
 BLOCK_BYTES: Final = 512  # the smallest unit in which a disk loses or keeps a write
 
 _pack_head = _HEAD.pack
-_pack_proof = _PROOF.pack
+_pack_checksums = _CHECKSUMS.pack
 
 
 class Tail(Enum):
@@ -119,7 +119,7 @@ class Framer:
             self.seed = chain
         self.chain = chain
         self.offset = offset + OVERHEAD_BYTES + len(payload)
-        return b"".join((head, _pack_proof(chain, check), payload, _MARK))
+        return b"".join((head, _pack_checksums(chain, check), payload, _END_MARK))
 
 
 class Unframer:
@@ -141,8 +141,8 @@ class Unframer:
         payload = rest[: header.length]
         chain = crc32(head[:HEAD_BYTES], self.chain)
         if (
-            len(rest) != header.length + len(_MARK)
-            or not rest.endswith(_MARK)
+            len(rest) != header.length + len(_END_MARK)
+            or not rest.endswith(_END_MARK)
             or crc32(payload) != header.crc
             or chain != header.chain
         ):
@@ -166,7 +166,9 @@ def scan(data: bytes, max_payload_bytes: int) -> Scan:
             break
         start = offset + HEADER_BYTES
         head = bytes(view[offset : offset + HEAD_BYTES])
-        payload = unframer.accept(header, head, data[start : start + header.length + len(_MARK)])
+        payload = unframer.accept(
+            header, head, data[start : start + header.length + len(_END_MARK)]
+        )
         if payload is None:
             break
         records.append(Record(header.kind, header.position, offset, payload))
@@ -197,9 +199,13 @@ def _classify_tail(
     if written <= offset:
         return Tail.ZEROS, "only zeros follow", None
     view = memoryview(data)
-    follower = _next_header(data, view, offset + 1, seed)
-    if follower is not None:
-        return Tail.DAMAGED, f"bad record, yet a whole one follows at byte {follower}", None
+    next_header_offset = _next_header(data, view, offset + 1, seed)
+    if next_header_offset is not None:
+        return (
+            Tail.DAMAGED,
+            f"bad record, yet a whole one follows at byte {next_header_offset}",
+            None,
+        )
     header = _header_at(view, offset, seed + offset)
     if header is None:
         if _has_zero_block(data, offset, written):

@@ -130,7 +130,7 @@ class _Replay:
 
 def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
     """Read the log and snapshots; raises Corrupt or ForeignData on any inconsistency."""
-    names = consecutive(segment_names(files.list_dir(wal_dir)))
+    names = consecutive_segments(segment_names(files.list_dir(wal_dir)))
     last = read_segment(files, wal_dir, names[-1])
     recorded = _recorded_snapshots(last)
     found = snapshots.snapshot_names(files.list_dir(snap_dir))
@@ -178,7 +178,7 @@ def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
     )
 
 
-def needed_from(names: list[SegmentName], index: int) -> int:
+def first_needed_segment(names: list[SegmentName], index: int) -> int:
     """Return the position of the first segment needed to replay the entries after `index`.
 
     That is the last one that begins at or before entry `index` + 1; -1 if there is none.
@@ -189,7 +189,7 @@ def needed_from(names: list[SegmentName], index: int) -> int:
     return -1
 
 
-def consecutive(names: list[SegmentName]) -> list[SegmentName]:
+def consecutive_segments(names: list[SegmentName]) -> list[SegmentName]:
     """Return the gapless run of segments that ends with the newest.
 
     Segments before a gap are left over from an interrupted purge; if they are needed, the replay
@@ -239,7 +239,7 @@ def _recorded_snapshots(last: Segment) -> list[SnapshotMeta]:
             try:
                 metas[decode_snapshot(unpack(record.payload)).meta] = None
             except (TypeError, ValueError, IndexError) as error:
-                raise _unreadable(last.path, record, error) from error
+                raise _unreadable_record_error(last.path, record, error) from error
     return sorted(metas, key=lambda meta: meta.index)
 
 
@@ -252,9 +252,9 @@ def _replay(
     context: str,
 ) -> _Replay:
     index = base.index if base is not None else 0
-    first = needed_from(names, index)
+    first = first_needed_segment(names, index)
     if first < 0 or (base is None and names[0].first_index > 0):
-        raise _uncovered(wal_dir, index, names[0].first_index, context)
+        raise _log_gap_error(wal_dir, index, names[0].first_index, context)
     previous: Segment | None = None
     replay: _Replay | None = None
     for name in names[first:]:
@@ -267,10 +267,10 @@ def _replay(
         _replay_segment(segment, replay)
         previous = segment
     if replay is None:
-        raise _uncovered(wal_dir, index, 0, context)
+        raise _log_gap_error(wal_dir, index, 0, context)
     _check_tail(last, replay)
     if replay.base > index or replay.last_index < index:
-        raise _uncovered(wal_dir, index, replay.base + 1, context)
+        raise _log_gap_error(wal_dir, index, replay.base + 1, context)
     if base is not None and not replay.contains(base):
         reason = f"entry {base.index} is not the one of the snapshot"
         raise Corrupt(last.path, 0, reason, DAMAGED)
@@ -296,7 +296,7 @@ def _check_orphans(
     ended before its adoption. But a local snapshot cannot be newer than the log it was made from.
     """
     for name in orphans:
-        own = snapshots.is_of_own_log(files, snap_dir, cluster_id, name)
+        own = snapshots.is_local_snapshot(files, snap_dir, cluster_id, name)
         if own and name.index > last_index:
             reason = f"snapshot of entry {name.index}, but the log ends at {last_index}"
             reason += ": it was set back"
@@ -323,7 +323,7 @@ def _replay_segment(segment: Segment, replay: _Replay) -> None:
         try:
             problem = _replay_record(record, replay)
         except (TypeError, ValueError, IndexError) as error:
-            raise _unreadable(segment.path, record, error) from error
+            raise _unreadable_record_error(segment.path, record, error) from error
         if problem:
             raise Corrupt(segment.path, record.offset, problem, DAMAGED)
 
@@ -364,12 +364,12 @@ def _check_tail(last: Segment, replay: _Replay) -> None:
         raise Corrupt(last.path, last.scan.end, reason, DAMAGED)
 
 
-def _uncovered(wal_dir: str, index: int, first_index: int, context: str) -> Corrupt:
+def _log_gap_error(wal_dir: str, index: int, first_index: int, context: str) -> Corrupt:
     reason = f"the log begins at entry {first_index}, the snapshot ends at {index}"
     if context:
         reason += f" ({context})"
     return Corrupt(wal_dir, 0, reason, DAMAGED)
 
 
-def _unreadable(path: str, record: Record, error: Exception) -> Corrupt:
+def _unreadable_record_error(path: str, record: Record, error: Exception) -> Corrupt:
     return Corrupt(path, record.offset, f"record of unknown form: {error}", DAMAGED)

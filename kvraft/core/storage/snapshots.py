@@ -105,11 +105,11 @@ class FrameReader:
         return header.kind, payload
 
     def payloads(
-        self, chunk_kind: int, seen: Callable[[bytes], None] | None = None
+        self, chunk_kind: int, on_payload: Callable[[bytes], None] | None = None
     ) -> Generator[bytes, None, LastFrame]:
         """Yield the payloads of `chunk_kind`; return the frame after them, which must end the file.
 
-        `seen` is called with each payload before it is yielded.
+        `on_payload` is called with each payload before it is yielded.
         """
         count = total_bytes = 0
         while True:
@@ -118,8 +118,8 @@ class FrameReader:
                 break
             count += 1
             total_bytes += len(payload)
-            if seen is not None:
-                seen(payload)
+            if on_payload is not None:
+                on_payload(payload)
             yield payload
         if self._read(1, self._unframer.offset):
             raise self.corrupt("bytes behind the end")
@@ -177,7 +177,7 @@ class SnapshotFile:
         "_files",
         "_framer",
         "_handle",
-        "_temporary",
+        "_temporary_path",
         "_total_bytes",
         "meta",
     )
@@ -193,7 +193,7 @@ class SnapshotFile:
     ) -> None:
         """`number` keeps the temporary files of two writers of one snapshot apart."""
         self.meta = meta
-        self._temporary = f"{directory}/{snapshot_name(meta)}.{number}{TEMPORARY}"
+        self._temporary_path = f"{directory}/{snapshot_name(meta)}.{number}{TEMPORARY}"
         self._files = files
         self._directory = directory
         self._framer = Framer()
@@ -201,10 +201,12 @@ class SnapshotFile:
         self._total_bytes = 0
         self._handle = -1
         try:
-            self._handle = files.create(self._temporary)
+            self._handle = files.create(self._temporary_path)
         except OSError as error:
-            raise disk_error(self._temporary, error) from error
-        self._put(SnapshotFrameKind.HEADER, (FORMAT, cluster_id, log_end, encode_meta(meta)))
+            raise disk_error(self._temporary_path, error) from error
+        self._append_fields(
+            SnapshotFrameKind.HEADER, (FORMAT, cluster_id, log_end, encode_meta(meta))
+        )
 
     @property
     def path(self) -> str:
@@ -220,24 +222,24 @@ class SnapshotFile:
 
     def finish(self) -> None:
         """Make the file complete and durable under its name."""
-        self._put(SnapshotFrameKind.TRAILER, (self._chunks, self._total_bytes))
+        self._append_fields(SnapshotFrameKind.TRAILER, (self._chunks, self._total_bytes))
         handle, self._handle = self._handle, -1
         try:
             self._files.sync(handle)
-            self._files.rename(self._temporary, self.path)
+            self._files.rename(self._temporary_path, self.path)
             self._files.sync_dir(self._directory)
             self._files.close(handle)
         except OSError as error:
-            discard(self._files, handle, self._temporary)
+            discard(self._files, handle, self._temporary_path)
             raise disk_error(self.path, error) from error
 
     def abort(self) -> None:
         """Remove the unfinished file; harmless if it is finished or gone."""
         if self._handle >= 0:
             handle, self._handle = self._handle, -1
-            discard(self._files, handle, self._temporary)
+            discard(self._files, handle, self._temporary_path)
 
-    def _put(self, kind: int, fields: tuple[object, ...]) -> None:
+    def _append_fields(self, kind: int, fields: tuple[object, ...]) -> None:
         self._append(kind, cast(bytes, msgpack.packb(fields)))
 
     def _append(self, kind: int, payload: bytes) -> None:
@@ -317,7 +319,7 @@ def verify_named(files: Files, directory: str, cluster_id: int, name: SnapshotNa
     verify(files, directory, cluster_id, meta)
 
 
-def is_of_own_log(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> bool:
+def is_local_snapshot(files: Files, directory: str, cluster_id: int, name: SnapshotName) -> bool:
     """True if the snapshot is local, not received. False also if its header is unreadable."""
     try:
         reader = SnapshotReader(files, f"{directory}/{name.file_name()}")

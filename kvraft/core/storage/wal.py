@@ -49,7 +49,7 @@ from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTE
 
 WAL_SEGMENT_BYTES: Final = 64_000_000  # a segment is closed at this size; as etcd 2.3
 WAL_RECORD_BYTES: Final = 128 << 20  # one record: twice what a leader holds uncommitted
-WAL_LENGTHENED_BYTES: Final = 1 << 20  # preallocated zeros: room for thousands of records
+WAL_PREALLOCATE_BYTES: Final = 1 << 20  # preallocated zeros: room for thousands of records
 SMALL_SEGMENT_BYTES: Final = 64 << 10  # one this short is copied rather than followed by another
 SNAPSHOTS_KEPT: Final = 2  # at least: the newest may turn out unreadable
 
@@ -131,8 +131,8 @@ def encode_meta(meta: SnapshotMeta) -> tuple[object, ...]:
 def decode_meta(fields: object) -> SnapshotMeta:
     """Invert `encode_meta`; raises ValueError or TypeError for anything else."""
     index, term, voters, learners = cast("list[object]", fields)
-    membership = Membership(_numbers(voters), _numbers(learners))
-    return SnapshotMeta(_number(index), _number(term), membership)
+    membership = Membership(_non_negative_ints(voters), _non_negative_ints(learners))
+    return SnapshotMeta(_non_negative_int(index), _non_negative_int(term), membership)
 
 
 def encode_head(head: SegmentHead) -> bytes:
@@ -156,7 +156,7 @@ def decode_head(payload: bytes) -> SegmentHead:
     if not fields or fields[0] != FORMAT:
         raise ValueError(f"format {fields[:1]}, this program knows {FORMAT}")
     *numbers, snapshots = fields
-    _, member, cluster, sequence, chain, index, log_term, *state = map(_number, numbers)
+    _, member, cluster, sequence, chain, index, log_term, *state = map(_non_negative_int, numbers)
     term, vote, commit = state
     metas = tuple(decode_meta(meta) for meta in cast("list[object]", snapshots))
     identity = Identity(member, cluster)
@@ -167,7 +167,9 @@ def decode_head(payload: bytes) -> SegmentHead:
 
 def decode_state(fields: list[object]) -> HardState:
     """Decode the hard state with which every record but HEAD begins."""
-    return HardState(_number(fields[0]), _number(fields[1]), _number(fields[2]))
+    return HardState(
+        _non_negative_int(fields[0]), _non_negative_int(fields[1]), _non_negative_int(fields[2])
+    )
 
 
 def decode_entries(fields: list[object]) -> list[Entry]:
@@ -188,14 +190,14 @@ def unpack(payload: bytes) -> list[object]:
     return fields
 
 
-def _number(value: object) -> int:
+def _non_negative_int(value: object) -> int:
     if type(value) is not int or value < 0:
         raise TypeError(f"{value!r} where a number was written")
     return value
 
 
-def _numbers(value: object) -> tuple[int, ...]:
-    return tuple(_number(item) for item in cast("list[object]", value))
+def _non_negative_ints(value: object) -> tuple[int, ...]:
+    return tuple(_non_negative_int(item) for item in cast("list[object]", value))
 
 
 def _packer() -> Callable[[object], bytes]:
@@ -227,15 +229,15 @@ class Wal:
         "_cut_at_bytes",
         "_directory",
         "_pending_steps",
-        "_failed",
+        "_failure_reason",
         "_files",
         "_framer",
         "_handle",
-        "_length_bytes",
+        "_preallocated_bytes",
         "_name",
         "_pack",
         "_segment_bytes",
-        "_unwritten",
+        "_state_unwritten",
         "identity",
         "last_index",
         "last_term",
@@ -267,11 +269,11 @@ class Wal:
         self._framer = framer
         self._segment_bytes = segment_bytes
         self._cut_at_bytes = segment_bytes
-        self._length_bytes = 0  # the file's preallocated length
-        self._unwritten = False  # the hard state waits for the next record
+        self._preallocated_bytes = 0  # the file's preallocated length
+        self._state_unwritten = False  # the hard state waits for the next record
         # To run before the next record, after a full disk.
         self._pending_steps: list[Callable[[], None]] = []
-        self._failed = ""
+        self._failure_reason = ""
         self._pack = _packer()
 
     @classmethod
@@ -347,7 +349,7 @@ class Wal:
             if not sync:
                 if state != self.state:
                     self.state = state
-                    self._unwritten = True
+                    self._state_unwritten = True
                 return
             self._put_state(state)
             return
@@ -371,7 +373,7 @@ class Wal:
         self.last_index = last
         self.last_term = entries[-1][0]
         self.state = state
-        self._unwritten = False
+        self._state_unwritten = False
         if self._framer.offset >= self._cut_at_bytes:
             self._cut_if_possible()
 
@@ -384,7 +386,7 @@ class Wal:
         payload = self._pack((state.term, state.vote, commit, encode_meta(meta), adopted))
         self._append(RecordKind.SNAPSHOT, self.last_index + 1, payload)
         self.state = state
-        self._unwritten = False
+        self._state_unwritten = False
         if adopted:
             self.last_index = meta.index
             self.last_term = meta.term
@@ -409,12 +411,12 @@ class Wal:
         self._switch_to(name, content)
         self._framer = framer
         self._cut_at_bytes = self._segment_bytes
-        self._unwritten = False
+        self._state_unwritten = False
         self._run_pending_steps()
 
     def reject_writes(self, reason: str) -> DiskFailed:
         """Reject all further writes. Returns the error to raise."""
-        self._failed = reason
+        self._failure_reason = reason
         return DiskFailed(reason)
 
     def close(self) -> None:
@@ -422,14 +424,14 @@ class Wal:
         if self._handle < 0:
             return
         try:
-            if self._unwritten and not self._failed:
+            if self._state_unwritten and not self._failure_reason:
                 self._put_state(self.state)
         except DiskFull:
             pass  # the waiting state was never promised to be durable
         finally:
-            if not self._failed:
-                self._failed = f"{self.path}: closed"
-                self._drop_zeros()
+            if not self._failure_reason:
+                self._failure_reason = f"{self.path}: closed"
+                self._truncate_preallocation()
             handle, self._handle = self._handle, -1
             self._files.close(handle)
 
@@ -438,7 +440,7 @@ class Wal:
         payload = self._pack((state.term, state.vote, commit))
         self._append(RecordKind.STATE, self.last_index + 1, payload)
         self.state = state
-        self._unwritten = False
+        self._state_unwritten = False
 
     def _save_in_halves(self, state: HardState, entries: Sequence[Entry]) -> None:
         """Save a batch above the record limit; each half is durable before the next is written."""
@@ -450,15 +452,15 @@ class Wal:
 
     def _append(self, kind: int, index: int, payload: bytes) -> None:
         """Append one record, with one write and one sync."""
-        if self._failed:
-            raise DiskFailed(self._failed)
+        if self._failure_reason:
+            raise DiskFailed(self._failure_reason)
         if self._pending_steps:
             self._run_pending_steps()
         framer = self._framer
         chain = framer.chain
         offset = framer.offset
         data = framer.frame(kind, index, payload)
-        if framer.offset > self._length_bytes:
+        if framer.offset > self._preallocated_bytes:
             self._preallocate()
         try:
             written = self._files.write(self._handle, data)
@@ -478,14 +480,14 @@ class Wal:
         """Extend the file beyond the next record. Most of the file remains records, so that readers
         see few zeros and its size stays meaningful.
         """
-        if self._segment_bytes < WAL_LENGTHENED_BYTES:
+        if self._segment_bytes < WAL_PREALLOCATE_BYTES:
             return  # the segment is too small to benefit
-        ahead = min(self._framer.offset // 2, WAL_LENGTHENED_BYTES)
-        self._length_bytes = self._framer.offset + ahead
+        ahead = min(self._framer.offset // 2, WAL_PREALLOCATE_BYTES)
+        self._preallocated_bytes = self._framer.offset + ahead
         with suppress(OSError):  # where that is not possible, each record makes the file longer
-            self._files.lengthen(self._handle, self._length_bytes)
+            self._files.lengthen(self._handle, self._preallocated_bytes)
 
-    def _drop_zeros(self) -> None:
+    def _truncate_preallocation(self) -> None:
         """Truncate the preallocated zeros; a failure is harmless."""
         with suppress(OSError):
             self._files.truncate(self._handle, self._framer.offset)
@@ -517,7 +519,7 @@ class Wal:
 
     def _truncate_tail(self) -> None:
         """End the file after the last good record, so that nothing else shares the next sync."""
-        self._length_bytes = 0
+        self._preallocated_bytes = 0
         self._files.truncate(self._handle, self._framer.offset)
         self._files.sync(self._handle)
 
@@ -543,10 +545,10 @@ class Wal:
                 self._files, self._directory, name.file_name(), content, sync_directory=False
             )
         except DiskFailed as error:
-            self._failed = str(error)
+            self._failure_reason = str(error)
             raise
-        self._drop_zeros()
-        self._length_bytes = 0
+        self._truncate_preallocation()
+        self._preallocated_bytes = 0
         old, self._handle, self._name = self._handle, handle, name
         self._pending_steps.append(self._sync_directory)
         with suppress(OSError):  # all of it was synced

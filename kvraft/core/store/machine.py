@@ -87,10 +87,10 @@ def state_of(machine: Machine) -> Iterator[bytes]:
         parts = iter(machine.snapshot())
     except Exception as error:  # application code may raise anything
         raise MachineNotSaved(f"{method} of the state machine failed: {error!r}") from error
-    return _checked(parts, method)
+    return _validate_parts(parts, method)
 
 
-def _checked(parts: Iterator[bytes], method: str) -> Iterator[bytes]:
+def _validate_parts(parts: Iterator[bytes], method: str) -> Iterator[bytes]:
     while True:
         try:
             part = next(parts, None)

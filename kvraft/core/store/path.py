@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from kvraft.lib.go.paths import clean, looks_clean
 
-__all__ = ["clean", "depth", "hidden_child", "is_below", "looks_clean"]
+__all__ = ["clean", "depth", "is_in_hidden_child", "is_below", "looks_clean"]
 
 
 def depth(path: bytes) -> int:
@@ -24,7 +24,7 @@ def is_below(path: bytes, ancestor: bytes) -> bool:
     return path.startswith(ancestor) and path[len(ancestor) : len(ancestor) + 1] == b"/"
 
 
-def hidden_child(path: bytes, ancestor: bytes) -> bool:
+def is_in_hidden_child(path: bytes, ancestor: bytes) -> bool:
     """Whether the component of `path` right below `ancestor` starts with an underscore."""
     start = 0 if ancestor == b"/" else len(ancestor)
     return path[start : start + 2] == b"/_"

@@ -103,7 +103,7 @@ _RECURSIVE: Final = 2
 _REFRESH: Final = 4
 _ALL_FLAGS: Final = _DIRECTORY | _RECURSIVE | _REFRESH
 _LAST_OP: Final = max(Op)
-_AFTER_ID: Final = {0xCC: 3, 0xCD: 4, 0xCE: 6, 0xCF: 10}
+_OP_OFFSETS: Final = {0xCC: 3, 0xCD: 4, 0xCE: 6, 0xCF: 10}
 """The offset of the op in a payload, by the first byte of the id: small ids are shorter."""
 _new_tuple = tuple.__new__
 
@@ -216,6 +216,6 @@ def _encoding_error(request: Request) -> TypeError | ValueError:
 def op_of(data: bytes) -> int:
     """Return the op of a payload without decoding the rest; 0 if the payload is too short."""
     try:
-        return data[_AFTER_ID.get(data[1], 2)]
+        return data[_OP_OFFSETS.get(data[1], 2)]
     except IndexError:
         return 0

@@ -42,8 +42,8 @@ from kvraft.core.store.view import FrozenTree, OpenViews
 from kvraft.core.store.watch import History
 
 _FORMAT: Final = 1
-_HEADER, RECORDS, _HISTORY, NODES, _END, MACHINE = range(6)
-_ORDER: Final = (0, 1, 2, 3, 5, 4)  # position by kind: `MACHINE` comes before `_END`
+_HEADER_CHUNK, RECORDS_CHUNK, _HISTORY_CHUNK, NODES_CHUNK, _END_CHUNK, APP_STATE_CHUNK = range(6)
+_ORDER: Final = (0, 1, 2, 3, 5, 4)  # position by kind: `APP_STATE_CHUNK` comes before `_END_CHUNK`
 _ACTIONS: Final = (
     actions.SET,
     actions.CREATE,
@@ -57,15 +57,15 @@ _ACTION_NUMBERS: Final = {action: number for number, action in enumerate(_ACTION
 _ROW_BYTES: Final = 32  # about what a row takes beside its name and value
 
 
-class State:
+class StoreState:
     """The content of a store, without its watchers and open views."""
 
     __slots__ = (
         "expirations",
         "history",
         "index",
-        "machine_parts",
-        "nodes",
+        "app_state_parts",
+        "node_count",
         "now_ns",
         "records",
         "root",
@@ -75,13 +75,13 @@ class State:
     def __init__(self) -> None:
         self.index = 0
         self.now_ns = 0
-        self.nodes = 0  # below the root
+        self.node_count = 0  # below the root
         self.root = Directory(b"", 0, 0, 0, 0)
         self.records: dict[bytes, bytes] = {}
         self.history = History()
         self.expirations = Expirations()
         self.stats = Stats()
-        self.machine_parts: list[bytes] | None = None  # None: no state machine
+        self.app_state_parts: list[bytes] | None = None  # None: no state machine
 
 
 class SnapshotView(FrozenTree):
@@ -90,19 +90,19 @@ class SnapshotView(FrozenTree):
     def __init__(
         self,
         views: OpenViews,
-        state: State,
+        state: StoreState,
         counters: list[int],
         records: list[tuple[bytes, bytes]],
         history: list[Event | None],
-        machine_parts: Iterable[bytes] | None,
+        app_state_parts: Iterable[bytes] | None,
     ) -> None:
         super().__init__(views, b"/")
         self.index = state.index
-        self._header = [_HEADER, _FORMAT, state.index, state.now_ns, counters]
+        self._header = [_HEADER_CHUNK, _FORMAT, state.index, state.now_ns, counters]
         self._root = state.root
         self._records = records
         self._history = history
-        self._machine_parts = machine_parts
+        self._app_state_parts = app_state_parts
         views.add(self)
 
     def edit_records(self, edit: Callable[[dict[bytes, bytes]], dict[bytes, bytes]]) -> None:
@@ -114,15 +114,15 @@ class SnapshotView(FrozenTree):
         try:
             yield _pack(self._header)
             yield from _record_chunks(self._records, max_nodes)
-            for rows in _grouped(map(_event_row, self._history), max_nodes):
-                yield _pack([_HISTORY, rows])
+            for rows in _group_rows(map(_event_row, self._history), max_nodes):
+                yield _pack([_HISTORY_CHUNK, rows])
             count = 0
-            for rows in _grouped(self._node_rows(), max_nodes):
+            for rows in _group_rows(self._node_rows(), max_nodes):
                 count += len(rows)
-                yield _pack([NODES, rows])
-            for part in _machine_parts(self._machine_parts):
-                yield _pack([MACHINE, part])
-            yield _pack([_END, count])
+                yield _pack([NODES_CHUNK, rows])
+            for part in _app_state_parts(self._app_state_parts):
+                yield _pack([APP_STATE_CHUNK, part])
+            yield _pack([_END_CHUNK, count])
         finally:
             self.close()
 
@@ -160,13 +160,13 @@ def with_records(
     for chunk in chunks:
         try:
             kind, *parts = unpackb(chunk)
-            if kind == RECORDS:
+            if kind == RECORDS_CHUNK:
                 records.update(parts[0])
         except Exception as error:  # as in Restorer.feed
             raise CorruptSnapshot(f"a chunk that is no chunk: {error!r}") from error
-        if kind == RECORDS:
+        if kind == RECORDS_CHUNK:
             continue
-        if kind > RECORDS and not edited:
+        if kind > RECORDS_CHUNK and not edited:
             edited = True
             yield from _record_chunks(edit(records).items(), SNAPSHOT_CHUNK_NODES)
         yield chunk
@@ -174,8 +174,8 @@ def with_records(
 
 def _record_chunks(records: Iterable[tuple[bytes, bytes]], max_rows: int) -> Iterator[bytes]:
     rows = ((len(name) + len(value), (name, value)) for name, value in records)
-    for group in _grouped(rows, max_rows):
-        yield _pack([RECORDS, group])
+    for group in _group_rows(rows, max_rows):
+        yield _pack([RECORDS_CHUNK, group])
 
 
 def _pack(document: list[Any]) -> bytes:
@@ -183,7 +183,7 @@ def _pack(document: list[Any]) -> bytes:
     return packed
 
 
-def _machine_parts(parts: Iterable[bytes] | None) -> Iterator[bytes]:
+def _app_state_parts(parts: Iterable[bytes] | None) -> Iterator[bytes]:
     """Split an application's state into chunk-sized parts; an empty state still yields one."""
     if parts is None:
         return
@@ -196,7 +196,7 @@ def _machine_parts(parts: Iterable[bytes] | None) -> Iterator[bytes]:
         yield b""
 
 
-def _grouped(rows: Iterator[tuple[int, Any]], max_rows: int) -> Iterator[list[Any]]:
+def _group_rows(rows: Iterator[tuple[int, Any]], max_rows: int) -> Iterator[list[Any]]:
     """Group (size, row) pairs into lists of rows, limited by count and by bytes."""
     group: list[Any] = []
     size = 0
@@ -238,12 +238,12 @@ def _event_node_row(node: EventNode | None) -> tuple[int, Any]:
 class Restorer:
     """Builds a store's state from the chunks of a snapshot, one short call per chunk."""
 
-    __slots__ = ("_count", "_events", "_last_kind", "_path", "_stack", "_state")
+    __slots__ = ("_row_count", "_events", "_last_kind", "_path", "_stack", "_state")
 
     def __init__(self) -> None:
-        self._state = State()
+        self._state = StoreState()
         self._last_kind = -1  # the kind of the last chunk
-        self._count = 0  # node rows so far
+        self._row_count = 0  # node rows so far
         self._events: list[Any] = []
         self._stack = [self._state.root]
         self._path = [b""]
@@ -256,44 +256,48 @@ class Restorer:
             last = -1 if self._last_kind < 0 else _ORDER[self._last_kind]
             # Kinds come in _ORDER, and nothing follows the end. The last test is true if the first
             # chunk is not the header (kind 0), or if a later one is.
-            if self._last_kind == _END or position < last or (kind > 0) == (self._last_kind < 0):
+            if (
+                self._last_kind == _END_CHUNK
+                or position < last
+                or (kind > 0) == (self._last_kind < 0)
+            ):
                 raise CorruptSnapshot(f"a chunk of kind {kind!r} after one of {self._last_kind}")
             self._last_kind = kind
             (
                 self._header,
-                self._take_records,
+                self._read_records,
                 self._events.extend,
-                self._nodes,
-                self._end,
-                self._machine,
+                self._read_nodes,
+                self._read_end,
+                self._read_app_state,
             )[kind](*parts)
         except CorruptSnapshot:
             raise
         except Exception as error:  # untrusted bytes: corruption may raise anything
             raise CorruptSnapshot(f"a chunk that is no chunk: {error!r}") from error
 
-    def finish(self) -> State:
+    def finish(self) -> StoreState:
         """Return the state for a new `Store`; raises CorruptSnapshot if the end is missing."""
-        if self._last_kind != _END:
+        if self._last_kind != _END_CHUNK:
             raise CorruptSnapshot("the snapshot ends before its last chunk")
         return self._state
 
     def _header(self, version: Any, index: Any, now_ns: Any, counters: Any) -> None:
         if version != _FORMAT:
             raise CorruptSnapshot(f"snapshot format {version!r}; this version reads {_FORMAT}")
-        _check(isinstance(counters, list) and len(counters) == len(LOGGED_COUNTERS))
+        _require_consistent(isinstance(counters, list) and len(counters) == len(LOGGED_COUNTERS))
         state = self._state
-        state.index = _natural(index)
-        state.now_ns = _natural(now_ns)
-        state.stats.restore_logged([_natural(counter) for counter in counters])
+        state.index = _non_negative_int(index)
+        state.now_ns = _non_negative_int(now_ns)
+        state.stats.restore_logged_counters([_non_negative_int(counter) for counter in counters])
 
-    def _take_records(self, rows: Any) -> None:
+    def _read_records(self, rows: Any) -> None:
         for name, value in rows:
-            _check(name not in self._state.records)
-            self._state.records[_bytes(name)] = _bytes(value)
+            _require_consistent(name not in self._state.records)
+            self._state.records[_require_bytes(name)] = _require_bytes(value)
 
-    def _nodes(self, rows: Any) -> None:
-        self._count += len(rows)
+    def _read_nodes(self, rows: Any) -> None:
+        self._row_count += len(rows)
         stack = self._stack
         children = stack[-1].children
         expirations = self._state.expirations
@@ -303,20 +307,26 @@ class Restorer:
                 self._path.pop()
                 children = stack[-1].children
                 continue
-            name = _bytes(row[0])
-            _check(name not in children and bool(name) and b"/" not in name)
+            name = _require_bytes(row[0])
+            _require_consistent(name not in children and bool(name) and b"/" not in name)
             node: Node
             if len(row) == 5:
                 _, value, modified, created, expiration_ns = row
                 node = File(
-                    name, _bytes(value), _natural(modified), _natural(created), expiration_ns
+                    name,
+                    _require_bytes(value),
+                    _non_negative_int(modified),
+                    _non_negative_int(created),
+                    expiration_ns,
                 )
             else:
                 _, modified, created, expiration_ns = row
-                node = Directory(name, _natural(modified), _natural(created), expiration_ns, 0)
+                node = Directory(
+                    name, _non_negative_int(modified), _non_negative_int(created), expiration_ns, 0
+                )
             children[name] = node
-            self._state.nodes += 1
-            _check(type(expiration_ns) is int and len(stack) <= MAX_PATH_DEPTH)
+            self._state.node_count += 1
+            _require_consistent(type(expiration_ns) is int and len(stack) <= MAX_PATH_DEPTH)
             if expiration_ns:
                 expirations.add(b"/".join(self._path) + b"/" + name, node)
             if type(node) is Directory:
@@ -324,60 +334,66 @@ class Restorer:
                 self._path.append(name)
                 children = node.children
 
-    def _machine(self, part: Any) -> None:
-        parts = self._state.machine_parts
+    def _read_app_state(self, part: Any) -> None:
+        parts = self._state.app_state_parts
         if parts is None:
-            parts = self._state.machine_parts = []
+            parts = self._state.app_state_parts = []
         # Earlier releases took text from a machine, too, and could not read it again.
-        parts.append(part.encode() if type(part) is str else _bytes(part))
+        parts.append(part.encode() if type(part) is str else _require_bytes(part))
 
-    def _end(self, count: Any) -> None:
+    def _read_end(self, count: Any) -> None:
         # Directories that were begun and not ended would show here as missing rows.
-        _check(count == self._count and len(self._stack) == 1)
+        _require_consistent(count == self._row_count and len(self._stack) == 1)
         state = self._state
-        _check(len(self._events) <= min(HISTORY_EVENTS, state.index))
+        _require_consistent(len(self._events) <= min(HISTORY_EVENTS, state.index))
         first = state.index - len(self._events) + 1
         for index, row in enumerate(self._events, first):
-            state.history.append(None if row is None else _event(index, *row))
+            state.history.append(None if row is None else _decode_event(index, *row))
 
 
-def _event(
+def _decode_event(
     index: int, action: Any, path: Any, time_ns: Any, refresh: Any, node: Any, prev: Any
 ) -> Event:
-    _check(type(refresh) is bool and not (node is None and prev is None))
+    _require_consistent(type(refresh) is bool and not (node is None and prev is None))
     return Event(
-        _ACTIONS[_natural(action)],
-        _bytes(path),
-        _event_node(node),
-        _event_node(prev),
+        _ACTIONS[_non_negative_int(action)],
+        _require_bytes(path),
+        _decode_event_node(node),
+        _decode_event_node(prev),
         index,
         refresh,
-        _natural(time_ns),
+        _non_negative_int(time_ns),
     )
 
 
-def _event_node(row: Any) -> EventNode | None:
+def _decode_event_node(row: Any) -> EventNode | None:
     if row is None:
         return None
     *value, modified, created, expiration_ns = row
-    _check(type(expiration_ns) is int and len(value) <= 1)
+    _require_consistent(type(expiration_ns) is int and len(value) <= 1)
     if value:
-        return File(b"", _bytes(value[0]), _natural(modified), _natural(created), expiration_ns)
-    return DirectoryInfo(_natural(modified), _natural(created), expiration_ns)
+        return File(
+            b"",
+            _require_bytes(value[0]),
+            _non_negative_int(modified),
+            _non_negative_int(created),
+            expiration_ns,
+        )
+    return DirectoryInfo(_non_negative_int(modified), _non_negative_int(created), expiration_ns)
 
 
-def _check(whole: bool) -> None:
-    if not whole:
+def _require_consistent(consistent: bool) -> None:
+    if not consistent:
         raise CorruptSnapshot("a snapshot whose parts do not fit together")
 
 
-def _bytes(value: Any) -> bytes:
+def _require_bytes(value: Any) -> bytes:
     if type(value) is not bytes:
         raise CorruptSnapshot(f"{type(value).__name__} where bytes belong")
     return value
 
 
-def _natural(value: Any) -> int:
+def _non_negative_int(value: Any) -> int:
     if type(value) is not int or value < 0:
         raise CorruptSnapshot(f"{value!r} where an index or a time belongs")
     return value

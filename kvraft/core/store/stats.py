@@ -75,11 +75,11 @@ class Stats:
         )
         return b'{%b,"watchers":%d}' % (counters, watchers)
 
-    def logged(self) -> list[int]:
+    def logged_counters(self) -> list[int]:
         """Return the values of LOGGED_COUNTERS, for a snapshot."""
         return [getattr(self, name) for name in LOGGED_COUNTERS]
 
-    def restore_logged(self, counters: list[int]) -> None:
+    def restore_logged_counters(self, counters: list[int]) -> None:
         """Restore LOGGED_COUNTERS from a snapshot; the caller has checked their number."""
         for name, counter in zip(LOGGED_COUNTERS, counters, strict=True):
             setattr(self, name, counter)

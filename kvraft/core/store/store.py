@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from hashlib import sha256
 from typing import Final
 
-from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.core.store import event as actions
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.event import Event, wrap64
@@ -31,7 +31,7 @@ from kvraft.core.store.node import Directory, DirectoryInfo, File, Node
 from kvraft.core.store.path import clean, depth
 from kvraft.core.store.records import RecordListener, ServerRecords
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.snapshot import Restorer, SnapshotView, State
+from kvraft.core.store.snapshot import Restorer, SnapshotView, StoreState
 from kvraft.core.store.view import (
     DirectoryView,
     FrozenTree,
@@ -45,7 +45,7 @@ from kvraft.core.store.watch import Watcher, WatcherHub
 from kvraft.lib.go.json_encoding import escape
 
 _NS: Final = 1_000_000_000
-LATENESS_BOUNDS_S: Final = doubling(0.025, 12)
+EXPIRY_DELAY_BOUNDS_S: Final = exponential_buckets(0.025, 12)
 _YEAR_2000_NS: Final = 946_684_800 * _NS
 _AUTH_SWITCH: Final = b"/2/enabled"
 
@@ -66,26 +66,28 @@ class Store:
         "_root",
         "hub",
         "index",
-        "lateness",
+        "expiry_delays",
         "machine",
-        "machine_parts",
-        "nodes",
+        "app_state_parts",
+        "node_count",
         "now_ns",
         "stats",
     )
 
-    def __init__(self, state: State | None = None) -> None:
+    def __init__(self, state: StoreState | None = None) -> None:
         """An empty store, or the one that a snapshot described."""
         if state is None:
-            state = State()
+            state = StoreState()
         self.index = state.index
         self.now_ns = state.now_ns
         self.stats = state.stats
-        self.nodes = state.nodes  # in the tree, or removed from it and not yet freed
-        self.lateness = Histogram(LATENESS_BOUNDS_S)  # delay of expirations, in log time
+        self.node_count = state.node_count  # in the tree, or removed from it and not yet freed
+        self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
         self.machine: Machine | None = None
-        self.machine_parts = state.machine_parts  # from a snapshot, until `attach` restores them
+        self.app_state_parts = (
+            state.app_state_parts
+        )  # from a snapshot, until `attach` restores them
         self._root = state.root
         self._records = ServerRecords(state.records, state.stats)
         self._history = state.history
@@ -128,7 +130,7 @@ class Store:
 
         Raises MachineMissing or MachineFailed.
         """
-        parts, self.machine_parts = self.machine_parts, None
+        parts, self.app_state_parts = self.app_state_parts, None
         self.machine = machine
         if parts is None:
             return
@@ -178,7 +180,7 @@ class Store:
         cleaned = clean(path)
         if cleaned != path:
             return self.get(cleaned)
-        raise self._not_found(path)
+        raise self._not_found_error(path)
 
     def get_body(
         self, path: bytes, recursive: bool, sorted_: bool, now_ns: int
@@ -260,7 +262,7 @@ class Store:
         Past events are in the watcher's queue at once. A one-shot watcher that finds its event in
         the history is returned closed, and is never registered.
         """
-        path = self._checked(path)
+        path = self._clean_and_check_depth(path)
         watcher = Watcher(path, recursive, stream, since_index or self.index + 1, self.index)
         if 0 < since_index <= self.index:
             oldest = self._history.oldest(self.index)
@@ -315,9 +317,9 @@ class Store:
             if watcher.closed or watcher.events:
                 self.hub.wake(watcher)
         # If a view still reads the old tree, the tree is freed at once when the last view closes.
-        self.lateness = old.lateness
+        self.expiry_delays = old.expiry_delays
         if not old._views.any_open():
-            self.nodes += old.count_nodes()
+            self.node_count += old.count_nodes()
             self._reclaimer.add(b"", old._root)
 
     def _replay_history(self, watcher: Watcher, since_index: int) -> None:
@@ -337,14 +339,14 @@ class Store:
         MachineNotSaved, as taking the chunks does.
         """
         machine = None if comparable else self.machine
-        state = State()
+        state = StoreState()
         state.index = self.index
         state.now_ns = self.now_ns
         state.root = self._root
         return SnapshotView(
             self._views,
             state,
-            self.stats.logged(),
+            self.stats.logged_counters(),
             list(self._records.values.items()),
             list(self._history.slots),
             None if machine is None else state_of(machine),
@@ -359,7 +361,7 @@ class Store:
 
     def count_nodes(self) -> int:
         """Count keys and directories, including removed ones that are not yet freed."""
-        return self.nodes - self._reclaimer.freed
+        return self.node_count - self._reclaimer.freed
 
     def reclaim(self, budget: int) -> bool:
         """Free at most `budget` removed nodes; True if there are more that can be freed."""
@@ -421,7 +423,7 @@ class Store:
                 refresh = True
                 value = old.value
         elif request.refresh and action is actions.SET:
-            raise self._not_found(path)
+            raise self._not_found_error(path)
         index = self.index + 1
         expiration_ns = 0
         if request.ttl_seconds is not None:
@@ -434,21 +436,21 @@ class Store:
         if missing:
             parent = self._make_directories(parent, missing, index)
         node: Node
-        shown: File | DirectoryInfo
+        event_node: File | DirectoryInfo
         if request.directory:
             node = Directory(name, index, index, expiration_ns, views.epoch)
-            shown = DirectoryInfo(index, index, expiration_ns)
+            event_node = DirectoryInfo(index, index, expiration_ns)
         else:
-            node = shown = File(name, value, index, index, expiration_ns)
+            node = event_node = File(name, value, index, index, expiration_ns)
         parent.children[name] = node
         if expiration_ns:
             self._expirations.add(path, node)
         if old is None:
-            self.nodes += 1
+            self.node_count += 1
         elif old.expiration_ns:
             self._expirations.cancel(path, old)
         return self._commit_event(
-            Event(action, path, shown, old, index, refresh, self.now_ns), None
+            Event(action, path, event_node, old, index, refresh, self.now_ns), None
         )
 
     def _find_parent(self, path: bytes) -> tuple[Directory, bytes, bytes, list[bytes]]:
@@ -457,9 +459,9 @@ class Store:
         Returns the deepest existing directory, the clean path, its last name, and the names of the
         missing directories in between.
         """
-        path = self._checked(path)
+        path = self._clean_and_check_depth(path)
         if path == b"/":
-            raise self._root_is_read_only()
+            raise self._root_read_only_error()
         names = path[1:].split(b"/")
         last = names.pop()
         parent = self._root
@@ -478,7 +480,7 @@ class Store:
             child = Directory(name, index, index, 0, self._views.epoch)
             parent.children[name] = child
             parent = child
-        self.nodes += len(names)
+        self.node_count += len(names)
         return parent
 
     # --- update and compare-and-swap -----------------------------------------------------
@@ -614,7 +616,7 @@ class Store:
         if parent.epoch != self._views.epoch:
             self._views.preserve(parent, path)
         del parent.children[name]
-        self.nodes -= 1
+        self.node_count -= 1
         if node.expiration_ns:
             self._expirations.cancel(path, node)
         before: File | DirectoryInfo
@@ -644,7 +646,7 @@ class Store:
             if found is not node:
                 continue
             self.stats.expire_count += 1
-            self.lateness.observe((self.now_ns - node.expiration_ns) / _NS)
+            self.expiry_delays.observe((self.now_ns - node.expiration_ns) / _NS)
             self._remove(actions.EXPIRE, parent, path, name, node)
             left -= 1
             if not left:
@@ -686,27 +688,27 @@ class Store:
                 parent = parent.children[part]
             node = parent.children[name]
         except KeyError:
-            self._explain_absence(path)
+            self._raise_unless_unclean(path)
             return self._find(clean(path))
         if type(parent) is not Directory or not name:
-            raise self._root_is_read_only()
+            raise self._root_read_only_error()
         return parent, path, name, node
 
-    def _explain_absence(self, path: bytes) -> None:
+    def _raise_unless_unclean(self, path: bytes) -> None:
         """Raise the error for a path that was not found; return if it only needs cleaning."""
-        cleaned = self._checked(path)
+        cleaned = self._clean_and_check_depth(path)
         if cleaned == b"/":
-            raise self._root_is_read_only()
+            raise self._root_read_only_error()
         if cleaned == path:
-            raise self._not_found(path)
+            raise self._not_found_error(path)
 
-    def _checked(self, path: bytes) -> bytes:
+    def _clean_and_check_depth(self, path: bytes) -> bytes:
         path = clean(path)
         if depth(path) > MAX_PATH_DEPTH:
             raise StoreError(ErrorKind.PATH_TOO_DEEP, _TOO_DEEP, self.index)
         return path
 
-    def _not_found(self, path: bytes) -> StoreError:
+    def _not_found_error(self, path: bytes) -> StoreError:
         """Build the error that names the first missing or non-directory component of a path."""
         if depth(path) > MAX_PATH_DEPTH:
             return StoreError(ErrorKind.PATH_TOO_DEEP, _TOO_DEEP, self.index)
@@ -722,7 +724,7 @@ class Store:
             node = child
         return StoreError(ErrorKind.KEY_NOT_FOUND, path[:end], self.index)
 
-    def _root_is_read_only(self) -> StoreError:
+    def _root_read_only_error(self) -> StoreError:
         return StoreError(ErrorKind.ROOT_READ_ONLY, b"/", self.index)
 
     def _expiration_ns(self, ttl_seconds: int) -> int:

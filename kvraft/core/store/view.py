@@ -60,7 +60,7 @@ class OpenViews:
         """Close a view; harmless if it is not open."""
         if view in self._open:
             del self._open[view]
-            self.garbage.extend(view.leftovers())
+            self.garbage.extend(view.release_lists())
 
     def any_open(self) -> bool:
         return bool(self._open)
@@ -131,9 +131,9 @@ class FrozenTree:
             self._runs.append(run)
             yield None
             run = sorted(islice(source, SORT_RUN_NODES), key=_NAME)
-        yield from merge(*(_taken_from_end(run) for run in runs), key=_NAME)
+        yield from merge(*(_pop_all(run) for run in runs), key=_NAME)
 
-    def leftovers(self) -> Iterator[list[Any]]:
+    def release_lists(self) -> Iterator[list[Any]]:
         """Release the long lists that this view held, and yield them to be freed incrementally."""
         for saved in self.saved.values():
             saved.users -= 1
@@ -181,7 +181,7 @@ class DirectoryView(FrozenTree):
         self._sorted = sorted_
         self._now_ns = now_ns
         self._budget = 0
-        self._first: bytes | None = None
+        self._first_piece: bytes | None = None
         self._pieces = self._document(directory)
 
     def open_unless_small(self, max_nodes: int) -> bytes | None:
@@ -191,9 +191,11 @@ class DirectoryView(FrozenTree):
         turns out to be long.
         """
         self._budget = max_nodes
-        self._first = next(self._pieces)
-        if self._first.endswith(b"\n"):  # the only bare newline of a document is its last byte
-            return self._first
+        self._first_piece = next(self._pieces)
+        if self._first_piece.endswith(
+            b"\n"
+        ):  # the only bare newline of a document is its last byte
+            return self._first_piece
         self.open()
         return None
 
@@ -204,9 +206,9 @@ class DirectoryView(FrozenTree):
         """
         self._budget = max_nodes
         try:
-            if self._first is not None:
-                yield self._first
-                self._first = None
+            if self._first_piece is not None:
+                yield self._first_piece
+                self._first_piece = None
             yield from self._pieces
         finally:
             self.close()
@@ -214,7 +216,9 @@ class DirectoryView(FrozenTree):
     def _document(self, root: Directory) -> Iterator[bytes]:
         """Write the tree depth first; a piece ends when its budget is spent."""
         pieces = [b'{"action":"get","node":']
-        stack = [self._begin(pieces, b"" if self.path == b"/" else escape(self.path), root)]
+        stack = [
+            self._begin_directory(pieces, b"" if self.path == b"/" else escape(self.path), root)
+        ]
         nodes = size = 0
         while stack:
             level = stack[-1]
@@ -245,7 +249,7 @@ class DirectoryView(FrozenTree):
                 size += len(piece)
             else:
                 assert type(node) is Directory
-                child = self._begin(pieces, key, node)
+                child = self._begin_directory(pieces, key, node)
                 size += len(key)
                 if self._recursive:
                     stack.append(child)
@@ -254,7 +258,7 @@ class DirectoryView(FrozenTree):
         pieces.append(b"}\n")
         yield b"".join(pieces)
 
-    def _begin(self, pieces: list[bytes], key: bytes, directory: Directory) -> _Level:
+    def _begin_directory(self, pieces: list[bytes], key: bytes, directory: Directory) -> _Level:
         expiration_ns = self.expiration_ns(directory)
         lifetime = lifetime_json(expiration_ns, self._now_ns) if expiration_ns else b""
         if key:
@@ -274,7 +278,7 @@ _END: Node = Directory(b"", 0, 0, 0, 0)
 _UNDERSCORE = ord("_")
 
 
-def _taken_from_end(run: list[Node]) -> Iterator[Node]:
+def _pop_all(run: list[Node]) -> Iterator[Node]:
     """Consume a list, so that it is freed little by little."""
     while run:
         yield run.pop()
@@ -344,14 +348,14 @@ class Reclaimer:
                 if not children:
                     self._stack.pop()
                     budget -= 1  # an empty directory is work, too
-        return bool(self._stack or self._views.garbage or self._is_next_free())
+        return bool(self._stack or self._views.garbage or self._may_free_next())
 
-    def _is_next_free(self) -> bool:
+    def _may_free_next(self) -> bool:
         """True if no open view can show the first removed directory."""
         return bool(self._removed) and self._removed[0][0] < self._views.oldest_epoch()
 
     def _next_directory(self) -> bool:
-        if not self._is_next_free():
+        if not self._may_free_next():
             return False
         _, path, directory = self._removed.popleft()
         self._stack.append((path, directory))
@@ -399,7 +403,7 @@ class NameListing(FrozenTree):
         # Linear for any text; `in` may compare each letter of a value with each letter of the text.
         self._search = re.compile(re.escape(query.text.lower())).search
         expiration_ns = directory.expiration_ns
-        self._end = b',"modifiedIndex":%d,"createdIndex":%d%b}\n' % (
+        self._closing_json = b',"modifiedIndex":%d,"createdIndex":%d%b}\n' % (
             directory.modified,
             directory.created,
             lifetime_json(expiration_ns, now_ns) if expiration_ns else b"",
@@ -436,7 +440,9 @@ class NameListing(FrozenTree):
                             if found == query.max_names:
                                 complete = False
                                 break
-                            pieces.append(b"," + _row(name, node) if found else _row(name, node))
+                            pieces.append(
+                                b"," + _name_row(name, node) if found else _name_row(name, node)
+                            )
                         found += 1
                 if nodes >= max_nodes or size >= VIEW_CHUNK_BYTES:
                     yield b"".join(pieces)
@@ -445,7 +451,7 @@ class NameListing(FrozenTree):
             pieces.append(
                 b'],"count":%d,"complete":%b' % (found, b"true" if complete else b"false")
             )
-            yield b"".join(pieces) + self._end
+            yield b"".join(pieces) + self._closing_json
         finally:
             self.close()
 
@@ -465,7 +471,7 @@ class NameListing(FrozenTree):
         return False
 
 
-def _row(name: bytes, node: Node) -> bytes:
+def _name_row(name: bytes, node: Node) -> bytes:
     if type(node) is File:
         return b'["%b",false,%d]' % (escape(name), len(node.value))
     return b'["%b",true,%d]' % (escape(name), len(node.children))

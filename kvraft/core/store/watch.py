@@ -19,7 +19,7 @@ from typing import Protocol
 from kvraft.core.store.event import Event
 from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
 from kvraft.core.store.node import Node
-from kvraft.core.store.path import hidden_child, is_below
+from kvraft.core.store.path import is_below, is_in_hidden_child
 
 
 class WatcherOwner(Protocol):
@@ -73,7 +73,7 @@ class Watcher:
         if path == self.path:
             return True
         if self.recursive and is_below(path, self.path):
-            return not hidden_child(path, self.path)
+            return not is_in_hidden_child(path, self.path)
         return event.removed_directory and is_below(self.path, path)
 
 

@@ -158,7 +158,7 @@ class AuthStore:
         def derive(record: bytes | None, password_hash: str) -> bytes:
             old = model.stored_user(name, record)
             if old is not None and new_only:
-                raise model.user_exists(name)
+                raise model.user_exists_error(name)
             new = model.put_user(old, request, password_hash)
             if old is None:
                 self._check_room()
@@ -235,7 +235,7 @@ class AuthStore:
         """Delete a role; users keep its name."""
 
         if name == model.ROOT:
-            done(model.root_role_is_fixed())
+            done(model.root_role_error())
             return
         missing = AuthError(404, f"auth: Role {name} doesn't exist.")
         self._delete(model.role_record(name), missing, f"deleted role {name}", done, authorizer)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final
 
-from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.histogram import Histogram, exponential_buckets
 
 if TYPE_CHECKING:
     from kvraft.server.api.params import Params
@@ -44,7 +44,7 @@ WATCH: Final = 7
 
 COUNTED: Final = ("GET", "QGET", "PUT", "POST", "DELETE", "HEAD")
 KINDS: Final = {name.encode(): kind for kind, name in enumerate(COUNTED)}
-BOUNDS_S: Final = doubling(0.0005, 13)
+BOUNDS_S: Final = exponential_buckets(0.0005, 13)
 QUICK_S: Final = BOUNDS_S[0]
 
 

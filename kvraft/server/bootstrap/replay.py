@@ -18,7 +18,7 @@ from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Request, decode_request, op_of
-from kvraft.core.store.snapshot import MACHINE, NODES
+from kvraft.core.store.snapshot import APP_STATE_CHUNK, NODES_CHUNK
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION
@@ -116,10 +116,10 @@ def summarize(chunks: Iterable[bytes]) -> StoreSummary:
     digest = sha256()
     for chunk in chunks:
         kind, *parts = unpackb(chunk)
-        if kind == MACHINE:
+        if kind == APP_STATE_CHUNK:
             continue  # its bytes may differ between equal members
         digest.update(chunk)
-        if kind != NODES:
+        if kind != NODES_CHUNK:
             continue
         rows: list[Any] = parts[0]
         for row in rows:

@@ -110,7 +110,7 @@ def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:
             change = decode_conf_change(entry.data)
             context = membership.decode_context(change.context)
             if change.member == own_id and context is not None and context.peer_urls:
-                for write in membership.writes_of(change, context, records.get):
+                for write in membership.record_writes(change, context, records.get):
                     records[write.path] = write.value
     return records
 

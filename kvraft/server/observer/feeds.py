@@ -180,21 +180,21 @@ class Feeds:
     def _on_poll_done(self, began_ns: int, problem: Unavailable | None) -> None:
         self._polling = False
         if problem is None:
-            self._replica.current_ns = began_ns
+            self._replica.up_to_date_ns = began_ns
             self._call_soon(self.tick)
 
     def tick(self) -> None:
         """The source is confirmed as current: verify new observers, and send heartbeats."""
         replica = self._replica
-        if not replica.core.leader or self._now_ns() - replica.current_ns > _STALE_NS:
+        if not replica.core.leader or self._now_ns() - replica.up_to_date_ns > _STALE_NS:
             return
         # A source that was last current before an observer connected may have an obsolete history.
-        confirmed = [feed for feed in self._feeds if replica.current_ns >= feed.admitted_ns]
+        confirmed = [feed for feed in self._feeds if replica.up_to_date_ns >= feed.admitted_ns]
         for feed in confirmed:
             if feed.unverified_checksum is not None:
                 self._verify(feed)
         self.advance()
-        context = replica.log_time.known_ns()
+        context = replica.log_time.leader_time_ns()
         beat = Heartbeat(_OBSERVER_ID, _SOURCE_ID, self._term(), 0, self.distance, context)
         data = self._encoder.encode([beat])
         for feed in self._feeds:
@@ -204,8 +204,8 @@ class Feeds:
                 feed.link.write(data)
                 if self._is_foreign(feed.position):
                     self._begin_snapshot(feed)
-            elif replica.current_ns >= feed.admitted_ns:
-                current_ns = min(max(0, replica.current_ns + feed.clock_offset_ns), MAX_ID)
+            elif replica.up_to_date_ns >= feed.admitted_ns:
+                current_ns = min(max(0, replica.up_to_date_ns + feed.clock_offset_ns), MAX_ID)
                 feed.link.write(self._encode_notice(NoticeKind.CURRENT, current_ns) + data)
 
     def advance(self) -> None:
@@ -227,7 +227,7 @@ class Feeds:
     def _disconnect_if_stale(self) -> None:
         """Make observers find another source, even if this one still has old entries to send."""
         limit_ns = self._now_ns() - _STALE_NS
-        if self._replica.current_ns >= limit_ns:
+        if self._replica.up_to_date_ns >= limit_ns:
             return
         for feed in list(self._feeds):
             if feed.admitted_ns < limit_ns and feed.snapshot is None:
@@ -239,7 +239,7 @@ class Feeds:
         replica = self._replica
         index, term = feed.position
         if index > replica.applied_index:
-            if self.proven and replica.current_ns >= feed.admitted_ns + _AHEAD_MARGIN_NS:
+            if self.proven and replica.up_to_date_ns >= feed.admitted_ns + _AHEAD_MARGIN_NS:
                 feed.link.write(self._encode_notice(NoticeKind.REPLACED, replica.applied_index))
             return
         checksums = {feed.unverified_checksum, log_checksum(replica, index)}

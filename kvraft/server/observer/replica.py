@@ -100,7 +100,7 @@ class ObserverState:
 
     def staleness_s(self) -> float:
         """The time since this copy last had all committed entries; until then, since the start."""
-        return (self.replica.clock.monotonic_ns() - self.replica.current_ns) / 1e9
+        return (self.replica.clock.monotonic_ns() - self.replica.up_to_date_ns) / 1e9
 
     def accepting(self) -> bool:
         """Whether clients may read. If no source is current at the start, a stale copy will do."""
@@ -116,8 +116,8 @@ class ObserverState:
 
         `proven`: False if that is only assumed, because the source is of release 0.3.0.
         """
-        if current_ns > self.replica.current_ns:
-            self.replica.current_ns = current_ns
+        if current_ns > self.replica.up_to_date_ns:
+            self.replica.up_to_date_ns = current_ns
             self.confirmed = True
             if self.feeds is not None:
                 self.feeds.proven = proven

@@ -15,10 +15,10 @@ from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from kvraft.core.histogram import Histogram, doubling
+from kvraft.core.histogram import Histogram, exponential_buckets
 
 CONTENT_TYPE: Final = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
-_BOUNDS_S: Final = doubling(0.0005, 13)
+_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
 
 ZERO_ENDPOINTS: Final = "zero_endpoints"
 FAILED_SENDING: Final = "failed_sending_request"

@@ -113,7 +113,7 @@ def _rewritten(state: SavedState, cluster: NewCluster) -> Iterator[bytes]:
 def _records(cluster: NewCluster) -> dict[bytes, bytes]:
     """The members as records; marked, since their IDs do not follow from the flags alone."""
     return {
-        membership.base_record(member.id): json.dumps(
+        membership.raft_attributes_record(member.id): json.dumps(
             {"peerURLs": list(member.peer_urls), "name": member.name, "changed": True}
         ).encode()
         for member in cluster.members

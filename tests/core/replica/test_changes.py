@@ -130,7 +130,7 @@ def added_learner(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> int:
     cluster.settle()
     member = added(done).id
     cluster.join(member, "new")
-    monkeypatch.setattr(cluster[1]._leader_changes, "_promote", lambda: None)
+    monkeypatch.setattr(cluster[1]._leader_changes, "_promote_learner", lambda: None)
     cluster.tick(2)
     assert cluster[1].core.membership.learners == (member,)
     return member
@@ -271,7 +271,7 @@ def added_after(cluster: Cluster, done: Completion) -> int:
 def test_a_fresh_leader_gives_the_others_time_to_reply(cluster: Cluster) -> None:
     done = cluster.add(1, NEW)
     cluster.isolate(3)
-    cluster[1].core.progress[3].heard = False
+    cluster[1].core.progress[3].has_replied = False
     cluster.settle()
     assert not done.outcomes
     cluster.heal()

@@ -100,7 +100,7 @@ def test_a_clock_that_was_set_forward_ends_no_ttl_early(ahead_ns: int) -> None:
     """Neither where it belongs to a member that returns, nor where all members start anew."""
     returned = LogTime(ManualClock(BOOT + ahead_ns), 0)
     returned.follow(BOOT, 1)
-    assert returned.known_ns() == BOOT, "the leader would follow it"
+    assert returned.leader_time_ns() == BOOT, "the leader would follow it"
     if ahead_ns < 30 * SECOND:
         anew = LogTime(ManualClock(BOOT + ahead_ns + SECOND), BOOT, ahead_ns)
         assert anew.now_ns() == BOOT + SECOND
@@ -170,10 +170,12 @@ def test_the_first_word_of_a_leader_does_not_undercut_a_stamp(ahead_ns: int) -> 
 
 def test_a_member_shares_log_time_only_after_receiving_it() -> None:
     log_time = LogTime(ManualClock(BOOT + HOUR), 0)
-    assert log_time.known_ns() == 0, "its wall clock may be wrong"
+    assert log_time.leader_time_ns() == 0, "its wall clock may be wrong"
     log_time.follow(BOOT, 3)
-    assert log_time.known_ns() == log_time.known_ns(3) == BOOT
-    assert log_time.known_ns(4) == 0, "the leader of term 4 may have counted from an earlier time"
+    assert log_time.leader_time_ns() == log_time.leader_time_ns(3) == BOOT
+    assert log_time.leader_time_ns(4) == 0, (
+        "the leader of term 4 may have counted from an earlier time"
+    )
 
 
 def test_a_leader_with_a_slow_clock_keeps_up_with_the_others() -> None:

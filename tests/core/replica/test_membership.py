@@ -30,7 +30,9 @@ def joined(*members: MemberInfo) -> Store:
 
 def apply(store: Store, kind: ConfChangeKind, member: MemberInfo) -> None:
     context = ChangeContext(member.peer_urls, member.name)
-    for write in membership.writes_of(ConfChange(kind, member.id, b""), context, store.get_record):
+    for write in membership.record_writes(
+        ConfChange(kind, member.id, b""), context, store.get_record
+    ):
         store.apply(write)
 
 
@@ -339,7 +341,7 @@ def test_a_removal_is_made_durable_at_once() -> None:
 def test_a_removed_member_sends_its_clients_away() -> None:
     cluster = removed_at_three()
     third = cluster[3]
-    assert third.removals.own_ns is not None, "the commit came with the last append"
+    assert third.removals.own_removal_ns is not None, "the commit came with the last append"
     write, read, change = cluster.put(3, b"/a"), cluster.read(3), cluster.add(3, "http://a:1")
     for done in (write, read, change):
         assert done.unavailable.definite

@@ -7,7 +7,7 @@ import pytest
 from kvraft.core.replica import limits
 from kvraft.core.replica.limits import BATCH_WAIT_ITERATIONS
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.core.replica.proposals import NOT_SENT, BatchSize, Outcome, PendingWrite, ProposalTable
+from kvraft.core.replica.proposals import NOT_SENT, BatchDelay, Outcome, PendingWrite, ProposalTable
 
 LOST = Unavailable("gone")
 
@@ -131,34 +131,34 @@ def test_the_table_is_limited(
 
 
 def test_half_of_the_clients_wait_for_the_others() -> None:
-    batches = BatchSize()
+    batches = BatchDelay()
     batches.expect(32)
     batches.begin_iteration()
-    assert batches.holds(16)
+    assert batches.should_wait(16)
     batches.begin_iteration()
-    assert not batches.holds(32)
+    assert not batches.should_wait(32)
 
 
 def test_a_lone_client_does_not_wait() -> None:
-    batches = BatchSize()
+    batches = BatchDelay()
     batches.expect(1)
     batches.begin_iteration()
-    assert not batches.holds(1)
+    assert not batches.should_wait(1)
 
 
 def test_nothing_waits_where_no_turn_will_come() -> None:
-    batches = BatchSize()
+    batches = BatchDelay()
     batches.expect(2)
-    assert not batches.holds(1)
+    assert not batches.should_wait(1)
 
 
 def test_clients_that_have_gone_are_waited_for_once_and_not_for_long() -> None:
-    batches = BatchSize()
+    batches = BatchDelay()
     batches.expect(2)
     for _ in range(BATCH_WAIT_ITERATIONS):
         batches.begin_iteration()
-        assert batches.holds(1)
+        assert batches.should_wait(1)
     batches.begin_iteration()
-    assert not batches.holds(1)
+    assert not batches.should_wait(1)
     batches.begin_iteration()
-    assert not batches.holds(1), "one write after the other would wait in vain"
+    assert not batches.should_wait(1), "one write after the other would wait in vain"

@@ -10,7 +10,7 @@ from msgpack import packb, unpackb
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.machine import Applied, MachineFailed, MachineMissing, MachineNotSaved
 from kvraft.core.store.request import Op
-from kvraft.core.store.snapshot import MACHINE
+from kvraft.core.store.snapshot import APP_STATE_CHUNK
 from kvraft.core.store.store import Store
 from tests.core.replica.machines import Adder
 from tests.core.replica.replicas import (
@@ -125,7 +125,7 @@ def test_an_entry_of_an_earlier_release_that_is_no_command_is_passed_over() -> N
 
 def test_text_that_an_earlier_release_wrote_into_a_snapshot_is_read() -> None:
     chunks = [
-        packb([MACHINE, "42"]) if unpackb(chunk)[0] == MACHINE else chunk
+        packb([APP_STATE_CHUNK, "42"]) if unpackb(chunk)[0] == APP_STATE_CHUNK else chunk
         for chunk in adders(1)[0][1].begin_snapshot().chunks
     ]
     machine = Adder()

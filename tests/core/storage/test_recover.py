@@ -22,7 +22,7 @@ from jepsen_like.sim.storage.history import (
 from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import Recovered
 from kvraft.core.storage.record import Framer, scan
-from kvraft.core.storage.recover import needed_from
+from kvraft.core.storage.recover import first_needed_segment
 from kvraft.core.storage.snapshots import snapshot_name
 from kvraft.core.storage.wal import RecordKind, SegmentName
 from kvraft.errors import Corrupt, StorageError
@@ -300,8 +300,8 @@ def test_a_record_of_unknown_form_is_rejected(payload: bytes) -> None:
 
 def test_reading_begins_at_the_last_segment_that_can_hold_the_next_entry() -> None:
     names = [SegmentName(0, 0), SegmentName(1, 100), SegmentName(2, 93)]
-    assert [needed_from(names, index) for index in (0, 91, 92, 95, 200)] == [0, 0, 2, 2, 2]
-    assert needed_from(names[1:], 50) == -1
+    assert [first_needed_segment(names, index) for index in (0, 91, 92, 95, 200)] == [0, 0, 2, 2, 2]
+    assert first_needed_segment(names[1:], 50) == -1
 
 
 def test_adoption_drops_a_tail_that_would_fit_the_snapshot(disk: FakeDisk) -> None:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.store.path import clean, depth, hidden_child, is_below
+from kvraft.core.store.path import clean, depth, is_below, is_in_hidden_child
 
 PATHS = st.lists(
     st.sampled_from([b"", b"a", b".", b"..", b".x", b"...", b"_h", b"\xff", b"b"])
@@ -49,4 +49,4 @@ def test_below_is_about_components_not_about_strings(path: bytes, ancestor: byte
     below = len(names) > len(above) and names[: len(above)] == above
     assert is_below(path, ancestor) == below
     if below:
-        assert hidden_child(path, ancestor) == names[len(above)].startswith(b"_")
+        assert is_in_hidden_child(path, ancestor) == names[len(above)].startswith(b"_")

@@ -474,7 +474,7 @@ def test_it_is_counted_how_late_keys_expire(store: Store) -> None:
     put(store, b"/a", ttl_seconds=1)
     due_ns = store.get(b"/a").expiration_ns
     at(store, due_ns - 1)
-    assert store.lateness.count == 0
+    assert store.expiry_delays.count == 0
     at(store, due_ns + 300_000_000)
-    assert store.lateness.count == 1
-    assert store.lateness.total == pytest.approx(0.3)
+    assert store.expiry_delays.count == 1
+    assert store.expiry_delays.total == pytest.approx(0.3)

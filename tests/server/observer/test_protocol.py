@@ -76,7 +76,7 @@ class Site:
         state.feeds = Feeds(state.replica, 2, self._turns.soon)
         self._processes.append(state)
         self._advance(state, 1000 * len(self._processes))
-        state.replica.current_ns = state.replica.clock.monotonic_ns()
+        state.replica.up_to_date_ns = state.replica.clock.monotonic_ns()
         return state
 
     def copy_of(self, member: Member) -> ObserverState:
