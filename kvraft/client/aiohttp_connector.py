@@ -17,7 +17,7 @@ from kvraft.lib.net.tls import default_context
 def connector_dialer(
     connector: aiohttp.BaseConnector, tls: ssl.SSLContext | None, connect_timeout_s: float
 ) -> Dial:
-    """Make connections with it; each returns to the connector when it ends."""
+    """Return a dial function that uses `connector`, and releases each connection when it ends."""
 
     async def dial(endpoint: str, factory: Callable[[], Connection]) -> Connection:
         secure = endpoint.startswith("https:")

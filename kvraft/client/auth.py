@@ -40,33 +40,33 @@ class Auth:
         self._call = call
 
     async def is_enabled(self) -> bool:
-        """Whether requests need credentials."""
+        """Return whether authentication is enabled."""
         return (await self._read(AUTH_ENABLE)).get("enabled") is True
 
     async def enable(self) -> None:
-        """Switch authentication on; there has to be a user root."""
+        """Enable authentication; the user root must exist."""
         await self._change("PUT", AUTH_ENABLE)
 
     async def disable(self) -> None:
-        """Switch authentication off."""
+        """Disable authentication."""
         await self._change("DELETE", AUTH_ENABLE)
 
     # --- users --------------------------------------------------------------------------
 
     async def users(self) -> list[UserRecord]:
-        """All users in order of their names."""
+        """Return all users, sorted by name."""
         return [_user(item) for item in _objects(await self._read(USERS), "users")]
 
     async def user(self, name: str) -> UserRecord:
-        """One user."""
+        """Return the user of this name. Raises AuthError if there is none."""
         return _user(await self._read(name_target(USERS, name)))
 
     async def add_user(self, name: str, password: str, roles: Sequence[str] = ()) -> None:
-        """Create a user. Raises AuthError if there is one of that name; its password stays.
+        """Create a user. If the user exists, raise AuthError and leave the password unchanged.
 
         That also holds if two clients add the same user at the same moment, and for a call that is
-        repeated after OutcomeUnknown. An etcd would change the password of a user that exists if
-        there are no `roles`, so the client looks the user up first.
+        repeated after OutcomeUnknown. Without `roles`, etcd would change the password of an
+        existing user, so the client looks the user up first.
         """
         document: dict[str, object] = {"user": name, "password": password}
         if roles:
@@ -90,12 +90,12 @@ class Auth:
         await self._change("PUT", name_target(USERS, name), {"user": name, "password": password})
 
     async def grant_roles(self, name: str, roles: Sequence[str]) -> UserRecord:
-        """Give a user further roles."""
+        """Add roles to a user, and return the updated user."""
         document = {"user": name, "grant": _names(roles)}
         return _user(await self._put(name_target(USERS, name), document))
 
     async def revoke_roles(self, name: str, roles: Sequence[str]) -> UserRecord:
-        """Take roles from a user."""
+        """Remove roles from a user, and return the updated user."""
         document = {"user": name, "revoke": _names(roles)}
         return _user(await self._put(name_target(USERS, name), document))
 
@@ -110,35 +110,35 @@ class Auth:
     # --- roles --------------------------------------------------------------------------
 
     async def roles(self) -> list[RoleRecord]:
-        """All roles in order of their names."""
+        """Return all roles, sorted by name."""
         return [_role(item) for item in _objects(await self._read(ROLES), "roles")]
 
     async def role(self, name: str) -> RoleRecord:
-        """One role."""
+        """Return the role of this name. Raises AuthError if there is none."""
         return _role(await self._read(name_target(ROLES, name)))
 
     async def add_role(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
-        """Create a role."""
+        """Create a role that may read and write these key patterns, and return it."""
         document = {"role": name, "permissions": _permissions(read, write)}
         return _role(await self._put(name_target(ROLES, name), document))
 
     async def remove_role(self, name: str) -> None:
-        """Delete a role; users keep its name."""
+        """Delete a role; its name stays in the role lists of users."""
         await self._change("DELETE", name_target(ROLES, name))
 
     async def grant(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
-        """Add patterns to a role."""
+        """Add key patterns to a role's permissions, and return the updated role."""
         document = {"role": name, "grant": _permissions(read, write)}
         return _role(await self._put(name_target(ROLES, name), document))
 
     async def revoke(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
-        """Take patterns from a role."""
+        """Remove key patterns from a role's permissions, and return the updated role."""
         document = {"role": name, "revoke": _permissions(read, write)}
         return _role(await self._put(name_target(ROLES, name), document))
 
@@ -161,7 +161,7 @@ class Auth:
 
 
 def _names(names: Sequence[str]) -> list[str]:
-    if isinstance(names, str):  # a sequence of letters, for Python
+    if isinstance(names, str):  # it would be taken as a sequence of characters
         raise TypeError(f"a sequence of names is needed, not the text {names!r}")
     return list(names)
 

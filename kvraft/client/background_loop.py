@@ -28,7 +28,7 @@ from kvraft.client.errors import fork_problem, reject_fork
 
 
 class BackgroundLoop:
-    """The thread starts with the first call and exits at `close`."""
+    """An event loop in its own thread, which starts with the first call and exits at `close`."""
 
     def __init__(self, name: str) -> None:
         self.closed = False
@@ -86,7 +86,7 @@ class BackgroundLoop:
         self._post(lambda: asyncio.create_task(self._execute(function, future)))
 
     def close(self) -> None:
-        """Run the `at_end` functions, cancel all calls, and wait for the thread to exit."""
+        """Run the `close_callbacks`, cancel all calls, and wait for the thread to exit."""
         if self.forked or sys.is_finalizing():
             return  # the thread does not run here, or not any more
         self.closed = True
@@ -213,7 +213,7 @@ def _gevent() -> Any:
 
 
 def _native(name: str) -> Any:
-    """A function of `_thread`, without gevent's patches."""
+    """Return a function of `_thread`, without gevent's patches."""
     gevent = _gevent()
     return gevent.monkey.get_original("_thread", name) if gevent else getattr(_thread, name)
 

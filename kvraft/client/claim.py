@@ -34,7 +34,7 @@ from kvraft.client.refresher import QUEUE_LEAVE_S, QUEUE_PAUSE_S, Clock, boot_ti
 from kvraft.client.requests import stored_key
 
 Outranks = Callable[[str], bool]
-"""Whether a holder with this value has to yield."""
+"""Given the current holder's value, returns whether this client may preempt that holder."""
 
 log = logging.getLogger(__name__)
 
@@ -44,13 +44,13 @@ def outranks_none(_value: str) -> bool:
 
 
 class Claim(Exclusive):
-    """A claim; made by `client.claim(key, value, ttl=30)`. Used as a `Lock` is:
+    """A lock on one given key; made by `client.claim(key, value, ttl=30)`. Used like a `Lock`:
 
         async with client.claim("/roles/scheduler", "host-7", ttl=10):
             ...  # interrupted, with LockLost, if the key is lost
 
-    With `outranks` it takes the key from a holder whose value says that it has to yield, and holds
-    it when the TTL of that one would have ended: it may learn of its loss as late as that.
+    If `outranks(value)` is true for the current holder's value, the claim preempts that holder. It
+    then waits out the holder's remaining TTL: the holder may not notice its loss any earlier.
     """
 
     _noun = "claim"
@@ -72,13 +72,13 @@ class Claim(Exclusive):
 
     @property
     def fencing_index(self) -> int:
-        """The index at which it was taken; see `Held.fencing_index`."""
+        """The fencing token: the index at which the key was acquired; see `Lock.fencing_index`."""
         assert self.key
         return self._claimed.taken_index
 
 
 class _ClaimedKey:
-    """The key, from `reach_front()` to `leave()`; both protocols of `held_lock.py` in one."""
+    """The key of a claim; implements both `Contender` and `KeyRefresher` of `held_lock.py`."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class _ClaimedKey:
         self._clock = clock
         self._resume = resume
         self._created_index = 0  # of the key that was taken
-        self._not_before_s = 0.0  # until then, a replaced holder may not know that it is replaced
+        self._not_before_s = 0.0  # until then, a preempted holder may not know of its loss
         self._lease = Lease(operations, ttl, clock=clock)
         self._lease.on_lost = self._report_loss
         self.lost = self._lease.lost
@@ -113,11 +113,11 @@ class _ClaimedKey:
         return self._lease.lost_keys.get(self.key, "")
 
     def remaining_s(self) -> float:
-        """For how many seconds the key is certainly still ours."""
+        """Return for how many seconds the key is certainly still ours."""
         return self._lease.remaining_s(self.key)
 
     async def reach_front(self, *, wait: bool = True) -> bool:
-        """Get the key; False if `wait` is false and another client has it.
+        """Acquire the key; return False if `wait` is false and another client holds it.
 
         An outage raises DidNotHappen, OutcomeUnknown or ReadFailed.
         """
@@ -133,10 +133,10 @@ class _ClaimedKey:
                 else:
                     await self._until_changed(other)
             except (KeyNotFound, CompareFailed):
-                continue  # it has changed hands meanwhile
+                continue  # the holder has changed meanwhile
 
     async def leave(self) -> None:
-        """Give the key back: best effort within `QUEUE_LEAVE_S`, its TTL does it otherwise."""
+        """Try for up to `RELEASE_TIMEOUT_S` to delete the key; failing that, it expires."""
         if self.key in self._lease.keys:
             self._lease.detach(self.key)
         try:
@@ -151,7 +151,7 @@ class _ClaimedKey:
             self.on_lost()
 
     async def _take(self, *, replace: bool) -> Result | None:
-        """Get the key, or return what another client has written there."""
+        """Acquire the key and return None, or return the read that shows another holder."""
         try:
             taken = await self._lease.create(self.key, self._value)
         except KeyExists:
@@ -161,7 +161,7 @@ class _ClaimedKey:
             if not found.node.dir and not self._is_ours(found.node):
                 if not replace or not self._outranks(found.value or ""):
                     return found
-                # Its holder believes in it until its TTL would have ended.
+                # The preempted holder considers itself the holder until its TTL would end.
                 left_s = found.node.ttl or 0
                 self._not_before_s = self._clock() + left_s
             taken = await self._operations.compare_and_swap(

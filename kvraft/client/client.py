@@ -83,7 +83,7 @@ class Client(KeyMethods):
         connector: aiohttp.BaseConnector | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        """Connects to nothing yet. Raises ValueError for settings that contradict each other."""
+        """Create a client without connecting. Raises ValueError for contradictory settings."""
         self._rng = rng or random.Random()
         self._endpoints = Endpoints(requests.url_list(endpoints), self._rng)
         self._given = self._endpoints.urls
@@ -188,13 +188,13 @@ class Client(KeyMethods):
     # --- members ------------------------------------------------------------------------
 
     async def members(self) -> list[MemberRecord]:
-        """All members of the cluster, as one of them knows it."""
+        """Return all members of the cluster, as known to the member that responds."""
         response = await self._call(requests.read(MEMBERS))
         with parsing(response):
             return responses.members_of(responses.document_of(response, "members"))
 
     async def leader(self) -> MemberRecord | None:
-        """The member that leads; None while there is none."""
+        """Return the leader, or None while there is none."""
         response = await self._call(requests.read(f"{MEMBERS}/leader", 503))
         if response.status == 503:
             return None
@@ -223,11 +223,11 @@ class Client(KeyMethods):
     # --- the servers themselves ---------------------------------------------------------
 
     async def version(self) -> dict[str, Any]:
-        """Versions of the server and of the cluster: `etcdserver`, `etcdcluster`."""
+        """Return the versions of the server (`etcdserver`) and the cluster (`etcdcluster`)."""
         return await self._document("/version")
 
     async def health(self, endpoint: str | None = None) -> bool:
-        """Whether an endpoint can serve writes; without an argument, whether any can."""
+        """Return whether `endpoint` can serve writes; by default, whether any endpoint can."""
         request = requests.read("/health", 503)
         only = None if endpoint is None else [normal_url(endpoint)]
         try:
@@ -237,17 +237,17 @@ class Client(KeyMethods):
         return responses.is_healthy(response)
 
     async def self_stats(self, endpoint: str | None = None) -> dict[str, Any]:
-        """The role of a member, its leader and their traffic."""
+        """Return `/v2/stats/self`: a member's Raft role, its leader, and their traffic."""
         return await self._document("/v2/stats/self", endpoint)
 
     async def store_stats(self, endpoint: str | None = None) -> dict[str, Any]:
-        """The number of operations of each kind that a member has executed."""
+        """Return `/v2/stats/store`: how many operations of each kind a member has executed."""
         return await self._document("/v2/stats/store", endpoint)
 
     async def leader_stats(self) -> dict[str, Any]:
-        """Latencies and failures of the leader towards each follower.
+        """Return `/v2/stats/leader`: the leader's latency and failure counts for each follower.
 
-        Raises ReadFailed if the leader is none of the endpoints, and not found through them.
+        Raises ReadFailed if the leader is not among the endpoints and cannot be found through them.
         """
         leader = await self.leader()
         urls = [] if leader is None else list(leader.client_urls)
@@ -284,7 +284,7 @@ class Client(KeyMethods):
         return await dispatcher.call(request, only=only, settled=settled, rounds=rounds)
 
     async def _get_dispatcher(self) -> Dispatcher:
-        """The dispatcher, with endpoints that are not out of date."""
+        """Return the dispatcher, after refreshing the endpoints if `sync_endpoints` is due."""
         dispatcher = self._open()
         now_s = asyncio.get_running_loop().time()
         if self._sync_due_s is not None and now_s >= self._sync_due_s:
@@ -298,8 +298,8 @@ class Client(KeyMethods):
     async def sync(self) -> list[str]:
         """Fetch the members' client URLs, use them from now on, and return them.
 
-        If an endpoint was given as https, only https URLs count. The given endpoints stay in use:
-        members may advertise addresses that are not reachable from here.
+        If an endpoint was given as https, only https URLs are used. The given endpoints stay in
+        use: members may advertise addresses that are not reachable from here.
         """
         return await self._sync(ROUNDS)
 
@@ -341,7 +341,7 @@ class Client(KeyMethods):
         return self._dispatcher
 
     def _dial(self) -> Dial | None:
-        """Makes connections in another way than over TCP; None: over TCP."""
+        """Return a custom function for opening connections, or None for plain TCP."""
         if self._connector is None:
             return None
         from kvraft.client.aiohttp_connector import (
@@ -362,7 +362,7 @@ def _authorization(username: str | None, password: str | None) -> str:
 def _context(
     tls: ssl.SSLContext | None, ca_file: str | None, cert_file: str | None, key_file: str | None
 ) -> ssl.SSLContext | None:
-    """The context to use; None for the usual one. Raises ValueError, OSError, ssl.SSLError."""
+    """Return the TLS context, or None for the default. Raises ValueError, OSError, ssl.SSLError."""
     if tls is not None:
         if ca_file or cert_file or key_file:
             raise ValueError("give either a TLS context or files, not both")
@@ -377,7 +377,7 @@ def _context(
     try:
         return client_context(ca_file or "", cert_file or "", key_file or "")
     except TlsError as error:
-        # Programs may catch what the ssl module raised here before, and look at its attributes.
+        # For compatibility: callers may catch ssl.SSLError and read these attributes.
         invalid = ssl.SSLError(ssl.SSL_ERROR_SSL, str(error))
         invalid.library, invalid.reason = "SSL", str(error)
         raise invalid from None

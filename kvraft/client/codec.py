@@ -33,12 +33,12 @@ def read_query(*, quorum: bool = False, recursive: bool = False, sort: bool = Fa
 
 
 def wait_query(index: int, *, recursive: bool) -> Pairs:
-    """Wait for the first event at `index` or later; 0 is from now on."""
+    """Build the query of a wait for the first event at `index` or later; 0 means from now on."""
     return [("recursive", str(recursive).lower()), ("wait", "true"), ("waitIndex", str(index))]
 
 
 def write_form(value: str | None, ttl: int = 0) -> Pairs:
-    """The body of a write. A directory has no value, and a TTL that is not positive is omitted."""
+    """Build the form of a write. A directory has no value; a TTL below 1 is omitted."""
     form = [("ttl", str(ttl))] if ttl > 0 else []
     return form if value is None else [*form, ("value", value)]
 
@@ -57,7 +57,7 @@ def is_downgrade(source: object, target: object) -> bool:
 
 
 def without_downgrades(given: Collection[object], advertised: Iterable[T]) -> list[T]:
-    """The advertised URLs; only the encrypted ones if any given URL is encrypted."""
+    """Return the advertised URLs; only the encrypted ones if any given URL is encrypted."""
     return [url for url in advertised if not any(is_downgrade(one, url) for one in given)]
 
 
@@ -135,7 +135,7 @@ class Node(NamedTuple):
 
 
 class KeysResponse(NamedTuple):
-    """`etcd_index` is the X-Etcd-Index of the response, or 0."""
+    """A successful response of the keys API. `etcd_index` is its X-Etcd-Index, or 0."""
 
     action: str
     node: Node
@@ -206,7 +206,7 @@ def parse_error(body: bytes) -> tuple[ErrorBody, bool]:
 
 
 def server_error_text(endpoint: object, status: int) -> str:
-    """The message of etcd's own client for a 5xx response."""
+    """Return the message of etcd's own client for a 5xx response."""
     from http import HTTPStatus  # slow to load, and needed for failures only
 
     if status in (500, 503):
@@ -233,18 +233,18 @@ def member_of(document: object) -> MemberRecord:
 
 
 def user_of(document: object) -> tuple[str, tuple[str, ...]]:
-    """The name of a user, and the names of its roles."""
+    """Extract the name and the role names from a user's JSON object."""
     return text_of(document, "user"), names_of(document, "role")
 
 
 def role_of(document: object) -> tuple[str, tuple[str, ...], tuple[str, ...]]:
-    """The name of a role, and the key patterns that it may read and write."""
+    """Extract the name, the read patterns and the write patterns from a role's JSON object."""
     patterns = _field(_field(document, "permissions"), "kv")
     return text_of(document, "role"), _texts_of(patterns, "read"), _texts_of(patterns, "write")
 
 
 def names_of(document: object, kind: str) -> tuple[str, ...]:
-    """The names in a list of the `kind` user or role; etcd before 2.1 lists bare names."""
+    """Extract the names of the users or roles (`kind`); etcd before 2.1 lists bare names."""
     items = list_of(document, f"{kind}s")
     return tuple(item if isinstance(item, str) else text_of(item, kind) for item in items)
 
@@ -256,7 +256,7 @@ def is_healthy(document: object) -> bool:
 
 
 def object_of(body: bytes) -> dict[str, Any] | None:
-    """The JSON object in a body; None if the body is anything else."""
+    """Parse a body as a JSON object; return None if it is anything else."""
     try:
         document = json.loads(body)
     except (ValueError, RecursionError):

@@ -30,7 +30,7 @@ class Timeouts(NamedTuple):
     attempt_timeout_s: float | None
 
     def check(self) -> None:
-        """Raises ValueError."""
+        """Raise ValueError unless every timeout is a positive number."""
         for name, value in self._asdict().items():
             if value is None and name == "attempt_timeout_s":
                 continue
@@ -57,7 +57,7 @@ class _Call:
         )
 
     def failure(self) -> ClientError:
-        """The error for a call that no endpoint took."""
+        """Build the error for a call that no endpoint accepted."""
         request = self.request
         text = f"{request.method} {_path(request)}: {summary(self.problems)}"
         return DidNotHappen(text) if request.changes else ReadFailed(text)
@@ -74,7 +74,7 @@ class Dispatcher:
         self._timeouts = timeouts
         self._rng = rng
         self._now_s = asyncio.get_running_loop().time
-        self.only_polls: set[str] = set()  # endpoints whose streams are of no use
+        self.only_polls: set[str] = set()  # endpoints that cannot stream a watch without loss
 
     async def call(
         self,
@@ -86,9 +86,9 @@ class Dispatcher:
     ) -> ApiResponse:
         """Return a success, or a rejection that every endpoint would repeat.
 
-        `only` restricts the endpoints. A read whose response is not `settled` goes to the next
-        endpoint. `rounds` is how often all endpoints are tried. Raises DidNotHappen, OutcomeUnknown
-        or ReadFailed.
+        `only` restricts the endpoints. A read goes to the next endpoint if `is_acceptable` returns
+        False for its response. `rounds` is how often all endpoints are tried. Raises DidNotHappen,
+        OutcomeUnknown or ReadFailed.
         """
         await self.http.resolve(only or self.endpoints.urls)
         call = _Call(request, self._now_s() + self._timeouts.timeout_s)
@@ -141,5 +141,5 @@ class Dispatcher:
 
 
 def _path(request: Request) -> str:
-    """The path of a request without its query, which may hold a value."""
+    """Return the path of a request without the query, which may contain a key's value."""
     return request.target.partition("?")[0]

@@ -1,9 +1,9 @@
-"""An election: of all candidates one leads at a time, and every client can see which.
+"""Leader election: one candidate leads at a time, and every client can see which.
 
-The same queue as a lock's (see `kvraft.client.lock`, also for what a TTL does not promise): the
-candidate whose key was created first leads until its key goes. The value of a key is the
-candidate's id (32 hexadecimal digits), a blank, and the value that it campaigns with. Every client
-can read it: `/_elections/NAME/<index>`.
+It uses the same queue as a lock (see `kvraft.client.lock`, also for what a TTL does not guarantee):
+the candidate whose key was created first leads until that key is deleted or expires. The value of a
+key is the candidate's id (32 hexadecimal digits), a space, and the value that it campaigns with.
+Every client can read it: `/_elections/NAME/<index>`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ ID_LENGTH: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The leader. `fencing_index` is greater for each leader than for those before."""
+    """The leader of an election. `fencing_index` increases from one leader to the next."""
 
     value: str
     key: str
@@ -36,7 +36,7 @@ class Leader:
 
 
 class Election(Held):
-    """One candidate, or an observer; made by `client.election(name, value, ttl=30)`.
+    """An election to campaign in or only to follow; made by `client.election(name, value, ttl=30)`.
 
         async with client.election("scheduler", "host-7") as leadership:
             ...  # leading; interrupted, with LockLost, if the leadership is lost
@@ -44,7 +44,7 @@ class Election(Held):
         async for leader in client.election("scheduler").observe():
             print(leader.value if leader else "nobody leads")
 
-    Tasks and threads that campaign with one object take turns.
+    The leadership is held like a lock. Tasks and threads that campaign with one object take turns.
     """
 
     _noun = "leadership"
@@ -66,20 +66,20 @@ class Election(Held):
         self._observes_only = value is None
 
     async def campaign(self, *, timeout_s: float | None = None) -> Self:
-        """Wait until this candidate leads. Raises as `Lock.acquire` does."""
+        """Wait until this candidate leads. Raises the same errors as `Lock.acquire`."""
         if self._observes_only:
             raise TypeError("a candidate's value is a str, not NoneType")
         await self._acquire(timeout_s)
         return self
 
     async def resign(self) -> None:
-        """Give up the leadership. If this candidate is still campaigning, that raises LockLost."""
+        """Give up the leadership. A `campaign` that is still waiting raises LockLost."""
         if not self._held:
             self._abort_waiters()
         await self._release()
 
     async def leader(self) -> Leader | None:
-        """The present leader, by a linearizable read; None if there is none."""
+        """Return the current leader, from a linearizable read; None if there is none."""
         try:
             result = await self._operations.get(self.directory, quorum=True)
         except KeyNotFound:
@@ -87,9 +87,9 @@ class Election(Held):
         return _leader_of(result.node.nodes)
 
     async def observe(self) -> AsyncIterator[Leader | None]:
-        """Yield the leader: at once, and after each change; None while there is none.
+        """Yield the current leader, and then each new one; None while there is no leader.
 
-        It misses leaders that came and went while no server responded, but never the latest.
+        Leaders that came and went during an outage may be skipped, but never the latest.
         """
         async with aclosing(LeaderChanges(self)) as leaders:
             async for leader in leaders:
@@ -102,7 +102,7 @@ class Election(Held):
 
 
 class LeaderChanges:
-    """What `Election.observe` yields. Unlike a generator, it continues after a cancelled wait."""
+    """The iterator behind `Election.observe`. Unlike a generator, it survives a cancelled wait."""
 
     def __init__(self, election: Election) -> None:
         self._queue = Tree(election.directory)
@@ -138,7 +138,7 @@ def _leader_of(nodes: Iterable[KeyNode]) -> Leader | None:
 
 
 def _as_leader(node: KeyNode) -> Leader:
-    """The value of a key that was written by hand has no id before it."""
+    """Convert a candidate's key to a `Leader`. A value that was written by hand has no id."""
     text = node.value or ""
     marked = len(text) > ID_LENGTH and text[ID_LENGTH] == " "
     index = index_of(node.key)

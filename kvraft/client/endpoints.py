@@ -32,13 +32,13 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
-BACKOFF_MIN_S: Final = 0.5  # an endpoint that failed is not tried first for this long
-BACKOFF_MAX_S: Final = 30  # or for this long, if it keeps failing
-MIN_SHARE_S: Final = 0.5  # of the remaining time, for one endpoint of many: quorum reads need it
+BACKOFF_MIN_S: Final = 0.5  # the backoff of an endpoint after its first failure
+BACKOFF_MAX_S: Final = 30  # the backoff of an endpoint that keeps failing
+MIN_SHARE_S: Final = 0.5  # for one endpoint of many: quorum reads need this long
 
 
 def normal_url(text: str) -> str:
-    """An endpoint's URL without a trailing slash; `http://` if no scheme is given.
+    """Strip an endpoint's trailing slash, and add `http://` if it has no scheme.
 
     Raises ValueError for anything but http and https, and for credentials in the URL, which would
     end up in logs.
@@ -62,7 +62,7 @@ def normal_url(text: str) -> str:
 
 
 def origin_of(url: str) -> tuple[str, str, int]:
-    """Scheme, host and port that a URL leads to."""
+    """Return the scheme, host and port of a URL."""
     parts = urlsplit(url)
     default = 443 if parts.scheme == "https" else 80
     return parts.scheme, (parts.hostname or "").lower(), parts.port or default
@@ -103,14 +103,14 @@ class Endpoints:
         self._states = {url: self._states.get(url) or _State() for url in self._order}
 
     def candidates(self, now_s: float) -> list[str]:
-        """All endpoints, in the order in which one call tries them."""
+        """Return all endpoints, in the order in which one call tries them."""
         states = self._states
         ready = [url for url in self._order if states[url].backoff_until_s <= now_s]
         backing_off = [url for url in self._order if states[url].backoff_until_s > now_s]
         return ready + sorted(backing_off, key=lambda url: states[url].backoff_until_s)
 
     def succeeded(self, url: str) -> None:
-        """Prefer this endpoint from now on."""
+        """Clear the endpoint's backoff, and prefer it from now on."""
         state = self._states.get(url)
         if state is not None:
             state.failures = 0
@@ -120,7 +120,7 @@ class Endpoints:
                 self._order.insert(0, url)
 
     def failed(self, url: str, now_s: float) -> None:
-        """It did not: leave it alone for a while."""
+        """Back off from the endpoint, exponentially longer with each consecutive failure."""
         state = self._states.get(url)
         if state is not None:
             rest_s = min(BACKOFF_MIN_S * 2.0**state.failures, BACKOFF_MAX_S)
@@ -129,10 +129,10 @@ class Endpoints:
 
 
 def share_s(remaining_s: float, untried: int, changes: bool, most_s: float | None) -> float:
-    """The share of the remaining time for one attempt.
+    """Return how much of a call's remaining time one attempt may use.
 
-    A read leaves time for the endpoints that have not been tried, so that one that hangs does not
-    use up all of it. A change that was sent is not tried anywhere else, so it may have all.
+    A read leaves time for the untried endpoints, so that a hanging one does not use up all of it. A
+    write that was sent is not retried anywhere else, so it gets all the time.
     """
     if most_s is not None:
         return min(most_s, remaining_s)
@@ -142,7 +142,7 @@ def share_s(remaining_s: float, untried: int, changes: bool, most_s: float | Non
 
 
 def summary(problems: Sequence[tuple[str, str]]) -> str:
-    """A text with the failures of all endpoints, each once."""
+    """Join the (URL, message) pairs of failed attempts into one message, without duplicates."""
     if not problems:
         return "the time was up before any endpoint was asked"
     return "; ".join(f"{url}: {text}" for url, text in dict.fromkeys(problems))

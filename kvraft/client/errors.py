@@ -31,13 +31,13 @@ SHOWN_BYTES: Final = 200  # of an invalid response or value, quoted in an error 
 
 
 class ClientError(KvraftError):
-    """Anything a client raises on purpose."""
+    """The base class of the client's exceptions."""
 
 
 class EtcdError(ClientError):
     """The server rejected a request: nothing has changed.
 
-    `code` is the v2 error code, 0 where the route has none; `index` the store's index then.
+    `code` is the v2 error code, or 0 if the API has none; `index` is the store's index at the time.
     """
 
     def __init__(self, code: int, message: str, cause: str = "", index: int = 0) -> None:
@@ -55,7 +55,7 @@ class KeyNotFound(EtcdError, LookupError):
 
 
 class CompareFailed(EtcdError):
-    """101: the key is not what the compare-and-swap expected."""
+    """101: the key's value or index differs from `prev_value` or `prev_index`."""
 
 
 class NotAFile(EtcdError):
@@ -71,27 +71,27 @@ class KeyExists(EtcdError):
 
 
 class RootReadOnly(EtcdError):
-    """107: the root cannot be changed."""
+    """107: the root directory cannot be changed."""
 
 
 class DirectoryNotEmpty(EtcdError):
-    """108: a directory with content is only deleted recursively."""
+    """108: a non-empty directory can only be deleted recursively."""
 
 
 class Unauthorized(EtcdError):
-    """110: the credentials are wrong or do not suffice."""
+    """110: the credentials are wrong, or lack the permission."""
 
 
 class ValueRequired(EtcdError):
-    """200, 201: a value is missing; 201 is about the one to compare with, which may not be ""."""
+    """200, 201: a value is missing; 201 means that `prev_value` is empty."""
 
 
 class InvalidRequest(EtcdError):
-    """202 to 212: a parameter is malformed or does not go with the others."""
+    """202 to 212: a parameter is malformed or conflicts with another."""
 
 
 class WatcherCleared(EtcdError):
-    """400: the server gave the watch up."""
+    """400: the server dropped the watch."""
 
 
 class EventIndexCleared(EtcdError):
@@ -107,7 +107,7 @@ class MembershipError(EtcdError):
 
 
 class DidNotHappen(ClientError):
-    """No server took the request, for certain: it may be repeated."""
+    """The request was certainly not applied, so it is safe to retry."""
 
 
 class OutcomeUnknown(ClientError):
@@ -127,7 +127,7 @@ class LockLost(ClientError):
 
 
 class LockTimeout(ClientError, TimeoutError):
-    """The lock, or the election, was not won in the time that was given."""
+    """The lock was not acquired, or the election not won, within the timeout."""
 
 
 class LeaseLost(ClientError):
@@ -156,14 +156,14 @@ _BY_CODE: Final[dict[int, type[EtcdError]]] = {
 
 
 def etcd_error(code: int, message: str, cause: str = "", index: int = 0) -> EtcdError:
-    """The error of the class that its code names; `EtcdError` itself for an unknown code."""
+    """Build the exception for an error code; a plain `EtcdError` for an unknown code."""
     return _BY_CODE.get(code, EtcdError)(code, message, cause, index)
 
 
 def fork_problem(pid: int) -> str:
-    """Why an object first used in process `pid` is unusable here; empty if it is usable.
+    """Return an error message if this process is a fork of process `pid`; otherwise "".
 
-    `pid` is 0 for an object that has not been used yet.
+    `pid` is the process that first used an object, or 0 if the object is still unused.
     """
     if pid in (0, os.getpid()):
         return ""
@@ -174,6 +174,6 @@ def fork_problem(pid: int) -> str:
 
 
 def reject_fork(pid: int) -> None:
-    """Raises RuntimeError if there is a `fork_problem`."""
+    """Raise RuntimeError if this process is a fork of process `pid`."""
     if problem := fork_problem(pid):
         raise RuntimeError(problem)

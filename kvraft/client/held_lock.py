@@ -1,4 +1,7 @@
-"""The common part of locks, claims and elections: hold a key, notice its loss, guard a block."""
+"""The base classes of locks, claims and elections: hold a key, detect its loss, guard a block.
+
+A claim is a lock on one given key; the leadership of an election is a lock, too.
+"""
 
 from __future__ import annotations
 
@@ -44,41 +47,41 @@ class KeptKey(Protocol):
         """Why the key was lost."""
 
     def remaining_s(self) -> float:
-        """For how many seconds the key certainly lives."""
+        """Return for how many seconds the key certainly lives."""
 
 
 class Acquirable(Protocol):
-    """Something that one client can have at a time: a `QueuePlace`, or a claimed key."""
+    """One client's attempt to get a lock: a `QueueEntry`, or the key of a claim."""
 
     @property
     def refresher(self) -> KeptKey | None:
-        """Keeps the place; None until there is something to keep."""
+        """The refresher of this client's key; None until the key exists."""
 
     async def reach_front(self, *, wait: bool = True) -> bool:
-        """Get the place; False if `wait` is false and another client has it.
+        """Acquire the lock; return False if `wait` is false and another client holds it.
 
         After DidNotHappen, OutcomeUnknown or ReadFailed it may be called again.
         """
 
     async def leave(self) -> None:
-        """Give the place up, or the attempt to get it."""
+        """Release the lock, or stop waiting for it."""
 
 
 class Held:
-    """A place, once it is reached; base of `Lock`, `Claim` and `Election`.
+    """Tracks whether a lock is held, and by whom; base of `Lock`, `Claim` and `Election`.
 
     As an asynchronous context manager it interrupts its block (by cancellation, as
-    `asyncio.timeout` does) when the place is lost, and raises `LockLost` then. Tasks and threads
+    `asyncio.timeout` does) when the lock is lost, and then raises `LockLost`. Tasks and threads
     that share one object take turns.
     """
 
-    _noun = "place"  # in messages
+    _noun = "place"  # what messages call this object
 
     def __init__(self, place: Acquirable, directory: str) -> None:
         self.directory = directory
         self._place = place
-        self._holdings = Holdings()  # replaced by those of the client that creates this
-        self._turn = asyncio.Lock()  # held from the start of acquiring to the end of releasing
+        self._holdings = Holdings()  # the creating client replaces it with its own
+        self._turn = asyncio.Lock()  # held from the start of acquiring until released
         self._waiters: dict[object, asyncio.Timeout] = {}  # by task or thread
         self._holder: object = None
         self._pid = 0  # of the process that acquired
@@ -97,23 +100,23 @@ class Held:
 
     @property
     def held(self) -> bool:
-        """Whether it is certainly held at this moment, according to the local clock."""
+        """Whether the lock is certainly held at this moment, according to the local clock."""
         return self.remaining_s() > 0
 
     def remaining_s(self) -> float:
-        """For how many seconds it is certainly held if no refresh succeeds any more."""
+        """Return how many seconds the lock is certainly held even if all further refreshes fail."""
         refresher = self._place.refresher
         return refresher.remaining_s() if self._held and refresher is not None else 0.0
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set as soon as it is known that what was acquired is no longer held."""
+        """An event that is set as soon as the acquired lock is known to be lost."""
         refresher = self._place.refresher
         return refresher.lost if self._held and refresher is not None else self._lost_by_close
 
     @property
     def key(self) -> str:
-        """The key that is held. Raises LockLost if none is."""
+        """The key that represents the lock in the store. Raises LockLost if it is not held."""
         refresher = self._place.refresher
         if not self._held or refresher is None:
             raise LockLost(f"the {self._noun} {self.directory} is not held")
@@ -131,14 +134,14 @@ class Held:
         return index
 
     def check(self) -> None:
-        """Raises LockLost unless it is held for certain at this moment."""
+        """Raise LockLost unless the lock is certainly held at this moment."""
         if not self.held:
             raise LockLost(self._loss())
 
-    # --- for those who derive from it -----------------------------------------------------------
+    # --- for subclasses -------------------------------------------------------------------------
 
     async def _acquire(self, timeout_s: float | None) -> None:
-        """Raises LockTimeout, or the error of a rejected request; no key is left behind then."""
+        """Acquire the lock. Raises LockTimeout or EtcdError, and then leaves no key behind."""
         reject_fork(self._pid)
         caller = CALLING_THREAD.get(asyncio.current_task())
         if caller is self._holder or caller in self._waiters:
@@ -220,7 +223,7 @@ class Held:
                 limit.reschedule(0)
 
     def _close(self) -> Awaitable[None]:
-        """See `Holding`."""
+        """Abort the waiters, interrupt the holder, and release the lock; see `KeyOwner`."""
         self._abort_waiters()
         if self._held:
             self.lost.set()
@@ -243,7 +246,7 @@ class Held:
         return f"the {self._noun} {self.directory} is not held" + (f": {reason}" if reason else "")
 
     def _guard(self) -> None:
-        """From now on the current task is interrupted when the place is lost."""
+        """Arrange for the current task to be cancelled when the lock is lost."""
         task = asyncio.current_task()
         refresher = self._place.refresher
         assert task is not None
@@ -264,7 +267,7 @@ class Held:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Release, and raise LockLost if it was lost in between."""
+        """Release the lock, and raise LockLost if it was lost inside the block."""
         refresher = self._place.refresher
         if refresher is not None:
             refresher.on_lost = None
@@ -274,7 +277,7 @@ class Held:
         cancelled_by_us = False
         if self._interrupted:
             assert task is not None
-            # As asyncio.timeout does: a cancellation from elsewhere counts.
+            # As in asyncio.timeout: a cancellation from elsewhere must propagate.
             cancelled_by_us = task.uncancel() <= self._cancelling and kind is asyncio.CancelledError
         if self._held:  # not in a fork, which may exit through the block of its parent
             await self._release()
@@ -286,18 +289,19 @@ class Exclusive(Held):
     """Adds `acquire` and `release`; base of `Lock` and `Claim`."""
 
     async def acquire(self, *, timeout_s: float | None = None) -> Self:
-        """Wait until it is held, also through outages, for at most `timeout_s` seconds.
+        """Wait until the lock is held, also through outages, for at most `timeout_s` seconds.
 
         Raises LockTimeout after that time (plus a few seconds, if no server responds to the
-        cleanup), EtcdError if the servers reject it (no permission, a file instead of a directory,
-        or the reverse), RuntimeError if the calling task or thread already holds it. After an error
-        or a cancellation nothing is held, and no key is left if a server is reachable.
+        cleanup), EtcdError if the servers reject the request (no permission, a file instead of a
+        directory, or the reverse), RuntimeError if the calling task or thread already holds the
+        lock. After an error or a cancellation nothing is held, and no key is left if a server is
+        reachable.
         """
         await self._acquire(timeout_s)
         return self
 
     async def try_acquire(self) -> bool:
-        """Take it if it is free. Raises ClientError if no server responds."""
+        """Acquire the lock if it is free, else return False. Raises ClientError in an outage."""
         try:
             await self._acquire(0)
         except LockTimeout:
@@ -305,7 +309,7 @@ class Exclusive(Held):
         return True
 
     async def release(self) -> None:
-        """Free it for the next client; at the latest, that has it after the TTL."""
+        """Release the lock. If no server responds, it becomes free when its TTL expires."""
         await self._release()
 
     async def __aenter__(self) -> Self:

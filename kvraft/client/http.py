@@ -53,7 +53,7 @@ class AttemptFailed(Exception):
 
 
 class Http:
-    """Connections to the endpoints of one client, kept between requests; of one event loop."""
+    """One client's pool of keep-alive connections to its endpoints; bound to one event loop."""
 
     def __init__(
         self,
@@ -83,9 +83,9 @@ class Http:
         await self._pool.close()
 
     async def resolve(self, endpoints: Sequence[str]) -> None:
-        """Look up the hosts that are new here.
+        """Resolve the host names of the endpoints that have not been resolved yet.
 
-        A dead name server costs 5 s, once; that must not count as time of the call.
+        A dead name server costs 5 s, once; that must not count against the call's timeout.
         """
         if not self._resolves or self._resolved.issuperset(endpoints):
             return
@@ -146,7 +146,7 @@ class Http:
             if isinstance(head, Stream):
                 head.close()
             if head.status == _SEE_OTHER and request.changes:
-                # It means "done, look there", which no server of this API says.
+                # 303 means "applied, see this URL", which no v2 server sends.
                 raise AttemptFailed(f"a change was answered with 303 to {location}", sent=True)
             try:
                 before, url = url, redirect_url(url, location)
@@ -171,7 +171,7 @@ class Http:
 
 
 def _parts(url: str) -> tuple[str, str]:
-    """Origin and target of a URL; the path of an endpoint may hold any character."""
+    """Split a URL into origin and request target, quoting the target where necessary."""
     start = url.index("/", url.index("://") + 3)
     target = url[start:]
     if not target.isascii() or not target.isprintable() or " " in target:
@@ -180,7 +180,7 @@ def _parts(url: str) -> tuple[str, str]:
 
 
 def basic(username: str, password: str) -> str:
-    """The value of an Authorization header. Raises ValueError for a colon in the name."""
+    """Build a Basic Authorization header value. Raises ValueError for a colon in the name."""
     if ":" in username:
         raise ValueError("a user name cannot hold a colon")
     return basic_auth(f"{username}:{password}", errors="strict")
@@ -195,7 +195,7 @@ def _failed(error: ConnectError | ConnectionLost) -> AttemptFailed:
 
 
 def reason(error: BaseException) -> str:
-    """The text of a failure; some exceptions have none of their own."""
+    """Describe a connection or TLS error; some exceptions have no message of their own."""
     cause = error.__cause__ or error
     if alert := remote_alert(cause):
         return alert

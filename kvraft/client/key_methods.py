@@ -1,4 +1,4 @@
-"""The key operations of clients, embedded members and fakes, made of `_perform` and `watch`."""
+"""The key operations of clients, embedded members and fakes, built on `_perform` and `watch`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ H = TypeVar("H", Lock, Claim, Election, Lease)
 
 
 class KeyMethods(KeyOperations):
-    """All operations on keys but `watch`, with locks, elections and the like."""
+    """Implements all key operations except `watch`, and creates locks and the other recipes."""
 
     _timeout_s: float | None = None  # of one request, where there is such a limit
 
@@ -48,10 +48,10 @@ class KeyMethods(KeyOperations):
         return await self._perform(request)
 
     async def set(self, key: str, value: Value, *, ttl: int | None = None) -> Result:
-        """Set a key, whether it exists or not; parents are made. `ttl` in seconds.
+        """Set a key, whether it exists or not, creating missing parents. `ttl` is in seconds.
 
-        Like every change it raises DidNotHappen if no server took it, and OutcomeUnknown if that is
-        not certain.
+        Like every write it raises DidNotHappen if it was certainly not applied, and OutcomeUnknown
+        if it may have been.
         """
         return await self._perform(requests.put(key, value=value, ttl=ttl))
 
@@ -60,7 +60,7 @@ class KeyMethods(KeyOperations):
         return await self._perform(requests.put(key, value=value, ttl=ttl, exist=False))
 
     async def update(self, key: str, value: Value, *, ttl: int | None = None) -> Result:
-        """Change a key that exists; without `ttl` it will stay. Raises KeyNotFound."""
+        """Change an existing key; without `ttl` the key becomes permanent. Raises KeyNotFound."""
         return await self._perform(requests.put(key, value=value, ttl=ttl, exist=True))
 
     async def delete(
@@ -70,7 +70,7 @@ class KeyMethods(KeyOperations):
         recursive: bool = False,
         dir: bool = False,  # noqa: A002
     ) -> Result:
-        """Delete a key; with `dir` an empty directory, with `recursive` a full one.
+        """Delete a key; with `dir` also an empty directory, with `recursive` any directory.
 
         Raises KeyNotFound, NotAFile, DirectoryNotEmpty.
         """
@@ -85,10 +85,10 @@ class KeyMethods(KeyOperations):
         prev_index: int | None = None,
         ttl: int | None = None,
     ) -> Result:
-        """Change a key if its value, its modified index or both are as given.
+        """Change a key if its value matches `prev_value` and its modified index `prev_index`.
 
-        The previous value cannot be empty. Raises CompareFailed, KeyNotFound, and ValueError if
-        there is nothing to compare with.
+        Give at least one of the two, or ValueError is raised; `prev_value` cannot be empty. Raises
+        CompareFailed, KeyNotFound.
         """
         request = requests.compare_and_swap(
             key, value, prev_value=prev_value, prev_index=prev_index, ttl=ttl
@@ -98,33 +98,33 @@ class KeyMethods(KeyOperations):
     async def compare_and_delete(
         self, key: str, *, prev_value: Value | None = None, prev_index: int | None = None
     ) -> Result:
-        """Delete a key if it is as given; see `compare_and_swap`."""
+        """Delete a key if it matches `prev_value` and `prev_index`; see `compare_and_swap`."""
         request = requests.compare_and_delete(key, prev_value=prev_value, prev_index=prev_index)
         return await self._perform(request)
 
     async def create_in_order(
         self, directory: str, value: Value, *, ttl: int | None = None
     ) -> Result:
-        """Create a key below `directory` with the number of this change as its name.
+        """Create a key in `directory`, named after the store's index of this write.
 
-        The names sort in the order in which the keys were made; `Result.key` is the new one.
+        The names sort in order of creation; `Result.key` is the new key.
         """
         return await self._perform(requests.post(directory, value=value, ttl=ttl))
 
     async def make_dir(self, key: str, *, ttl: int | None = None) -> Result:
-        """Create a directory. Raises KeyExists, whatever is there."""
+        """Create a directory. Raises KeyExists if a file or directory of that name exists."""
         return await self._perform(requests.put(key, ttl=ttl, exist=False, directory=True))
 
     async def set_dir(self, key: str, *, ttl: int | None = None) -> Result:
-        """Create a directory, or replace a file by one. Raises NotAFile if it is one already."""
+        """Create a directory, or replace a file by one. Raises NotAFile if the directory exists."""
         return await self._perform(requests.put(key, ttl=ttl, directory=True))
 
     async def update_dir(self, key: str, *, ttl: int | None = None) -> Result:
-        """Change the TTL of a directory that exists; without `ttl` it will stay."""
+        """Change the TTL of an existing directory; without `ttl` it becomes permanent."""
         return await self._perform(requests.put(key, ttl=ttl, exist=True, directory=True))
 
     async def delete_dir(self, key: str, *, recursive: bool = False) -> Result:
-        """Delete a directory: an empty one, or with `recursive` all that is in it."""
+        """Delete an empty directory, or with `recursive` a directory and its contents."""
         return await self._perform(requests.delete(key, recursive=recursive, directory=True))
 
     async def refresh(self, key: str, ttl: int, *, prev_index: int | None = None) -> Result:
@@ -142,9 +142,9 @@ class KeyMethods(KeyOperations):
         after_index: int | None = None,
         timeout_s: float | None = None,
     ) -> WatchEvent:
-        """The first change of a key, or of anything below it, above `after_index`.
+        """Wait for the first change of a key after `after_index`; with `recursive`, of its tree.
 
-        Raises EventIndexCleared if that is too long ago, and TimeoutError.
+        Raises EventIndexCleared if the history no longer reaches back that far, and TimeoutError.
         """
         async with asyncio.timeout(timeout_s):
             async with self.watch(key, recursive=recursive, after_index=after_index) as events:
@@ -154,7 +154,7 @@ class KeyMethods(KeyOperations):
                     return event
         raise RuntimeError("the client was closed")
 
-    # --- locks and the like ---------------------------------------------------------------
+    # --- recipes --------------------------------------------------------------------------
 
     @cached_property
     def _holdings(self) -> Holdings:
@@ -172,7 +172,7 @@ class KeyMethods(KeyOperations):
         directory: str = LOCKS,
         clock: Clock = boot_time,
     ) -> Lock:
-        """A lock that one client of the cluster holds at a time; see `kvraft.client.lock`."""
+        """Return a distributed lock, not yet acquired; see `kvraft.client.lock`."""
         return self._track(Lock(self, name, ttl=ttl, directory=directory, clock=clock))
 
     def claim(
@@ -184,7 +184,7 @@ class KeyMethods(KeyOperations):
         outranks: Outranks = outranks_none,
         clock: Clock = boot_time,
     ) -> Claim:
-        """A claim on one given key, with a value of one's own; see `kvraft.client.claim`."""
+        """Return a lock on `key` itself; `value` names the holder. See `kvraft.client.claim`."""
         return self._track(Claim(self, key, value, ttl=ttl, outranks=outranks, clock=clock))
 
     def election(
@@ -196,15 +196,15 @@ class KeyMethods(KeyOperations):
         directory: str = ELECTIONS,
         clock: Clock = boot_time,
     ) -> Election:
-        """An election to campaign in with `value`, or to observe; see `kvraft.client.election`."""
+        """Return an election, to campaign in with `value` or only to follow; see `Election`."""
         return self._track(Election(self, name, value, ttl=ttl, directory=directory, clock=clock))
 
     def lease(self, ttl: int, *, clock: Clock = boot_time) -> Lease:
-        """Keys that live as long as they are refreshed together; see `kvraft.client.lease`."""
+        """Return a lease, which keeps several keys with one TTL alive; see `Lease`."""
         return self._track(Lease(self, ttl, clock=clock))
 
     def mapping(self, directory: str, *, timeout_s: float | None = None) -> SharedMapping:
-        """A dictionary that all machines share; see `kvraft.client.mapping`.
+        """Return a dictionary that all clients share; see `kvraft.client.mapping`.
 
         Loading it raises MappingTimeout after `timeout_s` (default: the client's timeout). Pass
         `math.inf` to wait for the cluster indefinitely.
@@ -212,7 +212,7 @@ class KeyMethods(KeyOperations):
         return SharedMapping(self, directory, self._timeout_s if timeout_s is None else timeout_s)
 
     async def rewrite(self, key: str, derive: Derive, *, ttl: int | None = None) -> Result | None:
-        """Change a value by what it is; see `kvraft.client.operations`.
+        """Atomically replace a key's value with `derive(old)`; see `kvraft.client.operations`.
 
         await client.rewrite("/hits", lambda old: str(int(old or 0) + 1))
         """

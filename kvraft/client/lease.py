@@ -1,9 +1,9 @@
 """A lease: several keys with one TTL, refreshed as long as the lease lasts.
 
-API v2 has no leases, so this refreshes each key on its own, three times within the TTL. Each
-refresh names the version of the key. So the lease never revives a key that another client has
-replaced, changed or deleted, nor keeps it alive for its new owner. The key is lost, and the lease
-says why.
+API v2 has no leases, so each key is refreshed separately, three times per TTL. Each refresh is
+conditional on the key's modified index. So the lease never revives a key that another client has
+replaced, changed or deleted, nor keeps it alive for its new owner. Such a key is lost, and
+`lost_keys` has the reason.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from kvraft.client.refresher import (
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
 
-LEASE_PARALLEL: Final = 8  # concurrent requests of one lease: they come in a burst, thrice a TTL
+LEASE_PARALLEL: Final = 8  # per lease; its refreshes come in bursts
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ class _Leased:
     def __init__(self, node: KeyNode, deadline_s: float) -> None:
         self.node = node
         self.deadline_s = deadline_s
-        self.unsure = False  # a refresh may have given it a new version
+        self.unsure = False  # a refresh may have changed the modified index
         self.keeping: asyncio.Task[None] | None = None
 
 
@@ -61,9 +61,9 @@ class Lease:
             await lease.lost.wait()      # until some key is lost
             print(lease.lost_keys)       # {key: reason}
 
-    Keys are refreshed from when they are put; leaving the block or closing the client deletes them.
-    A lost key is reported, and no longer refreshed: put it again with `restore` or `set`, if that
-    is right. If the process dies, its keys are gone after `ttl` seconds.
+    Keys are refreshed from their first write; leaving the block or closing the client deletes them.
+    A lost key is reported and no longer refreshed; `restore` or `set` writes it again. If the
+    process dies, its keys expire after `ttl` seconds.
     """
 
     def __init__(self, operations: KeyOperations, ttl: int, *, clock: Clock = boot_time) -> None:
@@ -77,54 +77,54 @@ class Lease:
         self._interval_s = ttl / KEEP_TRIES_PER_TTL
         self._keys: dict[str, _Leased] = {}
         self._gate = asyncio.Semaphore(LEASE_PARALLEL)
-        self._holdings = Holdings()  # replaced by those of the client that creates this
+        self._holdings = Holdings()  # the creating client replaces it with its own
 
     def __repr__(self) -> str:
         return f"<Lease ttl={self.ttl} keys={list(self._keys)} lost={list(self.lost_keys)}>"
 
     @property
     def keys(self) -> tuple[str, ...]:
-        """The keys that are kept alive now."""
+        """The keys that the lease currently refreshes."""
         return tuple(self._keys)
 
     def remaining_s(self, key: str) -> float:
-        """For how long a key certainly lives if no refresh succeeds any more; 0 if it is lost."""
+        """Return how many seconds a key certainly lives even if all refreshes fail; 0 if lost."""
         leased = self._keys.get(stored_key(key))
         return 0.0 if leased is None else max(0.0, leased.deadline_s - self._clock())
 
     def check(self) -> None:
-        """Raises LeaseLost if a key was lost since the lease began, or was put again."""
+        """Raise LeaseLost if any key was lost and has not been written again since."""
         if self.lost_keys:
             raise LeaseLost(dict(self.lost_keys))
 
     async def create(self, key: str, value: Value) -> Result:
         """Create a key under the lease. Raises KeyExists.
 
-        After OutcomeUnknown the key is not under the lease; if it was made, it lives for the TTL.
+        After OutcomeUnknown the key is not under the lease; if it was created, it expires.
         """
         sent_s = self._clock()
         return self._hold(await self._operations.create(key, value, ttl=self.ttl), sent_s)
 
     async def set(self, key: str, value: Value) -> Result:
         """Set a key, whether it exists or not; from now on it is leased."""
-        value_bytes(value)  # what cannot be sent must not end the lease of what is there
+        value_bytes(value)  # an invalid value must not end the lease of the existing key
         sent_s = self._clock()
-        self._stop_refreshing(stored_key(key))  # a refresh must not meet the new value
+        self._stop_refreshing(stored_key(key))  # a refresh must not race with this write
         return self._hold(await self._operations.set(key, value, ttl=self.ttl), sent_s)
 
     async def adopt(self, node: KeyNode) -> Result:
-        """Keep an existing key alive, such as one from before a restart; `node` as it was read.
+        """Keep an existing key alive, such as one from before a restart; `node` is a read of it.
 
-        Raises KeyNotFound or CompareFailed if it has gone or changed since.
+        Raises KeyNotFound or CompareFailed if the key was deleted or changed since that read.
         """
         sent_s = self._clock()
         result = await self._operations.refresh(node.key, self.ttl, prev_index=node.modified_index)
         return self._hold(result, sent_s)
 
     async def restore(self, key: str) -> Result:
-        """Put a lost key again with the value it had, unless it has another owner by now.
+        """Create a lost key again with its previous value.
 
-        Raises KeyExists then, and KeyError if no such key was lost.
+        Raises KeyExists if the key exists, and KeyError if it is not among `lost_keys`.
         """
         key = stored_key(key)
         reason = self.lost_keys[key]
@@ -134,14 +134,14 @@ class Lease:
         return self._hold(result, sent_s)
 
     def detach(self, key: str) -> None:
-        """Refresh a key no more: it lives until its TTL ends. Raises KeyError."""
+        """Stop refreshing a key, so that it expires. Raises KeyError if it is not leased."""
         if self._stop_refreshing(stored_key(key)) is None:
             raise KeyError(key)
 
     async def revoke(self) -> None:
-        """Delete all keys that are still ours, and refresh no more.
+        """Stop refreshing, and delete all keys that no other client has changed.
 
-        What cannot be deleted lives until its TTL ends; the first error is raised at the end.
+        A key that cannot be deleted expires; the first error is raised after all were tried.
         """
         leased = [self._stop_refreshing(key) for key in self.keys]
         results = await asyncio.gather(
@@ -161,7 +161,7 @@ class Lease:
             log.warning("lease: keys are left to their TTL: %s", error)
 
     def _close(self) -> Awaitable[None]:
-        """See `Holding`."""
+        """Mark all keys as lost, and delete them; see `KeyOwner`."""
         self.lost_keys.update(dict.fromkeys(self._keys, "the client was closed"))
         self.lost.set()
         return self._revoke_briefly()
@@ -184,7 +184,7 @@ class Lease:
         return result
 
     def _stop_refreshing(self, key: str) -> _Leased | None:
-        """Refresh a key no more; None if it is not under the lease."""
+        """Remove a key from the lease and return its state; None if it is not leased."""
         leased = self._keys.pop(key, None)
         if not self._keys:
             self._holdings.discard(self)
@@ -218,7 +218,7 @@ class Lease:
                 )
 
     async def _refresh(self, leased: _Leased) -> bool:
-        """Try to refresh a key, or find that it is lost; whether it was refreshed."""
+        """Try once to refresh a key, and return whether that succeeded. Detects a lost key."""
         key = leased.node.key
         limit_s = min(self._interval_s, leased.deadline_s - self._clock())
         try:
@@ -233,7 +233,7 @@ class Lease:
         except KeyNotFound:
             self._lose(leased, "it has expired or was deleted")
         except CompareFailed:
-            # perhaps by a refresh of ours that was late; the next round looks
+            # perhaps a late refresh of ours changed the index; the next attempt checks
             leased.unsure = True
         except DidNotHappen:
             leased.unsure = False

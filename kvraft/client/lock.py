@@ -64,6 +64,6 @@ class Lock(Exclusive):
 
 
 def _holder() -> str:
-    """The value of a lock's key: unique, and it shows an operator where to find the process."""
+    """Return a unique value for a lock's key, which shows an operator the holder's process."""
     started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     return f"host={socket.gethostname()} pid={os.getpid()} started={started} id={uuid.uuid4().hex}"

@@ -37,26 +37,26 @@ log = logging.getLogger("kvraft.client.lockqueue")  # the released name
 
 
 def index_of(key: str) -> int | None:
-    """The index at which an in-order key was created; None for any other key."""
+    """Return the index at which an in-order key was created; None for any other key."""
     name = key.rpartition("/")[2]
     return int(name) if len(name) == DIGITS and name.isascii() and name.isdigit() else None
 
 
 def queued(nodes: Iterable[KeyNode]) -> list[KeyNode]:
-    """The in-order keys of a queue's directory, sorted; others do not count."""
+    """Return the in-order keys among `nodes`, oldest first; other nodes are ignored."""
     places = [node for node in nodes if not node.dir and index_of(node.key) is not None]
     return sorted(places, key=lambda node: node.key)
 
 
 def queue_directory(parent: str, name: str) -> str:
-    """The directory of a queue. Raises ValueError."""
+    """Return the directory of the queue `name`. Raises ValueError for an invalid name."""
     if not name.strip("/"):
         raise ValueError(f"the name must not be empty: {name!r}")
     return stored_key(f"{parent}/{name}")
 
 
 class QueueEntry:
-    """One place in a queue, from `reach_front()` to `leave()`; then it may be used again.
+    """One client's position in a queue, from `acquire()` to `release()`; reusable afterwards.
 
     `new_mark` returns a unique value for the key. It is called on first use, because processes
     that inherit an unused lock through a fork must not share a mark.
@@ -84,11 +84,11 @@ class QueueEntry:
         self._strays = False
 
     async def reach_front(self, *, wait: bool = True) -> bool:
-        """Queue up and wait for the front; False if `wait` is false and another client is there.
+        """Enqueue, and wait for the front; False if `wait` is false and another client is ahead.
 
-        Queues up again if the place expires meanwhile. An outage raises DidNotHappen,
-        OutcomeUnknown or ReadFailed; a rejection (no permission, a file in the way) raises
-        EtcdError. Whatever is raised, `leave()` cleans up.
+        Enqueues again if the key expires meanwhile. An outage raises DidNotHappen, OutcomeUnknown
+        or ReadFailed; a rejection (no permission, a file instead of the directory) raises
+        EtcdError. After any error, `release()` cleans up.
         """
         self._mark = self._mark or self._new_mark()
         while True:
@@ -103,9 +103,9 @@ class QueueEntry:
                 await self._until_gone(ahead[-1], index)
 
     async def leave(self) -> None:
-        """Give the place up: best effort within `QUEUE_LEAVE_S`, its TTL does it otherwise.
+        """Try for up to `RELEASE_TIMEOUT_S` to delete our keys; failing that, they expire.
 
-        A cancellation waits for that: others would have to wait for the TTL.
+        Finishes even if the caller is cancelled, or other clients would have to wait for the TTL.
         """
         leaving = asyncio.create_task(self._leave(), name=f"leave {self._directory}")
         try:
@@ -137,7 +137,7 @@ class QueueEntry:
 
     async def _enter(self) -> None:
         """Create our key and keep it alive, or find the one that we created."""
-        if self.refresher is not None:  # it was lost, perhaps only to our knowledge
+        if self.refresher is not None:  # considered lost, but its key may still exist
             await self.refresher.stop()
             self.refresher = None
             self._strays = True
@@ -147,7 +147,7 @@ class QueueEntry:
                 await self._adopt(mine[0].key, self._unsure_s)
                 return
         sent_s = self._clock()
-        # In a task of its own: if we are cancelled, its outcome is still wanted, to clean up.
+        # In its own task: if we are cancelled, the cleanup still needs the outcome.
         self._creating = asyncio.create_task(self._create(), name=f"queue up in {self._directory}")
         try:
             result = await asyncio.shield(self._creating)
@@ -169,7 +169,7 @@ class QueueEntry:
         return await self._operations.create_in_order(self._directory, self._mark, ttl=self._ttl)
 
     async def _adopt(self, key: str, sent_s: float) -> None:
-        """Keep a key with our mark alive; a request at `sent_s` or later has made it."""
+        """Keep a key with our mark alive; the request that created it was sent after `sent_s`."""
         self._unsure_s = None
         self.refresher = Refresher(self._operations, key, self._ttl, sent_s, self._clock)
         # it may be old; only a refresh establishes its deadline
@@ -185,7 +185,7 @@ class QueueEntry:
         return (await self._read())[0]
 
     async def _read(self) -> tuple[list[KeyNode], int]:
-        """The keys of the queue, as a linearizable read shows them, and the index of that."""
+        """Return the queue's keys and the store's index, from a linearizable read."""
         try:
             result = await self._operations.get(self._directory, quorum=True)
         except KeyNotFound as error:
@@ -193,8 +193,7 @@ class QueueEntry:
         return queued(result.node.nodes), result.etcd_index
 
     async def _ahead(self) -> tuple[list[KeyNode], int]:
-        """The keys before ours and the index of the store; whether we still have one shows in
-        `refresher.lost`."""
+        """Return the keys before ours and the store's index; report our key if it is lost."""
         places, index = await self._read()
         refresher = self.refresher
         assert refresher is not None
@@ -209,7 +208,7 @@ class QueueEntry:
         return [node for node in places if node.key < refresher.key], index
 
     async def _until_gone(self, node: KeyNode, index: int) -> None:
-        """Wait until a key is gone, may be gone, or our own place is lost."""
+        """Wait until a key is gone or may be gone, or until our own key is lost."""
         assert self.refresher is not None
         lost = asyncio.ensure_future(self.refresher.lost.wait())
         gone = asyncio.ensure_future(self._watch(node.key, index))
@@ -225,14 +224,14 @@ class QueueEntry:
     async def _watch(self, key: str, index: int) -> None:
         async with self._operations.watch(key, after_index=index) as changes:
             async for change in changes:
-                # Others may write to their key; only its end, or not knowing, is of interest.
+                # Ignore writes to the key; only its removal matters, which a Resync may hide.
                 if isinstance(change, Resync) or change.value is None:
                     return
 
     # --- leaving --------------------------------------------------------------------------------
 
     async def _delete_strays(self) -> None:
-        """Delete our keys beside that of the refresher."""
+        """Delete all keys with our mark other than the refresher's."""
         creating = self._creating
         if creating is not None:
             try:

@@ -1,4 +1,6 @@
-"""A background thread with an event loop, for applications that have none.
+"""Blocking wrappers for asyncio objects, for applications without an event loop.
+
+A `Portal` passes calls to an event loop in another thread, which `background_loop.py` runs:
 
     portal = Portal()
     portal.call(client.get, "/a")           # runs the coroutine there, waits for it here
@@ -65,15 +67,18 @@ class Portal:
     def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T: ...
 
     def call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call a function, plain or asynchronous, in the portal's thread; its result or exception.
+        """Call a plain or asynchronous function in the portal's thread, and return its result.
 
-        Raises RuntimeError if the portal is closed, or belongs to the parent of this process, or
-        if it is called from its own thread, which would wait for itself.
+        Raises the function's exception. Raises RuntimeError if the portal is closed, belongs to the
+        parent of this process, or is called from its own thread, which would deadlock.
         """
         return self._loop.call(partial(function, *args, **kwargs))
 
     def clean_up(self, function: Callable[[], object]) -> None:
-        """As `call`, but without an error after `close` or in a fork, which owns nothing."""
+        """Like `call`, but do nothing if the portal is closed or was inherited through a fork.
+
+        For releasing resources: `close` has released them already, and a child process owns none.
+        """
         try:
             self.call(function)
         except RuntimeError:
@@ -83,21 +88,24 @@ class Portal:
     def submit(
         self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
     ) -> Future[T]:
-        """As `call`, without waiting; `asyncio.wrap_future` makes it awaitable elsewhere."""
+        """Schedule a call without waiting; `asyncio.wrap_future` makes the result awaitable."""
         future: Future[T] = Future()
         self._loop.submit(partial(function, *args, **kwargs), future)
         return future
 
     def iterate(self, iterator: AsyncIterator[T]) -> Iteration[T]:
-        """A blocking iterator over an asynchronous one; items are fetched on demand."""
+        """Wrap an asynchronous iterator in a blocking one; items are fetched on demand."""
         return Iteration(self, iterator)
 
     def at_end(self, function: Callable[[], Awaitable[None]]) -> None:
-        """Have this awaited in the portal's thread, if that has started, when it is closed."""
+        """Register a coroutine function for `close` to run; the last one registered runs first.
+
+        The callbacks run in the portal's thread, and not at all if that thread never started.
+        """
         self._loop.at_end.append(function)
 
     def close(self) -> None:
-        """Do what is to be done at the end, cancel what still runs, end the thread.
+        """Run the close callbacks, cancel the pending calls, and stop the thread.
 
         May be called more than once, and from any thread.
         """
@@ -105,12 +113,15 @@ class Portal:
 
     @property
     def closed(self) -> bool:
-        """Whether no more calls are taken."""
+        """Whether `close` has been called; further calls then raise RuntimeError."""
         return self._loop.closed
 
 
 class Iteration(Generic[T]):
-    """An iterator over what comes in the portal's thread; also a context manager."""
+    """A blocking iterator over the events of a watch, or over any other asynchronous iterator.
+
+    As a context manager, it closes the underlying iterator on exit.
+    """
 
     def __init__(self, portal: Portal, iterator: AsyncIterator[T]) -> None:
         self._portal = portal
@@ -123,7 +134,7 @@ class Iteration(Generic[T]):
 
     @property
     def problem(self) -> str:
-        """Why a watch makes no progress; empty if it does. See `Watch.problem`."""
+        """The error that currently blocks a watch; empty if there is none. See `Watch.problem`."""
         return getattr(self._iterator, "problem", "")
 
     def __iter__(self) -> Iterator[T]:
@@ -151,7 +162,7 @@ class Iteration(Generic[T]):
         self.close()
 
     def close(self) -> None:
-        """End the iteration, also for another thread that waits for an item."""
+        """End the iteration; a thread that is blocked in `next` gets StopIteration."""
         if not self._closed:
             self._portal.clean_up(self._finish)
         self._closed = True
@@ -184,7 +195,7 @@ class Iteration(Generic[T]):
 
 
 class SyncProxy(Generic[T]):
-    """The blocking interface of an object in a portal's thread; `blocking` makes its methods."""
+    """Wraps an object in a portal's thread; subclasses define their methods with `blocking`."""
 
     def __init__(self, portal: Portal, original: T) -> None:
         self._portal = portal
@@ -205,9 +216,9 @@ def blocking(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[A
 
 
 def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Make a `SyncProxy` method that calls the original's method of the same name, and waits.
+    """Make a `SyncProxy` method that calls the wrapped object's method of that name, and waits.
 
-    It has the signature and the description of `method`, which may be that of a base class.
+    The result has the signature and docstring of `method`, which may belong to a base class.
     """
     name = method.__name__
 
@@ -219,7 +230,10 @@ def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class ThreadOwner:
-    """Has a portal of its own until it is closed; one that is forgotten is closed, too."""
+    """Adds `close` and `with` to an object that owns a portal, and thus a background thread.
+
+    If `close` is never called, the portal closes when it is garbage collected, or at exit.
+    """
 
     _finish: Callable[[], object]
 
@@ -233,5 +247,5 @@ class ThreadOwner:
         self.close()
 
     def close(self) -> None:
-        """Stop everything and end the thread. May be called more than once, from any thread."""
+        """Release all resources and stop the thread. May be called repeatedly, from any thread."""
         self._finish()

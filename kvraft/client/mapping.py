@@ -1,4 +1,4 @@
-"""A dictionary that all machines share: a directory whose keys hold JSON, and a copy of it here.
+"""A dictionary that all clients share: a directory whose keys hold JSON, and a local copy of it.
 
 Reads come from the copy, which a watch keeps current. A write waits until the copy shows it. If
 that takes long, the watched member is probably stuck: the copy is reloaded, and the watch moves to
@@ -19,7 +19,7 @@ from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
 
-MAPPING_SEE_S: Final = 0.5  # for the watch to show a write; a healthy member takes milliseconds
+MAPPING_SEE_S: Final = 0.5  # until the watch shows a write; normally milliseconds
 
 
 class SharedMapping(Mapping[str, Any]):
@@ -29,8 +29,8 @@ class SharedMapping(Mapping[str, Any]):
             await settings.set("colour", {"r": 1})
             print(settings["colour"])
 
-    Each read makes a new object: to change a value, `set` it. While no server responds, reads show
-    what was there before.
+    Each read decodes a new object: to change a value, `set` it. While no server responds, reads
+    return the last known values.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class SharedMapping(Mapping[str, Any]):
         await self._wait_until_shown((await self._operations.set(key, text)).node.modified_index)
 
     async def setdefault(self, name: str, default: Any = None) -> Any:
-        """The value that is there, or else `default`: of several machines one writes it."""
+        """Return the value, first writing `default` if there is none; atomic across clients."""
         key, text = self._encode(name, default)
         try:
             result = await self._operations.create(key, text)
@@ -112,7 +112,7 @@ class SharedMapping(Mapping[str, Any]):
         return len(self._current())
 
     def items(self) -> ItemsView[str, Any]:
-        """All of one moment."""
+        """Return a consistent snapshot of the items."""
         texts = self._current().copy()
         return {name: self._decode(name, text) for name, text in texts.items()}.items()
 
@@ -144,7 +144,7 @@ class SharedMapping(Mapping[str, Any]):
 
     def _current(self) -> dict[str, str]:
         task = self._following
-        # The second look at `_following` is for other threads: `refresh` may have replaced it.
+        # The second comparison is for other threads: `refresh` may have replaced the task.
         stopped = task is None or (task.done() and task is self._following)
         if (forked := fork_problem(self._pid)) or stopped:
             cause = task.exception() if task and task.done() and not task.cancelled() else None
@@ -154,7 +154,7 @@ class SharedMapping(Mapping[str, Any]):
         return self._texts
 
     async def _load(self) -> tuple[WatchEvent | Resync, Watching]:
-        """The current state, from a linearizable read, and a watch that continues after it."""
+        """Return the current state, from a linearizable read, and a watch that starts after it."""
         changes = self._operations.watch(self._tree.root, recursive=True, initial=True)
         try:
             async with asyncio.timeout(self._timeout_s):

@@ -31,7 +31,7 @@ class KeyNode:
     nodes: tuple[KeyNode, ...] = ()
 
     def walk(self) -> Iterator[KeyNode]:
-        """This node and all below it, each directory before its content."""
+        """Yield this node and all its descendants, each directory before its contents."""
         waiting = [self]
         while waiting:
             node = waiting.pop()
@@ -68,7 +68,7 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """One change under a watch; `index` orders all changes of the store, without repetition."""
+    """One change that a watch reports; `index` is unique, and orders all changes of the store."""
 
     action: str
     node: KeyNode

@@ -79,17 +79,17 @@ class KeyOperations(Protocol):
         prev_index: int | None = None,
         ttl: int | None = None,
     ) -> Result:
-        """Change a key if it is as expected."""
+        """Change a key if it matches `prev_value` and `prev_index`."""
 
     async def compare_and_delete(
         self, key: str, *, prev_value: Value | None = None, prev_index: int | None = None
     ) -> Result:
-        """Delete a key if it is as expected."""
+        """Delete a key if it matches `prev_value` and `prev_index`."""
 
     async def create_in_order(
         self, directory: str, value: Value, *, ttl: int | None = None
     ) -> Result:
-        """Create a key below a directory whose name is greater than those before it."""
+        """Create a key in a directory, with a name that sorts after all earlier such keys."""
 
     async def make_dir(self, key: str, *, ttl: int | None = None) -> Result:
         """Create a directory that does not exist."""
@@ -104,7 +104,7 @@ class KeyOperations(Protocol):
         """Delete a directory."""
 
     async def refresh(self, key: str, ttl: int, *, prev_index: int | None = None) -> Result:
-        """Give a key another TTL without telling watchers."""
+        """Give a key a new TTL without notifying watchers."""
 
     def watch(
         self,
@@ -126,11 +126,11 @@ _JITTER: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, random.Random]] = We
 async def rewrite(
     operations: KeyOperations, key: str, derive: Derive, *, ttl: int | None = None
 ) -> Result | None:
-    """Give `key` the value that `derive` makes of its present one; None if it was left alone.
+    """Set `key` to `derive(current value)`; if that is None, write nothing and return None.
 
-    `derive` may be called several times, so it must have no effects. Raises CompareFailed
-    or KeyExists if others were quicker each time; OutcomeUnknown is not tried again, since the
-    change may have happened.
+    `derive` may be called several times, so it must have no side effects. Raises CompareFailed or
+    KeyExists if every attempt conflicts with another writer. OutcomeUnknown is not retried, since
+    the write may have been applied.
     """
     last: CompareFailed | KeyExists | KeyNotFound | None = None
     for conflicts in range(REWRITE_TRIES):

@@ -12,7 +12,7 @@ from typing import Final
 from kvraft.client.codec import without_downgrades
 
 DEFAULT_ENDPOINTS: Final = "http://127.0.0.1:2379,http://127.0.0.1:4001"
-# Flag and variable of each name, the newest first: the first that is not empty counts.
+# Pairs of flag and environment variable, newest spelling first; the first non-empty one wins.
 PRECEDENCE: Final = (
     ("endpoints", "ETCDCTL_ENDPOINTS"),
     ("endpoint", "ETCDCTL_ENDPOINT"),
@@ -24,13 +24,13 @@ FlagValue = Callable[[str], str]
 
 
 def endpoints(flag: FlagValue, environ: Mapping[str, str]) -> tuple[str, list[str]]:
-    """The flag or variable that names the endpoints, and their URLs, which are not validated.
+    """Return the flag or variable that names the endpoints, and their unvalidated URLs.
 
     Raises LookupError if a discovery domain cannot be resolved.
     """
     domain = flag("discovery-srv") or environ.get("ETCDCTL_DISCOVERY_SRV", "")
     if domain and (urls := look_up_service(domain)):
-        # A domain that offers both schemes does not want passwords in clear text.
+        # If the domain offers both schemes, never send a password in clear text.
         return "--discovery-srv", without_downgrades(urls, urls) if flag("username") else urls
     for name, variable in PRECEDENCE:
         for origin, text in ((f"--{name}", flag(name)), (variable, environ.get(variable))):
@@ -40,7 +40,7 @@ def endpoints(flag: FlagValue, environ: Mapping[str, str]) -> tuple[str, list[st
 
 
 def tls_files(flag: FlagValue, environ: Mapping[str, str]) -> list[str]:
-    """The paths of the CA bundle, the certificate and the key; empty where none is set."""
+    """Return the paths of the CA bundle, the certificate and the key; empty where none is set."""
     return [
         flag(f"{name}-file") or environ.get(f"ETCDCTL_{name.upper()}_FILE", "")
         for name in ("ca", "cert", "key")
@@ -48,7 +48,7 @@ def tls_files(flag: FlagValue, environ: Mapping[str, str]) -> list[str]:
 
 
 def look_up_service(domain: str) -> list[str]:
-    """Client URLs from the SRV records of a domain, encrypted ones first; perhaps none.
+    """Return the client URLs in a domain's SRV records, https first; possibly none.
 
     Raises LookupError if neither kind of record can be resolved.
     """

@@ -19,9 +19,9 @@ from typing import Final, Protocol
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.operations import KeyOperations
 
-KEEP_TRIES_PER_TTL: Final = 3  # refreshes per TTL: two may fail before the key is lost
-KEEP_MIN_PAUSE_S: Final = 0.1  # before a failed refresh is retried; matters for TTLs of a second
-QUEUE_PAUSE_S: Final = 0.2  # between retries in an outage; waiters must not hammer the servers
+KEEP_TRIES_PER_TTL: Final = 3  # two may fail before the key is lost
+KEEP_MIN_PAUSE_S: Final = 0.1  # after a failed refresh; matters for TTLs of a second
+QUEUE_PAUSE_S: Final = 0.2  # in an outage; waiters must not hammer the servers
 QUEUE_LEAVE_S: Final = 3.0  # for deleting one's own key; after that it is left to expire
 
 Clock = Callable[[], float]
@@ -39,7 +39,7 @@ def boot_time() -> float:
 
 
 def check_ttl(ttl: int) -> int:
-    """A TTL that can be kept up. Raises ValueError."""
+    """Return `ttl` if it is a positive integer; otherwise raise ValueError."""
     if isinstance(ttl, bool) or not isinstance(ttl, int) or ttl < 1:
         raise ValueError(f"ttl must be a whole number of seconds, at least 1, not {ttl!r}")
     return ttl
@@ -48,8 +48,8 @@ def check_ttl(ttl: int) -> int:
 class Refresher:
     """Refreshes one key in the background, from `start()` to `stop()` or until it is lost.
 
-    No other client ever creates such a key, as with in-order keys: while it exists, it is ours.
-    `sent_s` is the time, by `clock`, before the request that created it.
+    Only for keys that no other client can create, such as in-order keys: if it exists, it is ours.
+    `sent_s` is the time, by `clock`, just before the request that created the key was sent.
     """
 
     def __init__(
@@ -69,14 +69,14 @@ class Refresher:
         self._task: asyncio.Task[None] | None = None
 
     def remaining_s(self) -> float:
-        """For how many seconds the key certainly lives."""
+        """Return for how many seconds the key certainly lives."""
         return 0.0 if self.lost.is_set() else max(0.0, self.deadline_s - self._clock())
 
     def start(self) -> None:
         self._task = asyncio.create_task(self._run(), name=f"keep {self.key}")
 
     async def stop(self) -> None:
-        """Refresh no more. The key is left as it is."""
+        """Stop refreshing, without deleting the key."""
         self.on_lost = None
         task, self._task = self._task, None
         if task is not None:
@@ -104,7 +104,7 @@ class Refresher:
             self._next_s = sent_s + self._interval_s
 
     def lose(self, reason: str) -> None:
-        """Report the key as lost; the first reason counts."""
+        """Report the key as lost; only the first reason is kept."""
         if self.lost.is_set():
             return
         self.reason = reason
@@ -130,21 +130,21 @@ class Refresher:
 
 
 class Holding(Protocol):
-    """An object that keeps keys alive."""
+    """A lock, claim, election or lease: keeps keys alive until its client closes it."""
 
     def _close(self) -> Awaitable[None]:
         """Notify the holder at once; the result deletes the keys, and raises no ClientError."""
 
 
 class Holdings:
-    """The active holdings of one client. Each one adds and removes itself."""
+    """One client's active locks, claims, elections and leases. Each adds and removes itself."""
 
     def __init__(self) -> None:
         self._active: set[Holding] = set()
         self.closed = False
 
     def add(self, holding: Holding) -> None:
-        """Raises RuntimeError once closing has begun."""
+        """Register an owner. Raises RuntimeError once closing has begun."""
         if self.closed:
             raise RuntimeError("the client is closed")
         self._active.add(holding)
@@ -153,6 +153,6 @@ class Holdings:
         self._active.discard(holding)
 
     async def close(self) -> None:
-        """Release all holdings in parallel."""
+        """Close all owners in parallel, which deletes their keys."""
         self.closed = True
         await asyncio.gather(*(holding._close() for holding in list(self._active)))

@@ -22,7 +22,7 @@ Receiver = Callable[[bytes], None]
 Value = str | bytes
 """A key's value: text is sent as UTF-8, bytes as they are."""
 
-_SAFE: Final = "/:@!$&'()*+,=-._~"  # a plain character of a path, beside letters and digits
+_SAFE: Final = "/:@!$&'()*+,=-._~"  # not escaped in a path, like letters and digits
 _NO_STATUS: Final[frozenset[int]] = frozenset()
 
 
@@ -46,11 +46,11 @@ class Request(NamedTuple):
 
 
 def clean_key(key: str) -> str:
-    """A key as the server knows it: with a leading slash, repeated slashes joined.
+    """Normalize a key as the server does: add a leading slash, and collapse repeated slashes.
 
-    A trailing slash stays, as permissions see it. Raises ValueError for a component `.` or `..`,
-    which no key can have: a server would take `/a/../b` for `/b`, and a name from a stranger must
-    not lead out of its directory.
+    A trailing slash stays, because it matters to permissions. Raises ValueError for a component `.`
+    or `..`, which no key can have: a server would read `/a/../b` as `/b`, and an untrusted name
+    must not escape its directory.
     """
     if not isinstance(key, str):
         raise TypeError(f"a key is a str, not {type(key).__name__}")
@@ -62,18 +62,18 @@ def clean_key(key: str) -> str:
 
 
 def stored_key(key: str) -> str:
-    """A key as responses and events spell it: `clean_key` without the trailing slash."""
+    """Return a key as responses and events spell it: `clean_key` without the trailing slash."""
     return clean_key(key).rstrip("/") or "/"
 
 
 def key_target(key: str, query: Mapping[str, str] | None = None) -> str:
-    """The target of a request on this key; the characters of the key may be any."""
+    """Return the quoted path and query of a request on this key, which may have any characters."""
     path = KEYS + quote(clean_key(key), safe=_SAFE, errors="surrogateescape")
     return f"{path}?{urlencode(query)}" if query else path
 
 
 def value_bytes(value: Value) -> bytes:
-    """The bytes of a value. Raises TypeError for other types, also for None."""
+    """Encode a value as bytes. Raises TypeError unless it is a str or bytes."""
     if isinstance(value, bytes):
         return value
     if not isinstance(value, str):
@@ -168,7 +168,7 @@ def compare_and_swap(
     prev_index: int | None = None,
     ttl: int | None = None,
 ) -> Request:
-    """Replace the value if the key is as expected."""
+    """Build a write that is conditional on `prev_value` and `prev_index`."""
     query = _conditions(prev_value, prev_index)
     target = key_target(key, query)
     form = _form(value_bytes(value), ttl, prev_value)
@@ -191,7 +191,7 @@ def refresh(key: str, ttl: int, prev_index: int | None = None) -> Request:
 
 
 def post(directory: str, *, value: Value, ttl: int | None = None) -> Request:
-    """Create a key below a directory; its name is the number of the change."""
+    """Build the creation of an in-order key, which is named after the index of the write."""
     form = _form(value_bytes(value), ttl)
     return Request("POST", key_target(directory), form, FORM, changes=True)
 
@@ -214,18 +214,18 @@ def compare_and_delete(
     return Request("DELETE", f"{key_target(key)}?{urlencode(query)}", changes=True)
 
 
-# --- beside the keys --------------------------------------------------------------------
+# --- other APIs -------------------------------------------------------------------------
 
 
 def read(target: str, *expected: int) -> Request:
-    """Read a route beside the keys."""
+    """Build a read outside the keys API; `expected`: see `Request`."""
     return Request("GET", target, expected=frozenset(expected))
 
 
 def change(method: str, target: str, document: object = None, *, new: bool = False) -> Request:
-    """A write outside the keys API; the document is sent as JSON.
+    """Build a write outside the keys API; the document is sent as JSON.
 
-    With `new`, kvraft rejects a change to something that exists; etcd ignores the header.
+    With `new`, kvraft rejects a change to an existing user or role; etcd ignores the header.
     """
     if document is None:
         return Request(method, target, changes=True)
@@ -234,13 +234,13 @@ def change(method: str, target: str, document: object = None, *, new: bool = Fal
 
 
 def name_target(route: str, name: str) -> str:
-    """The target of a user, role or member, whose name may hold any character but a slash."""
+    """Return the path of a user, role or member, whose name may hold any character but a slash."""
     if not name or "/" in name or name in (".", ".."):
         raise ValueError(f"not a name: {name!r}")
     return f"{route}/{quote(name, safe='', errors='surrogateescape')}"
 
 
 def url_list(urls: str | Sequence[str]) -> list[str]:
-    """URLs given as one text, with commas if they are several, or as a sequence."""
+    """Convert a comma-separated string, or a sequence of URLs, to a list."""
     given = urls.split(",") if isinstance(urls, str) else list(urls)
     return [url.strip() for url in given if url.strip()]

@@ -69,7 +69,7 @@ class ApiResponse(NamedTuple):
     endpoint: str = ""
 
     def etcd_index(self) -> int:
-        """The store's index at the time of the response; 0 if the header is missing."""
+        """Return the store's index at the time of the response; 0 if the header is missing."""
         return header_number(self.headers, INDEX_HEADER)
 
 
@@ -79,18 +79,18 @@ class Disposition(Enum):
     FINAL = "final"
     """A success or a rejection: another endpoint would return the same."""
     NOT_APPLIED = "not applied"
-    """This endpoint cannot serve it now, and has certainly done nothing."""
+    """This endpoint cannot serve the request now, and has certainly not applied it."""
     UNKNOWN = "unknown"
-    """This endpoint failed; it may have passed the request on."""
+    """This endpoint failed; it may have forwarded the request."""
 
 
 class InvalidResponse(ClientError):
-    """A response is not what the API promises."""
+    """A response does not have the format of the API."""
 
 
 @contextmanager
 def parsing(response: ApiResponse, changes: bool = False) -> Iterator[None]:
-    """Turn `InvalidResponse` into the error that a caller gets for such a response."""
+    """Convert `InvalidResponse` to OutcomeUnknown for a write, and to ReadFailed for a read."""
     try:
         yield
     except InvalidResponse as error:
@@ -99,7 +99,7 @@ def parsing(response: ApiResponse, changes: bool = False) -> Iterator[None]:
 
 
 def header_number(headers: Mapping[str, str], name: str) -> int:
-    """A header as a number; 0 if it is missing or none."""
+    """Parse a header as a number; 0 if it is missing or not numeric."""
     text = headers.get(name, "")
     return int(text) if text.isascii() and text.isdecimal() else 0
 
@@ -110,7 +110,7 @@ def header_number(headers: Mapping[str, str], name: str) -> int:
 def classify(
     status: int, body: bytes, expected: frozenset[int] = frozenset()
 ) -> tuple[Disposition, str]:
-    """The disposition of a response, and the message of a failure; `expected`: see `Request`."""
+    """Return a response's disposition, and the message of a failure; `expected`: see `Request`."""
     if 200 <= status < 300 or status in expected:
         return Disposition.FINAL, ""
     code, text = _reason(status, body)
@@ -126,13 +126,13 @@ def classify(
 
 
 def unavailable_reason(status: int, body: bytes) -> str:
-    """The reason that a member gives for accepting no requests at present; else empty."""
+    """Return the reason why a member currently accepts no requests; empty for other responses."""
     text = _reason(status, body)[1]
     return text if text in _NOT_APPLIED else ""
 
 
 def _reason(status: int, body: bytes) -> tuple[int, str]:
-    """The error code, 0 if there is none, and the most specific message of a response."""
+    """Return a response's error code (0 if there is none) and its most specific message."""
     (code, message, cause, _), _ = codec.parse_error(body)
     text = cause if code in _RAFT_CODES else ""
     if not (text or message) and (line := _first_line(body)) in _NOT_APPLIED:
@@ -142,7 +142,7 @@ def _reason(status: int, body: bytes) -> tuple[int, str]:
 
 def _detail(body: bytes) -> str:
     text = _first_line(body)
-    return "" if not text or text.startswith("<") else f": {text}"  # no page for a browser
+    return "" if not text or text.startswith("<") else f": {text}"  # omit HTML pages
 
 
 def _first_line(body: bytes) -> str:
@@ -151,7 +151,7 @@ def _first_line(body: bytes) -> str:
 
 
 def error_of(response: ApiResponse, route: str = "") -> EtcdError:
-    """The exception for an error response; `route` is "auth", "members" or empty."""
+    """Build the exception for an error response; `route` is "auth", "members" or empty."""
     error, _ = codec.parse_error(response.body)
     if error.code:
         return etcd_error(*error)
@@ -175,7 +175,7 @@ def error_of(response: ApiResponse, route: str = "") -> EtcdError:
 
 
 def result_of(response: ApiResponse) -> Result:
-    """The result of a key operation. Raises EtcdError or InvalidResponse."""
+    """Parse the response to a key operation. Raises EtcdError or InvalidResponse."""
     check_accepted(response)
     headers = response.headers
     return Result(
@@ -188,7 +188,7 @@ def result_of(response: ApiResponse) -> Result:
 
 
 def event_of(line: bytes) -> WatchEvent:
-    """One event of a watch. Raises InvalidResponse."""
+    """Parse one event of a watch. Raises InvalidResponse."""
     action, node, previous = _parse(line, "an event")
     return WatchEvent(action, node, previous, node.modified_index)
 
@@ -217,11 +217,11 @@ def _excerpt(text: bytes) -> str:
     return repr(text[:SHOWN_BYTES].decode("utf-8", "replace"))
 
 
-# --- beside the keys --------------------------------------------------------------------
+# --- other APIs -------------------------------------------------------------------------
 
 
 def document_of(response: ApiResponse, route: str = "") -> dict[str, Any]:
-    """The JSON object of a response. Raises EtcdError or InvalidResponse."""
+    """Parse the JSON object of a response. Raises EtcdError or InvalidResponse."""
     check_accepted(response, route)
     try:
         document = json.loads(response.body)
@@ -239,14 +239,14 @@ def check_accepted(response: ApiResponse, route: str = "") -> None:
 
 
 def member_of(document: object) -> MemberRecord:
-    """One member. Raises InvalidResponse."""
+    """Convert a member's JSON object to a record. Raises InvalidResponse."""
     if not isinstance(document, dict):
         raise InvalidResponse(f"not a member: {document!r}")
     return codec.member_of(document)
 
 
 def members_of(document: Mapping[str, Any]) -> list[MemberRecord]:
-    """The members of a list. Raises InvalidResponse."""
+    """Convert the response of `/v2/members` to records. Raises InvalidResponse."""
     members = document.get("members")
     if not isinstance(members, list):
         raise InvalidResponse("no list of members")

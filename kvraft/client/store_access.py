@@ -13,14 +13,14 @@ from kvraft.errors import KvraftError
 
 
 class InvalidStoreSettings(KvraftError):
-    """The settings cannot lead to a store; the text names the one that is wrong."""
+    """The settings for connecting to the store are invalid; the message names the wrong one."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoreAccess:
-    """Endpoints, the files for https, and a user; what is empty is not needed.
+    """The settings for connecting to the store: endpoints, and optional TLS files and credentials.
 
-    The user may also be part of the endpoints, as in `http://NAME:PASSWORD@HOST:PORT`.
+    The credentials may also be part of the endpoints, as in `http://NAME:PASSWORD@HOST:PORT`.
     """
 
     endpoints: Sequence[str]
@@ -32,10 +32,10 @@ class StoreAccess:
     attempt_timeout_s: float | None = None
     """The timeout of one attempt at one endpoint; None for the client's default."""
     tls: SSLContext | None = None
-    """Instead of the files."""
+    """A TLS context to use instead of the files."""
 
     def client(self) -> Client:
-        """A client that has connected to nothing yet. Raises InvalidStoreSettings."""
+        """Create a client without connecting. Raises InvalidStoreSettings."""
         if bool(self.cert_file) != bool(self.key_file):
             raise InvalidStoreSettings(
                 "KeyFile and CertFile must both be present"
@@ -71,7 +71,7 @@ class StoreAccess:
 
 
 def _split(endpoint: str) -> tuple[str, tuple[str, str]]:
-    """An endpoint without the user in it; name and password, empty if there is none."""
+    """Split an endpoint into its URL without credentials, and (name, password), possibly empty."""
     scheme, mark, rest = endpoint.rpartition("://")
     authority, slash, path = rest.partition("/")
     user, _, host = authority.rpartition("@")

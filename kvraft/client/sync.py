@@ -36,7 +36,7 @@ SyncWatch = Iteration[WatchEvent | Resync]
 
 
 class SyncKeyOperations(SyncProxy[KeyMethods]):
-    """The operations on keys, waiting for each: of a client, or of a member in this process."""
+    """The blocking key operations that `SyncClient` and embedded members share."""
 
     get = blocking(KeyMethods.get)
     set = blocking(KeyMethods.set)
@@ -64,8 +64,8 @@ class SyncKeyOperations(SyncProxy[KeyMethods]):
     ) -> SyncWatch:
         """Follow the changes of a key; see `Client.watch`.
 
-        A plain iterator, and a context manager that closes it. `next(timeout_s)` waits for one
-        event and raises TimeoutError; the next one continues where it ended.
+        Returns a blocking iterator that is also a context manager. Its `next(timeout_s)` waits for
+        one event or raises TimeoutError; a timeout loses no event.
         """
         watch = self._original.watch(
             key, recursive=recursive, after_index=after_index, initial=initial
@@ -73,34 +73,34 @@ class SyncKeyOperations(SyncProxy[KeyMethods]):
         return self._portal.iterate(watch)
 
     def lock(self, name: str, *, ttl: int = 30, directory: str = LOCKS) -> SyncLock:
-        """A lock that one client of the cluster holds at a time; see `kvraft.client.lock`."""
+        """Return a distributed lock, not yet acquired; see `kvraft.client.lock`."""
         return SyncLock(self._portal, self._original.lock(name, ttl=ttl, directory=directory))
 
     def claim(
         self, key: str, value: str, *, ttl: int = 30, outranks: Outranks = outranks_none
     ) -> SyncLock:
-        """A claim on one given key, with a value of one's own; see `kvraft.client.claim`."""
+        """Return a lock on `key` itself; `value` names the holder. See `kvraft.client.claim`."""
         claim = self._original.claim(key, value, ttl=ttl, outranks=outranks)
         return SyncLock(self._portal, claim)
 
     def election(
         self, name: str, value: str = "", *, ttl: int = 30, directory: str = ELECTIONS
     ) -> SyncElection:
-        """An election to campaign in with `value`, or to observe."""
+        """Return an election, to campaign in with `value` or only to follow; see `Election`."""
         election = self._original.election(name, value, ttl=ttl, directory=directory)
         return SyncElection(self._portal, election)
 
     def lease(self, ttl: int) -> SyncLease:
-        """Keys that live as long as they are refreshed together."""
+        """Return a lease, which keeps several keys with one TTL alive; see `Lease`."""
         return SyncLease(self._portal, self._original.lease(ttl))
 
     def mapping(self, directory: str, *, timeout_s: float | None = None) -> SyncMapping:
-        """A dictionary that all machines share; see `Client.mapping`."""
+        """Return a dictionary that all clients share; see `Client.mapping`."""
         return SyncMapping(self._portal, self._original.mapping(directory, timeout_s=timeout_s))
 
 
 class SyncAuth(SyncProxy[Auth]):
-    """The auth routes of a client's cluster; see `kvraft.client.auth.Auth`."""
+    """The blocking auth API of a client's cluster; see `kvraft.client.auth.Auth`."""
 
     is_enabled = blocking(Auth.is_enabled)
     enable = blocking(Auth.enable)
@@ -146,7 +146,7 @@ class SyncClient(SyncKeyOperations, ThreadOwner):
         connector: aiohttp.BaseConnector | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        """Connects to nothing yet. Raises ValueError for settings that contradict each other."""
+        """Create a client without connecting. Raises ValueError for contradictory settings."""
         client = Client(
             endpoints,
             username=username,
@@ -168,7 +168,7 @@ class SyncClient(SyncKeyOperations, ThreadOwner):
 
     @classmethod
     def within(cls, portal: Portal, client: Client) -> Self:
-        """One for a client that belongs to the loop of this portal, which outlives it."""
+        """Wrap a client that runs in an existing portal; closing it leaves the portal open."""
         self = cls.__new__(cls)
         self._use(portal, client)
         self._finish = lambda: portal.clean_up(client.close)

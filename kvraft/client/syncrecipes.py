@@ -1,8 +1,10 @@
-"""The blocking versions of locks, elections, leases and mappings.
+"""The blocking versions of the recipes: locks, claims, elections, leases and mappings.
 
-The keys are refreshed in the portal's thread, so they stay alive while the application computes or
-waits. That thread cannot interrupt a block whose lock is lost: test `held`, or call `check()`,
-before anything that needs the lock.
+A claim is a lock on one key that the application names; see `kvraft.client.claim`.
+
+The keys are refreshed in the client's background thread, so they stay alive while the application
+computes or waits. That thread cannot interrupt a block whose lock is lost: test `held`, or call
+`check()`, before anything that needs the lock.
 """
 
 from __future__ import annotations
@@ -25,45 +27,45 @@ T = TypeVar("T")
 
 
 class SyncHeld(SyncProxy[H]):
-    """The common part of `SyncLock` and `SyncElection`; see `Held`.
+    """The base of `SyncLock` and `SyncElection`, whose lock is the leadership; see `LockBase`.
 
-    Leaving the `with` raises LockLost if it was lost inside.
+    Leaving the `with` block raises LockLost if the lock was lost inside it.
     """
 
     @property
     def held(self) -> bool:
-        """Whether it is certainly held at this moment, according to the local clock."""
+        """Whether the lock is certainly held at this moment, according to the local clock."""
         return self._original.held
 
     @property
     def lost(self) -> bool:
-        """Whether it is known to be lost."""
+        """Whether the lock is known to be lost."""
         return self._original.lost.is_set()
 
     @property
     def key(self) -> str:
-        """The key that is held. Raises LockLost if none is."""
+        """The key that represents the lock in the store. Raises LockLost if it is not held."""
         return self._original.key
 
     @property
     def fencing_index(self) -> int:
-        """Greater for each holder than for those before; see `Held.fencing_index`."""
+        """The fencing token, which increases from holder to holder; see `Lock.fencing_index`."""
         return self._original.fencing_index
 
     def remaining_s(self) -> float:
-        """For how many seconds it is certainly held if no refresh succeeds any more."""
+        """Return how many seconds the lock is certainly held even if all further refreshes fail."""
         return self._original.remaining_s()
 
     def check(self) -> None:
-        """Raises LockLost unless it is held for certain at this moment."""
+        """Raise LockLost unless the lock is certainly held at this moment."""
         self._original.check()
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
-        """Wait until it is lost; False if that was not within the time."""
+        """Wait until the lock is lost, and return True; return False after `timeout_s`."""
         return self._portal.call(_wait_set, self._original.lost, timeout_s)
 
     def _acquire(self, acquire: Callable[..., Awaitable[T]], **options: float | None) -> T:
-        """Call an acquiring method of the original on behalf of this thread."""
+        """Run `acquire` in the background thread, with the calling thread as the lock's holder."""
         thread = threading.current_thread()
 
         async def on_behalf() -> T:
@@ -93,7 +95,11 @@ class SyncHeld(SyncProxy[H]):
 
 
 class SyncLock(SyncHeld[Exclusive]):
-    """A lock or a claim; made by `SyncClient.lock` and `claim`. A context manager; see `Lock`."""
+    """A blocking lock and context manager; see `Lock`.
+
+    `SyncClient.lock` returns one that waits in a queue of generated keys. `SyncClient.claim`
+    returns one that locks a single key, which the application names; see `Claim`.
+    """
 
     def acquire(self, *, timeout_s: float | None = None) -> Self:
         """Wait until the lock is held; see `Lock.acquire`."""
@@ -113,7 +119,10 @@ class SyncLock(SyncHeld[Exclusive]):
 
 
 class SyncElection(SyncHeld[Election]):
-    """A candidate or an observer; made by `SyncClient.election`; see `Election`."""
+    """A blocking election, to campaign in or only to follow the leader of; see `Election`.
+
+    Made by `SyncClient.election`.
+    """
 
     def campaign(self, *, timeout_s: float | None = None) -> Self:
         """Wait until this candidate leads; see `Election.campaign`."""
@@ -139,21 +148,21 @@ class SyncLease(SyncProxy[Lease]):
 
     @property
     def keys(self) -> tuple[str, ...]:
-        """The keys that are kept alive now."""
+        """The keys that the lease currently refreshes."""
         return self._original.keys
 
     @property
     def lost(self) -> bool:
-        """Whether a key is known to be lost."""
+        """Whether any key of the lease is known to be lost."""
         return self._original.lost.is_set()
 
     @property
     def lost_keys(self) -> dict[str, str]:
-        """Why which keys were lost."""
+        """Maps each lost key to the reason why it was lost."""
         return dict(self._original.lost_keys)
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
-        """Wait until a key is lost; False if that was not within the time."""
+        """Wait until any key is lost, and return True; return False after `timeout_s`."""
         return self._portal.call(_wait_set, self._original.lost, timeout_s)
 
     check = blocking(Lease.check)
@@ -172,9 +181,9 @@ class SyncLease(SyncProxy[Lease]):
 
 
 class SyncMapping(MutableMapping[str, Any]):
-    """A dictionary that all machines share; made by `SyncClient.mapping`; see `SharedMapping`.
+    """A dictionary that all clients share; made by `SyncClient.mapping`; see `SharedMapping`.
 
-    It is kept current until its client is closed, or its `with` ends.
+    The local copy is kept current until its client is closed, or its `with` block ends.
     """
 
     def __init__(self, portal: Portal, mapping: SharedMapping) -> None:
@@ -207,20 +216,20 @@ class SyncMapping(MutableMapping[str, Any]):
         return len(self._mapping)
 
     def items(self) -> ItemsView[str, Any]:
-        """All of one moment: others may delete some while a loop runs."""
+        """Return a consistent snapshot of the items, unaffected by concurrent changes."""
         return self._mapping.items()
 
     def values(self) -> ValuesView[Any]:
-        """All of one moment."""
+        """Return a consistent snapshot of the values."""
         return dict(self._mapping.items()).values()
 
     def setdefault(self, name: str, default: Any = None) -> Any:
         return self._portal.call(self._mapping.setdefault, name, default)
 
     def clear(self) -> None:
-        """Delete all that is there now."""
+        """Delete the items that exist now, one by one; items added meanwhile remain."""
         for name in self:
-            with contextlib.suppress(KeyError):  # another machine was faster
+            with contextlib.suppress(KeyError):  # another client has deleted it
                 del self[name]
 
     def __enter__(self) -> Self:

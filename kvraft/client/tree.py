@@ -20,7 +20,7 @@ from kvraft.client.model import KeyNode, Resync, WatchEvent
 from kvraft.client.requests import stored_key
 
 REMOVING: Final = frozenset(("delete", "compareAndDelete", "expire"))
-"""The actions after which a key is gone, with all that was below it."""
+"""The actions that remove a key, and everything below it."""
 
 
 class Tree:
@@ -31,12 +31,12 @@ class Tree:
         self.index = 0
         self._files: dict[str, KeyNode] = {}
         self.files: Mapping[str, KeyNode] = MappingProxyType(self._files)
-        """The files by their keys, always as they are now."""
+        """A live, read-only view of the files, by key."""
 
     def take(self, change: WatchEvent | Resync) -> list[str]:
-        """Follow a change; the keys whose file has come, gone or been written, sorted."""
+        """Apply a change; return the sorted keys of the files that it created, wrote or removed."""
         if isinstance(change, Resync):
-            self.index = change.index  # lower than before if it is another store
+            self.index = change.index  # lower than before if the store was replaced
             return self._replace(change.node)
         self.index = max(self.index, change.index)
         node = change.node
@@ -49,7 +49,7 @@ class Tree:
         return [node.key]
 
     def _removed_by(self, event: WatchEvent) -> list[str]:
-        """A file, or all that was in a directory; one that is only written to keeps it all."""
+        """Return the keys of the files that an event removes; updating a directory removes none."""
         key = event.key
         if key in self._files:
             return [key] if event.node.value is None else []
@@ -72,7 +72,7 @@ class Tree:
 
 
 def parent_of(key: str) -> str:
-    """The directory that contains the key; "/" for a top-level key."""
+    """Return the directory that contains the key; "/" for a top-level key."""
     return key[: key.rindex("/")] or "/"
 
 
@@ -95,7 +95,7 @@ class EventFilter:
     __slots__ = ("_below", "_key", "_recursive")
 
     def __init__(self, key: str, recursive: bool) -> None:
-        """`key` is a clean one."""
+        """`key` must have been normalized by `clean_key`."""
         self._key = key.rstrip("/") or "/"
         self._below = "/" if self._key == "/" else f"{self._key}/"
         self._recursive = recursive

@@ -63,11 +63,11 @@ PARSE_INLINE_BYTES: Final = 64 << 10  # takes 1 ms; longer documents are parsed 
 WATCH_PAUSE_MIN_S: Final = 0.05  # before a failed watch is retried
 WATCH_PAUSE_MAX_S: Final = 5  # between retries while the cluster is unreachable
 OUTAGE_S: Final = 5  # before an outage is logged: a single member restarts in less
-WATCH_STEADY_S: Final = 1  # a poll that lasted this long was not a failure: no pause after it
-WATCH_HEAD_S: Final = 5  # for the headers of a poll; some proxies hold them back
-STREAM_HEAD_S: Final = 2  # for the headers of a stream, which kvraft sends at once; then poll
-WATCH_SETTLED_S: Final = 5  # of silence after the headers: the poll found nothing in the history
-WATCH_QUIET_MAX_S: Final = 60  # between checks of how far an idle watch has fallen behind
+WATCH_STEADY_S: Final = 1  # a poll that lasted this long did not fail: no pause follows
+WATCH_HEAD_S: Final = 5  # of a poll; some proxies hold the headers back
+STREAM_HEAD_S: Final = 2  # kvraft sends them at once; after that, fall back to polls
+WATCH_SETTLED_S: Final = 5  # of silence after the headers: the history had no event
+WATCH_QUIET_MAX_S: Final = 60  # between checks of how far an idle watch lags
 WATCH_BEHIND: Final = 250  # events of other keys after which an idle poll is renewed
 WATCH_TOO_FAR: Final = 800  # of the 1000 that a server keeps: renewing might find them cleared
 
@@ -91,13 +91,13 @@ class Outage:
         self._logged = False
 
     def failed(self, url: str, reason: str) -> None:
-        """This endpoint could not serve a watch."""
+        """Record that an endpoint could not serve a watch; the outage begins once all have."""
         self._failed[url] = reason
         if self._failed.keys() >= set(self._endpoints.urls):
             self.begin(summary(list(self._failed.items())))
 
     def begin(self, reason: str) -> None:
-        """All endpoints have failed; `reason` names them."""
+        """Start the outage: all endpoints have failed, and `reason` names them."""
         self._reason = reason
         if self._timer is None:
             loop = asyncio.get_running_loop()
@@ -105,7 +105,7 @@ class Outage:
             self._timer = loop.call_later(OUTAGE_S, self._log_begin)
 
     def end(self) -> None:
-        """A watch is served again."""
+        """End the outage, if any: a watch is being served again."""
         self._failed.clear()
         if self._timer is None:
             return
@@ -151,14 +151,14 @@ class _Poll:
         self.index = responses.header_number(stream.headers, INDEX_HEADER)
         self.cluster = stream.headers.get(CLUSTER_HEADER, "")
         self.opened_s = now_s
-        self.quiet_at_s = now_s  # when to wonder why nothing comes; set by the watch
-        self.has_events = False  # something has come
+        self.quiet_at_s = now_s  # when to check a silent poll; set by the watch
+        self.has_events = False  # at least one event has arrived
         self._stream = stream
         self._buffer = bytearray()
         self._searched = 0
 
     def line(self) -> bytes | None:
-        """The next complete document, if it is here."""
+        """Remove and return the next buffered JSON document; None if it is incomplete."""
         end = self._buffer.find(b"\n", self._searched)
         if end < 0:
             self._searched = len(self._buffer)
@@ -224,8 +224,8 @@ class Watch:
         self._quiet_s = float(WATCH_SETTLED_S)
         self._failures = 0
         self._problem = ""
-        self._served_s = 0.0  # when it last went well
-        self._next_item: WatchEvent | Resync | None = None  # stays if the caller gives up
+        self._served_s = 0.0  # when an endpoint last served the watch
+        self._next_item: WatchEvent | Resync | None = None  # kept if the caller is cancelled
         self._task: asyncio.Task[None] | None = None  # the fetch in progress
         self._waited_for = False
         self._closed = False
@@ -240,7 +240,7 @@ class Watch:
 
     @property
     def problem(self) -> str:
-        """Why the watch makes no progress now; empty if it does."""
+        """The error that currently blocks the watch; empty if there is none."""
         return self._problem
 
     def __aiter__(self) -> Self:
@@ -305,7 +305,7 @@ class Watch:
         if not task.cancelled():
             task.result()
 
-    # --- one step after the other -------------------------------------------------------
+    # --- fetching the next item ---------------------------------------------------------
 
     async def _fetch(self) -> None:
         while self._next_item is None:
@@ -332,7 +332,7 @@ class Watch:
             await self._listen(self._poll)
 
     async def _begin(self) -> None:
-        """Find out where the watch begins: at the store's index now."""
+        """Start the watch at the store's current index."""
         while True:
             try:
                 dispatcher = await self._get_dispatcher()
@@ -356,14 +356,14 @@ class Watch:
         return Resync(node, index, reason_)
 
     async def _index_at(self, url: str) -> int:
-        """The store's index, if this endpoint has a quorum. Raises _EndpointFailed."""
+        """Return the store's index, if this endpoint has a quorum. Raises _EndpointFailed."""
         try:
             return (await self._state(url))[1]
         except ReadFailed as error:
             raise _EndpointFailed(url, str(error).rpartition(f"{url}: ")[2]) from error
 
     async def _state(self, url: str = "") -> tuple[KeyNode | None, int]:
-        """A linearizable read; of this endpoint, and without what is below, if one is given."""
+        """Read the watched node and the index linearizably; with `url`, there and not recursive."""
         dispatcher = await self._get_dispatcher()
         request = requests.get(self._key, recursive=self._recursive and not url, quorum=True)
         if url:
@@ -379,7 +379,7 @@ class Watch:
         return result.node, result.etcd_index
 
     async def _open(self) -> _Poll | None:
-        """Send a poll to the first endpoint that takes it."""
+        """Send a poll to the preferred endpoint; None if the caller has to try again."""
         dispatcher = await self._get_dispatcher()
         loop = asyncio.get_running_loop()
         url = dispatcher.endpoints.candidates(loop.time())[0]
@@ -400,7 +400,7 @@ class Watch:
                 # etcd's proxy holds back even the headers until there is an event.
                 dispatcher.only_polls.add(url)
                 if self._problem or loop.time() >= self._served_s + WATCH_QUIET_MAX_S:
-                    await self._index_at(url)  # but one that has stopped looks the same
+                    await self._index_at(url)  # a stalled endpoint is just as silent
                     self._report_success()
                 return None
             raise _EndpointFailed(url, str(error)) from error
@@ -415,7 +415,7 @@ class Watch:
             self._resync = f"another cluster answers: {poll.cluster}, not {self._cluster}"
             return None
         self._cluster = poll.cluster or self._cluster
-        # After an outage, find out soon whether it is over: a member that is cut off opens feeds.
+        # After an outage, check early: a partitioned member also accepts polls.
         poll.quiet_at_s = poll.opened_s + (WATCH_SETTLED_S if self._problem else self._quiet_s)
         return poll
 
@@ -448,7 +448,7 @@ class Watch:
                 await self._pause_after(f"{poll.url} ended the watch without an event")
 
     def _buffered_event(self) -> WatchEvent | None:
-        """The next event that has come in already; None if there is none."""
+        """Return the next event that has already arrived; None if there is none."""
         poll = self._poll
         while poll is not None and (line := poll.line()) is not None:
             event = responses.event_of(line)
@@ -461,12 +461,12 @@ class Watch:
                 return event
         return None
 
-    # --- quiet times --------------------------------------------------------------------
+    # --- idle polls ---------------------------------------------------------------------
 
     async def _check_idle_poll(self, poll: _Poll) -> None:
         """Check a poll that has been silent for a while."""
         index = await self._index_at(poll.url)
-        # Only now, as the loop has looked at the network since: it may have been held up before.
+        # Checked after the read, during which a stalled event loop has polled its sockets again.
         if not poll.is_idle():
             return
         if index < self._seen:
@@ -503,7 +503,7 @@ class Watch:
         await self._pause_after(str(error))
 
     async def _pause_after(self, problem: str) -> None:
-        """Note the problem and wait: briefly for another endpoint, then longer and longer."""
+        """Record the problem and pause: briefly before another endpoint, then with backoff."""
         self._close_poll()
         self._problem = problem
         rounds = self._failures // max(1, len((await self._get_dispatcher()).endpoints.urls))
@@ -514,7 +514,7 @@ class Watch:
 
 
 async def parse_result(response: ApiResponse) -> Result:
-    """`responses.result_of`; in a thread for a large body, so that the event loop keeps running."""
+    """Call `responses.result_of`; in a thread for a large body, so as not to block the loop."""
     # Python shuts its thread pools down once the main thread has ended. On 3.12 even the attempt
     # would make the caller's `asyncio.run` fail, because closing the pool needs a new thread.
     if len(response.body) > PARSE_INLINE_BYTES and threading.main_thread().is_alive():
@@ -528,9 +528,9 @@ async def parse_result(response: ApiResponse) -> Result:
 
 
 def quiet_interval_s(last_s: float, behind: int) -> float:
-    """The time until the next check of an idle watch that is this many events behind.
+    """Return the time until the next check of an idle watch that lags by `behind` events.
 
-    About `WATCH_BEHIND` events should pass until then. It is at least `WATCH_SETTLED_S`.
+    About `RENEW_POLL_LAG` events should pass until then. It is at least `POLL_IDLE_S`.
     """
     wanted_s = last_s * WATCH_BEHIND / max(1, behind)
     wanted_s = min(wanted_s, 2 * last_s, WATCH_QUIET_MAX_S)

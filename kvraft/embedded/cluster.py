@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
 
 AnyNode: TypeAlias = "Node | SyncMember | str"
-"""A node of a cluster, its synchronous twin or its name."""
+"""A node of a cluster, its blocking wrapper, or its name."""
 
 _POLL_S = 0.001
 
@@ -130,13 +130,13 @@ class Cluster:
         clock: Clock | None = None,
         ui: str = "off",
     ) -> None:
-        """`size` members called m1, m2, ...; each has a directory of its name in `data_dir`.
+        """Configure `size` members named m1, m2, ..., each with its own subdirectory of `data_dir`.
 
         `sockets`: whether clients are served over TCP: at `client_urls`, one for each member, or at
-        free ports of 127.0.0.1. `peer_sockets`: whether the members talk over TCP among each
-        other, too: at `peer_urls`, or at free ports. A cluster with a directory keeps what it was
-        created with, members in memory or these peer URLs. For the rest see `Node`;
-        `state_machine` makes one for each start of a member.
+        free ports of 127.0.0.1. `peer_sockets`: whether the members also use TCP among themselves:
+        at `peer_urls`, or at free ports. A cluster with a `data_dir` keeps the peer transport that
+        it was created with: in memory, or these peer URLs. `state_machine` is a factory that is
+        called at each start of a member. For the other arguments see `Node`.
 
         Raises ValueError for invalid arguments.
         """
@@ -189,9 +189,9 @@ class Cluster:
         await self.stop()
 
     async def start(self) -> None:
-        """Start all members and wait until they serve. Raises as `Node.start`.
+        """Start all members and wait until they serve. Raises the same errors as `Node.start`.
 
-        Those that were removed from the cluster stay out.
+        Members that were removed from the cluster are not started.
         """
         if any(node.running for node in self.nodes):
             raise RuntimeError("the cluster is running already")
@@ -220,9 +220,9 @@ class Cluster:
         await _await_all(node.stop_without_transfer() for node in self.nodes)
 
     async def wait_ready(self, timeout_s: float | None = None) -> None:
-        """Wait until all running members serve, and know where clients reach each of them.
+        """Wait until all running members serve, and know each other's client URLs.
 
-        Raises TimeoutError, or NodeFailed if a member ends meanwhile without being removed.
+        Raises TimeoutError, or NodeFailed if a member that was not removed fails meanwhile.
         """
         async with asyncio.timeout(timeout_s):
             while not self._is_ready():  # noqa: ASYNC110 - see Node.wait_ready
@@ -243,7 +243,7 @@ class Cluster:
     # --- members --------------------------------------------------------------------------
 
     def __getitem__(self, name: str) -> Node:
-        """The member of that name. Raises KeyError."""
+        """Return the member of that name. Raises KeyError."""
         for node in self.nodes:
             if node.name == name:
                 return node
@@ -251,11 +251,11 @@ class Cluster:
 
     @property
     def client_urls(self) -> list[str]:
-        """Where clients reach the members, in the order of `nodes`; empty without sockets."""
+        """The members' client URLs, in the order of `nodes`; empty without sockets."""
         return [node.client_url for node in self.nodes if node.client_url is not None]
 
     def leader(self) -> Node:
-        """The member that leads; after a partition, the one that was elected last.
+        """Return the leader; if a partition has left several, the one with the highest term.
 
         Raises LookupError if there is none at the moment: see `wait_leader`.
         """
@@ -279,7 +279,7 @@ class Cluster:
                 await asyncio.sleep(_POLL_S)
 
     def followed_leader(self) -> Node | None:
-        """The leader that a connected majority follows now, if there is one."""
+        """Return the leader that a connected majority currently follows, or None."""
         active = {
             node: node.running_member.status()
             for node in self.nodes
@@ -306,10 +306,10 @@ class Cluster:
         )
 
     def client(self, **settings: Any) -> Client:
-        """A client of all members: over TCP, or in memory if there are no sockets.
+        """Return a client of all members: over TCP, or in memory if there are no sockets.
 
-        `settings`: those of `Client`, but for endpoints and TLS. It belongs to the
-        program's event loop, and has to be closed.
+        `settings` are the arguments of `Client`, except for endpoints and TLS. The client belongs
+        to the application's event loop, and has to be closed.
         """
         # Programs that call the members directly need no HTTP client.
         from kvraft.client.client import Client
@@ -369,7 +369,7 @@ class Cluster:
         await self._node(node).kill(keep_addresses=True)
 
     async def restart(self, node: AnyNode) -> None:
-        """Start a member that was stopped or killed, with the data and the addresses it had."""
+        """Start a stopped or killed member again, with its previous data and addresses."""
         await self._node(node).start()
 
     def _node(self, node: AnyNode) -> Node:
@@ -381,7 +381,7 @@ class Cluster:
 def _urls(
     argument: str, given: Sequence[str] | None, wanted: bool, size: int
 ) -> Sequence[str | None]:
-    """One for each member: those given, or any free ports."""
+    """Return one URL per member: the given ones, or free ports; None if sockets are disabled."""
     if not wanted:
         return [None] * size
     if given is None:
@@ -392,7 +392,7 @@ def _urls(
 
 
 async def _await_all(works: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Await all of them; then raise the first error."""
+    """Await all coroutines concurrently, and then raise the first error."""
     outcomes = await asyncio.gather(*works, return_exceptions=True)
     for outcome in outcomes:
         if isinstance(outcome, BaseException):

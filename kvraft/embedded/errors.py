@@ -25,7 +25,7 @@ class NodeStopped(DidNotHappen):
 
 
 class NodeFailed(NodeStopped):
-    """The node has stopped by itself; `__cause__` is the reason."""
+    """The node has stopped because of a fatal error; `__cause__` is that error."""
 
 
 class NodeRemoved(KvraftError):

@@ -54,7 +54,7 @@ class DirectKeys(KeyMethods):
 
     @abstractmethod
     def unavailable(self, outcome: Unavailable) -> ClientError:
-        """The error for a write that the cluster did not complete."""
+        """Build the error for a write that the cluster did not complete."""
 
     async def get(
         self,
@@ -118,7 +118,7 @@ class DirectKeys(KeyMethods):
         return await pending.result
 
     async def _wait_caught_up(self, kind: type[ClientError]) -> None:
-        """Wait until this member has caught up after its start. Raises `kind` if it does not."""
+        """Wait until the member has caught up after its start. Raises `kind` if it does not."""
         running = self.running_member
         if not running.member.accepting():
             waiting = _StartupWaiter(kind)
@@ -154,7 +154,7 @@ class _WriteHandler:
     """Turns the outcome of one write into a future; implements `api.keys.ResultHandler`."""
 
     __slots__ = ("_member", "_unavailable", "result")
-    authorizer = None  # permissions do not count
+    authorizer = None  # direct calls are not subject to permissions
 
     def __init__(self, member: Member, unavailable: Callable[[Unavailable], ClientError]) -> None:
         self.result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
@@ -163,7 +163,7 @@ class _WriteHandler:
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
         if self.result.done():
-            return  # the caller has given up
+            return  # the caller was cancelled
         if isinstance(result, StoreError):
             self.result.set_exception(_store_error(result))
         elif isinstance(result, Unavailable):

@@ -35,7 +35,7 @@ class PipeEnd(asyncio.Transport):
         super().__init__()
         self._loop = loop
         self._protocol = protocol
-        self._other: PipeEnd | None = None  # None: the connection is over
+        self._other: PipeEnd | None = None  # None once the connection is closed
         self._inbox: list[bytes] = []  # what the other end has written
         self._inbox_bytes = 0
         self._eof_pending = False  # the other end will write no more
@@ -49,7 +49,7 @@ class PipeEnd(asyncio.Transport):
     # --- asyncio.Transport ----------------------------------------------------------------
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """There is no socket, so no information either."""
+        """Return `default`: there is no socket to describe."""
         return default
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
@@ -141,7 +141,7 @@ class PipeEnd(asyncio.Transport):
                 self.close()
 
     def _on_drained(self) -> None:
-        """The other end has read everything."""
+        """Finish closing, or resume writing, now that the other end has read everything."""
         if self._closing:
             self._lose(None)
         elif self._paused_writing:
@@ -159,7 +159,7 @@ class PipeEnd(asyncio.Transport):
         self._loop.call_soon(self._protocol_lost, error)
 
     def _protocol_lost(self, error: Exception | None) -> None:
-        protocol, self._protocol = self._protocol, _NO_PROTOCOL  # it refers to this end as well
+        protocol, self._protocol = self._protocol, _NO_PROTOCOL  # breaks a reference cycle
         protocol.connection_lost(error)
 
 
@@ -181,7 +181,7 @@ class MemoryClient(Client):
     def __init__(
         self, endpoints: Sequence[str], nodes: Mapping[str, Accept], **settings: Any
     ) -> None:
-        """`nodes` by the host in their URL; `settings`: see `Client`."""
+        """`nodes` maps the host of each endpoint to its node; `settings`: see `Client`."""
         super().__init__(endpoints, **settings)
         self._nodes = nodes
 

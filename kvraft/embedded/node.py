@@ -52,14 +52,15 @@ MakeMachine = Callable[[], Machine]
 
 
 class Node(DirectKeys):
-    """A member of a cluster inside this program, or a whole store if it is alone.
+    """A cluster member inside this process; by default a single-member cluster.
 
         async with kvraft.Node("/var/lib/app") as node:
             await node.set("/config/colour", "blue")
 
-    Without a data directory everything is in memory and gone when the object is. Without a client
-    URL nothing listens: the program calls the node directly, or through `node.client()`. Several
-    may run side by side. What was started is stopped by `stop`, or at the end of `async with`.
+    Without a data directory, the data is in memory and lives as long as this object. Without a
+    client URL no socket is opened: the application calls the node directly, or through
+    `node.client()`. Several nodes may run in one process. `stop`, or the end of `async with`, stops
+    the node.
     """
 
     def __init__(
@@ -80,22 +81,29 @@ class Node(DirectKeys):
         clock: Clock | None = None,
         ui: str = "off",
     ) -> None:
-        """`data_dir`: where the data is kept; None: in memory, for as long as this object lives.
+        """Configure a node without starting it. Raises ValueError for invalid arguments.
 
-        `client_url`: where HTTP clients are served; with port 0 a free one is taken, and
-        `client_url` has it after the start. None: nowhere.
-        `peer_url`: where other members reach this one, in the same way. None: there are none, or
-        they share a `network` in this process.
-        `initial_cluster`: names and peer URLs of all members, for the first start of a node that
-        is not alone; `initial_cluster_state` "existing": the node was added to a cluster that runs.
-        `tick_ms` is the interval of heartbeats, `election_ticks` of them are the least time after
-        which a leader is missed. `snapshot_count`: entries of the log between two snapshots.
-        `state_machine`: the program's own state, changed by `submit`; a function that makes one
-        if the node is to be started more than once.
-        `clock`: what TTLs follow; tests may set it forward (`kvraft.lib.clock.ShiftedClock`).
-        `ui`: whether browsers find the web UI at `client_url`, "read" or "edit".
+        `data_dir`: the data directory; None keeps the data in memory, as long as this object lives.
 
-        Raises ValueError for invalid arguments.
+        `client_url`: the URL at which to serve HTTP clients, or None. Port 0 picks a free port,
+        which the property `client_url` shows after the start.
+
+        `peer_url`: likewise, the URL for other members. None if there are no others, or if they
+        share a `network` in this process.
+
+        `initial_cluster`: the names and peer URLs of all members, for the first start of a
+        multi-member cluster. `initial_cluster_state` is "existing" if the node was added to a
+        running cluster.
+
+        `tick_ms`: the heartbeat interval. `election_ticks`: the minimum election timeout, in
+        heartbeats. `snapshot_count`: the number of log entries between two snapshots.
+
+        `state_machine`: the application's replicated state, changed by `submit`. Pass a factory if
+        the node will be started more than once.
+
+        `clock`: the clock for TTLs; tests may advance it (`kvraft.lib.clock.ShiftedClock`).
+
+        `ui`: "read" or "edit" serves the web UI at `client_url`.
         """
         super().__init__()
         settings = NodeSettings(
@@ -155,9 +163,9 @@ class Node(DirectKeys):
                 raise
 
     async def take_addresses(self) -> None:
-        """The first step of `start`: from here on `client_url` and `peer_url` are the real ones.
+        """Bind the sockets, so that `client_url` and `peer_url` are final: step 1 of `start`.
 
-        Founders need each other's URLs before any of them starts.
+        The initial members need each other's URLs before any of them starts.
         """
         self._require_stopped()
         if isinstance(self._failed, NodeRemoved):
@@ -174,7 +182,7 @@ class Node(DirectKeys):
                 self._starting = False
 
     async def begin(self, initial_cluster: Mapping[str, Sequence[str]] | None = None) -> None:
-        """The second step of `start`; `initial_cluster` replaces the one given before."""
+        """Start the member: step 2 of `start`. `initial_cluster` overrides the configured one."""
         self._require_stopped()
         assert self._sockets is not None, "addresses come first"
         self._starting = True
@@ -199,9 +207,9 @@ class Node(DirectKeys):
             raise RuntimeError(f"node {self.name!r} is running already")
 
     def campaign(self, *, first: bool = False) -> None:
-        """The last step of `start`: let the founders choose a leader at once.
+        """Let the initial members elect a leader at once: step 3 of `start`.
 
-        `first`: the others wait for this one.
+        `first`: this node campaigns, and the others wait for it.
         """
         assert self._running_member is not None
         self._running_member.campaign(first=first)
@@ -228,7 +236,7 @@ class Node(DirectKeys):
     async def wait_ready(self, timeout_s: float | None = None) -> None:
         """Wait until a leader is known and everything that was committed before is applied.
 
-        Raises TimeoutError, or NodeStopped if the node ends meanwhile.
+        Raises TimeoutError, or NodeStopped if the node stops meanwhile.
         """
         async with asyncio.timeout(timeout_s):
             # The member has no event for this, and it takes a few milliseconds.
@@ -306,78 +314,78 @@ class Node(DirectKeys):
 
     @property
     def name(self) -> str:
-        """Its name among the members."""
+        """The member's name."""
         return self._settings.name
 
     @property
     def running(self) -> bool:
-        """Whether it has been started, and neither stopped nor failed."""
+        """Whether the node has been started, and has neither stopped nor failed."""
         return self._running_member is not None and self._failed is None
 
     @property
     def paused(self) -> bool:
-        """Whether it has been paused and not resumed."""
+        """Whether the node has been paused and not resumed."""
         return self._running_member is not None and self._running_member.paused
 
     @property
     def failed(self) -> BaseException | None:
-        """Why it has stopped by itself: a StorageError, or NodeRemoved; None if it has not."""
+        """The fatal error that stopped the node, such as a StorageError or NodeRemoved; or None."""
         return self._failed
 
     @property
     def id(self) -> str:
-        """Its id in hexadecimal, as the members routes show it; empty before the first start."""
+        """The member's hexadecimal id, as in the members API; empty before the first start."""
         return format_id(self._member_id) if self._member_id else ""
 
     @property
     def client_url(self) -> str | None:
-        """Where HTTP clients are served; None: nowhere."""
+        """The URL at which HTTP clients are served; None if there is no client listener."""
         return self._settings.client_url if self._sockets is None else self._sockets.client_url
 
     @property
     def peer_url(self) -> str | None:
-        """Where other members reach this one over the network; None: nowhere."""
+        """The URL at which other members reach this one; None if there is no peer listener."""
         return self._settings.peer_url if self._sockets is None else self._sockets.peer_url
 
     @property
     def is_leader(self) -> bool:
-        """Whether it leads, as far as it knows."""
+        """Whether this node considers itself the leader."""
         return self.running and self.running_member.status().is_leader
 
     @property
     def leader_id(self) -> str | None:
-        """The id of the leader, as far as it knows."""
+        """The id of the leader that this node knows of, or None."""
         leader = self.running_member.status().leader
         return format_id(leader) if leader else None
 
     @property
     def etcd_index(self) -> int:
-        """The store's index: a watch after it misses nothing that comes."""
+        """The store's current index; a watch with this `after_index` misses no later change."""
         return self.running_member.member.store.index
 
     @property
     def raft_index(self) -> int:
-        """The index of the last log entry that it has applied."""
+        """The index of the last log entry that this node has applied."""
         return self.running_member.member.applied_index
 
     @property
     def raft_term(self) -> int:
-        """The term of that entry."""
+        """The term of the last log entry that this node has applied."""
         return self.running_member.member.applied_term
 
     @property
     def state_machine(self) -> Machine | None:
-        """The program's own state, as far as it is applied here."""
+        """The application's state machine, with the commands that this node has applied so far."""
         return self.running_member.config.machine
 
     # --- the cluster ----------------------------------------------------------------------
 
     async def members(self) -> list[MemberRecord]:
-        """All members, by id."""
+        """Return all members, sorted by id."""
         return [_record(info) for info in self.running_member.member.members()]
 
     async def leader(self) -> MemberRecord | None:
-        """The leader, as far as this node knows."""
+        """Return the leader that this node knows of, or None."""
         info = self.running_member.member.leader()
         return None if info is None else _record(info)
 
@@ -398,30 +406,31 @@ class Node(DirectKeys):
         return outcome
 
     def join(self, identity: Identity, members: Sequence[MemberInfo]) -> None:
-        """Begin as this member, which was added to a cluster in the same network in memory."""
+        """Prepare the node to start as `identity`, a member added to an in-memory cluster."""
         self._require_stopped()
         self._starter.initial_data = join_data(identity, members)
 
     async def health(self) -> bool:
-        """Whether a linearizable read succeeds within a second."""
+        """Return whether a linearizable read succeeds within a second."""
         result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.running_member.member.health(lambda healthy: set_result_if_pending(result, healthy))
         return await result
 
     async def version(self) -> dict[str, Any]:
-        """The versions that `/version` reports."""
+        """Return the versions that `/version` reports."""
         version = self.running_member.member.cluster_version or "not_decided"
         return {"etcdserver": SERVER_VERSION, "etcdcluster": version}
 
     async def self_stats(self) -> dict[str, Any]:
-        """The document of `/v2/stats/self`."""
+        """Return the document of `/v2/stats/self`."""
         return self.running_member.member.self_stats()
 
     def client(self, **settings: Any) -> Client:
-        """A client of this node alone, in memory: for code that takes a `kvraft.Client`.
+        """Return an in-memory client of this node, for code that takes a `kvraft.Client`.
 
-        `settings`: those of `Client`, but for endpoints and TLS. It belongs to the
-        program's event loop, and has to be closed. Users and permissions count for it.
+        `settings` are the arguments of `Client`, except for endpoints and TLS. The client belongs
+        to the application's event loop, and has to be closed. Unlike direct calls, its requests are
+        subject to authentication and permissions.
         """
         # Programs that call the node directly need no HTTP client.
         from kvraft.embedded.memory_client import MemoryClient
@@ -430,7 +439,7 @@ class Node(DirectKeys):
         return MemoryClient([memory_client_url(self.name)], hosts, **settings)
 
     def accept(self) -> asyncio.Protocol:
-        """The server's side of a new connection of a client. Raises NodeStopped."""
+        """Create the server's side of an in-memory client connection. Raises NodeStopped."""
         return self.running_member.client_port.connection()
 
     async def submit(self, command: bytes | bytearray | memoryview) -> object:
@@ -455,7 +464,7 @@ class Node(DirectKeys):
         return outcome.result
 
     def unavailable(self, outcome: Unavailable) -> DidNotHappen | OutcomeUnknown:
-        """The error for a write that the cluster did not complete."""
+        """Build the error for a write that the cluster did not complete."""
         kind = DidNotHappen if outcome.definite else OutcomeUnknown
         error = kind(outcome.cause)
         error.__cause__ = self._failed

@@ -27,7 +27,7 @@ ELECTION_TICKS: Final = 10
 SNAPSHOT_COUNT: Final = 10_000
 ANY_PORT: Final = "http://127.0.0.1:0"
 MEMORY_DATA_DIR: Final = "/kvraft"
-"""Where the data is in a `MemoryFiles`."""
+"""The data directory's path in the in-memory file system, `MemoryFiles`."""
 
 
 class NodeSettings(NamedTuple):
@@ -73,7 +73,7 @@ def validate(given: NodeSettings) -> NodeSettings:
         ("election_ticks", given.election_ticks, server_settings.MIN_ELECTION_HEARTBEATS, longest),
         ("snapshot_count", given.snapshot_count, 1, inf),
     ):
-        if not least <= number <= most:  # nor is it NaN
+        if not least <= number <= most:  # also rejects NaN
             raise ValueError(f"{argument}: {number} is not between {least} and {most}")
     peer_url = _url("peer_url", given.peer_url)
     if members and name not in members:
@@ -91,7 +91,7 @@ def validate(given: NodeSettings) -> NodeSettings:
 
 
 def default_tick_ms(peer_url: str | None, network: MemoryNetwork | None) -> int:
-    """The interval of heartbeats if none is given."""
+    """Return the default heartbeat interval, which is shorter on an in-memory network."""
     return ALONE_TICK_MS if network is None or peer_url is not None else MEMORY_TICK_MS
 
 

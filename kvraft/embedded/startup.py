@@ -74,7 +74,7 @@ class InitialData(NamedTuple):
 
 
 def bootstrap_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> InitialData:
-    """For a member that bootstraps a cluster: the same arguments produce the same log."""
+    """Build the initial data for a new cluster; the same arguments produce the same log."""
     founding = replica_builder.new_cluster(urls, token, name)
     entries, hard_state = replica_builder.initial_entries(founding.members)
     initial_member_ids = tuple(member.id for member in founding.members)
@@ -82,7 +82,7 @@ def bootstrap_data(urls: Mapping[str, Sequence[str]], token: str, name: str) -> 
 
 
 def join_data(identity: Identity, members: Sequence[MemberInfo]) -> InitialData:
-    """For a member that was added to a running cluster: the leader fills its log."""
+    """Build the empty initial data of a member that joins a cluster; the leader fills its log."""
     return InitialData(identity, [], NO_STATE, known_members=tuple(members))
 
 
@@ -135,7 +135,7 @@ def _opened(
 
 
 class Sockets(NamedTuple):
-    """The sockets of a node, bound before anything is created anywhere."""
+    """The sockets of a node, which are bound before any data is created."""
 
     clients: SocketsByUrl
     peers: SocketsByUrl
@@ -158,7 +158,7 @@ class Sockets(NamedTuple):
 
 
 def _dialable_url(url: str | None) -> str | None:
-    """The URL for connections from this machine."""
+    """Replace a wildcard host in a listen URL with 127.0.0.1."""
     if url is None or address(url).host not in ("", "0.0.0.0", "::"):
         return url
     return url_of(address(url)._replace(host="127.0.0.1"))
@@ -170,7 +170,7 @@ class NodeStarter:
     def __init__(self, settings: NodeSettings) -> None:
         self.settings = settings
         self.initial_data: InitialData | None = None
-        """The first data of a member that was added to a network in memory."""
+        """The initial data of a member that was added to an in-memory cluster."""
         self.memory = MemoryFiles() if settings.data_dir is None else None
         self._urls: tuple[str | None, str | None] = (settings.client_url, settings.peer_url)
 
@@ -327,7 +327,7 @@ async def _in_thread(
 
 
 async def _finish(work: Coroutine[Any, Any, Any] | asyncio.Future[Any]) -> Any:
-    """Wait for the end of some work, even if the caller is cancelled."""
+    """Await `work` to completion, even if the caller is cancelled."""
     task = asyncio.ensure_future(work)
     while not task.done():
         try:

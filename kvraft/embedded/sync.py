@@ -1,10 +1,10 @@
-"""Nodes and clusters for programs without an event loop: the same names, waiting for each call.
+"""Blocking versions of `Node` and `Cluster`, for applications without an event loop.
 
     with kvraft.SyncNode("/var/lib/app") as node:
         node.set("/config/colour", "blue")
 
-A background thread runs the event loop. Several threads may call. What is forgotten is stopped at
-the end of the process; after a fork only the parent has it.
+A background thread runs the event loop. Several threads may call. A node that is not closed is
+stopped when the process exits; after a fork, only the parent can use it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kvraft.embedded.node import Node
 
 
 class SyncMember(SyncKeyOperations):
-    """A node, called from outside its event loop; see `Node` for what each name means."""
+    """The blocking interface of a node in a background thread; see `Node` for each method."""
 
     def __init__(self, portal: Portal, node: Node) -> None:
         super().__init__(portal, node)
@@ -96,7 +96,7 @@ class SyncMember(SyncKeyOperations):
 
 
 class _StartedByWith(ThreadOwner):
-    """Is started by `with`, and closed if that fails."""
+    """Adds a `with` that calls `start`, and `close` if that fails."""
 
     def start(self) -> None:
         raise NotImplementedError
@@ -123,7 +123,7 @@ class SyncNode(SyncMember, _StartedByWith):
 
 
 class SyncLinks(SyncProxy[Links]):
-    """See `Links`; nodes or their names."""
+    """The blocking interface of `Links`; its methods take nodes or their names."""
 
     block = blocking(Links.block)
     unblock = blocking(Links.unblock)
@@ -133,7 +133,7 @@ class SyncLinks(SyncProxy[Links]):
 
 
 class SyncCluster(SyncProxy[Cluster], _StartedByWith):
-    """Several members in one background thread; see `Cluster` for what each name means."""
+    """Several members in one background thread; see `Cluster` for each method."""
 
     def __init__(
         self, size: int = 3, data_dir: str | os.PathLike[str] | None = None, **settings: Any
@@ -166,7 +166,7 @@ class SyncCluster(SyncProxy[Cluster], _StartedByWith):
         return [self._member(node) for node in self.cluster.nodes]
 
     def __getitem__(self, name: str) -> SyncMember:
-        """The member of that name. Raises KeyError."""
+        """Return the member of that name. Raises KeyError."""
         return self._member(self.cluster[name])
 
     @property

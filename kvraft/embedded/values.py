@@ -36,7 +36,7 @@ def text(data: bytes) -> str:
 def key_node(
     key: str, node: EventNode | Directory, expiration_ns: int, now_ns: int, nodes: list[KeyNode]
 ) -> KeyNode:
-    """A node as clients see it."""
+    """Convert a node of the store to the client's `KeyNode`."""
     ttl = expiration = None
     if expiration_ns:
         ttl = remaining_seconds(expiration_ns, now_ns) or None
@@ -75,9 +75,9 @@ def watch_event(event: Event) -> WatchEvent:
 async def read_tree(
     store: Store, path: bytes, recursive: bool, sorted_: bool, now_ns: int
 ) -> KeyNode:
-    """The result of a get of this path. Raises StoreError.
+    """Read the node at `path`, as a GET would return it. Raises StoreError.
 
-    A small tree is read at once; a large one in slices, during which it does not change.
+    A small tree is read at once; a large one in slices, from a frozen view.
     """
     node, frozen = store.frozen_tree(path)
     if type(node) is File:

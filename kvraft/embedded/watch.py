@@ -32,7 +32,7 @@ INITIAL = "initial"
 
 
 class NodeWatch:
-    """See `Node.watch`, which makes it; for one task at a time."""
+    """The iterator that `Node.watch` returns; for one task at a time."""
 
     def __init__(
         self,
@@ -101,23 +101,23 @@ class NodeWatch:
     # --- callbacks of the node and the store --------------------------------------------
 
     def watch_ready(self, watcher: Watcher) -> None:
-        """Events have come, or the watcher was closed."""
+        """Wake the reader: events have arrived, or the watcher was closed."""
         self._wake()
 
     def node_ended(self) -> None:
-        """The node has stopped; what it had applied is still yielded."""
+        """Wake the reader; events that the stopped node had applied are still yielded."""
         self._wake()
 
     # --- internals ----------------------------------------------------------------------
 
     def _begin(self) -> None:
-        """Begin at the store's index now."""
+        """Start the watch at the store's current index."""
         self._seen = self._node.running_member.member.store.index
         self._begun = True
         self._register()
 
     def _register(self) -> None:
-        """Let the store collect events from after the last one. Raises NodeStopped."""
+        """Register a store watcher for the events after the last one seen. Raises NodeStopped."""
         if not self._begun:
             self._begin()
             return
@@ -134,7 +134,7 @@ class NodeWatch:
         self._node.watches.add(self)
 
     def _pending_event(self) -> WatchEvent | None:
-        """The next event that has already arrived."""
+        """Return the next event that has already arrived; None if there is none."""
         watcher = self._watcher
         if watcher is None:
             return None

@@ -87,11 +87,11 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
     ) -> None:
         """Start `size` members named m1, m2, ..., and wait until one of them leads.
 
-        `data_dir`: where the data are kept; None: in memory. `ports`: of the members for clients;
-        None, and 0 for one of them: free ones. `tick_ms`: the interval of heartbeats, of which a
-        leader has to miss ten to be replaced. `ui`: see `kvraft.Node`.
+        `data_dir`: the data directory; None keeps the data in memory. `ports`: the members' client
+        ports; None, or 0 for a single member, picks free ones. `tick_ms`: the heartbeat interval;
+        the election timeout is ten of them. `ui`: see `kvraft.Node`.
 
-        Raises ControlError, and OSError for a port that is taken.
+        Raises ControlError, and OSError for a port that is in use.
         """
         cluster = AsyncCluster(size, data_dir=data_dir, ports=ports, tick_ms=tick_ms, ui=ui)
         portal = Portal("kvraft-testing")
@@ -135,7 +135,7 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
     index = blocking(AsyncCluster.index)
 
     def client(self, **settings: Any) -> SyncClient:
-        """A new client of all members, closed with the cluster; `settings` as of `SyncClient`."""
+        """Return a new `SyncClient(urls, **settings)`, which is closed with the cluster."""
         from kvraft.client.sync import SyncClient
 
         client = SyncClient(self.urls, **settings)
@@ -144,13 +144,13 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
 
     @property
     def shared_client(self) -> SyncClient:
-        """A client with the default settings, the same one each time."""
+        """A client with the default settings, created on first use and then reused."""
         if self._shared is None:
             self._shared = self.client()
         return self._shared
 
     def async_client(self, **settings: Any) -> Client:
-        """A client for the caller's event loop; close it, or use `async with`."""
+        """Return a new client for the caller's event loop; close it, or use `async with`."""
         return self._original.client(**settings)
 
     # --- operations ------------------------------------------------------------------------
@@ -170,10 +170,10 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
 
 
 class Server(ThreadOwner):
-    """A cluster of one, for tests that only need a server."""
+    """A single-member cluster, for tests that only need a server."""
 
     def __init__(self, *, data_dir: str | os.PathLike[str] | None = None, port: int = 0) -> None:
-        """Start it. `data_dir`: where the data are kept; None: in memory. `port` 0: a free one."""
+        """Start the server; by default with its data in memory, and at a free port."""
         self.cluster = Cluster(1, data_dir=data_dir, ports=(port,))
         self._finish = self.cluster.close
         (self.url,) = self.cluster.urls
@@ -184,7 +184,7 @@ class Server(ThreadOwner):
         self.port: int = where.port
 
     def client(self, **settings: Any) -> SyncClient:
-        """A new client, closed with the server; `settings` as of `kvraft.SyncClient`."""
+        """Return a new `SyncClient(url, **settings)`, which is closed with the server."""
         return self.cluster.client(**settings)
 
     @property
@@ -193,7 +193,7 @@ class Server(ThreadOwner):
         return self.cluster.shared_client
 
     def async_client(self, **settings: Any) -> Client:
-        """A client for the caller's event loop; close it, or use `async with`."""
+        """Return a new client for the caller's event loop; close it, or use `async with`."""
         return self.cluster.async_client(**settings)
 
     def advance(self, seconds: float) -> None:
@@ -201,17 +201,17 @@ class Server(ThreadOwner):
         self.cluster.advance(seconds)
 
     def pause(self) -> None:
-        """Stall it like a process after SIGSTOP."""
+        """Stall the server like a process after SIGSTOP, until `resume`."""
         self.cluster.pause("m1")
 
     def resume(self) -> None:
         self.cluster.resume("m1")
 
     def kill(self) -> None:
-        """Stop it as `kill -9` does; `restart` brings it back with its data."""
+        """Kill the server as `kill -9` does; `restart` starts it again with its data."""
         self.cluster.kill("m1")
 
     def restart(self) -> None:
-        """Start it again at the same URL, and wait until it serves."""
+        """Start the server again at the same URL, and wait until it serves."""
         self.cluster.restart("m1")
         self.cluster.wait_leader()

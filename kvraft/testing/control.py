@@ -54,11 +54,11 @@ class NoLeader(ControlError):
 
 
 class MemberStatus(NamedTuple):
-    """One member or observer as it is now.
+    """The current status of a member or observer.
 
-    `state` is "leader", "follower", "candidate", "observer", "paused", "stopped" or "removed";
-    `term` is its Raft term and `applied` the last entry of the log that it has applied, both 0
-    while it does not run. A removed member cannot rejoin the cluster.
+    `state` is "leader", "follower", "candidate", "observer", "paused", "stopped" or "removed".
+    `term` is its Raft term and `applied` the index of its last applied log entry; both are 0 while
+    it is not running. A removed member cannot rejoin the cluster.
     """
 
     name: str
@@ -69,7 +69,7 @@ class MemberStatus(NamedTuple):
 
     @property
     def running(self) -> bool:
-        """Whether it is running, even if paused."""
+        """Whether the member or observer is running, even if paused."""
         return self.state not in ("stopped", REMOVED)
 
 
@@ -86,7 +86,7 @@ class ReservedPorts:
         self._kept: list[socket.socket] = []
 
     def take(self, ports: Iterable[int]) -> list[str]:
-        """The URLs for these ports, a free one in place of 0. Raises OSError for one in use."""
+        """Reserve these ports (0: a free one) and return URLs. Raises OSError if one is in use."""
         urls = []
         for port in ports:
             sock = socket.socket()
@@ -132,8 +132,7 @@ class AsyncCluster:
         tick_ms: int = TICK_MS,
         ui: str = "off",
     ) -> None:
-        """`data_dir`: where the data are kept, None: in memory; `ports`: for clients, by member, 0
-        for any that is free, which is what all get otherwise; `ui`: see `kvraft.Node`."""
+        """Configure a cluster without starting it; the arguments are those of `Cluster`."""
         if size < 1:
             raise ControlError(f"a cluster of {size} members: it needs at least one")
         self._ports = [0] * size if ports is None else list(ports)
@@ -192,7 +191,7 @@ class AsyncCluster:
         return tuple(self._observers)
 
     def url(self, name: str) -> str:
-        """The URL of one member or observer for clients."""
+        """Return the client URL of a member or observer."""
         url = self._node(name).client_url
         assert url is not None, "all members here have one"
         return url
@@ -219,22 +218,22 @@ class AsyncCluster:
         return MemberStatus(name, url, state, term, node.raft_index)
 
     def source(self, name: str) -> str | None:
-        """The member that an observer follows; None: it finds none, or does not run."""
+        """Return the member that an observer follows; None if it has none or is not running."""
         observer = self._observers.get(name)
         if observer is None:
             raise ControlError(f"there is no observer {name!r}")
         return observer.source if observer.running else None
 
     def failure(self, name: str) -> str:
-        """Why a member or observer has stopped by itself; empty if it has not."""
+        """Return the fatal error of a member or observer as text; empty if it has not failed."""
         return str(self._node(name).failed or "")
 
     def index(self, name: str) -> int:
-        """The store's index at a member that runs: that of the last change it has seen."""
+        """Return the store's index at a running member or observer."""
         return self._running(name).etcd_index
 
     def client(self, **settings: Any) -> Client:
-        """A client of all members, for the caller to close; `settings` as of `kvraft.Client`."""
+        """Return a new `kvraft.Client(urls, **settings)`, which the caller has to close."""
         from kvraft.client.client import Client
 
         return Client(self.urls, **settings)
@@ -270,10 +269,10 @@ class AsyncCluster:
         return name
 
     async def wait_observers(self, timeout_s: float = OBSERVERS_WAIT_S) -> None:
-        """Wait until all observers have applied what was written before.
+        """Wait until all observers have applied all earlier writes.
 
-        Those that do not run, are paused, or are cut off from the majority do not count. Raises
-        ControlError if one is late.
+        Observers that are stopped, paused, or cut off from the majority are ignored. Raises
+        ControlError after `timeout_s`.
         """
         behind: list[str] = []
         try:
@@ -297,7 +296,7 @@ class AsyncCluster:
             raise ControlError(f"not up to date within {timeout_s:g} s: {late}") from None
 
     def _reachable_members(self, name: str) -> list[Node]:
-        """The members that an observer is not cut off from."""
+        """Return the members that an observer is not cut off from."""
         return [node for node in self._nodes.values() if (name, node.name) not in self._blocked]
 
     async def _admit_observers(self) -> None:
@@ -431,7 +430,7 @@ class AsyncCluster:
             return False
         running = leader.running_member
         while leader.running:
-            # Also if it knows of no TTL: a new leader may not have applied its whole log.
+            # Even if it knows of no TTL: a new leader may not have applied its whole log.
             if not running.member.expire_now():
                 return False
             last = running.status().last_index
@@ -507,7 +506,7 @@ class AsyncCluster:
         return pair not in self._blocked and pair[::-1] not in self._blocked
 
     def _connected_members(self, leader: Node) -> list[Node]:
-        """The leader and its active, connected members, even if they do not follow it yet."""
+        """Return the leader and the active members connected to it, even if not yet following."""
         status = leader.running_member.status()
         return [
             node

@@ -62,8 +62,11 @@ class _Node(NamedTuple):
 
 
 class FakeKeys(KeyMethods):
-    """The store. It holds files; a directory is there while something is in it, and cannot be made
-    or changed on its own."""
+    """A fake store of files. Directories are implicit: one exists while it contains a file, and
+    cannot be created or changed on its own.
+
+    `faults` maps the number of an operation to its fault; while `down` is set, all operations fail.
+    """
 
     def __init__(self, faults: dict[int, Fault] | None = None) -> None:
         self.faults = faults or {}
@@ -72,7 +75,7 @@ class FakeKeys(KeyMethods):
         self.nodes: dict[str, _Node] = {}
         self.events: list[WatchEvent] = []
         self.down = False
-        self._due_s = math.inf  # nothing expires before
+        self._due_s = math.inf  # no key expires before this time
         self._changed = asyncio.Event()
         self._late: set[asyncio.Task[None]] = set()
 
@@ -133,13 +136,13 @@ class FakeKeys(KeyMethods):
             self._removed("expire", key)
 
     def _end_s(self, ttl: int | None) -> float | None:
-        """When a key with this TTL expires."""
+        """Return when a key with this TTL expires, and schedule that expiry."""
         if ttl is None:
             return None
         end_s = now() + ttl
         if end_s < self._due_s:
             self._due_s = end_s
-            self._wake()  # watchers wait for the next end
+            self._wake()  # watches sleep until the next expiry
         return end_s
 
     def keys(self, directory: str = "/") -> list[str]:
@@ -165,7 +168,7 @@ class FakeKeys(KeyMethods):
         return Result(action, node, previous, self.index)
 
     def _removed_dir(self, key: str) -> Result:
-        """A directory with all that is in it: one event."""
+        """Delete a directory and its contents, with a single event."""
         names = self.tree(key).nodes
         for child in names:
             del self.nodes[child.key]
@@ -193,7 +196,7 @@ class FakeKeys(KeyMethods):
     # --- operations -----------------------------------------------------------------------------
 
     def tree(self, key: str) -> KeyNode:
-        """A file, or a directory with what is in it."""
+        """Return a file, or a directory with all files below it as its children. Takes no time."""
         if key in self.nodes:
             return self._existing(key)
         below = tuple(self._existing(name) for name in self.keys(key))
@@ -250,7 +253,7 @@ class FakeKeys(KeyMethods):
         return self._removed("compareAndDelete" if compares else "delete", key)
 
     def _expected(self, key: str, params: dict[str, str]) -> KeyNode:
-        """The node, if it meets the conditions of a request."""
+        """Return the node if it meets the request's conditions. Raises CompareFailed otherwise."""
         node = self._existing(key)
         if params.get("prevIndex", str(node.modified_index)) != str(node.modified_index):
             raise CompareFailed(101, "Compare failed", f"[{params['prevIndex']}]", self.index)
@@ -277,7 +280,7 @@ class FakeKeys(KeyMethods):
         return None
 
     async def wait_for_news(self) -> None:
-        """Until something has changed, or something is due."""
+        """Wait until the store changes, or the next key is due to expire."""
         try:
             async with asyncio.timeout_at(None if self._due_s == math.inf else self._due_s):
                 await self._changed.wait()
@@ -286,7 +289,7 @@ class FakeKeys(KeyMethods):
 
 
 class FakeWatch:
-    """The events of the store, without faults: handling those is the job of the real watch."""
+    """A watch on `FakeKeys`. It has no faults, since the real watch hides them from its caller."""
 
     def __init__(
         self, keys: FakeKeys, key: str, recursive: bool, after: int | None, initial: bool
@@ -334,5 +337,5 @@ class FakeWatch:
 
 
 def each_fault(calls: int) -> Iterable[tuple[int, Fault]]:
-    """Every fault at every one of so many calls."""
+    """Return every pair of an operation number below `calls` and a fault."""
     return [(number, fault) for number in range(calls) for fault in Fault]

@@ -31,7 +31,7 @@ class Observer:
         self.name = name
         self.client_url = client_url
         self.failed: BaseException | None = None
-        """The error that ended it."""
+        """The fatal error that stopped the observer, if any."""
         self.paused = False
         self._settings = _settings(name, client_url, ui)
         self._reachable_members = reachable_members
@@ -43,12 +43,12 @@ class Observer:
 
     @property
     def raft_term(self) -> int:
-        """The latest term that it has seen."""
+        """The latest term that the observer has seen."""
         return status_of(self._running().state.replica).term
 
     @property
     def raft_index(self) -> int:
-        """The index of the last log entry that it has applied."""
+        """The index of the last log entry that the observer has applied."""
         return self._running().state.replica.applied_index
 
     @property
@@ -57,7 +57,7 @@ class Observer:
 
     @property
     def source(self) -> str | None:
-        """The name of the member that it follows; None: it looks for one."""
+        """The name of the member that the observer follows; None while it is looking for one."""
         url = self._running().follower.search.url
         return next(
             (node.name for node in self._reachable_members() if url and _url(node) == url), None
@@ -115,12 +115,12 @@ class Observer:
 
 
 def _url(node: Node) -> str:
-    """The URL at which a member can be followed; empty if it does not run."""
+    """Return the URL at which observers follow a member; empty if the member is not running."""
     return node.running_member.observer_url if node.running else ""
 
 
 def _settings(name: str, client_url: str, ui: str) -> ServerSettings:
-    """The settings of an observer on the command line."""
+    """Build an observer's settings by parsing the equivalent command line."""
     flags = [
         "--proxy=observe",
         f"--name={name}",

@@ -1,4 +1,4 @@
-"""The fixtures that pytest finds by itself where kvraft is installed.
+"""The pytest plugin, whose fixtures are available wherever kvraft is installed.
 
     def test_greeting(kvraft_server):
         with kvraft_server.client() as client:
@@ -10,13 +10,13 @@
         killed = cluster.kill_leader()
         assert cluster.wait_leader() != killed
 
-`kvraft_server` and `kvraft_cluster` are new for every test and live in memory; nothing of them is
-left when the test is over, however it ends. `kvraft_session_server` is one server for the whole run
-(with xdist: of one worker), and `kvraft_directory` a directory of its own on it for each test.
-`kvraft_once` runs a function once for all workers of xdist.
+`kvraft_server` and `kvraft_cluster` are new for every test, keep their data in memory, and are torn
+down however the test ends. `kvraft_session_server` is one server for the whole session (with xdist:
+one per worker), and `kvraft_directory` is a separate directory on it for each test. `kvraft_once`
+runs a function once for all workers of xdist.
 
-It is imported with every run of pytest, also of projects that do not use it: nothing of kvraft but
-its name may be imported before a fixture is asked for.
+Pytest imports this module in every run, also in projects that do not use it. So it must import
+nothing else of kvraft until a fixture is requested.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _PID: Final = os.getpid()
 
 @pytest.fixture
 def kvraft_server(pytestconfig: pytest.Config) -> Iterator[Server]:
-    """A server of its own for one test: a member in memory at a free port of this machine.
+    """A new server for one test: an in-memory member at a free local port.
 
     See `kvraft.testing.Server`: `.url`, `.host`, `.port`, `.client()`, `.async_client()`, and
     `.advance(seconds)` for keys with a TTL.
@@ -53,10 +53,10 @@ def kvraft_server(pytestconfig: pytest.Config) -> Iterator[Server]:
 
 @pytest.fixture
 def kvraft_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[..., Cluster]]:
-    """Makes clusters: `cluster = kvraft_cluster(3)`; three members if no number is given.
+    """A factory of clusters: `cluster = kvraft_cluster(3)`; three members by default.
 
-    See `kvraft.testing.Cluster` for what may be done to one. A test may make several; they end
-    with it, in the opposite order.
+    See `kvraft.testing.Cluster` for the faults that can be injected. A test may create several
+    clusters; they are closed after the test, in reverse order.
     """
     cluster_class = _imported(pytestconfig).Cluster
     with contextlib.ExitStack() as stack:
@@ -70,7 +70,7 @@ def kvraft_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[..., Cluste
 
 @pytest.fixture(scope="session")
 def kvraft_session_server(pytestconfig: pytest.Config) -> Iterator[Server]:
-    """One server that the tests of a run share; each had better keep to keys of its own."""
+    """One server that all tests of a session share; each test should use its own keys."""
     with _imported(pytestconfig).Server() as server:
         yield server
 
@@ -80,7 +80,7 @@ _numbers = itertools.count(1)
 
 @pytest.fixture
 def kvraft_directory(kvraft_session_server: Server) -> Iterator[str]:
-    """A directory on `kvraft_session_server` for one test, such as "/test-1"; gone afterwards."""
+    """A directory on `kvraft_session_server`, such as "/test-1"; deleted after the test."""
     from kvraft.client.errors import KeyNotFound
 
     directory = f"/test-{next(_numbers)}"
@@ -97,14 +97,14 @@ def kvraft_once(
 ) -> Callable[[str, Callable[[], Any]], Any]:
     """Runs a function once for all workers of xdist: `kvraft_once("database", migrate)`.
 
-    Other workers and threads wait for it. All get what it returned, which must be JSON. If it
-    raises, or its worker dies, the next one tries.
+    Other workers and threads wait for it. All get its result, which must be JSON-serializable. If
+    the function raises, or its worker dies, the next caller runs it.
     """
     import json
 
     worker = getattr(pytestconfig, "workerinput", {})
     directory = tmp_path_factory.getbasetemp()
-    if worker:  # the directory of a local worker is in that of the run
+    if worker:  # a local worker's directory is inside the session's
         directory = directory.parent
 
     def once(name: str, function: Callable[[], Any]) -> Any:
@@ -124,7 +124,7 @@ def kvraft_once(
 
 
 def _once_in(directory: Path, name: str, compute: Callable[[], str]) -> str:
-    """The text that is stored under this name; `compute` makes it if there is none yet."""
+    """Return the text cached in `directory` under `name`, calling `compute` if there is none."""
     import fcntl
     import hashlib
 
@@ -135,14 +135,14 @@ def _once_in(directory: Path, name: str, compute: Callable[[], str]) -> str:
             if not result.exists():
                 new = result.with_suffix(".new")
                 new.write_text(compute())
-                new.replace(result)  # whole, or not at all if this worker dies
+                new.replace(result)  # atomic, in case this worker dies
             return result.read_text()
         finally:
             fcntl.flock(lock, fcntl.LOCK_UN)  # a child that `compute` forked shares the lock
 
 
 def _once_at_controller(requests: Any, name: str, compute: Callable[[], str]) -> str:
-    """The same on a remote worker. The controller sends the text, or None to have it computed."""
+    """Like `_once_in`, on a remote worker. The controller sends the text, or None to request it."""
     if os.getpid() != _PID:
         raise RuntimeError("cannot use kvraft_once in a fork of a remote worker: call it before")
     channel = requests.gateway.newchannel()
@@ -175,10 +175,10 @@ def pytest_configure_node(node: Any) -> None:
 
 
 def _imported(config: pytest.Config) -> Any:
-    """`kvraft.testing.cluster`, imported as any program would.
+    """Import `kvraft.testing.cluster`, bypassing pytest's assertion rewriting.
 
-    Pytest rewrites the assertions of all that comes with a plugin, which here is a whole server: it
-    would take seconds, and the members would be slower.
+    Pytest rewrites every module that is distributed with a plugin, which here is a whole server:
+    that would take seconds, and the members would be slower.
     """
     rewriting: object = config.pluginmanager.rewrite_hook
     hooks = [finder for finder in sys.meta_path if finder is rewriting]

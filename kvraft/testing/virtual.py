@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class _Selector(selectors.DefaultSelector):
-    """Does not wait: the time it would wait for passes at once."""
+    """A selector that advances the loop's virtual time instead of blocking."""
 
     loop: VirtualLoop
 
@@ -25,7 +25,7 @@ class _Selector(selectors.DefaultSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """`now_s` is the time; it may be set forward, as a machine that was suspended sees it."""
+    """An event loop in virtual time; advancing `now_s` simulates a suspended machine."""
 
     def __init__(self) -> None:
         self.now_s = 1000.0
@@ -38,7 +38,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 def run(main: Coroutine[Any, Any, T], *, debug: bool = True) -> T:
-    """As asyncio.run, in virtual time; long simulations take a fifth without the debug mode."""
+    """Like `asyncio.run`, in virtual time; `debug=False` is about five times faster."""
     with asyncio.Runner(debug=debug, loop_factory=VirtualLoop) as runner:
         return runner.run(main)
 
