@@ -58,7 +58,7 @@ def _show(args: argparse.Namespace) -> None:
         if not args.follow:
             return
         time.sleep(FOLLOW_INTERVAL_S)
-        lines = journals.lines(JournalReader.new)
+        lines = journals.lines(JournalReader.read_new)
 
 
 def main() -> None:

@@ -112,13 +112,13 @@ class Poller:
         self._context = context
         self._timeout_s = timeout_s
         self._read_failure = read_failure
-        self.extend()
+        self.restart_timeout()
 
-    def extend(self) -> None:
+    def restart_timeout(self) -> None:
         """Restart the timeout after progress."""
         self._deadline_s = self._context.now_s() + self._timeout_s
 
-    def fleets(self, *parts: str, only: Collection[str] | None = None) -> Iterator[Fleet]:
+    def poll(self, *parts: str, only: Collection[str] | None = None) -> Iterator[Fleet]:
         """Yield the fleet periodically, for the last time at the timeout.
 
         A brief outage of fleetd only delays the next read.
@@ -160,7 +160,7 @@ def wait(
     poller = Poller(context, timeout_s, lambda error: _wait_failure([str(error)]))
     reports = ProgressReports(context)
     pending = list(units)
-    for fleet in poller.fleets("units", "states", "machines", only=pending):
+    for fleet in poller.poll("units", "states", "machines", only=pending):
         pending[:] = _print_arrived(context, fleet, pending, goals)
         if not pending:
             return
@@ -203,7 +203,7 @@ def _wait_failure(reasons: list[str]) -> Failure:
 def wait_for_state(context: Context, name: str, word: str, timeout_s: float) -> None:
     """Wait until a unit has this state on all its machines. Raises Failure."""
     progress = ProgressLine(context)
-    for fleet in Poller(context, timeout_s).fleets("units", "states", only=[name]):
+    for fleet in Poller(context, timeout_s).poll("units", "states", only=[name]):
         unit = require_unit(fleet, name)
         progress.show("")
         if is_in_state_everywhere(fleet, unit, word):

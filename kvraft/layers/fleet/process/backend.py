@@ -168,7 +168,7 @@ class ProcessBackend:
                 yield write(entry)
             while follow:
                 await asyncio.sleep(FOLLOW_INTERVAL_S)
-                for entry in reader.new():
+                for entry in reader.read_new():
                     yield write(entry)
         finally:
             reader.close()
@@ -203,7 +203,9 @@ class ProcessBackend:
         if unit.has_runner():
             self._supervised.add(unit.name)
             return True
-        return unit.is_of_this_boot() and jobs.new_runner(unit, again=unit.name in self._supervised)
+        return unit.is_of_this_boot() and jobs.replace_killed_runner(
+            unit, again=unit.name in self._supervised
+        )
 
     def _write_plan(self, unit: UnitDirectory, file: UnitFile) -> str:
         """Write the plan; if the unit is rejected, write and return the reason."""
@@ -214,8 +216,8 @@ class ProcessBackend:
             unit.write(RELATIONS, "")
             unit.write(PLAN, "")
             return str(error)
-        names_others = plan.relations != Relations()
-        unit.write(RELATIONS, json.dumps(plan.relations._asdict()) if names_others else "")
+        names_others = plan.decode_relations != Relations()
+        unit.write(RELATIONS, json.dumps(plan.decode_relations._asdict()) if names_others else "")
         unit.write(PLAN, plan.to_json())
         return ""
 

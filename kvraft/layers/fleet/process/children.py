@@ -138,7 +138,7 @@ class Children:
             if self._orphans:
                 processes.kill_marked(self._mark)
 
-    def are_gone(self) -> bool:
+    def all_exited(self) -> bool:
         """True if the processes that the KillMode covers have exited."""
         if self._plan.kill_mode == "process":
             return not self._started

@@ -18,29 +18,29 @@ class Dependencies:
 
     def __init__(self, relations: Mapping[str, Relations]) -> None:
         names: Callable[[], dict[str, None]] = dict
-        self.needed: Mapping[str, dict[str, None]] = defaultdict(names)
+        self.required: Mapping[str, dict[str, None]] = defaultdict(names)
         """Units that are started with this one, and without which it does not start."""
         self.wanted: Mapping[str, dict[str, None]] = defaultdict(names)
         """Units that are started with this one, if possible."""
         self.conflicting: Mapping[str, dict[str, None]] = defaultdict(names)
         """Units that are stopped when this one is started."""
-        self.earlier: Mapping[str, dict[str, None]] = defaultdict(names)
+        self.predecessors: Mapping[str, dict[str, None]] = defaultdict(names)
         """Units that start before this one, and stop after it."""
         self._stop_propagation: Mapping[str, dict[str, None]] = defaultdict(names)
         for name, own in relations.items():
             for relation, others in (
-                (self.needed, (*own.binds_to, *own.requires)),
+                (self.required, (*own.binds_to, *own.requires)),
                 (self.wanted, own.wants),
                 (self.conflicting, own.conflicts),
-                (self.earlier, own.after),
+                (self.predecessors, own.after),
                 (self._stop_propagation, (*own.stops, *own.required_by)),
             ):
                 relation[name].update(dict.fromkeys(others))
             for relation, others in (
-                (self.needed, own.required_by),
+                (self.required, own.required_by),
                 (self.wanted, own.wanted_by),
                 (self.conflicting, own.conflicts),
-                (self.earlier, own.before),
+                (self.predecessors, own.before),
                 (
                     self._stop_propagation,
                     (*own.requires, *own.requisite, *own.binds_to, *own.part_of),
@@ -55,17 +55,17 @@ class Dependencies:
         chain = [other]
         for each in chain:
             if each in among:
-                chain += [before for before in self.earlier[each] if before not in chain]
+                chain += [before for before in self.predecessors[each] if before not in chain]
         return name in chain
 
     def started_with(self, name: str, is_known: Callable[[str], bool]) -> list[str]:
         """Return a unit and all units that are started with it, in start order."""
         found = [name]
         for each in found:
-            others = (*self.needed[each], *self.wanted[each])
+            others = (*self.required[each], *self.wanted[each])
             found += [other for other in others if other not in found and is_known(other)]
         earlier = {
-            each: [other for other in self.earlier[each] if other in found] for each in found
+            each: [other for other in self.predecessors[each] if other in found] for each in found
         }
         try:
             return list(TopologicalSorter(earlier).static_order())
@@ -81,7 +81,9 @@ class Dependencies:
         for each in found:
             found += [other for other in self._stop_propagation[each] if other not in found]
         waits = {
-            each: tuple(other for other in found if each in self.earlier[other] and other != each)
+            each: tuple(
+                other for other in found if each in self.predecessors[other] and other != each
+            )
             for each in found
         }
         try:

@@ -63,7 +63,7 @@ class Identity(NamedTuple):
             os.setuid(self.uid)
 
 
-def identity(plan: Plan) -> Identity:
+def resolve_identity(plan: Plan) -> Identity:
     """Look up the user and groups that a plan names. Raises KeyError for an unknown one."""
     if not plan.user and not plan.group and not plan.groups:
         return Identity(os.getuid(), os.getgid())
@@ -131,7 +131,7 @@ class _Execution:
         _reset_signals(ignores_sigpipe=plan.ignores_sigpipe)
         os.umask(plan.umask)
         self.step = "USER"
-        run_as = identity(plan)
+        run_as = resolve_identity(plan)
         environ = {**dict(run_as.variables), **self._program.environ}
         self._open_streams(output)
         self.step = "LIMITS"
@@ -257,7 +257,7 @@ def make_directories(plan: Plan) -> None:
     """Create RuntimeDirectory= and the like. Raises OSError, or KeyError for an unknown user."""
     if not plan.folders:
         return
-    run_as = identity(plan)
+    run_as = resolve_identity(plan)
     for managed in plan.folders:
         os.makedirs(managed.path, exist_ok=True)
         # The unit's user may have put a symlink there, to gain another user's directory.

@@ -78,7 +78,7 @@ def stop(directory: str, name: str, *, forget: bool = False) -> None:
                 unit.remove()
 
 
-def new_runner(unit: UnitDirectory, *, again: bool) -> bool:
+def replace_killed_runner(unit: UnitDirectory, *, again: bool) -> bool:
     """Give a unit a new runner if its own was killed. Raises BackendError or OSError.
 
     If its processes are gone, too, it is started `again`; otherwise returns False.
@@ -162,7 +162,7 @@ def _find_blocked_units(
         found = len(blocked)
         for name in names:
             own = relations.get(name, Relations())
-            for other in (*dependencies.needed[name], *own.requisite):
+            for other in (*dependencies.required[name], *own.requisite):
                 unit = UnitDirectory(directory, other)
                 if other in blocked:
                     blocked.setdefault(name, blocked[other])

@@ -107,15 +107,15 @@ class JournalReader:
         self._partial_line = b""
 
     def last(self, count: int) -> list[JournalEntry]:
-        """Return the last `count` entries; `new` continues after them."""
+        """Return the last `count` entries; `read_new` continues after them."""
         found: list[JournalEntry] = []
         with _open_if_exists(self._path + ROTATED_SUFFIX) or io.BytesIO() as older:
             if self._file is None or not _is_file_at(self._file, self._path + ROTATED_SUFFIX):
                 found = _parse_entries(older.read().split(b"\n"))
-        found += self.new()
+        found += self.read_new()
         return found[max(0, len(found) - count) :]
 
-    def new(self) -> list[JournalEntry]:
+    def read_new(self) -> list[JournalEntry]:
         *lines, self._partial_line = (self._partial_line + self._read()).split(b"\n")
         return _parse_entries(lines)
 

@@ -160,7 +160,7 @@ class Plan(NamedTuple):
     given: tuple[int, ...] = ()  # ambient capabilities
     no_new_privileges: bool = False
     limits: Mapping[str, tuple[int, int]] = {}  # of resources: soft, hard; -1 for none
-    relations: Relations = Relations()
+    decode_relations: Relations = Relations()
 
     def accepts(self, command: Command, code: int, number: int, *, main: bool) -> bool:
         """True if exiting with this code, or by this signal `number`, counts as success.
@@ -194,7 +194,7 @@ def from_json(text: str) -> Plan:
         directive: tuple(Command(**_known_fields(command, Command._fields)) for command in commands)
         for directive, commands in fields["commands"].items()
     }
-    fields["relations"] = relations(fields.get("relations", {}))
+    fields["relations"] = decode_relations(fields.get("relations", {}))
     found = Plan(**_known_fields(fields, Plan._fields))
     return found._replace(
         conditions=tuple(Condition(*each) for each in found.conditions),
@@ -207,7 +207,7 @@ def from_json(text: str) -> Plan:
     )
 
 
-def relations(fields: Mapping[str, Any]) -> Relations:
+def decode_relations(fields: Mapping[str, Any]) -> Relations:
     return Relations(**_known_fields(fields, Relations._fields))
 
 

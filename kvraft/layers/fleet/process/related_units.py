@@ -33,44 +33,44 @@ class RelatedUnits:
     """Watches the units that matter to one run, in the runner's poll loop."""
 
     def __init__(self, own: UnitDirectory, plan: Plan, poll: select.poll) -> None:
-        self._own = own
+        self._own_unit = own
         self._plan = plan
         self._poll = poll
-        self._bound: dict[int, str] = {}  # by the pipes of their runners
+        self._bound_units: dict[int, str] = {}  # by the pipes of their runners
         self._awaited_stops: dict[int, str] = {}  # those that have to end before this one
         self._dependencies = Dependencies({})
 
     def read_relations(self) -> None:
         """Reread the relations of all units."""
-        self._dependencies = Dependencies(unit_directory.relations(self._own.directory))
+        self._dependencies = Dependencies(unit_directory.relations(self._own_unit.directory))
 
-    def are_starting(self) -> bool:
+    def awaits_starts(self) -> bool:
         """True if a unit ordered before this one is starting, or stopping as after a failure."""
-        return any(map(self._comes_first, self._dependencies.earlier[self._plan.name]))
+        return any(map(self._comes_first, self._dependencies.predecessors[self._plan.name]))
 
     def _comes_first(self, name: str) -> bool:
         state = self._state(name)
         if state is not State.WAITING:
             return state in STARTING or state in ENDING - AT_REST
-        others = self._dependencies.earlier
+        others = self._dependencies.predecessors
         waiting = (other for other in others if self._state(other) is State.WAITING)
         return not self._dependencies.waits_for(self._plan.name, name, waiting)
 
     def _state(self, name: str) -> State:
-        return self._own.other(name).status().state
+        return self._own_unit.sibling(name).status().state
 
-    def prevent_start(self) -> bool:
+    def check_start_blocked(self) -> bool:
         """True if a required unit has not started; otherwise start watching the bound units."""
-        earlier = self._dependencies.earlier[self._plan.name]
-        for name in self._dependencies.needed[self._plan.name]:
-            status = self._own.other(name).status()
+        earlier = self._dependencies.predecessors[self._plan.name]
+        for name in self._dependencies.required[self._plan.name]:
+            status = self._own_unit.sibling(name).status()
             if name in earlier and (
                 status.state is State.FAILED or status.result in _START_PREVENTED
             ):
                 return True
         for name in self._plan.relations.requisite:
             if (
-                self._own.other(name).is_loaded()
+                self._own_unit.sibling(name).is_loaded()
                 and ACTIVE_STATE[self._state(name)] not in _ACTIVE_STATES
             ):
                 return True
@@ -79,51 +79,51 @@ class RelatedUnits:
     def watch_bound(self) -> bool:
         """Watch the units that this one is bound to; False if one has ended already."""
         for name in self._plan.relations.binds_to:
-            other = self._own.other(name)
+            other = self._own_unit.sibling(name)
             # One that has just failed may still have a runner, which is about to leave.
             at_rest = other.status().state in AT_REST
-            if other.is_loaded() and (at_rest or not self._watch(other, self._bound)):
+            if other.is_loaded() and (at_rest or not self._watch(other, self._bound_units)):
                 return False
         return True
 
     def notify_bound(self) -> None:
         """Notify the units bound to this one that it has stopped, although it will restart."""
-        for name, relations in unit_directory.relations(self._own.directory).items():
+        for name, relations in unit_directory.relations(self._own_unit.directory).items():
             if self._plan.name in relations.binds_to:
-                other = self._own.other(name)
+                other = self._own_unit.sibling(name)
                 with contextlib.suppress(FileNotFoundError), other.locked():
                     other.send(BOUND_UNIT_STOPPED, self._plan.name)
 
-    def wait_for_ends(self, names: Iterable[str]) -> None:
+    def wait_for_stops(self, names: Iterable[str]) -> None:
         """Watch the units that must stop before this one."""
         for name in names:
-            self._watch(self._own.other(name), self._awaited_stops)
+            self._watch(self._own_unit.sibling(name), self._awaited_stops)
 
     @property
-    def are_ending(self) -> bool:
+    def awaits_stops(self) -> bool:
         """True while a unit that must stop before this one is still running."""
         return bool(self._awaited_stops)
 
     def ended(self, descriptor: int) -> str | None:
         """Return the unit whose stop this descriptor signals, if any; "" if it was awaited."""
-        if descriptor not in self._bound and descriptor not in self._awaited_stops:
+        if descriptor not in self._bound_units and descriptor not in self._awaited_stops:
             return None
         self._poll.unregister(descriptor)
         os.close(descriptor)
-        name = self._bound.pop(descriptor, "")
+        name = self._bound_units.pop(descriptor, "")
         self._awaited_stops.pop(descriptor, None)
         return name
 
     def close(self) -> None:
-        for descriptor in (*self._bound, *self._awaited_stops):
+        for descriptor in (*self._bound_units, *self._awaited_stops):
             self._poll.unregister(descriptor)
             os.close(descriptor)
-        self._bound.clear()
+        self._bound_units.clear()
         self._awaited_stops.clear()
 
     def _watch(self, other: UnitDirectory, among: dict[int, str]) -> bool:
         """Watch for the exit of another unit's runner; False if it has none."""
-        descriptor = other.watch()
+        descriptor = other.open_runner_pipe()
         if descriptor is None:
             return False
         among[descriptor] = other.name

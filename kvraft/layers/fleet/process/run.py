@@ -144,9 +144,9 @@ class Run:
     def start_triggered_units(self) -> None:
         """Start the units of OnFailure= or OnSuccess=."""
         status, plan = self._status, self._plan
-        names = plan.relations.on_failure
+        names = plan.decode_relations.on_failure
         if status.state is not State.FAILED:
-            names = plan.relations.on_success
+            names = plan.decode_relations.on_success
         if not names or not self._passed_start_checks:
             return
         process_exit = status.main.exit if status.main is not None else None
@@ -254,8 +254,8 @@ class Run:
         """Stop the unit as soon as the `earlier` units have stopped."""
         self._run_again = False
         self._status = self._status._replace(asked=True)
-        self._related.wait_for_ends(earlier)
-        if self._related.are_ending:
+        self._related.wait_for_stops(earlier)
+        if self._related.awaits_stops:
             return
         if ACTIVE_STATE[self._status.state] in ("active", "activating"):
             self._log(f"Stopping {self._title()}...")
@@ -363,7 +363,7 @@ class Run:
         """Handle the stop of a unit that this one is bound to, or was waiting for."""
         if name:
             self._log(f"{self._plan.name}: Bound to unit {name}, but unit isn't active.")
-        if name or not self._related.are_ending:
+        if name or not self._related.awaits_stops:
             self._request_stop()
 
     # --- the actions of the states
@@ -374,7 +374,7 @@ class Run:
 
     def _wait_for_dependencies(self) -> Event | None:
         """Wait for other units; then check all that may prevent a start."""
-        if self._related.are_starting():
+        if self._related.awaits_starts():
             self._deadline_s = time.monotonic() + DEPENDENCY_POLL_S
             return None
         return Event.BROKEN if self._is_start_prevented() else Event.DONE
@@ -394,7 +394,7 @@ class Run:
                 skipped = "was skipped because of an unmet condition check"
                 self._log(f"{self._title()} {skipped} ({unmet}).")
             self._record_failure(Result.ASSERT if unmet.asserts else Result.CONDITION)
-        elif self._related.prevent_start():
+        elif self._related.check_start_blocked():
             self._log(f"Dependency failed for {self._title()}.")
             self._record_failure(Result.DEPENDENCY)
         return self._status.result is not Result.SUCCESS
@@ -447,7 +447,7 @@ class Run:
 
     def _check_all_exited(self) -> Event | None:
         """Return EMPTY if the processes to stop have exited, TIMEOUT to kill the rest at once."""
-        if self._children.are_gone():
+        if self._children.all_exited():
             return Event.EMPTY
         if self._status.state is State.STOP_SIGTERM and self._children.skips_grace_period():
             return Event.TIMEOUT

@@ -4,7 +4,7 @@
 
 The command returns as soon as the unit is starting; the runner stays in the background until the
 unit is at rest. Its state and its control pipe are in the unit's directory (see `unit_directory`).
-With `found` it adopts the running processes of a killed runner.
+With `adopt` it adopts the running processes of a killed runner.
 
 Invariants: when the control pipe closes, the status says how the unit ended. A runner imports
 nothing after its start, since an upgrade may replace the files while it runs.
@@ -25,17 +25,17 @@ from kvraft.layers.fleet.process.unit_directory import UnitDirectory
 ADOPT_ARGUMENT: Final = "found"
 
 
-def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) -> None:
+def supervise(unit: UnitDirectory, commands: int, ready: int, *, adopt: bool) -> None:
     """Run the unit repeatedly, as long as another run is requested.
 
-    With `found`, the processes of the first run exist already.
+    With `adopt`, the processes of the first run exist already.
     """
     signals = _catch_signals()
     before = unit.last_status()
     while True:
         processes.adopt_orphans()
         run = Run(unit, unit.plan(), commands, signals)
-        if found:
+        if adopt:
             run.take_over(before)
         else:
             run.begin(before)
@@ -54,12 +54,12 @@ def supervise(unit: UnitDirectory, commands: int, ready: int, *, found: bool) ->
             if not again:
                 return
             commands = unit.listen()
-        before, found = unit.last_status(), False
+        before, adopt = unit.last_status(), False
 
 
 def main() -> None:
     """Fork the runner; exit once the unit is starting, or with status 1 if it cannot start."""
-    directory, name, *found = sys.argv[1:]
+    directory, name, *adopt = sys.argv[1:]
     unit = UnitDirectory(directory, name)
     commands = unit.listen()
     waiting, ready = os.pipe()
@@ -69,7 +69,7 @@ def main() -> None:
     os.close(waiting)
     os.umask(UMASK)
     os.chdir("/")
-    supervise(unit, commands, ready, found=found == [ADOPT_ARGUMENT])
+    supervise(unit, commands, ready, adopt=adopt == [ADOPT_ARGUMENT])
 
 
 def _catch_signals() -> int:

@@ -123,7 +123,7 @@ def relations(directory: str) -> dict[str, Relations]:
             unit = UnitDirectory(directory, name)
             text = unit.read(RELATIONS)
             if text and unit.is_loaded():
-                found[name] = plan.relations(json.loads(text))
+                found[name] = plan.decode_relations(json.loads(text))
     return found
 
 
@@ -137,7 +137,7 @@ class UnitDirectory:
         self.journal = f"{self.path}/journal"
         self._control = f"{self.path}/control"
 
-    def other(self, name: str) -> UnitDirectory:
+    def sibling(self, name: str) -> UnitDirectory:
         return UnitDirectory(self.directory, name)
 
     @contextlib.contextmanager
@@ -258,7 +258,7 @@ class UnitDirectory:
         os.mkfifo(self._control, _PIPE_MODE)
         return os.open(self._control, os.O_RDWR | os.O_NONBLOCK)
 
-    def watch(self) -> int | None:
+    def open_runner_pipe(self) -> int | None:
         """Open a descriptor that reports an error when the runner exits; None without a runner."""
         try:
             return os.open(self._control, os.O_WRONLY | os.O_NONBLOCK)
@@ -270,14 +270,14 @@ class UnitDirectory:
             raise
 
     def has_runner(self) -> bool:
-        descriptor = self.watch()
+        descriptor = self.open_runner_pipe()
         if descriptor is not None:
             os.close(descriptor)
         return descriptor is not None
 
     def send(self, command: str, *names: str) -> bool:
         """Give the runner a command; False if there is none. Needs the lock."""
-        descriptor = self.watch()
+        descriptor = self.open_runner_pipe()
         if descriptor is None:
             return False
         try:

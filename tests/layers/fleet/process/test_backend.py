@@ -139,7 +139,7 @@ async def test_a_status_counts_until_the_machine_starts_again(unit):
 async def test_commands_reach_the_runner_that_there_is(unit):
     assert not unit.send(START)
     first = unit.listen()
-    watcher = unit.watch()
+    watcher = unit.open_runner_pipe()
     assert unit.send(START)
     assert unit.send(STOP)
     assert os.read(first, 99) == b"start\nstop\n"

@@ -105,7 +105,7 @@ async def test_dependencies_are_seen_from_both_sides():
     )
     assert found.started_with("app", lambda name: name != "log") == ["db", "app", "part"]
     assert list(found.conflicting["old"]) == ["db"]
-    assert list(found.earlier["log"]) == ["db"]
+    assert list(found.predecessors["log"]) == ["db"]
     assert found.stopped_with("db") == {"db": ("app",), "app": ("part",), "part": ()}
     assert found.stopped_with("a") == {"a": (), "b": ()}, "in a circle nobody waits"
     assert found.waits_for("a", "b", ["a", "b"])

@@ -29,9 +29,9 @@ def test_lines_are_read_as_they_were_written(path):
         (1_500_000, "my_program", 7, ""),
         (1_500_000, "my_program", 7, "t\ufffdo"),
     ]
-    assert reader.new() == []
+    assert reader.read_new() == []
     writer.write(2, "x", 7, [b"three"])
-    assert texts(reader.new()) == ["three"]
+    assert texts(reader.read_new()) == ["three"]
     writer.close()
     reader.close()
 
@@ -53,12 +53,12 @@ def test_a_new_file_begins_and_nothing_is_missed(path, monkeypatch):
     assert reader.last(5) == []
     writer = Journal(path)
     writer.write(0, "x", 1, [b"0"])
-    assert texts(reader.new()) == ["0"]
+    assert texts(reader.read_new()) == ["0"]
     for number in (1, 2, 3):
         writer.write(0, "x", 1, [b"%d" % number])
         if number == 2:
-            assert texts(reader.new() + reader.new()) == ["1", "2"]
-    assert texts(reader.new()) == ["3"]
+            assert texts(reader.read_new() + reader.read_new()) == ["1", "2"]
+    assert texts(reader.read_new()) == ["3"]
     writer.close()
     reader.close()
     other = JournalReader(path)

@@ -39,7 +39,7 @@ async def wait_for_state(backend, name, *states):
 
 async def at_rest(unit):
     """Wait until a unit has no runner any more; the state in which it was left."""
-    if (runner := unit.watch()) is not None:
+    if (runner := unit.open_runner_pipe()) is not None:
         poll = select.poll()
         poll.register(runner, 0)
         await asyncio.to_thread(poll.poll)

@@ -101,7 +101,7 @@ def wait_until_steady(context: Context, flags: Flags, name: str, timeout_s: floa
     wait_for_state(context, name, "active", timeout_s)
     processes = _main_pids(context, flags, name)
     progress = ProgressLine(context)
-    for fleet in Poller(context, STEADY_S).fleets("units", "states", only=[name]):
+    for fleet in Poller(context, STEADY_S).poll("units", "states", only=[name]):
         progress.show("")
         if not is_in_state_everywhere(fleet, require_unit(fleet, name), "active"):
             raise wait_failed(context, name, "active no more")
@@ -164,7 +164,7 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
     progress, reports = ProgressLine(context), ProgressReports(context)
     launched_s = None
     has_run = False
-    for fleet in Poller(context, timeout_s).fleets("units", "states", "machines", only=[name]):
+    for fleet in Poller(context, timeout_s).poll("units", "states", "machines", only=[name]):
         unit = require_unit(fleet, name)
         if fleet.current_state(unit) is not DesiredState.LAUNCHED:
             progress.show("")

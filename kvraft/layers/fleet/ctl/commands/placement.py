@@ -98,7 +98,7 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
     """Wait until the machine is drained; each unit that leaves restarts the timeout."""
     progress = ProgressLine(context)
     left: set[str] = set()
-    for fleet in poller.fleets():
+    for fleet in poller.poll():
         progress.show("")
         here = {unit.name for unit in fleet.units.values() if unit.target == machine.id}
         for name in sorted(left - here):
@@ -106,7 +106,7 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
             if unit and not unit.target and unit.desired is not DesiredState.INACTIVE:
                 continue  # it is on the way to its next machine
             left.remove(name)
-            poller.extend()
+            poller.restart_timeout()
             if unit and unit.target:
                 context.echo(f"{name} is on {machine_label(unit.target, fleet.machines)}")
         left |= here
@@ -159,7 +159,7 @@ def _move_unit(context: Context, flags: Flags, name: str) -> None:
     try:
         with on_driver_error(f"Error changing {name}"):
             context.driver.set_desired_state(name, DesiredState.INACTIVE)
-        for fleet in Poller(context, timeout_s).fleets("units", only=[name]):
+        for fleet in Poller(context, timeout_s).poll("units", only=[name]):
             if not require_unit(fleet, name).target:
                 break
     finally:  # also after Ctrl-C
