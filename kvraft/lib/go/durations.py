@@ -20,7 +20,7 @@ MAX_DURATION_S: Final = (1 << 63) / 1e9  # Go's limit: 64-bit nanoseconds, or 29
 
 
 def parse_seconds(text: str, unit: str = "s") -> float:
-    """The seconds of a setting such as `30s`, `1h30m` or `1d`. A bare number counts in `unit`.
+    """Parse a setting such as `30s`, `1h30m` or `1d` into seconds. A bare number counts in `unit`.
 
     Raises ValueError.
     """
@@ -46,11 +46,11 @@ def parse_whole(text: str, unit: str = "s") -> int:
 
 
 def read_duration(text: str) -> float:
-    """The seconds of `1m30s`, `250ms` or `0`. Raises ValueError with the text of Go."""
+    """Parse `1m30s`, `250ms` or `0` into seconds. Raises ValueError with Go's message."""
     if text == "0":
         return 0.0
     if text[-1:] == "s" and text.isascii() and text[:-1].isdecimal():
-        return float(text[:-1])  # spares each start of kvraftctl the compiling of the pattern
+        return float(text[:-1])  # fast path: kvraftctl need not compile the pattern
     parts = list(re.finditer(_PART, text))
     if not text or "".join(part[0] for part in parts) != text:
         raise ValueError(f"time: invalid duration {_quoted(text)}")
@@ -61,14 +61,14 @@ def read_duration(text: str) -> float:
 
 def _quoted(text: str) -> str:
     from kvraft.lib.quoting import (
-        quote,  # each start of kvraftctl reads durations, and few are wrong
+        quote,  # imported late: only errors need it
     )
 
     return quote(text)
 
 
 def go_duration(seconds: float) -> str:
-    """A duration as Go prints it: `28.823s`, `1m3.5s`, `562.87ms`, `0s`."""
+    """Format a duration as Go does: `28.823s`, `1m3.5s`, `562.87ms`, `0s`."""
     nanos = round(seconds * 1e9)
     if nanos <= 0:
         return "0s"

@@ -30,7 +30,7 @@ class FlagValueError(ValueError):
 
 
 def is_flag(word: str) -> bool:
-    """A single dash is an argument."""
+    """Whether a word is a flag; a single dash is an argument."""
     return len(word) > 1 and word[0] == "-"
 
 

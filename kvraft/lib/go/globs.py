@@ -15,7 +15,7 @@ import re
 from typing import Final
 
 _SPECIAL: Final = re.compile(r"[*?\[\\]")
-# Within a class these are mistakes unless a backslash precedes them; empty: the pattern has ended.
+# These are errors in a character class unless escaped; the empty string is the pattern's end.
 _NO_CHARACTER: Final = ("", "-", "]")
 _NEVER: Final = "(?!)"
 _ALWAYS: Final = "(?s:.)"
@@ -31,7 +31,7 @@ def literal_start(pattern: str) -> str:
 
 
 def translate(pattern: str) -> re.Pattern[str]:
-    """The regular expression whose full matches are the pattern's. Raises PatternError."""
+    """Translate a glob to a regular expression for `fullmatch`. Raises PatternError."""
     chunks = [""]
     at = 0
     while at < len(pattern):
@@ -75,7 +75,7 @@ def _class(pattern: str, at: int) -> tuple[str, int]:
 
 
 def _character(pattern: str, at: int, forbidden: tuple[str, ...] = ("",)) -> tuple[str, int]:
-    """The character at `at`, or the one after a backslash there; and the position after it."""
+    """Return the possibly escaped character at `at`, and the position after it."""
     found = pattern[at : at + 1]
     if found == "\\":
         at += 1

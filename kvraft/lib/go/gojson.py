@@ -35,7 +35,7 @@ class JsonError(ValueError):
 
 
 def load(text: str) -> object:
-    """The value that a text has. Raises JsonError."""
+    """Parse a JSON text. Raises JsonError."""
     if (reason := syntax_error(text)) is not None:
         raise JsonError(reason)
     try:
@@ -60,7 +60,7 @@ class _Stop(Exception):
 
 
 def syntax_error(text: str) -> str | None:
-    """Why this is not JSON; None if it is."""
+    """Return Go's message for the first syntax error; None if the text is valid JSON."""
     try:
         end = _space(text, _value(text, 0))
         if end < len(text):
@@ -83,7 +83,7 @@ def _space(text: str, at: int) -> int:
 
 
 def _value(text: str, at: int) -> int:
-    """The end of the value that begins here, after space; without recursion, as it may be deep."""
+    """Skip whitespace and one value, and return its end; iterative, since nesting may be deep."""
     open_parts: list[str] = []  # the closing characters that are still to come
     while True:
         at = _space(text, at)
@@ -119,7 +119,7 @@ def _value(text: str, at: int) -> int:
 
 
 def _name(text: str, at: int, expected: str) -> int:
-    """The end of a name and its colon."""
+    """Skip an object key and its colon, and return the position after them."""
     if text[at : at + 1] != '"':
         raise _Stop(at, expected)
     at = _space(text, _string(text, at))

@@ -14,8 +14,8 @@ import json
 import re
 from typing import Final
 
-# Maps every byte that needs more thought to something else. Translating a string that has none
-# returns the very same object, and is several times faster than any search.
+# Maps every byte that may need escaping to another byte. Translating a string without such bytes
+# returns the same object, and is several times faster than any search.
 _PLAIN: Final = bytes(
     0x21 if byte < 0x20 or byte > 0x7F or byte in b'"\\<>&' else byte for byte in range(256)
 )
@@ -54,7 +54,7 @@ def _escape_one(match: re.Match[bytes]) -> bytes:
 
 
 def go_json(value: object) -> bytes:
-    """A JSON document as Go would write it, without a newline."""
+    """Encode a JSON document as Go does, without a trailing newline."""
     if isinstance(value, str):
         return b'"%b"' % escape(value.encode("utf-8", "surrogateescape"))
     if isinstance(value, dict):
@@ -69,7 +69,7 @@ def go_json(value: object) -> bytes:
 
 
 def _go_float(number: float) -> bytes:
-    """The shortest digits that mean this number; an exponent only for the very large or small."""
+    """Format a float with the fewest exact digits; only extreme values get an exponent."""
     digits = repr(number)
     if "e" in digits and 1e-6 <= abs(number) < 1e21:
         from decimal import Decimal  # for this rare case alone

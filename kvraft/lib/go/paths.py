@@ -7,7 +7,7 @@ from __future__ import annotations
 
 
 def clean(path: bytes) -> bytes:
-    """Give the one spelling of a path: rooted, without empty, `.` and `..` components."""
+    """Return the canonical form of a path: rooted, without empty, `.` and `..` components."""
     if path[:1] == b"/" and path[-1:] != b"/" and looks_clean(path):
         return path
     names: list[bytes] = []
@@ -21,9 +21,9 @@ def clean(path: bytes) -> bytes:
 
 
 def looks_clean(path: bytes) -> bool:
-    """Whether a look is enough to see that no component is empty, `.` or `..`.
+    """Check quickly that no component is empty, `.` or `..`.
 
-    It is not where a harmless name begins with a dot.
+    May return False for a clean path, if one of its names begins with a dot.
     """
-    # Not `b"//" in path`, which first raises an error within, as it would take a number.
+    # `b"//" in path` is slower: it first tries the operand as an integer, and raises internally.
     return path.find(b"//") < 0 and path.find(b"/.") < 0

@@ -22,7 +22,7 @@ CHARS_PER_VALUE: Final = 1024  # longer text counts as several values: an alias 
 
 _MERGE: Final = "<<"
 _NO_BLANK: Final = "a no-break space stands where YAML wants a blank"
-# Web pages and text processors put such a space after a key, or before one.
+# Web pages and word processors put such a non-ASCII space before or after a key.
 _NO_BREAK: Final = re.compile("[ -]*+([^\\s:#]++:)?\xa0")
 # JSON writes a character beyond U+FFFF as two escapes; YAML does not.
 _SURROGATE_PAIR: Final = re.compile(
@@ -56,7 +56,7 @@ class Sequence(NamedTuple):
 
 
 class Mapping(NamedTuple):
-    """Keys and their values, in order; a key may come twice."""
+    """Keys and their values, in order; a key may be repeated."""
 
     line: int
     items: tuple[tuple[Scalar, Node], ...]
@@ -66,7 +66,7 @@ Node = Scalar | Sequence | Mapping
 
 
 class Document(NamedTuple):
-    """The result; an empty document is a null."""
+    """A parsed document; an empty document is a null."""
 
     root: Node
     next_line: int = 0  # of a second document, which is not read
@@ -213,7 +213,7 @@ class _Builder:
         self._add(node, 0)
 
     def _is_own_line(self, line: int) -> bool:
-        """Whether a key could begin there: at the start, or on a line below another key."""
+        """Whether a key could begin here: at the start, or on a line below another key."""
         parent = self._open[-1] if self._open else None
         if parent is None or not parent.items:
             return parent is None or parent.is_mapping
@@ -252,7 +252,7 @@ def _pairs(ended: _Open) -> Iterator[tuple[Scalar, Node]]:
     items = iter(ended.items)
     for index, (key, value) in enumerate(zip(items, items, strict=True)):
         if 2 * index in ended.merges:
-            # The last value of a key counts, and it has to be that of the first map.
+            # The last value of a repeated key wins, but among merged maps the first must win.
             maps = value.items[::-1] if isinstance(value, Sequence) else (value,)
             for each in maps:
                 if not isinstance(each, Mapping):

@@ -36,11 +36,11 @@ _UINT64: Final = range(1 << 64)
 
 
 class BadScalar(ValueError):
-    """A word does not fit its tag."""
+    """A scalar is not valid for its tag."""
 
 
 def resolve(text: str) -> Value:
-    """The value of a word without quotes and without a tag."""
+    """Return the value of a plain scalar, which has no quotes and no tag."""
     if text in _WORDS:
         return _WORDS[text]
     if text[0] not in _NUMERIC:
@@ -59,7 +59,7 @@ def resolve(text: str) -> Value:
 
 
 def tagged(tag: str, text: str) -> Value:
-    """The value of a word with a tag; with an unknown one it is text. Raises BadScalar."""
+    """Return the value of a tagged scalar; an unknown tag gives a string. Raises BadScalar."""
     kind = tag.removeprefix(TAG)
     if kind == "binary":
         try:

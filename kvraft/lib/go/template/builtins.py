@@ -68,7 +68,7 @@ def _at_least(first: object, second: object) -> bool:
 
 
 def _kind(value: object) -> type | None:
-    """Values of one kind can be compared; None for values that are not basic."""
+    """Return the comparison class of a value; None for values that are not of a basic type."""
     for kind in (bool, int, float, complex, str):
         if isinstance(value, kind):
             return kind
@@ -161,7 +161,7 @@ def _item(value: object, index: object) -> object:
 
 
 def _position(index: object, length: int) -> int:
-    """An index that may be right after the last item, like the end of a slice."""
+    """Validate an index that may equal the length, like the end of a slice."""
     if index is None:
         raise FunctionError("cannot index slice/array with nil")
     if not isinstance(index, int) or isinstance(index, bool):
@@ -190,7 +190,7 @@ def _slice(value: object, *indexes: object) -> object:
 
 
 def _bounds(indexes: tuple[object, ...], length: int) -> tuple[int, int]:
-    """Start and end. A third index is a capacity, which has no use here."""
+    """Return the start and end of a slice. A third index is a capacity, which is unused here."""
     given = [_position(index, length) for index in indexes]
     bounds = given + [0, length][len(given) :]
     for first, second in zip(bounds, bounds[1:], strict=False):
@@ -201,7 +201,7 @@ def _bounds(indexes: tuple[object, ...], length: int) -> tuple[int, int]:
 
 @function("(interface {}, ...interface {}) (interface {}, error)")
 def _call(value: object, *_: object) -> object:
-    """Templates can name functions, but no value is one."""
+    """The builtin `call`, which always fails: no template value is a function here."""
     if value is None:
         raise FunctionError("call of nil")
     raise FunctionError(f"non-function of type {type_name(value)}")

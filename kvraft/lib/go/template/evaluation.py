@@ -49,7 +49,7 @@ class Scope:
     """
 
     def __init__(self, template: str, dot: object, depth: int = 0) -> None:
-        """For a call of `template` with this `dot`, inside of `depth` other calls."""
+        """Create the scope of a `template` call with this `dot`, nested in `depth` other calls."""
         self.template = template
         self.depth = depth
         self._values: dict[str, object] = {"$": dot}
@@ -72,7 +72,7 @@ class Scope:
         self._values[name] = value
 
     def mark(self) -> int:
-        """A mark for `forget`."""
+        """Return a mark of the current declarations, for `forget`."""
         return len(self._hidden)
 
     def forget(self, mark: int) -> None:
@@ -94,7 +94,7 @@ Node: TypeAlias = Operand | Command | Call
 
 
 def _deciding(decisive: bool) -> Function:
-    """`and` or `or`. Gets its operands one by one: none after the deciding one is computed."""
+    """Build `and` or `or`, which evaluate their operands lazily and short-circuit."""
 
     @function("(interface {}, ...interface {}) interface {}")
     def decide(operands: Iterable[object]) -> object:
@@ -120,12 +120,12 @@ class Evaluation:
         self._functions = functions
 
     def enter(self, scope: Scope, dot: object) -> None:
-        """Compute with these variables, and with this dot."""
+        """Set the variables and the dot for the following evaluations."""
         self.scope = scope
         self._dot = dot
 
     def pipeline(self, pipeline: Pipeline) -> object:
-        """The result of the last command, which is also assigned to the variables."""
+        """Evaluate a pipeline, assign the result to its variables, and return it."""
         self.at = pipeline
         value: object = _NOTHING
         for command in pipeline.commands:

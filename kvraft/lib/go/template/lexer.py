@@ -68,7 +68,7 @@ class Token(NamedTuple):
         return quote(self.text)
 
 
-# Possessive, so that an unclosed one is not tried again from each character in it.
+# Possessive, so that an unclosed literal is not rescanned from each of its characters.
 _NUMBER: Final = r"""[+-]?+(?:
       0[xX][0-9a-fA-F_]*+ (?:\.[0-9a-fA-F_]*+)?+ (?:[pP][+-]?+[0-9_]*+)?+
     | 0[oO][0-7_]*+ (?:\.[0-7_]*+)?+
@@ -270,11 +270,11 @@ class Cursor:
         return token
 
     def enter_action(self, opening: Token) -> None:
-        """Errors up to the end of this action say where it began."""
+        """Record the start of an action, which errors mention until `leave_action`."""
         self._action = opening.position
 
     def leave_action(self) -> None:
-        """Errors from here on do not belong to the last action."""
+        """Stop mentioning the last action in errors."""
         self._action = None
 
     def unexpected(self, token: Token, context: str) -> NoReturn:

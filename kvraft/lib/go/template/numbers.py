@@ -23,7 +23,7 @@ _PLAIN_POWERS: Final = range(-4, 6)
 
 
 def wrap(number: int) -> int:
-    """The number that signed arithmetic with 64 bits gives instead of this one."""
+    """Wrap a number around as signed 64-bit arithmetic does."""
     return (number + _HALF) % (2 * _HALF) - _HALF
 
 
@@ -49,9 +49,9 @@ def parse_bool(text: str) -> bool:
 
 
 def float_text(number: float, verb: str = "g", precision: int | None = None) -> str:
-    """A float for one of the verbs `eEfgG`.
+    """Format a float for one of the verbs `eEfgG`.
 
-    Without a precision, `g` and `G` take the fewest digits that are this number and no other.
+    Without a precision, `g` and `G` use the fewest digits that identify the number.
     """
     if math.isnan(number):
         return "NaN"

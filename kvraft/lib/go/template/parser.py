@@ -30,7 +30,10 @@ from kvraft.lib.quoting import quote
 
 
 def parse(name: str, text: str, functions: Container[str]) -> dict[str, Body]:
-    """The bodies of a template and of those defined in it, by name; they may call `functions`."""
+    """Parse a template and those that it defines; return their bodies by name.
+
+    They may call only `functions`.
+    """
     return _Parser(name, text, functions).run()
 
 
@@ -40,7 +43,7 @@ class _Open:
 
     keyword: str  # "" is the whole text
     mark: int = 0  # of the variables declared before it
-    loops: int = 0  # around what is being read, in this template
+    loops: int = 0  # the number of enclosing loops in this template
     pipeline: Pipeline | None = None
     body: list[Statement] = field(default_factory=list)
     arms: list[tuple[Pipeline, Body]] = field(default_factory=list)
@@ -158,7 +161,7 @@ class _Parser:
         self._open[-1].body.append(_closed(statement))
 
     def _add(self, template: _Open) -> None:
-        """Keep a template under its name, which another may have only if one of them is empty."""
+        """Register a template; a name may be defined twice only if one of the bodies is empty."""
         body = tuple(template.body)
         if _is_empty(self._bodies.get(template.name, ())):
             self._bodies[template.name] = body

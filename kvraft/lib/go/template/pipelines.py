@@ -59,7 +59,7 @@ class Declared:
         self._counts[name] += 1
 
     def mark(self) -> int:
-        """A mark for `forget`."""
+        """Return a mark of the current declarations, for `forget`."""
         return len(self._names)
 
     def forget(self, mark: int) -> None:
@@ -97,7 +97,7 @@ class PipelineParser:
         return Pipeline(position, variables, assigns, tuple(commands))
 
     def string(self, context: str) -> tuple[int, str]:
-        """The string that must come next, a template's name, and its position."""
+        """Parse the quoted name of a template; return it and its position."""
         token = self._cursor.expect(Kind.STRING, context)
         return token.position, self._meaning(constants.string, token)
 

@@ -27,7 +27,7 @@ _NUMBER: Final = re.compile("[0-9]*")
 
 
 def join(operands: Sequence[object]) -> str:
-    """`print`: with a blank between two operands where neither is a string."""
+    """Go's `Sprint`: join the operands, with a space where neither neighbor is a string."""
     pieces: list[str] = []
     after_string = True
     for operand in operands:
@@ -40,12 +40,12 @@ def join(operands: Sequence[object]) -> str:
 
 
 def join_line(operands: Sequence[object]) -> str:
-    """`println`: a blank between any two operands, and the end of the line."""
+    """Go's `Sprintln`: join the operands with spaces, and append a newline."""
     return " ".join(map(text_of, operands)) + "\n"
 
 
 def fill(template: str, operands: Sequence[object]) -> str:
-    """`printf`: replace the directives in `template`."""
+    """Go's `Sprintf`: replace the directives in `template`."""
     return _Filling(template, operands).result()
 
 
@@ -87,7 +87,7 @@ class _Filling:
         self._pieces.append(self._written(verb, style))
 
     def _unusual(self) -> tuple[str, Style]:
-        """Verb and style of a directive that is not one of the usual ones, or wrong."""
+        """Parse the verb and style of a directive that the fast path does not match."""
         flags = self._take(_FLAGS)
         indexed = self._index()
         starred = self._next() == "*"
@@ -123,7 +123,7 @@ class _Filling:
         return written(self._operands[self._operand - 1], verb, style)
 
     def _size(self, problem: str, least: int = -MAX_PRINTF_NUMBER) -> int | None:
-        """A width or precision, if there is one: digits, or an operand of at least `least`."""
+        """Parse an optional width or precision: digits, or an operand of at least `least`."""
         if self._next() != "*":
             digits = self._take(_NUMBER)
             size = _small(digits)

@@ -23,7 +23,7 @@ ANY: Final = "interface {}"
 
 
 class FunctionError(Exception):
-    """A function fails, and ends the rendering with this text."""
+    """A template function failed; rendering ends with this message."""
 
 
 class ArgumentError(ExecutionError):
@@ -88,7 +88,7 @@ def accept(value: object, wanted: str) -> object:
 
 
 def accept_constant(constant: Constant, wanted: str) -> object:
-    """A constant of the template as an argument of the type `wanted`."""
+    """Convert a template constant to an argument of the type `wanted`."""
     value: object = constant.value
     match wanted:
         case "interface {}":
@@ -110,7 +110,7 @@ def accept_constant(constant: Constant, wanted: str) -> object:
 
 
 def accept_nil(wanted: str) -> object:
-    """`nil` as an argument of the type `wanted`."""
+    """Convert `nil` to an argument of the type `wanted`."""
     if not can_be_nil(wanted):
         raise ArgumentError(f"cannot assign nil to {wanted}")
     return nil_of(wanted)

@@ -69,10 +69,10 @@ class Integer(int):
 
 
 class Slice(list[object]):
-    """A list. Its type, as Go writes it, names the one type of all its items.
+    """A Go slice, with the name of its type, such as `[]string`.
 
-    A type of lists may have a name of its own, `memkv.KVPairs`; `plain_type` is then the type that
-    it is a name for, `[]memkv.KVPair`. Functions that want one of them take the other as well.
+    For a named slice type such as `memkv.KVPairs`, `plain_type` is the underlying type,
+    `[]memkv.KVPair`. A function that is declared with either accepts both.
     """
 
     __slots__ = ("plain_type", "type_name")

@@ -178,7 +178,7 @@ def _float(value: float, verb: str, style: Style) -> str:
 
 
 def _with_point(text: str, precision: int | None, form: str) -> str:
-    """A float that keeps its point, and with `g` the zeros after it."""
+    """Format a float for the `#` flag: keep the point, and with `g` the trailing zeros."""
     mantissa, mark, exponent = text.partition("E" if form == "G" else "e")
     if "." not in mantissa:
         mantissa += "."
@@ -197,7 +197,7 @@ def _complex(value: complex, verb: str, style: Style) -> str:
 
 
 def _item(value: object, verb: str, style: Style) -> str:
-    """A value inside another one, where nil fits every verb."""
+    """Format an element of a list, map or struct; there nil is valid for every verb."""
     if value is None:
         return "interface {}(nil)" if style.as_source else _NIL
     return _value(value, verb, style)
