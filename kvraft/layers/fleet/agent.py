@@ -25,9 +25,9 @@ from kvraft.layers.fleet import reconciler
 from kvraft.layers.fleet.backend import BackendError, RunState, UnitBackend
 from kvraft.layers.fleet.bound_units import BoundUnits
 from kvraft.layers.fleet.constraints import local_units, reachable
-from kvraft.layers.fleet.live_fleet import DEBOUNCE_S, RegistryCache
 from kvraft.layers.fleet.model import DesiredState, Fleet, Unit
 from kvraft.layers.fleet.reconciler import NOT_YET_REPORTED, Action, Task, start_blocker
+from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
 from kvraft.lib.atomic_file import AtomicFile, FileError
 from kvraft.lib.program.logs import logger
 

@@ -22,11 +22,11 @@ from kvraft.layers.fleet.api.sockets import advertised_url
 from kvraft.layers.fleet.backend import UnitBackend
 from kvraft.layers.fleet.engine import Engine
 from kvraft.layers.fleet.heartbeats import Heartbeats
-from kvraft.layers.fleet.live_fleet import RETRY_S, RegistryCache
 from kvraft.layers.fleet.machine import Registration, local_address
 from kvraft.layers.fleet.model import LEAVING, WEIGHTED, Machine
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.registry_cache import RETRY_S, RegistryCache
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.settings import FleetSettings
 from kvraft.layers.fleet.state_reporter import StateReporter

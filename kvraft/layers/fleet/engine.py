@@ -27,9 +27,9 @@ from kvraft.client.errors import ClientError, LockLost
 from kvraft.client.operations import KeyOperations, rewrite
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.live_fleet import DEBOUNCE_S, RegistryCache
 from kvraft.layers.fleet.model import SHORT_ID_LENGTH
 from kvraft.layers.fleet.registry import MAX_CONCURRENT_WRITES, Registry
+from kvraft.layers.fleet.registry_cache import DEBOUNCE_S, RegistryCache
 from kvraft.layers.fleet.scheduler import (
     GracePeriod,
     LostMachines,

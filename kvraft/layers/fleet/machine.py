@@ -23,9 +23,9 @@ from kvraft.client.lease import Lease
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
 from kvraft.errors import KvraftError
-from kvraft.layers.fleet.live_fleet import RETRY_S
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.records import encode_machine
+from kvraft.layers.fleet.registry_cache import RETRY_S
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.quoting import quote
 

@@ -27,9 +27,9 @@ from kvraft.layers.fleet.backend import (
     UnitBackend,
 )
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
-from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import DesiredState, UnitState
 from kvraft.layers.fleet.records import KeyLayout
+from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.lib.program.logs import DedupLogger, logger
 
 MAX_TAIL_CHARS: Final = 64 << 10  # the store is not a log archive; the newest lines are kept

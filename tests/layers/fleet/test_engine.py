@@ -10,10 +10,10 @@ from jepsen_like.sim.layers.fakes import Host, Link, unit
 from kvraft.client.errors import Unauthorized
 from kvraft.layers.fleet import engine, records
 from kvraft.layers.fleet.engine import Engine
-from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.records import KeyLayout
 from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.layers.fleet.scheduler import LostMachines
 from kvraft.layers.fleet.unit_file import parse
 from kvraft.testing.virtual import now

@@ -7,8 +7,8 @@ from kvraft.embedded.node import Node
 from kvraft.layers.fleet.agent import Agent
 from kvraft.layers.fleet.backend import BAD_UNIT_STATE
 from kvraft.layers.fleet.heartbeats import Heartbeat, Heartbeats
-from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import Machine
+from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.layers.fleet.state_reporter import StateReporter, build_heartbeats
 from tests.layers.fleet.fleets import KEYS, a_fleet, a_unit
 

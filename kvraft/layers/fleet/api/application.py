@@ -38,8 +38,8 @@ from kvraft.layers.fleet.api.resources import (
 )
 from kvraft.layers.fleet.backend import BackendError, UnitBackend
 from kvraft.layers.fleet.engine import EngineMetrics
-from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.registry import Registry, UnknownUnit
+from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import FLEET_VERSION
 

@@ -15,9 +15,9 @@ from kvraft.layers.fleet.api import application as api
 from kvraft.layers.fleet.api.application import MAX_BODY_BYTES
 from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.engine import EngineMetrics
-from kvraft.layers.fleet.live_fleet import RegistryCache
 from kvraft.layers.fleet.model import Machine
 from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.registry_cache import RegistryCache
 from kvraft.testing.fakekeys import FakeKeys, Fault
 from tests.layers.fleet.fleets import KEYS, NOTHING
 

@@ -6,9 +6,9 @@ import pytest
 import pytest_asyncio
 
 from kvraft.layers.fleet import records
-from kvraft.layers.fleet.live_fleet import IDLE_PROBE_S, RegistryCache
 from kvraft.layers.fleet.model import DesiredState, Machine
 from kvraft.layers.fleet.registry import Registry
+from kvraft.layers.fleet.registry_cache import IDLE_PROBE_S, RegistryCache
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S
 from tests.layers.fleet.fleets import KEYS, NOTHING
 
