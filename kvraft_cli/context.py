@@ -98,13 +98,13 @@ class Context:
 
     def endpoints(self) -> list[Url]:
         """Read the endpoints from flags, variables or the DNS. Raises ConfigError."""
-        from kvraft.lib.cli.url import with_scheme
+        from kvraft.lib.cli.url import parse_endpoint
 
         try:
             _, urls = options.endpoints(self.flags.text, self.environ)
         except LookupError as error:
             raise ConfigError(error.args[0]) from None
-        return [with_scheme(url) for url in urls]
+        return [parse_endpoint(url) for url in urls]
 
     def tls_files(self) -> TlsFiles:
         """Return the paths of the TLS files, each from its flag or else its variable."""

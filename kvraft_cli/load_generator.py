@@ -175,10 +175,12 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
     return measured
 
 
-async def request_version(server: Server, limit_s: float) -> None:
+async def request_version(server: Server, timeout_s: float) -> None:
     """Request `/request_version`. Raises ConnectError or ConnectionLost."""
     request = encode_get(server, "/version")
-    await server.pool.exchange(server.url, request, limit_s=limit_s, max_bytes=MAX_RESPONSE_BYTES)
+    await server.pool.exchange(
+        server.url, request, timeout_s=timeout_s, max_bytes=MAX_RESPONSE_BYTES
+    )
 
 
 async def run_loop(

@@ -264,9 +264,9 @@ class Session:
             location = response.headers.get("location", "")
             if not location:
                 raise TransportError("Location header not set")
-            from kvraft.lib.http.redirect import escaped  # rarely needed, and slow to load
+            from kvraft.lib.http.redirect import escape_location  # rarely needed, and slow to load
 
-            location = escaped(location)
+            location = escape_location(location)
             try:
                 target = parse_url(location)
             except UrlError:

@@ -24,7 +24,7 @@ from urllib.parse import urlsplit
 
 from jepsen_like.cluster.deadline import end_tasks
 from jepsen_like.cluster.link_faults import NOTHING, FaultyLink, Rule
-from kvraft.lib.program.process import runner
+from kvraft.lib.program.process import event_loop_runner
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, STREAM_PATH
 
@@ -298,4 +298,4 @@ async def serve(seed: int) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the harness's, which ends this one
-    runner()(serve(int(sys.argv[1])))
+    event_loop_runner()(serve(int(sys.argv[1])))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from jepsen_like.member.failpoints import Failpoints, device_error
-from kvraft.lib.files import SET_ASIDE, TEMPORARY, Files
+from kvraft.lib.files import BROKEN_SUFFIX, TEMPORARY_SUFFIX, Files
 
 _MOMENTS: Final = tuple(
     f"{moment} {kind} {call}"
@@ -89,6 +89,6 @@ def kind_of(path: str) -> str:
     """The purpose of a file: the log being appended to, a snapshot being made, anything new."""
     if path.endswith(".wal"):
         return "log"
-    if ".snap" in path and path.endswith(TEMPORARY) and SET_ASIDE not in path:
+    if ".snap" in path and path.endswith(TEMPORARY_SUFFIX) and BROKEN_SUFFIX not in path:
         return "snapshot"
     return "new file"

@@ -63,7 +63,7 @@ class Inode:
         self.end = size
         self.dirty.add(size // BLOCK)
 
-    def lengthen(self, size: int) -> None:
+    def extend_to(self, size: int) -> None:
         """Extend the cached content; the next write goes where it would have gone before."""
         end = self.end
         self.truncate(size)
@@ -175,10 +175,10 @@ class Disk:
             inode.write_back()
         inode.truncate(size)
 
-    def lengthen(self, inode: Inode, size: int) -> None:
+    def extend_to(self, inode: Inode, size: int) -> None:
         self.call()
         self.need_space()
-        inode.lengthen(size)
+        inode.extend_to(size)
 
     def need_space(self) -> None:
         """Sometimes fail if the disk is full: some file systems need space for any change."""
@@ -352,8 +352,8 @@ class DiskFiles:
     def truncate(self, handle: int, size: int) -> None:
         self._disk.truncate(self._open[handle], size)
 
-    def lengthen(self, handle: int, size: int) -> None:
-        self._disk.lengthen(self._open[handle], size)
+    def extend_to(self, handle: int, size: int) -> None:
+        self._disk.extend_to(self._open[handle], size)
 
     def open_read(self, path: str) -> int:
         return self._handle(self._find(path))
@@ -424,7 +424,7 @@ class DiskFiles:
     def free_bytes(self, path: str) -> int:
         return 0 if self._disk.full else 1 << 40
 
-    def hold(self, path: str) -> int:
+    def open_dir(self, path: str) -> int:
         return self._handle(Inode())
 
     def is_gone(self, path: str, handle: int) -> bool:

@@ -98,9 +98,9 @@ class LossyFiles(DiskFiles):
         with self._mutex:
             self._open[handle].truncate(size)
 
-    def lengthen(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int) -> None:
         with self._mutex:
-            super().lengthen(handle, size)
+            super().extend_to(handle, size)
 
     def sync(self, handle: int) -> None:
         self._delay()
@@ -190,9 +190,9 @@ class LossyFiles(DiskFiles):
             path = parent(path)
         return 0 if self.faults.full else self._posix.free_bytes(path)
 
-    def hold(self, path: str) -> int:
+    def open_dir(self, path: str) -> int:
         with self._mutex:
-            return super().hold(os.path.abspath(path))
+            return super().open_dir(os.path.abspath(path))
 
     # --- the platter --------------------------------------------------------------------
 

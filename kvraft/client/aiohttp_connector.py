@@ -34,7 +34,7 @@ def connector_dialer(
             raise error.os_error from error
         transport, connection = pooled.transport, factory()
         assert transport is not None, "it has just been made"
-        connection.on_end = pooled.close
+        connection.on_close = pooled.close
         transport.set_protocol(connection)
         connection.connection_made(transport)
         return connection

@@ -105,7 +105,7 @@ class Http:
             return await self._pool.exchange(
                 origin,
                 message,
-                limit_s=deadline_s - self._now_s(),
+                timeout_s=deadline_s - self._now_s(),
                 max_bytes=MAX_RESPONSE_BYTES,
                 safe=not request.changes,
                 head_only=request.method == "HEAD",

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvraft.lib.net.urls import UrlError, address, parse_url
+from kvraft.lib.net.urls import UrlError, normalize_url, parse_address
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
 from kvraft.server.webui.modes import MODES
@@ -99,10 +99,10 @@ def _url(argument: str, text: str | None) -> str | None:
     if text is None:
         return None
     try:
-        url = parse_url(text)
+        url = normalize_url(text)
     except UrlError as error:
         raise ValueError(f"{argument}: {error}") from None
-    if address(url).scheme != "http":
+    if parse_address(url).scheme != "http":
         raise ValueError(f"{argument}: {text}: TLS is the server's; a node speaks plain http")
     return url
 

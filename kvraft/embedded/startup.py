@@ -30,8 +30,8 @@ from kvraft.embedded.settings import (
 )
 from kvraft.lib.files import make_dirs
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.slots import usual_backlog
-from kvraft.lib.net.urls import address, url_of
+from kvraft.lib.http.slots import listen_backlog
+from kvraft.lib.net.urls import format_url, parse_address
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.versions import CLUSTER_VERSION
@@ -159,9 +159,9 @@ class Sockets(NamedTuple):
 
 def _dialable_url(url: str | None) -> str | None:
     """Replace a wildcard host in a listen URL with 127.0.0.1."""
-    if url is None or address(url).host not in ("", "0.0.0.0", "::"):
+    if url is None or parse_address(url).host not in ("", "0.0.0.0", "::"):
         return url
-    return url_of(address(url)._replace(host="127.0.0.1"))
+    return format_url(parse_address(url)._replace(host="127.0.0.1"))
 
 
 class NodeStarter:
@@ -181,7 +181,7 @@ class NodeStarter:
         peers are.
         """
         client_urls, peer_urls = (() if url is None else (url,) for url in self._urls)
-        backlog = usual_backlog() if early else 0
+        backlog = listen_backlog() if early else 0
         try:
             peers, clients = await addresses.bind_all(
                 ListenGroup(peer_urls), ListenGroup(client_urls, backlog)
@@ -297,7 +297,9 @@ class NodeStarter:
                 snapshot_keep_entries=replica_builder.SNAPSHOT_KEEP_ENTRIES,
                 cluster_version=CLUSTER_VERSION,
             ),
-            guards=Guards({socket.gethostname(), *(address(url).host for url in client_urls)}),
+            guards=Guards(
+                {socket.gethostname(), *(parse_address(url).host for url in client_urls)}
+            ),
             ui=settings.ui,
             max_snapshots=MAX_SNAPSHOTS,
             max_wals=MAX_WALS,

@@ -22,7 +22,7 @@ DEFAULT_MODE: Final = 0o644
 # An unlocked temporary file of this age was abandoned: locking a new one takes microseconds.
 STALE_S: Final = 60.0
 _MAX_STEM_BYTES: Final = 200  # of a name's 255 bytes; the rest is for numbers and a suffix
-_REMOVABLE: Final = "0"  # starts the number in a temporary file's name, unless `keep`
+_REMOVABLE_MARK: Final = "0"  # starts the number in a temporary file's name, unless `keep`
 
 
 class FileError(CallerError):
@@ -48,9 +48,9 @@ class AtomicFile:
         self.keep = keep
         self.replaced = False
         self._filled = self._closed = False
-        start = os.path.join(directory, f".{name}{'' if keep else _REMOVABLE}")
+        start = os.path.join(directory, f".{name}{'' if keep else _REMOVABLE_MARK}")
         if guard is None:
-            _sweep(directory, name, suffix)
+            _remove_abandoned(directory, name, suffix)
         elif not keep:
             start = f"{guard.path}-"
         while True:
@@ -62,7 +62,7 @@ class AtomicFile:
             except FileExistsError:
                 continue
             except OSError as error:
-                raise failed("open", self.path, error) from None
+                raise file_error("open", self.path, error) from None
         with contextlib.suppress(OSError):  # not every file system has locks
             fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
@@ -96,14 +96,14 @@ class AtomicFile:
             os.fchmod(self._handle, mode)  # after the owner, whose change clears setuid bits
             self._filled = True
         except OSError as error:
-            raise failed("write", self.path, error) from None
+            raise file_error("write", self.path, error) from None
 
     def close(self) -> None:
         """Sync the content and release the descriptor, with its lock. Raises FileError."""
         try:
             os.fsync(self._handle)
         except OSError as error:
-            raise failed("write", self.path, error) from None
+            raise file_error("write", self.path, error) from None
         self._closed = True
         os.close(self._handle)
 
@@ -115,12 +115,12 @@ class AtomicFile:
             os.rename(self.path, self.dest)
         except OSError as error:
             if error.errno != errno.EBUSY:
-                raise failed("rename", f"{self.path} {self.dest}", error) from None
-            self._write_into()  # the destination is a bind mount, as is common in containers
+                raise file_error("rename", f"{self.path} {self.dest}", error) from None
+            self._overwrite_in_place()  # the destination is a bind mount, as is common in containers
         else:
             self.replaced = True
 
-    def _write_into(self) -> None:
+    def _overwrite_in_place(self) -> None:
         try:
             with open(self.path, "rb") as staged, open(self.dest, "r+b") as file:
                 file.write(staged.read())
@@ -128,12 +128,12 @@ class AtomicFile:
                 status = os.fstat(staged.fileno())
                 os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
         except OSError as error:
-            raise failed("write", self.dest, error) from None
+            raise file_error("write", self.dest, error) from None
 
 
-def _sweep(directory: str, name: str, suffix: str) -> None:
+def _remove_abandoned(directory: str, name: str, suffix: str) -> None:
     """Remove temporary files left by a killed process or a power loss."""
-    left = re.compile(rf"(\.{re.escape(name)}{_REMOVABLE}\d+{re.escape(suffix)})(?:-\d+)?")
+    left = re.compile(rf"(\.{re.escape(name)}{_REMOVABLE_MARK}\d+{re.escape(suffix)})(?:-\d+)?")
     files = PosixFiles()
     try:
         found = list(filter(None, map(left.fullmatch, os.listdir(directory or "."))))
@@ -155,9 +155,9 @@ def _mode_of(path: str) -> int:
     except FileNotFoundError:
         return DEFAULT_MODE
     except OSError as error:
-        raise failed("stat", path, error) from None
+        raise file_error("stat", path, error) from None
 
 
-def failed(doing: str, path: str, error: OSError) -> FileError:
+def file_error(operation: str, path: str, error: OSError) -> FileError:
     """A FileError with the operation, the path and the cause."""
-    return FileError(f"{doing} {path}: {(error.strerror or str(error)).lower()}")
+    return FileError(f"{operation} {path}: {(error.strerror or str(error)).lower()}")

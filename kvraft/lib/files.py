@@ -28,8 +28,8 @@ from typing import Final, Protocol
 
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, StorageError
 
-TEMPORARY: Final = ".tmp"  # suffix of unfinished files, which startup removes
-SET_ASIDE: Final = ".broken"  # a corrupt file, kept for inspection and never read again
+TEMPORARY_SUFFIX: Final = ".tmp"  # suffix of unfinished files, which startup removes
+BROKEN_SUFFIX: Final = ".broken"  # a corrupt file, kept for inspection and never read again
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
@@ -68,7 +68,7 @@ class Files(FileReader, Protocol):
     def truncate(self, handle: int, size: int) -> None:
         """Truncate the file, and move the write position to its new end."""
 
-    def lengthen(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int) -> None:
         """Extend the file with zeros, without moving the write position.
 
         This allocates no space, and an implementation may do nothing.
@@ -107,7 +107,7 @@ class Files(FileReader, Protocol):
     def free_bytes(self, path: str) -> int:
         """Bytes an unprivileged process may still write to the file system of `path`."""
 
-    def hold(self, path: str) -> int:
+    def open_dir(self, path: str) -> int:
         """Open a directory and return its handle, for later calls of `is_gone`."""
 
     def is_gone(self, path: str, handle: int) -> bool:
@@ -142,7 +142,7 @@ class PosixFiles:
         os.ftruncate(handle, size)
         os.lseek(handle, size, os.SEEK_SET)
 
-    lengthen = staticmethod(os.ftruncate)
+    extend_to = staticmethod(os.ftruncate)
 
     def open_read(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -231,7 +231,7 @@ class PosixFiles:
         figures = os.statvfs(path)
         return figures.f_bavail * figures.f_frsize
 
-    def hold(self, path: str) -> int:
+    def open_dir(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
     def is_gone(self, path: str, handle: int) -> bool:
@@ -348,7 +348,7 @@ def disk_errors(path: str) -> Iterator[None]:
         raise disk_error(path, error) from error
 
 
-def unreadable(path: str, error: OSError, advice: str) -> StorageError:
+def unreadable_error(path: str, error: OSError, advice: str) -> StorageError:
     """The error for an unreadable file: Corrupt, unless permission is denied."""
     if isinstance(error, PermissionError):
         return disk_error(path, error)
@@ -375,7 +375,7 @@ def write_atomically(
     `sync_directory`, a power loss may restore the old file until the directory is synced.
     """
     path = f"{directory}/{name}"
-    temporary = path + TEMPORARY
+    temporary = path + TEMPORARY_SUFFIX
     handle = -1
     try:
         handle = files.create(temporary)
@@ -401,7 +401,7 @@ def write_file(
     Raises DiskFull or DiskFailed.
     """
     directory = parent(path)
-    temporary = path + TEMPORARY
+    temporary = path + TEMPORARY_SUFFIX
     handle = -1
     try:
         handle = files.create(temporary)

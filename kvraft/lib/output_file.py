@@ -24,7 +24,7 @@ from typing import BinaryIO, TextIO
 
 from kvraft.errors import CallerError
 from kvraft.lib.atomic_file import AtomicFile, FileError
-from kvraft.lib.files import FILE_MODE, TEMPORARY, PosixFiles
+from kvraft.lib.files import FILE_MODE, TEMPORARY_SUFFIX, PosixFiles
 
 Write = Callable[[bytes], None]
 
@@ -43,10 +43,10 @@ class OutputFile:
         self.name = name
         self._stdout = stdout
         self._path = os.path.realpath(name)
-        self._old: os.stat_result | None = None
+        self._old_stat: os.stat_result | None = None
         if name != "-":
-            with _reported(name), suppress(FileNotFoundError):
-                self._old = os.stat(name)
+            with _as_output_error(name), suppress(FileNotFoundError):
+                self._old_stat = os.stat(name)
         self.is_stdout = name == "-" or self._is_open_as(stdout)
         """If so, the command must print its messages elsewhere."""
         self.is_atomic = not self.is_stdout and self._is_replaceable()
@@ -54,16 +54,21 @@ class OutputFile:
 
     def _is_open_as(self, stream: TextIO) -> bool:
         try:
-            return self._old is not None and os.path.samestat(self._old, os.fstat(stream.fileno()))
+            return self._old_stat is not None and os.path.samestat(
+                self._old_stat, os.fstat(stream.fileno())
+            )
         except OSError:
             return False
 
     def _is_replaceable(self) -> bool:
-        return self._old is None or (
-            stat.S_ISREG(self._old.st_mode)
+        return self._old_stat is None or (
+            stat.S_ISREG(self._old_stat.st_mode)
             and not (os.path.islink(self.name) and self.name.startswith(("/dev/", "/proc/")))
             # Only root can keep another user's ownership; keeping the content secret comes first.
-            and (os.geteuid() in (0, self._old.st_uid) or self._old.st_mode & stat.S_IRWXO != 0)
+            and (
+                os.geteuid() in (0, self._old_stat.st_uid)
+                or self._old_stat.st_mode & stat.S_IRWXO != 0
+            )
             and os.access(self._path, os.W_OK)
             and os.access(os.path.dirname(self._path), os.W_OK)
         )
@@ -75,10 +80,10 @@ class OutputFile:
         Raises OutputError, also for an OSError in the block.
         """
         name = "standard output" if self.name == "-" else self.name
-        with _reported(name), ExitStack() as stack:
+        with _as_output_error(name), ExitStack() as stack:
             # An event loop would postpone Ctrl-C until everything has been written.
             if callable(signal.getsignal(signal.SIGINT)):
-                stack.enter_context(_handling(signal.SIGINT, signal.default_int_handler))
+                stack.enter_context(_signal_handler(signal.SIGINT, signal.default_int_handler))
             file: BinaryIO = self._stdout.buffer
             if not self.is_stdout:
                 path = stack.enter_context(self._replacement()) if self.is_atomic else self.name
@@ -88,7 +93,7 @@ class OutputFile:
                 try:
                     file.write(data)
                 except OSError as error:  # which the caller would attribute to its input
-                    raise _error(name, error) from error
+                    raise _output_error(name, error) from error
 
             yield write
             file.flush()
@@ -96,12 +101,12 @@ class OutputFile:
     @contextmanager
     def _replacement(self) -> Iterator[str]:
         """Yield the path of a temporary file that becomes the destination."""
-        with AtomicFile(self._path, suffix=TEMPORARY) as new, ExitStack() as stack:
+        with AtomicFile(self._path, suffix=TEMPORARY_SUFFIX) as new, ExitStack() as stack:
             for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
                 if signal.getsignal(number) == signal.SIG_DFL:
-                    stack.enter_context(_handling(number, partial(_remove_and_die, new.path)))
+                    stack.enter_context(_signal_handler(number, partial(_remove_and_die, new.path)))
             yield new.path
-            if old := self._old:
+            if old := self._old_stat:
                 mode = FILE_MODE if old.st_mode & stat.S_IRWXO else stat.S_IMODE(old.st_mode)
                 new.fill(b"", mode, old.st_uid, old.st_gid)
             new.replace()
@@ -110,7 +115,9 @@ class OutputFile:
 
 
 @contextmanager
-def _handling(number: int, handler: Callable[[int, FrameType | None], object]) -> Iterator[None]:
+def _signal_handler(
+    number: int, handler: Callable[[int, FrameType | None], object]
+) -> Iterator[None]:
     with ExitStack() as stack:
         if threading.current_thread() is threading.main_thread():
             stack.callback(signal.signal, number, signal.signal(number, handler))
@@ -126,14 +133,14 @@ def _remove_and_die(path: str, number: int, _: FrameType | None) -> None:
 
 
 @contextmanager
-def _reported(name: str) -> Iterator[None]:
+def _as_output_error(name: str) -> Iterator[None]:
     try:
         yield
     except (OSError, FileError) as error:
-        raise _error(name, error) from error
+        raise _output_error(name, error) from error
 
 
-def _error(name: str, error: Exception) -> OutputError:
+def _output_error(name: str, error: Exception) -> OutputError:
     # The text of a FileError begins with the temporary path, which means nothing to the user.
     reason = getattr(error, "strerror", None) or str(error).rpartition(": ")[2]
     return OutputError(f"cannot write {name}: {reason.lower()}")

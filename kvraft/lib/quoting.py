@@ -46,14 +46,14 @@ def quote(text: str, mark: str = '"', *, ascii_only: bool = False) -> str:
     return mark + "".join(_quote_character(each, mark, ascii_only) for each in text) + mark
 
 
-def visible(text: str) -> str:
+def escape_controls(text: str) -> str:
     """Escape the terminal control characters in `text`; newlines and tabs are kept."""
     return text if text.isprintable() else _UNSAFE.sub(lambda found: _escape(found[0]), text)
 
 
 def one_line(text: str) -> str:
-    """Escape as `visible` does, and escape line ends too."""
-    return text if text.isprintable() else visible(text.translate(_LINE_ENDS))
+    """Escape as `escape_controls` does, and escape line ends too."""
+    return text if text.isprintable() else escape_controls(text.translate(_LINE_ENDS))
 
 
 def without_credentials(text: str) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvraft.lib.net.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import UrlError, normalize_urls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -32,7 +32,7 @@ class AddressBook:
     def add_hint(self, member: int, urls: Sequence[str]) -> bool:
         """Record URLs that a member has reported. Returns whether they are new."""
         try:
-            checked = parse_urls(urls)
+            checked = normalize_urls(urls)
         except UrlError:
             return False
         known = self._hints.get(member, self._records.get(member))

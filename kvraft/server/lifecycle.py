@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING
 from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.slots import usual_backlog
+from kvraft.lib.http.slots import listen_backlog
 from kvraft.lib.net.tls import TlsError
-from kvraft.lib.net.urls import address
+from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
-from kvraft.lib.program.process import ExitStatus, StartRefused, refused
+from kvraft.lib.program.process import ExitStatus, StartRefused, start_refused
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.bootstrap import addresses, process_kind, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
@@ -150,7 +150,7 @@ async def start_member(
     try:
         certificates = Certificates(settings)
     except TlsError as error:
-        raise refused(str(error)) from error
+        raise start_refused(str(error)) from error
     lock = process_kind.find_held_lock(PosixFiles(), settings.data_dir, settings.wal_dir)
     if lock:  # checked first, or the error would be about its addresses
         raise process_kind.in_use_error(f"{lock}: another process uses this data directory")
@@ -164,7 +164,7 @@ async def start_member(
             await server.start()
         except OSError as error:
             await server.stop()
-            raise refused(str(error.strerror or error)) from error
+            raise start_refused(str(error.strerror or error)) from error
     except BaseException:
         addresses.close(*bound)
         raise
@@ -182,14 +182,14 @@ async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
     """
     # A load balancer may send the requests of a joining member to that member itself.
     joining = settings.join and not PosixFiles().is_dir(f"{settings.data_dir}/member")
-    backlog = 0 if joining else usual_backlog()
+    backlog = 0 if joining else listen_backlog()
     try:
         bound = await addresses.bind_all(
             ListenGroup(settings.listen_peer_urls),
             ListenGroup(settings.listen_client_urls, backlog),
         )
     except OSError as error:
-        raise refused(str(error.strerror or error)) from error
+        raise start_refused(str(error.strerror or error)) from error
     for purpose, urls in zip(("peers", "client requests"), bound, strict=True):
         for url in urls:
             _main_log.info("listening for %s on %s", purpose, url)
@@ -197,7 +197,7 @@ async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
 
 
 def _member_config(settings: ServerSettings, certificates: Certificates) -> MemberConfig:
-    host_names = {address(url).host for url in settings.advertise_client_urls}
+    host_names = {parse_address(url).host for url in settings.advertise_client_urls}
     host_names |= {socket.gethostname(), *settings.host_whitelist}
     return MemberConfig(
         replica=replica_builder.replica_settings(settings),

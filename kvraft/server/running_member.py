@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.lib.clock import SystemClock
-from kvraft.lib.net.urls import address, url_of
+from kvraft.lib.net.urls import format_url, parse_address
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
@@ -127,7 +127,7 @@ class RunningMember:
     def campaign(self, *, first: bool = False) -> None:
         """Start an election without waiting for the timeout, if there cannot be a leader yet.
 
-        `first`: the other founders are running already, and wait for this member.
+        `first`: the other initial members are running already, and wait for this member.
         """
         alone = first and self.initial_member_ids
         self.member.campaign_early((self.member.member_id,) if alone else self.initial_member_ids)
@@ -193,7 +193,7 @@ def _client_port(member: Member, config: MemberConfig) -> ClientPort:
 
 
 def bound_url(bound: SocketsByUrl) -> str | None:
-    """The only URL of `bound`, with the actual port instead of 0; None if there is no URL."""
+    """Return the only URL of `bound`, with the actual port instead of 0; None if it is empty."""
     for url, sockets in bound.items():
-        return url_of(address(url)._replace(port=sockets[0].getsockname()[1]))
+        return format_url(parse_address(url)._replace(port=sockets[0].getsockname()[1]))
     return None

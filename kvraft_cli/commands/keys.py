@@ -15,7 +15,7 @@ from kvraft.lib.cli.errors import (
     Failure,
     RequestError,
     command_failure,
-    missing,
+    missing_argument,
     require_utf8,
 )
 from kvraft.lib.cli.flags import Flags
@@ -66,7 +66,7 @@ def rmdir(context: Context, _flags: Flags, arguments: list[str]) -> int:
 
 def _key_argument(arguments: list[str]) -> str:
     if not arguments:
-        raise missing("key")
+        raise missing_argument("key")
     return arguments[0]
 
 
@@ -84,7 +84,7 @@ def _read_value(context: Context, arguments: list[str], command: str) -> str:
     except OSError:
         data = b""
     if not data:
-        raise missing("value")
+        raise missing_argument("value")
     if len(data) > MAX_STDIN_BYTES:
         raise Failure("Error:  the value on stdin is too large\n", BAD_ARGUMENTS)
     return data.decode("utf-8", "surrogateescape")

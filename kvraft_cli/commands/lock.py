@@ -29,7 +29,7 @@ from kvraft.lib.program.supervisor import (
     FATAL,
     FORWARDED,
     Supervisor,
-    catch,
+    catch_signals,
     exit_as,
 )
 from kvraft_cli.extra_command import (
@@ -169,7 +169,9 @@ class _Job:
             writer.setblocking(False)
             before = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
             loop.add_reader(numbers, lambda: self._on_signal(numbers.recv(1)[0], task))
-            catch([signal.SIGCHLD, *(n for n in FATAL if signal.getsignal(n) != signal.SIG_IGN)])
+            catch_signals(
+                [signal.SIGCHLD, *(n for n in FATAL if signal.getsignal(n) != signal.SIG_IGN)]
+            )
             try:
                 yield
             finally:
@@ -228,7 +230,7 @@ class _Job:
     async def _run_command(self) -> int:
         lock, supervisor = self._lock, self._supervisor
         if self._update_deadline() > 0:
-            catch(FORWARDED)
+            catch_signals(FORWARDED)
             supervisor.start({"KVRAFT_FENCE": str(lock.fencing_index)})
             lost = asyncio.create_task(lock.lost.wait())
             lost.add_done_callback(lambda _: self._changed.set())

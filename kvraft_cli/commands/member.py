@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from kvraft.client.codec import MEMBERS, MemberRecord, member_of
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure, RequestError
-from kvraft.lib.net.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import UrlError, normalize_urls
 from kvraft.lib.quoting import quote
 from kvraft_cli.admin_api import bare_failures, join_path, list_members, parse_document, request
 
@@ -101,7 +101,7 @@ def _require(condition: bool, text: str) -> None:
 
 def _parse_peer_urls(texts: Iterable[str]) -> list[str]:
     try:
-        return list(parse_urls(texts))
+        return list(normalize_urls(texts))
     except UrlError as error:
         raise Failure(f"{error}\n", BAD_ARGUMENTS) from error
 

@@ -384,11 +384,11 @@ class _SyncRun:
         from rich.table import Table
         from rich.text import Text
 
-        from kvraft.lib.quoting import visible
+        from kvraft.lib.quoting import escape_controls
 
         self._mirror.update_source_error()
         status = self._mirror.status
-        title = Text(visible(f"{self._settings.source} -> {self._settings.target}"))
+        title = Text(escape_controls(f"{self._settings.source} -> {self._settings.target}"))
         state = f"{self._phase} (waiting)" if status.last_error else self._phase
         table = Table(box=None, show_header=False, pad_edge=False, padding=(0, 2, 0, 0))
         table.add_column()
@@ -401,7 +401,7 @@ class _SyncRun:
         for name, value, meaning in status.rows():
             table.add_row(name, str(value), meaning)
         errors = [
-            Text(visible(f"{name}: {text}"), style="red")
+            Text(escape_controls(f"{name}: {text}"), style="red")
             for name, text in (("source", status.source_error), ("trouble", status.last_error))
             if text
         ]

@@ -11,7 +11,7 @@ from kvraft.client.codec import object_of
 from kvraft.client.errors import ClientError
 from kvraft.lib.http.message import MAX_RESPONSE_BYTES, ConnectError, ConnectionLost, encode_request
 from kvraft.lib.net.addresses import host_header, path_prefix
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 from kvraft_cli.extra_command import Parser, Settings, add_seconds, add_switch, connect, open_pool
 from kvraft_cli.member_status import (
     COLUMN_GAP,
@@ -160,7 +160,7 @@ class _Poller:
             return await self._pool.exchange(
                 url,
                 request,
-                limit_s=REQUEST_TIMEOUT_S,
+                timeout_s=REQUEST_TIMEOUT_S,
                 max_bytes=MAX_RESPONSE_BYTES,
                 head_only=method == "HEAD",
             )
@@ -200,6 +200,8 @@ def _render(members: list[MemberRow], last_error: str, width: int, height: int) 
         shown.add_column(name, justify="left" if left else "right", no_wrap=True)
     for row, cells in zip(rows, lines, strict=True):
         style = _STYLES.get(row.state, "red")
-        shown.add_row(*(Text(visible(cell)) for cell in cells), style=style)
-    title = Text(visible(last_error or format_summary(members)), style="red" if last_error else "")
+        shown.add_row(*(Text(escape_controls(cell)) for cell in cells), style=style)
+    title = Text(
+        escape_controls(last_error or format_summary(members)), style="red" if last_error else ""
+    )
     return Group(title, "", shown, "", Text("q: quit", style="dim"))

@@ -20,7 +20,7 @@ from kvraft.lib.cli.errors import (
     Failure,
     RequestError,
     command_failure,
-    missing,
+    missing_argument,
 )
 from kvraft.lib.cli.flags import Flags
 from kvraft_cli.context import Context
@@ -33,7 +33,7 @@ _UINT64_MASK: Final = (1 << 64) - 1
 def watch(context: Context, flags: Flags, arguments: list[str]) -> int:
     api = context.api
     if not arguments:
-        raise missing("key")
+        raise missing_argument("key")
     end_on_interrupt()
     recursive = flags.boolean("recursive")
     for result in poll_changes(

@@ -16,7 +16,7 @@ from kvraft.lib.cli.errors import (
     Failure,
     TransportError,
     command_failure,
-    missing,
+    missing_argument,
 )
 from kvraft_cli.hints import failure_hint
 from kvraft_cli.main import run
@@ -186,7 +186,7 @@ def test_nothing_to_say():
     assert told("zzzzzz") == ""
     assert told("get", "--help") == ""
     assert failure_hint(ConfigError("x"), [], {}) == ""
-    assert failure_hint(missing("key"), [], {}) == ""
+    assert failure_hint(missing_argument("key"), [], {}) == ""
     assert failure_hint(Failure("x", 1), [], {}) == ""
     assert failure_hint(command_failure(ApiError(999, "", "", 0)), [], {}) == ""
     assert failure_hint(command_failure(ClusterUnavailable([TransportError("EOF")])), [], {}) == ""

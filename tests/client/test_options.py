@@ -8,7 +8,7 @@ from kvraft.client import options
 from kvraft.client.options import DEFAULT_ENDPOINTS
 from kvraft.lib.cli.errors import ConfigError
 from kvraft.lib.cli.flags import parse
-from kvraft.lib.net.srv import Service
+from kvraft.lib.net.srv import SrvRecord
 from kvraft_cli.context import Context
 from kvraft_cli.table import GLOBAL_FLAGS
 
@@ -61,7 +61,7 @@ def test_service_records(failing, monkeypatch):
         service, _, domain = name.removeprefix("_").partition("._tcp.")
         if service in failing.split():
             raise LookupError(f"lookup {name}: no such host")
-        return [Service(f"{service}.{domain}.", 2379, 1, 1)]
+        return [SrvRecord(f"{service}.{domain}.", 2379, 1, 1)]
 
     monkeypatch.setattr("kvraft.lib.net.srv.look_up", look_up)
     if " " in failing:

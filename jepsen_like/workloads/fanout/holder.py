@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, cast
 from jepsen_like.base import Violation
 from jepsen_like.cluster.deadline import Deadline, end_tasks
 from kvraft.lib.http.blocking import enable_keepalive
-from kvraft.lib.program.process import runner
+from kvraft.lib.program.process import event_loop_runner
 
 OPENING: Final = 200  # connections opened at once: less than any backlog
 CONNECT_S: Final = 5.0
@@ -329,4 +329,4 @@ class ChangeSequence:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent gets it, too, and stops this one
-    runner()(hold(settings_from(sys.argv[1])))
+    event_loop_runner()(hold(settings_from(sys.argv[1])))

@@ -38,7 +38,7 @@ from kvraft.core.replica.outcomes import (
     MemberInfo,
     Unavailable,
 )
-from kvraft.lib.net.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import UrlError, normalize_urls
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -136,7 +136,7 @@ def prepare(
     urls: tuple[str, ...] = ()
     if change.kind is not ChangeKind.REMOVE:
         try:
-            urls = parse_urls(change.peer_urls)
+            urls = normalize_urls(change.peer_urls)
         except UrlError as error:
             return MemberChangeError(ChangeRejection.BAD_URLS, str(error))
     member = change.member_id

@@ -30,7 +30,7 @@ from kvraft.core.storage.record import MAGIC, Framer
 from kvraft.core.storage.snapshots import FrameReader
 from kvraft.core.storage.wal import decode_meta, encode_meta, unpack
 from kvraft.errors import Corrupt, ForeignData
-from kvraft.lib.files import FileReader, unreadable
+from kvraft.lib.files import FileReader, unreadable_error
 
 FORMAT: Final = 1
 SUFFIX: Final = ".backup"
@@ -150,7 +150,9 @@ def open_state(files: FileReader, path: str) -> SavedState:
     try:
         tag = snapshots.read_prefix(files, path, _TAG_BYTES)
     except OSError as error:
-        raise unreadable(path, error, "give the path of a backup file (not a pipe)") from error
+        raise unreadable_error(
+            path, error, "give the path of a backup file (not a pipe)"
+        ) from error
     if len(tag) == _TAG_BYTES and tag.startswith(MAGIC):
         if tag[-1] == snapshots.SnapshotFrameKind.HEADER:
             return _SnapshotState(files, path)

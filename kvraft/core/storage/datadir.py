@@ -41,10 +41,10 @@ from kvraft.core.storage.record import MAGIC, Framer
 from kvraft.core.storage.wal import SNAPSHOTS_KEPT, WAL_SEGMENT_BYTES, Identity, Wal
 from kvraft.errors import Corrupt, DataLost, DiskFull, ForeignData, Locked, StorageError
 from kvraft.lib.files import (
+    BROKEN_SUFFIX,
     DIRECTORY_MODE,
     FILE_MODE,
-    SET_ASIDE,
-    TEMPORARY,
+    TEMPORARY_SUFFIX,
     Files,
     absolute,
     disk_errors,
@@ -89,7 +89,7 @@ _GROUP_AND_OTHERS: Final = 0o077  # all permissions of users other than the owne
 _LOCK_NAME: Final = "lock"
 _STARTS_NAME: Final = "starts"
 _MAX_STARTS_BYTES: Final = 32
-_OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, SET_ASIDE, _LOCK_NAME, _STARTS_NAME)
+_OWN_FILES: Final = (wal.SUFFIX, snapshots.SUFFIX, BROKEN_SUFFIX, _LOCK_NAME, _STARTS_NAME)
 
 
 Locks = tuple[dict[str, int], list[str]]
@@ -215,11 +215,11 @@ class Storage:
                 " same kvraft restore (or backup) command again, or empty the directory to start"
                 " without that data"
             )
-        rest = [name for name in names if name.endswith(wal.SUFFIX + SET_ASIDE)]
+        rest = [name for name in names if name.endswith(wal.SUFFIX + BROKEN_SUFFIX)]
         rest += [
             name
             for name in _list_dir(files, paths.snap)
-            if name.endswith((snapshots.SUFFIX, snapshots.SUFFIX + SET_ASIDE))
+            if name.endswith((snapshots.SUFFIX, snapshots.SUFFIX + BROKEN_SUFFIX))
         ]
         if rest:
             reason = f"the log is gone, but {rest[0]} shows that a member was here"
@@ -463,10 +463,10 @@ def _lock_and_clean(files: Files, paths: Paths) -> Locks:
             _lock(files, f"{paths.wal}/{_LOCK_NAME}", held)
         _restrict_modes(files, paths)
         for directory in (paths.wal, paths.snap):
-            held[directory] = files.hold(directory)
+            held[directory] = files.open_dir(directory)
         for directory in (paths.wal, paths.snap):
             for name in _list_dir(files, directory):
-                if name.endswith(TEMPORARY):
+                if name.endswith(TEMPORARY_SUFFIX):
                     files.remove(f"{directory}/{name}")
         return held, _file_system_warnings(files, paths)
 
@@ -533,10 +533,10 @@ def _repair(files: Files, paths: Paths, plan: recover.RecoveryPlan, segment_byte
     valid = last.data[: last.scan.end]
     file_name = last.name.file_name()
     if plan.torn:
-        files.close(write_atomically(files, paths.wal, file_name + SET_ASIDE, last.data))
+        files.close(write_atomically(files, paths.wal, file_name + BROKEN_SUFFIX, last.data))
     for meta in plan.bad_snapshots:
         path = f"{paths.snap}/{snapshots.snapshot_name(meta)}"
-        files.rename(path, path + SET_ASIDE)
+        files.rename(path, path + BROKEN_SUFFIX)
     for name in plan.orphans:
         files.remove(f"{paths.snap}/{name.file_name()}")
     if files.exists(paths.marker):  # the restore was killed after its last write

@@ -17,7 +17,7 @@ from kvraft.core.storage import advice, recover, snapshots
 from kvraft.core.storage.datadir import Paths, Recovered, Storage, recovered
 from kvraft.core.storage.wal import Identity, segment_names
 from kvraft.errors import Corrupt, ForeignData
-from kvraft.lib.files import SET_ASIDE, Files, disk_errors
+from kvraft.lib.files import BROKEN_SUFFIX, Files, disk_errors
 
 
 class DataDirStatus(NamedTuple):
@@ -57,7 +57,7 @@ def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> Data
             f"{plan.last.path} ends in the middle of a record (byte {plan.last.scan.end}): a write"
             " that is under way or was cut off; nobody was told that it happened"
         )
-    set_aside = [name for name in [*names, *snapshot_names] if name.endswith(SET_ASIDE)]
+    set_aside = [name for name in [*names, *snapshot_names] if name.endswith(BROKEN_SUFFIX)]
     remarks += [f"{name} was set aside by an earlier start" for name in sorted(set_aside)]
     problems += _check_earlier_segments(files, paths.wal, plan)
     intact, damaged = _check_snapshots(files, paths.snap, plan)

@@ -50,7 +50,7 @@ class MemoryFiles:
         else:
             del content[size:]
 
-    def lengthen(self, handle: int, size: int) -> None:
+    def extend_to(self, handle: int, size: int) -> None:
         """Nothing to do: preallocation only speeds up syncs."""
 
     def open_read(self, path: str) -> int:
@@ -111,7 +111,7 @@ class MemoryFiles:
     def free_bytes(self, path: str) -> int:
         return _REPORTED_FREE_BYTES
 
-    def hold(self, path: str) -> int:
+    def open_dir(self, path: str) -> int:
         self._require_directory(path)
         return self._handle(bytearray())
 

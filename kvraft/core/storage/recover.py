@@ -44,7 +44,7 @@ from kvraft.core.storage.wal import (
     unpack,
 )
 from kvraft.errors import Corrupt, ForeignData
-from kvraft.lib.files import Files, unreadable
+from kvraft.lib.files import Files, unreadable_error
 
 
 class Segment(NamedTuple):
@@ -206,7 +206,7 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
     try:
         data = files.read(path)
     except OSError as error:
-        raise unreadable(path, error, DAMAGED) from error
+        raise unreadable_error(path, error, DAMAGED) from error
     result = scan(data, WAL_RECORD_BYTES)
     if not result.records:
         if data and not data.startswith(MAGIC) and result.tail is Tail.TORN and data[0]:

@@ -27,12 +27,12 @@ from kvraft.core.storage.record import HEADER_BYTES, OVERHEAD_BYTES, Framer, Unf
 from kvraft.core.storage.wal import decode_meta, encode_meta, parse_hex_pair, unpack
 from kvraft.errors import Corrupt
 from kvraft.lib.files import (
-    TEMPORARY,
+    TEMPORARY_SUFFIX,
     FileReader,
     Files,
     discard,
     disk_error,
-    unreadable,
+    unreadable_error,
     write_all,
 )
 from kvraft.lib.limits import MAX_SNAPSHOT_CHUNK_BYTES
@@ -70,7 +70,7 @@ class FrameReader:
         try:
             self._handle = files.open_read(path)
         except OSError as error:
-            raise unreadable(path, error, advice) from error
+            raise unreadable_error(path, error, advice) from error
         try:
             self._read_header()
         except Corrupt:
@@ -193,7 +193,7 @@ class SnapshotFile:
     ) -> None:
         """`number` keeps the temporary files of two writers of one snapshot apart."""
         self.meta = meta
-        self._temporary_path = f"{directory}/{snapshot_name(meta)}.{number}{TEMPORARY}"
+        self._temporary_path = f"{directory}/{snapshot_name(meta)}.{number}{TEMPORARY_SUFFIX}"
         self._files = files
         self._directory = directory
         self._framer = Framer()

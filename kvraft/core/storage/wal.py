@@ -485,7 +485,7 @@ class Wal:
         ahead = min(self._framer.offset // 2, WAL_PREALLOCATE_BYTES)
         self._preallocated_bytes = self._framer.offset + ahead
         with suppress(OSError):  # where that is not possible, each record makes the file longer
-            self._files.lengthen(self._handle, self._preallocated_bytes)
+            self._files.extend_to(self._handle, self._preallocated_bytes)
 
     def _truncate_preallocation(self) -> None:
         """Truncate the preallocated zeros; a failure is harmless."""

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import Node, Scalar
 from kvraft.lib.go.goyaml.scalars import Value
-from kvraft.lib.program.optional_deps import need
+from kvraft.lib.program.optional_deps import import_optional
 
 MAX_VALUES: Final = 100_000  # and keys of a document; usual ones have a hundred
 
@@ -80,7 +80,7 @@ EMPTY: Final = Item("", 0, MAP)
 
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
-    yaml = need("yaml", "a cloud-config")
+    yaml = import_optional("yaml", "a cloud-config")
     root, next_line = reader.read(text, yaml, MAX_VALUES)
     found = _item(root, "", root.line)
     return (EMPTY if found.kind == NULL else found)._replace(next_line=next_line)

@@ -15,7 +15,7 @@ from typing import Final
 
 from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.plan import Call, Mask, Step, Unmask, Write
-from kvraft.lib.atomic_file import AtomicFile, failed
+from kvraft.lib.atomic_file import AtomicFile, file_error
 
 MAX_TABLE_CHARS: Final = 64 << 20  # of a file that is read on the host; /etc/passwd is the longest
 MAX_LINKS: Final = 40  # followed on the way to a file; what Linux does
@@ -75,7 +75,7 @@ class RootDirectory:
         except FileNotFoundError:
             return ""
         except OSError as error:
-            raise failed("read", path, error) from None
+            raise file_error("read", path, error) from None
         if len(text) > MAX_TABLE_CHARS:
             raise ApplyError(f"read {path}: it is larger than a file of settings can be")
         return text
@@ -133,7 +133,7 @@ def _make_directories(path: str, files: ExitStack) -> None:
         try:
             os.mkdir(each, _DIRECTORY_MODE)
         except OSError as error:
-            raise failed("mkdir", each, error) from None
+            raise file_error("mkdir", each, error) from None
         files.callback(_remove_if_empty, each)
 
 
@@ -176,7 +176,7 @@ def _set_mask(step: Mask | Unmask, tree: RootDirectory) -> bool:
             return _unmask(path)
         _mask(path)
     except OSError as error:
-        raise failed(str(step).partition(" ")[0], step.path, error) from None
+        raise file_error(str(step).partition(" ")[0], step.path, error) from None
     return True
 
 

@@ -23,7 +23,7 @@ from kvraft.layers.cloudinit.plan import BadContent, Call, NotApplied, Step, Wri
 from kvraft.layers.cloudinit.validator import Finding
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
 from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpRequested, flags_of
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 
 _SYNTAX_STATUS: Final = 2
 
@@ -205,14 +205,14 @@ def _read(path: str) -> str:
 def _print(text: str) -> None:
     """Print a line. A reader that ends early, such as `head`, must not interrupt the work."""
     try:
-        sys.stdout.write(f"{visible(text)}\n")
+        sys.stdout.write(f"{escape_controls(text)}\n")
         sys.stdout.flush()
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _print_error(text: str) -> None:
-    sys.stderr.write(f"{visible(text)}\n")
+    sys.stderr.write(f"{escape_controls(text)}\n")
 
 
 if __name__ == "__main__":

@@ -67,10 +67,10 @@ class Child:
 
         `next_signal` waits for a signal that has a handler.
         """
-        from kvraft.lib.program.supervisor import FORWARDED, catch
+        from kvraft.lib.program.supervisor import FORWARDED, catch_signals
 
         log.info("Starting %s", self._command)
-        catch([*FORWARDED, signal.SIGCHLD])
+        catch_signals([*FORWARDED, signal.SIGCHLD])
         with self._lock:
             self._supervisor.start({})
         while (status := self._supervisor.poll()) is None:

@@ -246,11 +246,11 @@ def open_backend(options: ConfdSettings, environ: Mapping[str, str]) -> tuple[Ba
 
 def _look_up_members(options: ConfdSettings) -> tuple[str, ...]:
     """Look up the members' URLs in DNS SRV records."""
-    from kvraft.lib.net.srv import ServicesUnknown, look_up
+    from kvraft.lib.net.srv import SrvLookupError, look_up
 
     try:
         found = look_up(options.srv_record)
-    except ServicesUnknown as error:
+    except SrvLookupError as error:
         raise CallerError(f"Cannot get nodes from SRV records {error}") from None
     return tuple(f"{options.scheme}://{one.host}:{one.port}" for one in found)
 

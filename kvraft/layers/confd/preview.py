@@ -14,7 +14,7 @@ from kvraft.layers.confd.backends.listing import Backend, without_prefix
 from kvraft.layers.confd.functions.keys import Keys
 from kvraft.layers.confd.renderer import render
 from kvraft.layers.confd.resource import Resource, dest_for_key, matching_keys, variables_of
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 
 _MISSING_KEY: Final = re.compile(r"key does not exist: (.*)")
 _NO_FINAL_NEWLINE: Final = "\n\\ No newline at end of file\n"
@@ -25,7 +25,7 @@ def diff_files(present: str, new: str) -> str:
     lines = difflib.unified_diff(
         _read_lines(present), _read_lines(new), present, f"{present} (new)"
     )
-    return visible(
+    return escape_controls(
         "".join(line if line.endswith("\n") else line + _NO_FINAL_NEWLINE for line in lines)
     )
 
@@ -55,7 +55,7 @@ def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
         problem = _render_error(resource, seen)
         complete = not problem
         text.append(problem)
-    return visible("".join(text)), complete
+    return escape_controls("".join(text)), complete
 
 
 def _render_error(resource: Resource, values: Mapping[str, str]) -> str:

@@ -29,7 +29,7 @@ from kvraft.layers.confd.logger import log
 from kvraft.lib.go.template import Template, TemplateError
 from kvraft.lib.go.template.signatures import Function
 from kvraft.lib.go.template.values import to_bytes, to_text
-from kvraft.lib.program.optional_deps import need
+from kvraft.lib.program.optional_deps import import_optional
 
 _JINJA_SUFFIX: Final = ".j2"
 _JINJA_SOURCE: Final = "<template>"  # Jinja2's file name for a template made from a string
@@ -75,7 +75,7 @@ def render_jinja(
     Raises RenderingError, which names the line.
     """
     directory, name = posixpath.split(path)
-    jinja2, sandbox = need("jinja2", name), need("jinja2.sandbox", name)
+    jinja2, sandbox = import_optional("jinja2", name), import_optional("jinja2.sandbox", name)
     environment = sandbox.ImmutableSandboxedEnvironment(
         loader=jinja2.FileSystemLoader(directory, encoding="utf-8-sig"),
         undefined=jinja2.StrictUndefined,
@@ -139,11 +139,11 @@ class SystemHost:
 
     def services(self, service: str, protocol: str, name: str) -> list[Service]:
         # slower to import than most templates are to render, and rarely needed
-        from kvraft.lib.net.srv import ServicesUnknown, look_up
+        from kvraft.lib.net.srv import SrvLookupError, look_up
 
         try:
             found = look_up(f"_{service}._{protocol}.{name}" if service or protocol else name)
-        except ServicesUnknown as error:
+        except SrvLookupError as error:
             if not error.missing:  # as in confd, rendering continues, but with a warning
                 log.warning("%s", error)
             return []

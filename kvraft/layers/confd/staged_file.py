@@ -9,7 +9,7 @@ import stat
 from typing import Any, Final
 
 from kvraft.layers.confd.logger import log
-from kvraft.lib.atomic_file import AtomicFile, FileError, failed
+from kvraft.lib.atomic_file import AtomicFile, FileError, file_error
 
 _READ_BYTES: Final = 1 << 20
 
@@ -88,7 +88,7 @@ class Manifest:
             except FileNotFoundError:
                 pass
             except OSError as error:
-                raise failed("remove", path, error) from None
+                raise file_error("remove", path, error) from None
         listed = (self.old | self.new & changing) - self.gone
         if listed != self.old:
             with AtomicFile(self._path) as staged:
@@ -104,7 +104,7 @@ def _open_own(path: str, flags: int) -> int:
         flags |= os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         handle = os.open(path, flags, 0o600)
     except OSError as error:
-        raise failed("open", path, error) from None
+        raise file_error("open", path, error) from None
     if not _is_own_file(os.fstat(handle)):
         os.close(handle)
         raise FileError(f"open {path}: it belongs to somebody else; remove it")
@@ -131,6 +131,6 @@ def _file_properties(path: str) -> tuple[object, ...] | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise failed("open", path, error) from None
+        raise file_error("open", path, error) from None
     mode = "-" + stat.filemode(status.st_mode)[1:]
     return status.st_uid, status.st_gid, mode, digest.hexdigest()

@@ -19,7 +19,7 @@ from typing import Any, Final, Self
 from kvraft.errors import KvraftError
 from kvraft.layers.flannel.interface import Interface
 from kvraft.layers.flannel.routes import Attachment, Entry, FdbEntry, Neighbour, Route, Tunnel
-from kvraft.lib.program.optional_deps import missing
+from kvraft.lib.program.optional_deps import missing_library_text
 
 MAX_DUMP_ATTEMPTS: Final = 100  # starting and stopping containers interrupts dumps (a few ms each)
 
@@ -64,7 +64,7 @@ class Kernel:
         try:
             pyroute2 = import_module("pyroute2")
         except ImportError:
-            raise KernelError(missing("pyroute2", "kvraft-flanneld")) from None
+            raise KernelError(missing_library_text("pyroute2", "kvraft-flanneld")) from None
         self._netlink_error = pyroute2.NetlinkError
         self._dump_interrupted = pyroute2.NetlinkDumpInterrupted
         self._ip = pyroute2.AsyncIPRoute()

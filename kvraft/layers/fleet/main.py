@@ -30,8 +30,8 @@ from kvraft.layers.fleet.settings import BackendKind, FleetSettings
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
-from kvraft.lib.program.optional_deps import missing
-from kvraft.lib.program.process import refused
+from kvraft.lib.program.optional_deps import missing_library_text
+from kvraft.lib.program.process import start_refused
 
 SYSTEMD_RUNTIME_DIR: Final = (
     "/run/systemd/system"  # exists if systemd is the init system, see sd_booted(3)
@@ -51,7 +51,7 @@ def main(argv: list[str] | None = None) -> None:
     logs.configure(_log_level(config), formatter=process.log_formatter("text", os.environ))
     process.prepare()
     logs.emit(config.lines)
-    result = process.runner()(daemon.run(partial(start, args, config)))
+    result = process.event_loop_runner()(daemon.run(partial(start, args, config)))
     sys.exit(0 if isinstance(result, signal.Signals) else result)
 
 
@@ -87,7 +87,7 @@ def open_backend(
     try:
         return SystemdBackend(directory, user)
     except ImportError:
-        reason = missing("dbus_fast", "the systemd backend")
+        reason = missing_library_text("dbus_fast", "the systemd backend")
         raise NoBackend(f"{reason}; {_NO_SYSTEMD_ADVICE}") from None
 
 
@@ -197,7 +197,7 @@ async def start(args: Sequence[str], config: FleetSettings, shutdown: Shutdown) 
     try:
         return FleetServer(args, prepare(config), shutdown)
     except KvraftError as error:
-        raise refused(str(error), "fleet") from error
+        raise start_refused(str(error), "fleet") from error
 
 
 def _trusted_registry(config: FleetSettings) -> TrustedRegistry:

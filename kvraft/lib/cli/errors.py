@@ -142,7 +142,7 @@ def bare_failure(error: RequestError, code: int = BAD_ARGUMENTS) -> Failure:
     return Failure("\n".join([error.text, *unavailable_reasons, ""]), code, error)
 
 
-def missing(what: str) -> Failure:
+def missing_argument(what: str) -> Failure:
     return Failure(f"Error:  {what} required\n", BAD_ARGUMENTS)
 
 

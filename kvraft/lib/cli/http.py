@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from kvraft.lib.cli.errors import DeadlineExceeded, HeaderTimeout, TransportError
 from kvraft.lib.cli.url import MAX_PORT, Url
-from kvraft.lib.http.blocking import Connection, addresses_of, connect, reason, start_tls
+from kvraft.lib.http.blocking import Connection, addresses_of, connect, os_error_text, start_tls
 from kvraft.lib.http.message import (
     MAX_RESPONSE_BYTES,
     ConnectError,
@@ -27,7 +27,7 @@ from kvraft.lib.http.message import (
     basic_auth,
     encode_request,
 )
-from kvraft.lib.net.blocking import NAME_FRESH_S
+from kvraft.lib.net.blocking import DNS_FRESH_S
 
 if TYPE_CHECKING:
     import ssl
@@ -53,21 +53,21 @@ class Transport:
     ) -> None:
         self._tls = tls
         self._connect_timeout_s = connect_timeout_s
-        self._dial_instead = dial
+        self._custom_dial = dial
         self._connections: dict[tuple[str, str], Connection] = {}
-        self._found: dict[tuple[str, int], tuple[Sequence[AddrInfoType], float]] = {}
-        self._looked_up_s = 0.0
+        self._dns_cache: dict[tuple[str, int], tuple[Sequence[AddrInfoType], float]] = {}
+        self._time_in_lookups_s = 0.0
 
     def clone(self) -> Transport:
         """Return a transport with the same settings and DNS cache, but its own connections."""
-        other = Transport(self._tls, self._connect_timeout_s, self._dial_instead)
-        other._found = dict(self._found)
-        other._looked_up_s = self._looked_up_s
+        other = Transport(self._tls, self._connect_timeout_s, self._custom_dial)
+        other._dns_cache = dict(self._dns_cache)
+        other._time_in_lookups_s = self._time_in_lookups_s
         return other
 
     def now_s(self) -> float:
         """Return the time for deadlines: monotonic time, minus the time spent in DNS lookups."""
-        return time.monotonic() - self._looked_up_s
+        return time.monotonic() - self._time_in_lookups_s
 
     def close(self) -> None:
         while self._connections:
@@ -89,22 +89,24 @@ class Transport:
         `receive`, if given, gets the body piece by piece, so the body may be endless.
         Raises TransportError, including HeaderTimeout, and DeadlineExceeded.
         """
-        _check(url)
+        _check_server_url(url)
         if deadline is not None and self.now_s() >= deadline:
             raise DeadlineExceeded
         header_deadline = None
         try:
             connection = self._take_connection(url)
-            if connection is None and self._dial_instead is None:
+            if connection is None and self._custom_dial is None:
                 self._look_up(url.address)
             if header_timeout_s is not None:
                 header_deadline = self.now_s() + header_timeout_s
-            first = min(
+            first_deadline = min(
                 (each for each in (deadline, header_deadline) if each is not None), default=None
             )
-            connection = connection or self._dial(url, first)
+            connection = connection or self._dial(url, first_deadline)
             try:
-                connection.send(_request_bytes(method, url, headers, body), self._left_s(first))
+                connection.send(
+                    _request_bytes(method, url, headers, body), self._remaining_s(first_deadline)
+                )
                 response = self._read_response(connection, deadline, receive)
             except BaseException:
                 connection.close()
@@ -135,7 +137,7 @@ class Transport:
             connection.close()
         return response
 
-    def _left_s(self, moment: float | None) -> float | None:
+    def _remaining_s(self, moment: float | None) -> float | None:
         return None if moment is None else max(moment - self.now_s(), 0.001)
 
     def _take_connection(self, url: Url) -> Connection | None:
@@ -148,8 +150,8 @@ class Transport:
     def _look_up(self, address: tuple[str, int]) -> None:
         """Refresh expired addresses; the old ones are kept if DNS is down, but not on NXDOMAIN."""
         began_s = time.monotonic()
-        found, found_s = self._found.get(address, ((), 0.0))
-        if found and began_s - found_s < NAME_FRESH_S:
+        found, found_s = self._dns_cache.get(address, ((), 0.0))
+        if found and began_s - found_s < DNS_FRESH_S:
             return
         try:
             found = addresses_of(*address)
@@ -157,25 +159,25 @@ class Transport:
             from kvraft.lib.net.lookup import is_no_such_host
 
             if not found or is_no_such_host(error.__cause__):
-                self._found.pop(address, None)
+                self._dns_cache.pop(address, None)
                 raise
         finally:
-            self._looked_up_s += time.monotonic() - began_s
-        self._found[address] = found, time.monotonic()
+            self._time_in_lookups_s += time.monotonic() - began_s
+        self._dns_cache[address] = found, time.monotonic()
 
     def _dial(self, url: Url, end: float | None) -> Connection:
-        limits = [s for s in (self._left_s(end), self._connect_timeout_s) if s is not None]
-        limit_s = min(limits, default=None)
-        if self._dial_instead is not None:
-            sock = self._dial_instead(limit_s)
+        limits = [s for s in (self._remaining_s(end), self._connect_timeout_s) if s is not None]
+        timeout_s = min(limits, default=None)
+        if self._custom_dial is not None:
+            sock = self._custom_dial(timeout_s)
         else:
             try:
-                sock = connect(self._found[url.address][0], limit_s)
+                sock = connect(self._dns_cache[url.address][0], timeout_s)
             except ConnectError:
-                del self._found[url.address]  # the host may have moved
+                del self._dns_cache[url.address]  # the host may have moved
                 raise
         if url.scheme == "https":
-            sock = start_tls(sock, url.address[0], self._tls(), self._left_s(end))
+            sock = start_tls(sock, url.address[0], self._tls(), self._remaining_s(end))
         return Connection(sock)
 
     def _read_response(
@@ -183,14 +185,14 @@ class Transport:
     ) -> Response:
         body = b""
         if receive is None or connection.response.status >= 300:
-            body = connection.read_all(self._left_s(deadline), MAX_RESPONSE_BYTES)
+            body = connection.read_all(self._remaining_s(deadline), MAX_RESPONSE_BYTES)
         else:
-            while piece := connection.read(self._left_s(deadline)):
+            while piece := connection.read(self._remaining_s(deadline)):
                 receive(piece)
         return connection.response.with_body(body)
 
 
-def _check(url: Url) -> None:
+def _check_server_url(url: Url) -> None:
     """Raise TransportError if the URL names no server."""
     if url.scheme not in ("http", "https"):
         raise TransportError(f'unsupported protocol scheme "{url.scheme}"')
@@ -208,7 +210,7 @@ def unix_socket(path: str) -> Dial:
             connection.connect(path)
         except OSError as error:
             connection.close()
-            raise ConnectError(f"dial unix {path}: connect: {reason(error)}") from None
+            raise ConnectError(f"dial unix {path}: connect: {os_error_text(error)}") from None
         return connection
 
     return dial

@@ -23,15 +23,19 @@ def run_and_exit(program: str, run: Run, argv: Sequence[str] | None = None) -> N
     """Call `run` with this process's arguments and standard streams, and exit with its code."""
     gc.set_threshold(50_000)  # loaded modules are never garbage: skip scanning them
     words = [_as_utf8(word) for word in (sys.argv[1:] if argv is None else argv)]
-    stdin, stdout, stderr = _stream(sys.stdin, 0), _stream(sys.stdout, 1), _stream(sys.stderr, 2)
+    stdin, stdout, stderr = (
+        _configure_stream(sys.stdin, 0),
+        _configure_stream(sys.stdout, 1),
+        _configure_stream(sys.stderr, 2),
+    )
     try:
         code = run(words, stdin, stdout, stderr)
         stdout.flush()
         stderr.flush()
     except KeyboardInterrupt:
-        _die_of("SIGINT")
+        _die_by_signal("SIGINT")
     except BrokenPipeError:
-        _die_of("SIGPIPE")
+        _die_by_signal("SIGPIPE")
     except OSError as error:  # the output cannot be written: programs catch all others
         os.write(2, f"{program}: cannot write: {os.strerror(error.errno or 0)}\n".encode())
         code = BAD_ARGUMENTS
@@ -44,7 +48,7 @@ def _as_utf8(word: str) -> str:
     return os.fsencode(word).decode("utf-8", "surrogateescape")
 
 
-def _stream(stream: TextIO | None, number: int) -> TextIO:
+def _configure_stream(stream: TextIO | None, number: int) -> TextIO:
     """Configure a standard stream to pass any bytes; a closed one is replaced by /dev/null."""
     if not isinstance(stream, io.TextIOWrapper):
         stream = open(os.devnull, "r" if number == 0 else "w", encoding="utf-8")  # noqa: SIM115
@@ -53,7 +57,7 @@ def _stream(stream: TextIO | None, number: int) -> TextIO:
     return stream
 
 
-def _die_of(name: str) -> NoReturn:
+def _die_by_signal(name: str) -> NoReturn:
     import signal
 
     number = signal.Signals[name]

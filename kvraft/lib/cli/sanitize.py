@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, BinaryIO, TextIO, cast
 
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def on_one_line(text: str) -> str:
     """Escape a name for a terminal, including newlines and tabs, so it cannot look like two."""
-    return visible(text.replace("\n", "\\n").replace("\t", "\\t"))
+    return escape_controls(text.replace("\n", "\\n").replace("\t", "\\t"))
 
 
 class SanitizedTerminal:
@@ -32,11 +32,11 @@ class SanitizedTerminal:
         return self.terminal.buffer
 
     def write(self, text: str) -> int:
-        self.terminal.write(visible(text))
+        self.terminal.write(escape_controls(text))
         return len(text)
 
     def writelines(self, lines: Iterable[str]) -> None:
-        self.terminal.writelines(map(visible, lines))
+        self.terminal.writelines(map(escape_controls, lines))
 
     def flush(self) -> None:
         self.terminal.flush()
@@ -54,6 +54,6 @@ def sanitized(stream: TextIO) -> TextIO:
 
 
 def raw_terminal(stream: TextIO) -> TextIO:
-    """Unwrap a `SanitizedTerminal`, as for a progress bar; the caller must apply `visible`."""
+    """Unwrap a `SanitizedTerminal`, as for a progress bar; the caller must apply `escape_controls`."""
     terminal: TextIO = getattr(stream, "terminal", stream)
     return terminal

@@ -11,7 +11,7 @@ MAX_PORT: Final = 65535
 
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SAFE_IN_PATH: Final = (_LETTERS + "0123456789-._~$&+,/:;=@").encode()
-_AS_WRITTEN: Final = _LETTERS + "0123456789-._~$&+,/:;=@!'()*[]%"
+_VALID_IN_RAW_PATH: Final = _LETTERS + "0123456789-._~$&+,/:;=@!'()*[]%"
 _SAFE_IN_FORM: Final = (_LETTERS + "0123456789-._~").encode()
 _SAFE_IN_HOST: Final = (_LETTERS + "0123456789-._~!$&'()*+,;=:[]<>\"").encode()
 _SAFE_IN_ZONE: Final = _SAFE_IN_HOST + b" "
@@ -46,8 +46,8 @@ class Url(NamedTuple):
             return scheme + self.opaque + query
         user = "" if self.user is None else f"{self.user}@"
         host = self.host.replace("%", "%25")
-        there = self.host or user or (self.scheme and self.path)
-        return scheme + ("//" if there else "") + user + host + self._escaped_path() + query
+        has_authority = self.host or user or (self.scheme and self.path)
+        return scheme + ("//" if has_authority else "") + user + host + self._escaped_path() + query
 
     @property
     def target(self) -> str:
@@ -116,20 +116,20 @@ def _parse(text: str) -> Url:
                 raise UrlError("net/url: invalid userinfo")
             _unescape(user)
     path = _unescape(rest)
-    kept = rest != escape_path(path) and all(character in _AS_WRITTEN for character in rest)
+    kept = rest != escape_path(path) and all(character in _VALID_IN_RAW_PATH for character in rest)
     return Url(scheme, host, path, query, user, raw_path=rest if kept else "")
 
 
 def _split_scheme(text: str) -> tuple[str, str]:
-    for place, character in enumerate(text):
+    for index, character in enumerate(text):
         if character in _LETTERS:
             continue
-        if character in "0123456789+-." and place:
+        if character in "0123456789+-." and index:
             continue
         if character == ":":
-            if not place:
+            if not index:
                 raise UrlError("missing protocol scheme")
-            return text[:place].lower(), text[place + 1 :]
+            return text[:index].lower(), text[index + 1 :]
         break
     return "", text
 
@@ -163,16 +163,16 @@ def _unescape(text: str, *, in_host: bool = False, in_zone: bool = False) -> str
         return text
     data = text.encode("utf-8", "surrogateescape")
     out = bytearray()
-    place = 0
-    while place < len(data):
-        byte = data[place]
+    index = 0
+    while index < len(data):
+        byte = data[index]
         if byte != _PERCENT:
             if in_host and byte < _BEYOND_ASCII and byte not in _SAFE_IN_HOST:
                 raise UrlError(f"invalid character {_quoted(chr(byte))} in host name")
             out.append(byte)
-            place += 1
+            index += 1
             continue
-        escape = data[place : place + 3]
+        escape = data[index : index + 3]
         if len(escape) < 3 or not all(digit in _HEX for digit in escape[1:]):
             raise _bad_escape(escape)
         byte = int(escape[1:], 16)
@@ -180,7 +180,7 @@ def _unescape(text: str, *, in_host: bool = False, in_zone: bool = False) -> str
         if in_host and byte != _PERCENT and not allowed:
             raise _bad_escape(escape)
         out.append(byte)
-        place += 3
+        index += 3
     return out.decode("utf-8", "surrogateescape")
 
 
@@ -199,10 +199,12 @@ def escape_path(path: str) -> str:
 
 def encode_form(pairs: Sequence[tuple[str, str]]) -> str:
     """Encode pairs as a form, `a=1&b=2`, in the order given; a space becomes a plus."""
-    return "&".join(f"{_form(name)}={_form(value)}" for name, value in pairs)
+    return "&".join(
+        f"{_escape_form_value(name)}={_escape_form_value(value)}" for name, value in pairs
+    )
 
 
-def _form(text: str) -> str:
+def _escape_form_value(text: str) -> str:
     if text.isascii() and text.isalnum():
         return text
     return _escape(text, _SAFE_IN_FORM).replace("%20", "+")
@@ -220,7 +222,7 @@ def clean_path(path: str) -> str:
     return cleaned + "/" if path.endswith("/") and parts else cleaned
 
 
-def with_scheme(text: str) -> Url:
+def parse_endpoint(text: str) -> Url:
     """Parse an endpoint URL, whose scheme defaults to `http`. Raises ConfigError."""
     try:
         url = parse_url(text)

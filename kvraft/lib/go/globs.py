@@ -44,10 +44,10 @@ def translate(pattern: str) -> re.Pattern[str]:
             at += 1
             chunks[-1] += "[^/]"
         elif each == "[":
-            text, at = _class(pattern, at + 1)
+            text, at = _translate_class(pattern, at + 1)
             chunks[-1] += text
         else:
-            each, at = _character(pattern, at)
+            each, at = _read_character(pattern, at)
             chunks[-1] += re.escape(each)
     first, *others = chunks
     if not others:
@@ -56,17 +56,17 @@ def translate(pattern: str) -> re.Pattern[str]:
     return re.compile(first + "".join(f"(?>[^/]*?{chunk})" for chunk in middle) + f"[^/]*{last}")
 
 
-def _class(pattern: str, at: int) -> tuple[str, int]:
+def _translate_class(pattern: str, at: int) -> tuple[str, int]:
     """Translate the class that opens before `at`; also returns the position after it."""
     negated = pattern[at : at + 1] == "^"
     at += negated
     start = at
     ranges = ""
     while at == start or pattern[at : at + 1] != "]":
-        low, at = _character(pattern, at, _NO_CHARACTER)
+        low, at = _read_character(pattern, at, _NO_CHARACTER)
         high = low
         if pattern[at : at + 1] == "-":
-            high, at = _character(pattern, at + 1, _NO_CHARACTER)
+            high, at = _read_character(pattern, at + 1, _NO_CHARACTER)
         if low <= high:
             ranges += f"{re.escape(low)}-{re.escape(high)}"
     if not ranges:
@@ -74,7 +74,7 @@ def _class(pattern: str, at: int) -> tuple[str, int]:
     return f"[{'^' if negated else ''}{ranges}]", at + 1
 
 
-def _character(pattern: str, at: int, forbidden: tuple[str, ...] = ("",)) -> tuple[str, int]:
+def _read_character(pattern: str, at: int, forbidden: tuple[str, ...] = ("",)) -> tuple[str, int]:
     """Return the possibly escaped character at `at`, and the position after it."""
     found = pattern[at : at + 1]
     if found == "\\":

@@ -50,7 +50,7 @@ def kind(value: object) -> str:
     return _KINDS.get(type(value), "object")
 
 
-class _Stop(Exception):
+class _SyntaxErrorAt(Exception):
     """The position of a syntax error, and what was expected there."""
 
     def __init__(self, place: int, expected: str) -> None:
@@ -62,10 +62,10 @@ class _Stop(Exception):
 def syntax_error(text: str) -> str | None:
     """Return Go's message for the first syntax error; None if the text is valid JSON."""
     try:
-        end = _space(text, _value(text, 0))
+        end = _skip_space(text, _skip_value(text, 0))
         if end < len(text):
-            raise _Stop(end, "after top-level value")
-    except _Stop as stop:
+            raise _SyntaxErrorAt(end, "after top-level value")
+    except _SyntaxErrorAt as stop:
         if stop.place >= len(text):
             return _UNEXPECTED_END
         return f"invalid character {_character(text[stop.place])} {stop.expected}"
@@ -76,93 +76,97 @@ def _character(found: str) -> str:
     return quote(found, "'")
 
 
-def _space(text: str, at: int) -> int:
+def _skip_space(text: str, at: int) -> int:
     found = _SPACE.match(text, at)
     assert found is not None
     return found.end()
 
 
-def _value(text: str, at: int) -> int:
+def _skip_value(text: str, at: int) -> int:
     """Skip whitespace and one value, and return its end; iterative, since nesting may be deep."""
     open_parts: list[str] = []  # the closing characters that are still to come
     while True:
-        at = _space(text, at)
+        at = _skip_space(text, at)
         first = text[at : at + 1]
         if first in ("{", "["):
-            at = _space(text, at + 1)
+            at = _skip_space(text, at + 1)
             close = "}" if first == "{" else "]"
             if text[at : at + 1] != close:
                 open_parts.append(close)
                 if first == "{":
-                    at = _name(text, at, "looking for beginning of object key string")
+                    at = _skip_key(text, at, "looking for beginning of object key string")
                 continue
             at += 1
         else:
-            at = _scalar(text, at)
+            at = _skip_scalar(text, at)
         # a value has ended, and perhaps some of the objects and arrays around it
         while open_parts:
-            at = _space(text, at)
+            at = _skip_space(text, at)
             close = open_parts[-1]
             found = text[at : at + 1]
             if found == ",":
                 at += 1
                 if close == "}":
-                    at = _name(text, _space(text, at), "looking for beginning of object key string")
+                    at = _skip_key(
+                        text, _skip_space(text, at), "looking for beginning of object key string"
+                    )
                 break
             if found != close:
                 what = "object key:value pair" if close == "}" else "array element"
-                raise _Stop(at, f"after {what}")
+                raise _SyntaxErrorAt(at, f"after {what}")
             open_parts.pop()
             at += 1
         else:
             return at
 
 
-def _name(text: str, at: int, expected: str) -> int:
+def _skip_key(text: str, at: int, expected: str) -> int:
     """Skip an object key and its colon, and return the position after them."""
     if text[at : at + 1] != '"':
-        raise _Stop(at, expected)
-    at = _space(text, _string(text, at))
+        raise _SyntaxErrorAt(at, expected)
+    at = _skip_space(text, _skip_string(text, at))
     if text[at : at + 1] != ":":
-        raise _Stop(at, "after object key")
+        raise _SyntaxErrorAt(at, "after object key")
     return at + 1
 
 
-def _scalar(text: str, at: int) -> int:
+def _skip_scalar(text: str, at: int) -> int:
     first = text[at : at + 1]
     if first == '"':
-        return _string(text, at)
+        return _skip_string(text, at)
     if first and first in "-0123456789":
-        return _number(text, at)
+        return _skip_number(text, at)
     for word in _WORDS:
         if first == word[0:1]:
             for offset, letter in enumerate(word):
                 if text[at + offset : at + offset + 1] != letter:
-                    raise _Stop(at + offset, f"in literal {word} (expecting {_character(letter)})")
+                    raise _SyntaxErrorAt(
+                        at + offset, f"in literal {word} (expecting {_character(letter)})"
+                    )
             return at + len(word)
-    raise _Stop(at, "looking for beginning of value")
+    raise _SyntaxErrorAt(at, "looking for beginning of value")
 
 
-def _number(text: str, at: int) -> int:
+def _skip_number(text: str, at: int) -> int:
     bad = _BAD_NUMBER.match(text, at)
     if bad is not None and bad.lastgroup is not None:
-        raise _Stop(bad.end(), _IN_NUMBER[bad.lastgroup])
+        raise _SyntaxErrorAt(bad.end(), _IN_NUMBER[bad.lastgroup])
     found = _NUMBER.match(text, at)
     assert found is not None
     return found.end()
 
 
-def _string(text: str, at: int) -> int:
+def _skip_string(text: str, at: int) -> int:
     found = _STRING.match(text, at)
     assert found is not None
     end = found.end()
     if text[end : end + 1] == '"':
         return end + 1
     if text[end : end + 1] != "\\":
-        raise _Stop(end, "in string literal")
+        raise _SyntaxErrorAt(end, "in string literal")
     if text[end + 1 : end + 2] != "u":
-        raise _Stop(end + 1, "in string escape code")
+        raise _SyntaxErrorAt(end + 1, "in string escape code")
     bad = end + 2
     while text[bad : bad + 1] and text[bad] in "0123456789abcdefABCDEF":
         bad += 1
-    raise _Stop(bad, "in \\u hexadecimal character escape")
+    raise _SyntaxErrorAt(bad, "in \\u hexadecimal character escape")

@@ -23,12 +23,12 @@ from typing import Any, Final, cast
 from aiohttp import hdrs, web
 
 from kvraft.lib.http.guards import Guards
-from kvraft.lib.http.slots import IDLE_TIMEOUT_S, ConnectionSlots, connection_cap, usual_backlog
-from kvraft.lib.http.user_gate import gated
+from kvraft.lib.http.slots import IDLE_TIMEOUT_S, ConnectionSlots, connection_cap, listen_backlog
+from kvraft.lib.http.user_gate import with_gate_if_configured
 
 # aiohttp would log a stack trace for each malformed request, which any client can send.
-_QUIET: Final = logging.Logger("quiet", logging.CRITICAL)
-_OVERLOADED: Final = (
+_SILENT_LOGGER: Final = logging.Logger("quiet", logging.CRITICAL)
+_OVERLOADED_RESPONSE: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n"
     b"Content-Length: 21\r\nConnection: close\r\n\r\ntoo many connections\n"
 )
@@ -44,18 +44,18 @@ class Connection(web.RequestHandler):
             keepalive_timeout=IDLE_TIMEOUT_S,
             access_log=None,  # type: ignore[arg-type]  # documented as the way to have none
             auto_decompress=False,
-            logger=_QUIET,
+            logger=_SILENT_LOGGER,
         )
         self.is_unix = False
         self._slots = slots
-        self._client: asyncio.Transport | None = None
-        self._served: web.BaseRequest | None = None
-        self._begun = True  # a request has begun; a new connection counts as one
-        self._since_s = slots.loop.time()  # when this state began, or the client last read
-        self._unsent = 0
+        self._client_transport: asyncio.Transport | None = None
+        self._current_request: web.BaseRequest | None = None
+        self._request_started = True  # a request has begun; a new connection counts as one
+        self._waiting_since_s = slots.loop.time()  # when this state began, or the client last read
+        self._unsent_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._client = cast(asyncio.Transport, transport)
+        self._client_transport = cast(asyncio.Transport, transport)
         self.is_unix = transport.get_extra_info("socket").family == socket.AF_UNIX
         self._slots.connections.add(self)
         super().connection_made(transport)
@@ -65,8 +65,8 @@ class Connection(web.RequestHandler):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        if not self._begun:
-            self._begun, self._since_s = True, self._slots.loop.time()
+        if not self._request_started:
+            self._request_started, self._waiting_since_s = True, self._slots.loop.time()
         super().data_received(data)
 
     async def serve(
@@ -75,39 +75,43 @@ class Connection(web.RequestHandler):
         respond: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
     ) -> web.StreamResponse:
         """Serve a request whose headers are complete."""
-        self._served = request
+        self._current_request = request
         try:
             return await respond(request)
         finally:
-            self._served = None
-            self._begun, self._since_s = False, self._slots.loop.time()
+            self._current_request = None
+            self._request_started, self._waiting_since_s = False, self._slots.loop.time()
 
     # --- called by `ConnectionSlots` ----------------------------------------------------
 
     def check_deadline(self, now_s: float) -> None:
         timeouts = self._slots.timeouts
-        unsent = 0 if self._client is None else self._client.get_write_buffer_size()
-        if unsent != self._unsent:
-            self._unsent, self._since_s = unsent, now_s
+        unsent = (
+            0 if self._client_transport is None else self._client_transport.get_write_buffer_size()
+        )
+        if unsent != self._unsent_bytes:
+            self._unsent_bytes, self._waiting_since_s = unsent, now_s
         if unsent:
-            limit_s = timeouts.stall_s
-        elif self._served is not None:
-            if self._served.content.is_eof():
+            timeout_s = timeouts.stall_s
+        elif self._current_request is not None:
+            if self._current_request.content.is_eof():
                 return  # the delay is the server's
-            limit_s = timeouts.request_s
+            timeout_s = timeouts.request_s
         else:
-            limit_s = timeouts.head_s if self._begun else timeouts.idle_s
-        if now_s - self._since_s > limit_s:
+            timeout_s = timeouts.head_s if self._request_started else timeouts.idle_s
+        if now_s - self._waiting_since_s > timeout_s:
             self.abort()
         elif timeouts.evicts_idle and self.is_evictable():
             self._slots.evictable.append(self)
 
     def is_evictable(self) -> bool:
-        return not self._unsent and (self._served is None or not self._served.content.is_eof())
+        return not self._unsent_bytes and (
+            self._current_request is None or not self._current_request.content.is_eof()
+        )
 
     def abort(self) -> None:
-        if self._client is not None:
-            self._client.abort()
+        if self._client_transport is not None:
+            self._client_transport.abort()
 
 
 class GuardedServer:
@@ -144,8 +148,8 @@ class GuardedServer:
         sock = where.get("sock")
         is_unix = "path" in where or (sock is not None and sock.family == socket.AF_UNIX)
         create = loop.create_unix_server if is_unix else loop.create_server
-        accept = self._accept if is_unix else gated(self._accept)
-        self._listeners.append(await create(accept, backlog=usual_backlog(), **where))
+        accept = self._accept if is_unix else with_gate_if_configured(self._accept)
+        self._listeners.append(await create(accept, backlog=listen_backlog(), **where))
         if len(self._listeners) == 1:
             self.slots.start()
 
@@ -215,5 +219,5 @@ class _RejectedConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
-        transport.write(_OVERLOADED)
+        transport.write(_OVERLOADED_RESPONSE)
         transport.close()

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 RECEIVE_BYTES: Final = 64 << 10  # read from a socket at once: most responses fit
 TCP_PROBE_S: Final = 15  # keep-alive, so that a watch notices a machine that is down
 TCP_PROBES: Final = 2  # unacknowledged in a row
-LOOKUP_S: Final = 30  # for one name: a dead name server costs 5 s for each search domain
+LOOKUP_TIMEOUT_S: Final = 30  # for one name: a dead name server costs 5 s for each search domain
 
 
 class Connection:
@@ -45,17 +45,17 @@ class Connection:
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
         self._send_error: OSError | None = None
-        self._begun = False  # part of the response has arrived
+        self._response_started = False  # part of the response has arrived
         self._reused = False  # it has served an earlier request
         self.response = ResponseParser()
 
-    def send(self, request: bytes, limit_s: float | None) -> ResponseParser:
+    def send(self, request: bytes, timeout_s: float | None) -> ResponseParser:
         """Send a request, and read the headers of its response. Raises ConnectionLost."""
-        deadline_s = _deadline(limit_s)
+        deadline_s = _deadline(timeout_s)
         self.response.begin()
-        self._reused, self._begun = self._begun, False
+        self._reused, self._response_started = self._response_started, False
         try:
-            self._socket.settimeout(limit_s)
+            self._socket.settimeout(timeout_s)
             self._socket.sendall(request)
         except OSError as error:
             if _is_our_timeout(error):
@@ -65,18 +65,18 @@ class Connection:
             self._receive(deadline_s)
         return self.response
 
-    def read(self, limit_s: float | None) -> bytes:
+    def read(self, timeout_s: float | None) -> bytes:
         """The next piece of the body; empty at its end. Raises ConnectionLost."""
-        deadline_s = _deadline(limit_s)
+        deadline_s = _deadline(timeout_s)
         while not self.response.body and not self.response.complete:
             self._receive(deadline_s)
         return self.response.take_body()
 
-    def read_all(self, limit_s: float | None, max_bytes: int) -> bytes:
+    def read_all(self, timeout_s: float | None, max_bytes: int) -> bytes:
         """Read the rest of the body. Raises ConnectionLost, also if it exceeds `max_bytes`."""
-        deadline_s = _deadline(limit_s)
+        deadline_s = _deadline(timeout_s)
         pieces: list[bytes] = []
-        while piece := self.read(_left_s(deadline_s)):
+        while piece := self.read(_remaining_s(deadline_s)):
             pieces.append(piece)
             max_bytes -= len(piece)
             if max_bytes < 0:
@@ -96,64 +96,66 @@ class Connection:
 
     def _receive(self, deadline_s: float | None) -> None:
         try:
-            self._socket.settimeout(_left_s(deadline_s))
+            self._socket.settimeout(_remaining_s(deadline_s))
             data = self._socket.recv(RECEIVE_BYTES)
         except OSError as error:
-            raise self._lost(error) from error
+            raise self._connection_lost_error(error) from error
         if not data:
             if not self.response.end():
-                raise self._ended_early()
+                raise self._early_eof_error()
             return
-        self._begun = True
+        self._response_started = True
         try:
             self.response.feed(data)
         except MalformedResponse as error:
             self.response.keep_alive = False
             if not self.response.complete:  # data after a complete response belongs to no request
-                raise ConnectionLost(_malformed(data)) from error
+                raise ConnectionLost(_describe_malformed(data)) from error
 
-    def _ended_early(self, text: str = "") -> ConnectionLost:
-        text = text or ("unexpected EOF" if self._begun else "EOF")
-        return ConnectionLost(text, reused=self._reused and not self._begun)
+    def _early_eof_error(self, text: str = "") -> ConnectionLost:
+        text = text or ("unexpected EOF" if self._response_started else "EOF")
+        return ConnectionLost(text, reused=self._reused and not self._response_started)
 
-    def _lost(self, error: OSError) -> ConnectionLost:
+    def _connection_lost_error(self, error: OSError) -> ConnectionLost:
         if _is_our_timeout(error):
             return ReadTimeout("i/o timeout")
         if hasattr(error, "library"):  # an ssl.SSLError; that module is loaded for https only
             from ssl import SSLEOFError
 
-            from kvraft.lib.net.tls import describe
+            from kvraft.lib.net.tls import describe_tls_error
 
             if isinstance(error, SSLEOFError):
-                return self._ended_early()
-            return ConnectionLost(describe(error, ""))
+                return self._early_eof_error()
+            return ConnectionLost(describe_tls_error(error, ""))
         verb, error = ("write", self._send_error) if self._send_error else ("read", error)
-        return self._ended_early(f"{verb} {_addresses(self._socket)}: {verb}: {reason(error)}")
+        return self._early_eof_error(
+            f"{verb} {_describe_socket(self._socket)}: {verb}: {os_error_text(error)}"
+        )
 
 
 def get(
     server: str,
     target: str,
-    limit_s: float,
+    timeout_s: float,
     headers: Sequence[tuple[str, str]] = (),
     context: ssl.SSLContext | None = None,
 ) -> Connection:
     """Send a GET to the server with this URL. The caller reads the body, and closes.
 
-    `limit_s` applies to connecting, and to the headers. Raises ConnectError or ConnectionLost.
+    `timeout_s` applies to connecting, and to the headers. Raises ConnectError or ConnectionLost.
     """
     from kvraft.lib.net.addresses import host_header, server_address
 
     address = server_address(server)
-    sock = connect(addresses_of(address.host, address.port), limit_s)
+    sock = connect(addresses_of(address.host, address.port), timeout_s)
     if server.startswith("https:"):
         from kvraft.lib.net.tls import default_context
 
-        sock = start_tls(sock, address.host, context or default_context(), limit_s)
+        sock = start_tls(sock, address.host, context or default_context(), timeout_s)
     connection = Connection(sock)
     fields = [("Host", host_header(server)), ("Connection", "close"), *headers]
     try:
-        connection.send(encode_request("GET", target, fields), limit_s)
+        connection.send(encode_request("GET", target, fields), timeout_s)
     except BaseException:
         connection.close()
         raise
@@ -172,21 +174,21 @@ def addresses_of(host: str, port: int) -> Sequence[AddrInfoType]:
         from kvraft.lib.net.lookup import look_up
 
         try:
-            return look_up(host, port, LOOKUP_S)
+            return look_up(host, port, LOOKUP_TIMEOUT_S)
         except TimeoutError:
             raise ConnectError(f"dial tcp: lookup {host}: i/o timeout") from None
         except LookupError as error:
             raise ConnectError(f"dial tcp: {error.args[0]}") from error.__cause__
 
 
-def connect(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
+def connect(addresses: Sequence[AddrInfoType], timeout_s: float | None) -> socket.socket:
     """Connect to the first address that accepts. Raises ConnectError."""
     try:
-        sock = connect_first(addresses, limit_s)
+        sock = connect_first(addresses, timeout_s)
     except NoConnection as error:
         from kvraft.lib.net.urls import join_host_port  # for failures only
 
-        why = f"connect: {reason(error)}" if error.errno else "i/o timeout"
+        why = f"connect: {os_error_text(error)}" if error.errno else "i/o timeout"
         where = join_host_port(*error.address[:2])
         raise ConnectError(f"dial tcp {where}: {why}") from error
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -212,33 +214,33 @@ def enable_keepalive(sock: socket.socket, unacknowledged_ms: int = 0) -> None:
 
 
 def start_tls(
-    sock: socket.socket, host: str, context: ssl.SSLContext, limit_s: float | None
+    sock: socket.socket, host: str, context: ssl.SSLContext, timeout_s: float | None
 ) -> socket.socket:
     """Continue the connection over TLS, if the certificate names the host. Raises ConnectError."""
-    from kvraft.lib.net.addresses import certified_name
-    from kvraft.lib.net.tls import describe
+    from kvraft.lib.net.addresses import to_tls_server_name
+    from kvraft.lib.net.tls import describe_tls_error
 
-    sock.settimeout(limit_s)
+    sock.settimeout(timeout_s)
     try:
         # Without close_notify, a body that ends with the connection may be truncated.
-        name = certified_name(host)
+        name = to_tls_server_name(host)
         return context.wrap_socket(sock, server_hostname=name, suppress_ragged_eofs=False)
     except OSError as error:
-        late = _is_our_timeout(error)
-        text = "net/http: TLS handshake timeout" if late else describe(error, host)
+        timed_out = _is_our_timeout(error)
+        text = "net/http: TLS handshake timeout" if timed_out else describe_tls_error(error, host)
         raise ConnectError(text) from error
 
 
-def reason(error: OSError) -> str:
+def os_error_text(error: OSError) -> str:
     """Return the text of an OS error in lower case, as Go writes it."""
     return os.strerror(error.errno).lower() if error.errno else str(error)
 
 
-def _deadline(limit_s: float | None) -> float | None:
-    return None if limit_s is None else time.monotonic() + limit_s
+def _deadline(timeout_s: float | None) -> float | None:
+    return None if timeout_s is None else time.monotonic() + timeout_s
 
 
-def _left_s(deadline_s: float | None) -> float | None:
+def _remaining_s(deadline_s: float | None) -> float | None:
     return None if deadline_s is None else max(deadline_s - time.monotonic(), 0.001)
 
 
@@ -247,7 +249,7 @@ def _is_our_timeout(error: OSError) -> bool:
     return isinstance(error, TimeoutError) and error.errno is None
 
 
-def _malformed(data: bytes) -> str:
+def _describe_malformed(data: bytes) -> str:
     from kvraft.lib.quoting import quote
 
     line = data.partition(b"\n")[0].rstrip(b"\r").decode("utf-8", "surrogateescape")
@@ -255,13 +257,13 @@ def _malformed(data: bytes) -> str:
     return f"{broken}: malformed HTTP response {quote(line)}"
 
 
-def _addresses(sock: socket.socket) -> str:
+def _describe_socket(sock: socket.socket) -> str:
     try:
-        here, there = sock.getsockname(), sock.getpeername()
+        local, peer = sock.getsockname(), sock.getpeername()
     except OSError:
         return "tcp ?"
     if sock.family == socket.AF_UNIX:
-        return f"unix @->{there}"
+        return f"unix @->{peer}"
     from kvraft.lib.net.urls import join_host_port  # for failures only
 
-    return f"tcp {join_host_port(*here[:2])}->{join_host_port(*there[:2])}"
+    return f"tcp {join_host_port(*local[:2])}->{join_host_port(*peer[:2])}"

@@ -22,8 +22,8 @@ from kvraft.lib.http.message import (
     MalformedResponse,
     ReadTimeout,
     ResponseParser,
-    end_to_end,
-    value_of,
+    encode_end_to_end_headers,
+    header_value,
 )
 from kvraft.lib.net.tls import remote_alert
 
@@ -35,7 +35,7 @@ IDLE_CONNECTION_S: Final = 30  # less than servers and most load balancers allow
 
 # Fast path for small responses of the keys API, whose headers members write exactly like this. A
 # proxy forwards them in another order, as Go's does.
-_COMMON_RESPONSE: Final = re.compile(
+_match_common_response: Final = re.compile(
     rb"HTTP/1\.1 ((?:20[01]|4\d\d|500) [^\r\n]+)\r\n(Content-Type: [^\r\n]+\r\n)"
     rb"(X-Etcd-Cluster-Id: \w+\r\nX-Etcd-Index: \d+\r\n"
     rb"(?:X-Raft-Index: \d+\r\nX-Raft-Term: \d+\r\n)?)"
@@ -50,7 +50,7 @@ class ResponseHandler(Protocol):
     """The connection that carries the request; set by `Connection.send`."""
 
     def on_headers(
-        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+        self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
         """Receive the headers and the start of the body; a small response arrives complete.
 
@@ -70,22 +70,22 @@ class Connection(asyncio.Protocol):
 
     __slots__ = (
         "_handler",
-        "_begun",
-        "_ended",
-        "_fresh",
+        "_headers_delivered",
+        "_clean_eof",
+        "_no_response_bytes_yet",
         "_head_only",
-        "_input",
-        "_limit_s",
+        "_input_poller",
+        "_read_timeout_s",
         "_loop",
         "_paused",
         "_pool",
         "_parser",
-        "_repeatable",
-        "_since_s",
-        "_used",
+        "_request_to_resend",
+        "_last_activity_s",
+        "_reused",
         "loss_reason",
         "endpoint",
-        "on_end",
+        "on_close",
         "transport",
     )
 
@@ -96,19 +96,19 @@ class Connection(asyncio.Protocol):
         self._pool = pool
         self._loop = loop
         self._handler: ResponseHandler | None = None
-        self._limit_s: float | None = None
-        self._since_s = loop.time()  # of the last send, receive or resume
+        self._read_timeout_s: float | None = None
+        self._last_activity_s = loop.time()  # of the last send, receive or resume
         self._head_only = False
         self._paused = False
-        self._ended = False
-        self._used = False  # it has served an earlier request
-        self._begun = False  # `on_headers` has been called
-        self._fresh = True
-        self._repeatable = b""  # a safe request, until the server responds
+        self._clean_eof = False
+        self._reused = False  # it has served an earlier request
+        self._headers_delivered = False  # `on_headers` has been called
+        self._no_response_bytes_yet = True
+        self._request_to_resend = b""  # a safe request, until the server responds
         self._parser = ResponseParser()
-        self._input: select.poll | None = None
+        self._input_poller: select.poll | None = None
         self.loss_reason = ""  # why the connection closed, once it has
-        self.on_end: Callable[[], None] | None = None  # called when the connection closes
+        self.on_close: Callable[[], None] | None = None  # called when the connection closes
 
     # --- the handler's side ------------------------------------------------------------
 
@@ -117,21 +117,21 @@ class Connection(asyncio.Protocol):
         handler: ResponseHandler,
         request: bytes,
         head_only: bool,
-        limit_s: float | None,
+        read_timeout_s: float | None,
         repeatable: bool = False,
     ) -> None:
-        """Send a request; `limit_s` is the timeout of each read.
+        """Send a request; `read_timeout_s` is the timeout of each read.
 
         `repeatable`: if the connection closes without any response, resend it on a new one.
         """
-        self._repeatable = request if repeatable else b""
+        self._request_to_resend = request if repeatable else b""
         self._handler = handler
         handler.connection = self
         if head_only:
             self._head_only = True
             self._parser.begin(head_only=True)
-        self._limit_s = limit_s
-        self._since_s = self._loop.time()
+        self._read_timeout_s = read_timeout_s
+        self._last_activity_s = self._loop.time()
         self.transport.write(request)
 
     def has_input(self) -> bool:
@@ -139,7 +139,7 @@ class Connection(asyncio.Protocol):
 
         The server may or may not see a request that is sent in that state.
         """
-        return self._input is not None and bool(self._input.poll(0))
+        return self._input_poller is not None and bool(self._input_poller.poll(0))
 
     def pause(self) -> None:
         """Stop reading until `resume`, because the handler's buffer is full."""
@@ -151,7 +151,7 @@ class Connection(asyncio.Protocol):
         """Continue reading after `pause`."""
         if self._paused:
             self._paused = False
-            self._since_s = self._loop.time()
+            self._last_activity_s = self._loop.time()
             self.transport.resume_reading()
 
     def abort(self) -> None:
@@ -163,13 +163,17 @@ class Connection(asyncio.Protocol):
     def check_deadline(self, now_s: float) -> None:
         """Close the connection after a read timeout or idle timeout; called twice a second."""
         if self.transport.get_write_buffer_size():
-            self._since_s = now_s  # still sending; the kernel's timeout covers that
+            self._last_activity_s = now_s  # still sending; the kernel's timeout covers that
             return
-        silent_s = now_s - self._since_s
+        silent_s = now_s - self._last_activity_s
         if self._handler is None:
             if silent_s > IDLE_CONNECTION_S:
                 self.abort()
-        elif self._limit_s is not None and silent_s > self._limit_s and not self._paused:
+        elif (
+            self._read_timeout_s is not None
+            and silent_s > self._read_timeout_s
+            and not self._paused
+        ):
             self._fail(ReadTimeout("no answer in the time that a member may take"))
 
     # --- the transport -----------------------------------------------------------------
@@ -177,15 +181,15 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports do not derive from asyncio's, they only behave like them.
         self.transport = cast(asyncio.Transport, transport)
-        made = transport.get_extra_info("socket")
-        if made is not None:  # an in-process connection has no socket
-            self._input = select.poll()
-            self._input.register(made.fileno(), select.POLLIN)
+        sock = transport.get_extra_info("socket")
+        if sock is not None:  # an in-process connection has no socket
+            self._input_poller = select.poll()
+            self._input_poller.register(sock.fileno(), select.POLLIN)
         self._pool.connections.add(self)
 
     def eof_received(self) -> None:
         """Note that the server has closed the connection, and whether it did so cleanly."""
-        self._ended = _closed_cleanly(self.transport.get_extra_info("ssl_object"))
+        self._clean_eof = _closed_cleanly(self.transport.get_extra_info("ssl_object"))
         self._pool.forget(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -195,20 +199,26 @@ class Connection(asyncio.Protocol):
         handler = self._handler
         if handler is not None:
             self._handler = None
-            if self._ended and self._parser.end():
+            if self._clean_eof and self._parser.end():
                 self._deliver(handler, True)
-            elif self._repeatable:
+            elif self._request_to_resend:
                 handler.connection = None
                 self._pool.dial(
-                    self.endpoint, handler, self._repeatable, self._head_only, self._limit_s
+                    self.endpoint,
+                    handler,
+                    self._request_to_resend,
+                    self._head_only,
+                    self._read_timeout_s,
                 )
             else:
-                error = ConnectionLost(self.loss_reason, reused=self._used and self._fresh)
+                error = ConnectionLost(
+                    self.loss_reason, reused=self._reused and self._no_response_bytes_yet
+                )
                 error.__cause__ = exc
                 handler.on_error(error)
         self._parser.close()
-        if self.on_end is not None:
-            self.on_end()
+        if self.on_close is not None:
+            self.on_close()
 
     def data_received(self, data: bytes) -> None:
         """Parse the data, and pass it on to the handler."""
@@ -216,21 +226,21 @@ class Connection(asyncio.Protocol):
         if handler is None:
             self.abort()  # there was no request
             return
-        self._since_s = self._loop.time()
-        self._repeatable = b""
-        if self._fresh and not self._head_only:
-            common = _COMMON_RESPONSE(data)
+        self._last_activity_s = self._loop.time()
+        self._request_to_resend = b""
+        if self._no_response_bytes_yet and not self._head_only:
+            common = _match_common_response(data)
             if common is not None:
                 status, kind, indices, date, length, size = common.groups()
                 end = common.end()
                 if len(data) == end + int(size):
                     self._handler = None
-                    self._used = True
+                    self._reused = True
                     self._pool.keep_idle(self)
                     headers = b"".join((length, kind, date, indices))
                     handler.on_headers(status, headers, True, data[end:], True)
                     return
-        self._fresh = False
+        self._no_response_bytes_yet = False
         parser = self._parser
         try:
             parser.feed(data)
@@ -239,30 +249,32 @@ class Connection(asyncio.Protocol):
             return
         if parser.complete:
             self._deliver(handler, True)
-        elif parser.has_head and (self._begun or not self._is_small()):
+        elif parser.has_head and (self._headers_delivered or not self._is_small()):
             self._deliver(handler, False)
 
     def _deliver(self, handler: ResponseHandler, complete: bool) -> None:
         """Give the parsed data to the handler; a complete response frees the connection first."""
-        parser, begun = self._parser, self._begun
+        parser, headers_delivered = self._parser, self._headers_delivered
         body = parser.take_body()
         status = b"%d %b" % (parser.status, parser.reason)
-        fields, sized = parser.fields, parser.has_length
+        fields, has_length = parser.fields, parser.has_length
         if complete:
             self._handler = None
             self._become_idle()
         else:
-            self._begun = True
-        if begun:
+            self._headers_delivered = True
+        if headers_delivered:
             handler.on_body(body, complete)
         else:
-            handler.on_headers(status, end_to_end(fields), sized, body, complete)
+            handler.on_headers(
+                status, encode_end_to_end_headers(fields), has_length, body, complete
+            )
 
     def _become_idle(self) -> None:
         """Return to the pool, if the response ended cleanly."""
-        clean = self._parser.keep_alive and not self._ended
-        self._begun = False
-        self._fresh = self._used = True
+        clean = self._parser.keep_alive and not self._clean_eof
+        self._headers_delivered = False
+        self._no_response_bytes_yet = self._reused = True
         self.resume()
         if clean:
             self._parser.begin()
@@ -280,7 +292,7 @@ class Connection(asyncio.Protocol):
 
     def _is_small(self) -> bool:
         """Whether the response is small enough to be buffered and delivered in one call."""
-        length = value_of(self._parser.fields, b"content-length")
+        length = header_value(self._parser.fields, b"content-length")
         return length is not None and int(length) <= SMALL_RESPONSE_BYTES
 
 
@@ -290,7 +302,7 @@ def _closed_cleanly(tls: ssl.SSLObject | None) -> bool:
     asyncio reports both kinds of end alike. (RFC 9112, section 9.8.)
     """
     try:
-        return tls is None or not tls.read(1)
+        return tls is None or not tls.read_pem_file(1)
     except ssl.SSLError as error:
         return isinstance(error, ssl.SSLZeroReturnError)
 

@@ -18,13 +18,13 @@ MAX_KNOWN_HOST_BYTES: Final = 300  # of one cached Host header: 255 bytes and a 
 
 
 _HOST = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;=\['\]_~]*").fullmatch
-FOREIGN_HOST: Final = (
+FOREIGN_HOST_TEXT: Final = (
     b"The host name %b is not one of this member's; "
     b"start it with --host-whitelist to allow further names\n"
 )
-FOREIGN_ORIGIN: Final = b"Requests that change data are not accepted from other origins\n"
+FOREIGN_ORIGIN_TEXT: Final = b"Requests that change data are not accepted from other origins\n"
 UNSAFE_METHODS: Final = frozenset((b"PUT", b"POST", b"PATCH", b"DELETE"))
-READS_ONLY: Final = (
+WEB_UI_READ_ONLY_TEXT: Final = (
     b"This member's web page may only read; start the member with --ui=edit to let it change data\n"
 )
 WEB_UI_PATH: Final = b"/ui/"
@@ -38,7 +38,7 @@ def host_name(host: bytes) -> bytes:
     return host.partition(b":")[0].lower()
 
 
-def is_address(name: bytes) -> bool:
+def is_ip_address(name: bytes) -> bool:
     """Whether a host is written as an IP address, which no attacker can rebind."""
     try:
         ip_address(name.decode("ascii"))
@@ -47,7 +47,7 @@ def is_address(name: bytes) -> bool:
     return True
 
 
-_GRANTED: Final = (
+_CORS_HEADERS: Final = (
     b"Access-Control-Allow-Headers: accept, content-type, authorization\r\n"
     b"Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n"
     b"Access-Control-Allow-Origin: %b\r\n"
@@ -74,7 +74,7 @@ class RejectionTexts(NamedTuple):
     origin: bytes
 
 
-MEMBER: Final = RejectionTexts(FOREIGN_HOST, FOREIGN_ORIGIN)
+MEMBER_REJECTION_TEXTS: Final = RejectionTexts(FOREIGN_HOST_TEXT, FOREIGN_ORIGIN_TEXT)
 
 
 class Guards:
@@ -96,7 +96,7 @@ class Guards:
         cors_origins: Iterable[str] = (),
         *,
         strict: bool = False,
-        texts: RejectionTexts = MEMBER,
+        texts: RejectionTexts = MEMBER_REJECTION_TEXTS,
     ) -> None:
         """`hosts`: the names allowed besides IP addresses and localhost; None or `*` allows all.
 
@@ -119,7 +119,7 @@ class Guards:
         """Whether a well-formed host is one of ours; if so, it may be cached in `known_hosts`."""
         if self._hosts is not None:
             name = host_name(host)
-            if name not in self._hosts and not is_address(name):
+            if name not in self._hosts and not is_ip_address(name):
                 return False
         if self.needs_origin:
             return True  # not cached: the fast path for known hosts adds no headers
@@ -158,7 +158,7 @@ class Guards:
         If they depend on the origin, every response has `Vary: Origin`, for caches.
         """
         if b"*" in self._origins:
-            return _GRANTED % b"*"
+            return _CORS_HEADERS % b"*"
         if not self._origins:
             return b""
-        return (_GRANTED % origin if origin in self._origins else b"") + b"Vary: Origin\r\n"
+        return (_CORS_HEADERS % origin if origin in self._origins else b"") + b"Vary: Origin\r\n"

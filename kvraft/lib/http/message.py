@@ -39,15 +39,15 @@ _HOP_BY_HOP: Final = frozenset(
 )
 
 
-def value_of(fields: Fields, wanted: bytes) -> bytes | None:
+def header_value(fields: Fields, lower_name: bytes) -> bytes | None:
     """Return the value of the first header with this name, which must be in lower case."""
     for name, value in fields:
-        if len(name) == len(wanted) and name.lower() == wanted:
+        if len(name) == len(lower_name) and name.lower() == lower_name:
             return value
     return None
 
 
-def hop_names(fields: Fields) -> frozenset[bytes]:
+def hop_by_hop_names(fields: Fields) -> frozenset[bytes]:
     """Return the names of the hop-by-hop headers, including those listed in `Connection:`."""
     named = [value for name, value in fields if name.lower() == b"connection"]
     if not named:
@@ -56,9 +56,9 @@ def hop_names(fields: Fields) -> frozenset[bytes]:
     return _HOP_BY_HOP | words
 
 
-def end_to_end(fields: Fields) -> bytes:
+def encode_end_to_end_headers(fields: Fields) -> bytes:
     """Serialize the headers that are not hop-by-hop, sorted by name as in Go."""
-    dropped = hop_names(fields)
+    dropped = hop_by_hop_names(fields)
     passed = [(name.lower(), name, value) for name, value in fields if name.lower() not in dropped]
     passed.sort(key=lambda field: field[0])
     return b"".join(b"%b: %b\r\n" % (name, value) for _, name, value in passed)
@@ -67,20 +67,20 @@ def end_to_end(fields: Fields) -> bytes:
 class Headers(Mapping[str, str]):
     """A case-insensitive mapping of header lines; if a name is repeated, the first line counts."""
 
-    __slots__ = ("_found", "lines")
+    __slots__ = ("_parsed", "lines")
 
     def __init__(self, lines: bytes) -> None:
         self.lines = lines
-        self._found: dict[str, str] | None = None  # parsed lazily: most callers read no header
+        self._parsed: dict[str, str] | None = None  # parsed lazily: most callers read no header
 
     def _by_name(self) -> dict[str, str]:
-        if self._found is None:
-            self._found = {}
+        if self._parsed is None:
+            self._parsed = {}
             # Split as bytes: in a str, some UTF-8 bytes would count as line ends and spaces.
             for line in self.lines.splitlines():
                 name, _, value = line.partition(b":")
-                self._found.setdefault(name.lower().decode(), value.strip().decode("latin-1"))
-        return self._found
+                self._parsed.setdefault(name.lower().decode(), value.strip().decode("latin-1"))
+        return self._parsed
 
     def get(self, name: str, default: str = "") -> str:  # type: ignore[override]
         """The value of a header; empty if there is none."""
@@ -122,7 +122,7 @@ class Response(NamedTuple):
     body: bytes
 
 
-_BODILESS: Final = frozenset((204, 304))
+_BODILESS_STATUSES: Final = frozenset((204, 304))
 _END_OF_HEADERS: Final = re.compile(rb"\n\r?\n").search
 _FOLD: Final = re.compile(rb"\r?\n[ \t]+")
 _BARE_LF: Final = re.compile(rb"(?<!\r)\n")
@@ -211,12 +211,12 @@ class ResponseParser:
     @property
     def has_length(self) -> bool:
         """Whether the headers state the length of the body, or there is no body."""
-        bodiless = self._head_only or self.status in _BODILESS
-        return bodiless or value_of(self.fields, b"content-length") is not None
+        bodiless = self._head_only or self.status in _BODILESS_STATUSES
+        return bodiless or header_value(self.fields, b"content-length") is not None
 
     def with_body(self, body: bytes) -> Response:
         """The response with the parsed status and headers, and this body."""
-        return Response(self.status, Headers(end_to_end(self.fields)), body)
+        return Response(self.status, Headers(encode_end_to_end_headers(self.fields)), body)
 
     def take_body(self) -> bytes:
         """The part of the body that has arrived since the last call."""
@@ -261,7 +261,7 @@ class ResponseParser:
     def end(self) -> bool:
         """Note that the connection has closed; return whether that completes the response."""
         lengths = (b"content-length", b"transfer-encoding")
-        if self.has_head and all(value_of(self.fields, name) is None for name in lengths):
+        if self.has_head and all(header_value(self.fields, name) is None for name in lengths):
             self.complete = True
         self.keep_alive = False
         return self.complete

@@ -28,9 +28,9 @@ from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect
 from kvraft.lib.net.tls import remote_alert
 
-UNREAD_BYTES: Final = 256 << 10  # buffered for a slow reader of a stream; then reading pauses
+MAX_UNREAD_BYTES: Final = 256 << 10  # buffered for a slow reader of a stream; then reading pauses
 POOL_SWEEP_S: Final = 0.5  # between checks of the deadlines, which are whole seconds
-LONGEST_DIAL_S: Final = 300  # if the user sets no timeout; the kernel's is two minutes
+MAX_DIAL_TIMEOUT_S: Final = 300  # if the user sets no timeout; the kernel's is two minutes
 
 
 ContextSource = Callable[[], ssl.SSLContext]
@@ -59,11 +59,13 @@ class Pool:
         """
         self._loop = asyncio.get_running_loop()
         self._context = context
-        self._dial_s = dial_timeout_ms / 1000 or LONGEST_DIAL_S
+        self._dial_timeout_s = dial_timeout_ms / 1000 or MAX_DIAL_TIMEOUT_S
         self._write_timeout_ms = write_timeout_ms
-        limits_ms = [limit_ms for limit_ms in (read_timeout_ms, response_timeout_ms) if limit_ms]
-        self._open_ended_s = read_timeout_ms / 1000 or None
-        self._prompt_s = min(limits_ms) / 1000 if limits_ms else None
+        timeouts_ms = [
+            timeout_ms for timeout_ms in (read_timeout_ms, response_timeout_ms) if timeout_ms
+        ]
+        self._watch_timeout_s = read_timeout_ms / 1000 or None
+        self._response_timeout_s = min(timeouts_ms) / 1000 if timeouts_ms else None
         self._connect = dial or self._connect_by_tcp
         self.connections: set[Connection] = set()
         self._idle: dict[str, dict[Connection, None]] = {}  # last in, first out
@@ -75,7 +77,7 @@ class Pool:
         endpoint: str,
         request: bytes,
         *,
-        limit_s: float,
+        timeout_s: float,
         max_bytes: int,
         safe: bool = True,
         head_only: bool = False,
@@ -88,7 +90,7 @@ class Pool:
         handler = BufferingHandler(self._loop.create_future(), max_bytes, receive)
         self.send(endpoint, handler, request, safe=safe, head_only=head_only)
         try:
-            async with asyncio.timeout(limit_s):
+            async with asyncio.timeout(timeout_s):
                 return await handler.future
         except TimeoutError as error:
             raise _timeout_error(handler) from error
@@ -97,7 +99,7 @@ class Pool:
                 self.cancel(handler)
 
     async def open(
-        self, endpoint: str, request: bytes, limit_s: float, *, safe: bool = True
+        self, endpoint: str, request: bytes, timeout_s: float, *, safe: bool = True
     ) -> Stream:
         """Send a request, and wait for the headers. Raises ConnectError or ConnectionLost.
 
@@ -106,8 +108,8 @@ class Pool:
         stream = Stream(self)
         self.send(endpoint, stream, request, safe=safe)
         try:
-            async with asyncio.timeout(limit_s):
-                await stream.begun
+            async with asyncio.timeout(timeout_s):
+                await stream.headers_received
         except BaseException as error:
             failure = _timeout_error(stream)
             stream.close()
@@ -131,14 +133,14 @@ class Pool:
         `safe`: the request may be repeated. `head_only`: it is a HEAD request. `open_ended`: the
         response may legitimately take long, as for a watch.
         """
-        limit_s = self._open_ended_s if open_ended else self._prompt_s
+        timeout_s = self._watch_timeout_s if open_ended else self._response_timeout_s
         while idle := self._idle.get(endpoint):
             connection, _ = idle.popitem()
             if safe or not connection.has_input():
-                connection.send(handler, request, head_only, limit_s, repeatable=safe)
+                connection.send(handler, request, head_only, timeout_s, repeatable=safe)
                 return
             connection.abort()
-        self.dial(endpoint, handler, request, head_only, limit_s)
+        self.dial(endpoint, handler, request, head_only, timeout_s)
 
     def dial(
         self,
@@ -146,13 +148,13 @@ class Pool:
         handler: ResponseHandler,
         request: bytes,
         head_only: bool,
-        limit_s: float | None,
+        timeout_s: float | None,
     ) -> None:
         """Send a request on a new connection; see `Connection.send`."""
         dial = self._connect(endpoint, partial(Connection, self, endpoint, self._loop))
         self._dials[handler] = task = self._loop.create_task(dial)
         task.add_done_callback(
-            partial(self._on_dialed, endpoint, handler, request, head_only, limit_s)
+            partial(self._on_dialed, endpoint, handler, request, head_only, timeout_s)
         )
 
     def cancel(self, handler: ResponseHandler) -> None:
@@ -200,8 +202,10 @@ class Pool:
         address = server_address(endpoint)
         context = self._context() if endpoint.startswith("https:") else None
         try:
-            async with asyncio.timeout(self._dial_s):  # includes the DNS lookup
-                transport, connection = await connect(address, factory, self._dial_s, context)
+            async with asyncio.timeout(self._dial_timeout_s):  # includes the DNS lookup
+                transport, connection = await connect(
+                    address, factory, self._dial_timeout_s, context
+                )
         except TimeoutError:
             DNS_CACHE.mark_stale(address.host)
             raise
@@ -214,24 +218,24 @@ class Pool:
         handler: ResponseHandler,
         request: bytes,
         head_only: bool,
-        limit_s: float | None,
+        timeout_s: float | None,
         task: asyncio.Task[Connection],
     ) -> None:
-        waits = self._dials.pop(handler, None) is not None
+        still_wanted = self._dials.pop(handler, None) is not None
         if task.cancelled():
             return
         error = task.exception()
-        if not waits:
+        if not still_wanted:
             if error is None:
                 task.result().abort()
         elif error is not None:
-            failure = ConnectError(_dial_reason(error, server_address(endpoint)))
+            failure = ConnectError(_describe_dial_error(error, server_address(endpoint)))
             failure.__cause__ = error
             handler.on_error(failure)
         elif task.result() in self.connections:
             if self._timer is None:
                 self._timer = self._loop.call_later(POOL_SWEEP_S, self._sweep)
-            task.result().send(handler, request, head_only, limit_s)
+            task.result().send(handler, request, head_only, timeout_s)
         else:  # the server closed it at once, perhaps because it rejects our certificate
             handler.on_error(ConnectError(task.result().loss_reason))
 
@@ -277,7 +281,7 @@ class BufferingHandler:
         self._size = 0
 
     def on_headers(
-        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+        self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
         self._status = int(status[:3])
         self._headers = headers
@@ -287,8 +291,8 @@ class BufferingHandler:
         self.finished = complete
         if self.future.done():
             return
-        good = self._status < 300
-        if good and self._receive is not None:
+        successful = self._status < 300
+        if successful and self._receive is not None:
             try:
                 self._receive(data)
             except Exception as error:
@@ -297,10 +301,10 @@ class BufferingHandler:
         else:
             self._pieces.append(data)
             self._size += len(data)
-        if good and self._size > self._max_bytes:
+        if successful and self._size > self._max_bytes:
             text = f"the answer has more than {self._max_bytes} bytes"
             self.future.set_exception(ConnectionLost(text))
-        elif complete or (not good and self._size > MAX_ERROR_BODY_BYTES):
+        elif complete or (not successful and self._size > MAX_ERROR_BODY_BYTES):
             self.future.set_result(
                 Response(self._status, Headers(self._headers), b"".join(self._pieces))
             )
@@ -321,7 +325,7 @@ class Stream:
         self.connection: Connection | None = None
         self.status = 0
         self.headers = Headers(b"")
-        self.begun: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.headers_received: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pool = pool
         self._unread = bytearray()
         self._ended = False
@@ -358,12 +362,12 @@ class Stream:
     # --- see `ResponseHandler` --------------------------------------------------------------------
 
     def on_headers(
-        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+        self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
         self.status = int(status[:3])
         self.headers = Headers(headers)
-        if not self.begun.done():
-            self.begun.set_result(None)
+        if not self.headers_received.done():
+            self.headers_received.set_result(None)
         self.on_body(body, complete)
 
     def on_body(self, data: bytes, complete: bool) -> None:
@@ -371,15 +375,15 @@ class Stream:
         self._ended = complete
         if data or complete:
             self._readable.set()
-        if not complete and len(self._unread) > UNREAD_BYTES and self.connection is not None:
+        if not complete and len(self._unread) > MAX_UNREAD_BYTES and self.connection is not None:
             self.connection.pause()
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
         self._ended = True
         self._error = error
         self._readable.set()
-        if not self.begun.done():
-            self.begun.set_exception(error)
+        if not self.headers_received.done():
+            self.headers_received.set_exception(error)
 
 
 def _timeout_error(handler: ResponseHandler) -> ConnectError | ReadTimeout:
@@ -387,7 +391,7 @@ def _timeout_error(handler: ResponseHandler) -> ConnectError | ReadTimeout:
     return ConnectError("timeout") if handler.connection is None else ReadTimeout("timeout")
 
 
-def _dial_reason(error: BaseException, address: ServerAddress) -> str:
+def _describe_dial_error(error: BaseException, address: ServerAddress) -> str:
     """Describe a failed connection attempt; some exceptions have no text of their own."""
     if alert := remote_alert(error):
         return alert

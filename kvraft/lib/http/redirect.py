@@ -18,14 +18,14 @@ _VALID_HOST: Final = re.compile(r"[\w.~-]+(:\d+)?|\[[\w:.]+\](:\d+)?").fullmatch
 _LAST_SEMICOLON: Final = re.compile(r";(?=[?#]|$)")  # urljoin would drop it from a key
 
 
-def escaped(location: str) -> str:
+def escape_location(location: str) -> str:
     """Percent-encode the bytes of a Location header that are not allowed in a URL."""
     return quote(location, safe=_UNCHANGED, encoding="latin-1")
 
 
 def redirect_url(url: str, location: str) -> str:
     """The URL to request after `url`: ASCII, with a path, without a fragment. Raises ValueError."""
-    shown = escaped(location)
+    shown = escape_location(location)
     try:
         parts = urlsplit(urljoin(url, _LAST_SEMICOLON.sub("%3B", shown)))
         target = parts._replace(path=parts.path or "/", fragment="").geturl()

@@ -68,7 +68,7 @@ def accept_slack() -> int:
     return max(0, min(ACCEPT_SLACK, (soft - RESERVED_DESCRIPTORS) // 4))
 
 
-def usual_backlog() -> int:
+def listen_backlog() -> int:
     """The number of connections that the kernel may complete while the loop is busy."""
     return min(LISTEN_BACKLOG, max(1, accept_slack() // 2))
 
@@ -143,7 +143,7 @@ class ConnectionSlots(Generic[C]):
         """Whether most slots are in use."""
         return len(self.connections) > PRESSURE_THRESHOLD * self.max_connections
 
-    def _load(self) -> str:
+    def _describe_load(self) -> str:
         """Describe the use of the slots, for the log."""
         return f"{len(self.connections)} of at most {self.max_connections} client connections"
 
@@ -151,7 +151,7 @@ class ConnectionSlots(Generic[C]):
         """Shorten the timeouts while the server is under pressure."""
         pressed = self._is_under_pressure()
         if pressed and self.timeouts is NORMAL_TIMEOUTS:
-            self._log.warning("%s: slow and idle clients are cut off sooner", self._load())
+            self._log.warning("%s: slow and idle clients are cut off sooner", self._describe_load())
         self.timeouts = PRESSURE_TIMEOUTS if pressed else NORMAL_TIMEOUTS
 
     def sweep(self) -> None:

@@ -18,22 +18,22 @@ from kvraft.errors import CallerError
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
-ONLY_USER: Final = "KVRAFT_ONLY_USER"
+ONLY_USER_VARIABLE: Final = "KVRAFT_ONLY_USER"
 """The environment variable with the only user id, besides root, that servers admit; set by a lab.
 """
 
-_ROOT: Final = 0
-_SOCK_DIAG: Final = 4  # NETLINK_SOCK_DIAG, see sock_diag(7); `socket` has no name for it
-_BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY: the type of both request and response
-_REQUEST: Final = 1  # NLM_F_REQUEST
+_ROOT_UID: Final = 0
+NETLINK_SOCK_DIAG: Final = 4  # NETLINK_SOCK_DIAG, see sock_diag(7); `socket` has no name for it
+SOCK_DIAG_BY_FAMILY: Final = 20  # SOCK_DIAG_BY_FAMILY: the type of both request and response
+NLM_F_REQUEST: Final = 1  # NLM_F_REQUEST
 # Length, type, flags, number and sender; family, protocol, extensions, states. Then come the
 # ports and addresses in network byte order, the interface, and a cookie that fits any socket.
 _DIAG_REQUEST: Final = struct.Struct("=IHHII BBBxI 2s2s 16s16s I8s")
 _DIAG_RESPONSE: Final = struct.Struct("=IHHII xBxx 48x 12x II")  # ends in state, user, inode
 _ANY_COOKIE: Final = b"\xff" * 8
 # States of a socket, see tcp_states.h.
-_OPEN: Final = frozenset((1, 4, 5))  # of the client's end, which may be half-closed
-_STILL_HERE: Final = frozenset((1, 8))  # of our end, also after a half-close
+_PEER_OPEN_STATES: Final = frozenset((1, 4, 5))  # of the client's end, which may be half-closed
+_LOCAL_OPEN_STATES: Final = frozenset((1, 8))  # of our end, also after a half-close
 
 
 class PeerUserUnavailable(CallerError):
@@ -49,13 +49,13 @@ def open_netlink() -> socket.socket:
         "nobody knows whose a connection is here: it takes Linux with INET_DIAG"
     )
     try:
-        netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG)
+        netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG)
     except OSError:
         raise rejection from None
     with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as client:
         client.connect(listening.getsockname())
         with listening.accept()[0] as accepted:
-            if UserGate(_ROOT, netlink).user_of(accepted) is None:
+            if UserGate(_ROOT_UID, netlink).user_of(accepted) is None:
                 netlink.close()
                 raise rejection
     return netlink
@@ -66,7 +66,7 @@ class UserGate:
 
     def __init__(self, user: int, netlink: socket.socket) -> None:
         """`netlink`: see `open_netlink`; user ids are those of the user namespace of that call."""
-        self._users = (_ROOT, user)
+        self._users = (_ROOT_UID, user)
         self._netlink = netlink
 
     def admits(self, connection: socket.socket) -> bool:
@@ -77,7 +77,7 @@ class UserGate:
             state = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
         except OSError:
             return False
-        return user in self._users and state in _STILL_HERE
+        return user in self._users and state in _LOCAL_OPEN_STATES
 
     def user_of(self, connection: socket.socket) -> int | None:
         """The id of the user at the other end, if it is known. Raises OSError, also for IPv6.
@@ -85,19 +85,21 @@ class UserGate:
         A socket that was closed has no inode any more, and its user seems to be root.
         """
         peer, own = connection.getpeername(), connection.getsockname()
-        header = (_DIAG_REQUEST.size, _BY_FAMILY, _REQUEST, 0, 0)
+        header = (_DIAG_REQUEST.size, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, 0, 0)
         ports = [address[1].to_bytes(2, "big") for address in (peer, own)]
         hosts = [socket.inet_aton(address[0]) for address in (peer, own)]
         query = (socket.AF_INET, socket.IPPROTO_TCP, 0, 0, *ports, *hosts, 0, _ANY_COOKIE)
         self._netlink.send(_DIAG_REQUEST.pack(*header, *query))
         # An unknown connection gets a longer response of another type.
         _, kind, _, _, _, state, user, inode = _DIAG_RESPONSE.unpack_from(self._netlink.recv(4096))
-        return user if kind == _BY_FAMILY and state in _OPEN and inode else None
+        return (
+            user if kind == SOCK_DIAG_BY_FAMILY and state in _PEER_OPEN_STATES and inode else None
+        )
 
 
-def gated(factory: ProtocolFactory) -> ProtocolFactory:
-    """Wrap `factory` in a `UserGate` if the variable `ONLY_USER` is set."""
-    user = os.environ.get(ONLY_USER)
+def with_gate_if_configured(factory: ProtocolFactory) -> ProtocolFactory:
+    """Wrap `factory` in a `UserGate` if the variable `ONLY_USER_VARIABLE` is set."""
+    user = os.environ.get(ONLY_USER_VARIABLE)
     return factory if user is None else with_gate(UserGate(int(user), open_netlink()), factory)
 
 

@@ -20,9 +20,9 @@ class ServerAddress(NamedTuple):
     port: int
 
     @property
-    def certified(self) -> str:
+    def tls_server_name(self) -> str:
         """The name or IP address that the server's certificate must contain."""
-        return certified_name(self.host)
+        return to_tls_server_name(self.host)
 
     @property
     def header(self) -> str:
@@ -53,6 +53,6 @@ def path_prefix(url: str) -> str:
     return quote(urlsplit(url).path.rstrip("/"), "!$%&'()*+,/:;=@[]~", errors="surrogateescape")
 
 
-def certified_name(host: str) -> str:
+def to_tls_server_name(host: str) -> str:
     """Strip the IPv6 zone and the trailing dot from a host, since certificates have neither."""
     return host.partition("%")[0].rstrip(".")

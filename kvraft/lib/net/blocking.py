@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
 
 DIAL_STAGGER_S: Final = 0.25  # then the next address of a host is tried in parallel; RFC 8305
-NAME_FRESH_S: Final = 10  # a lookup is reused this long; short, so a moved host is found
+DNS_FRESH_S: Final = 10  # a lookup is reused this long; short, so a moved host is found
 
 
 class NoConnection(OSError):
@@ -43,7 +43,7 @@ class _Attempts:
         try:
             sock = socket.socket(info[0], socket.SOCK_STREAM)
         except OSError as error:  # no IPv6 on this machine
-            self._failed(error.errno, address)
+            self._record_failure(error.errno, address)
             return
         try:
             sock.setblocking(False)
@@ -52,12 +52,12 @@ class _Attempts:
             pass  # the attempt is in progress
         except OSError as error:
             sock.close()
-            self._failed(error.errno, address)
+            self._record_failure(error.errno, address)
             return
         self.open[sock.fileno()] = sock, address
         self._poller.register(sock, select.POLLOUT)
 
-    def connected(self, wait_s: float | None) -> socket.socket | None:
+    def wait_connected(self, wait_s: float | None) -> socket.socket | None:
         """Return the first socket that connects within `wait_s`; drop the attempts that fail."""
         for handle, _ in self._poller.poll(None if wait_s is None else max(0, wait_s * 1000)):
             sock, address = self.open.pop(handle)
@@ -66,36 +66,36 @@ class _Attempts:
             if not number:
                 return sock
             sock.close()
-            self._failed(number, address)
+            self._record_failure(number, address)
         return None
 
     def close(self) -> None:
         for sock, _ in self.open.values():
             sock.close()
 
-    def _failed(self, number: int | None, address: tuple[Any, ...]) -> None:
+    def _record_failure(self, number: int | None, address: tuple[Any, ...]) -> None:
         self.failure = self.failure or NoConnection(number or 0, address)
 
 
-def connect_first(addresses: Sequence[AddrInfoType], limit_s: float | None) -> socket.socket:
+def connect_first(addresses: Sequence[AddrInfoType], timeout_s: float | None) -> socket.socket:
     """Return a blocking socket connected to the first address that accepts. Raises NoConnection."""
-    deadline_s = None if limit_s is None else time.monotonic() + limit_s
-    untried = alternating(addresses)
+    deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
+    untried = interleave_families(addresses)
     attempts = _Attempts()
     try:
-        more = next(untried, None)
-        while more or attempts.open:
-            if more:
-                attempts.begin(more)
-                more = next(untried, None)
+        next_address = next(untried, None)
+        while next_address or attempts.open:
+            if next_address:
+                attempts.begin(next_address)
+                next_address = next(untried, None)
             left_s = None if deadline_s is None else deadline_s - time.monotonic()
             if left_s is not None and left_s <= 0:
                 break
             if not attempts.open:
                 continue
-            stagger_s = DIAL_STAGGER_S if more else None
+            stagger_s = DIAL_STAGGER_S if next_address else None
             waits = [limit for limit in (left_s, stagger_s) if limit is not None]
-            sock = attempts.connected(min(waits, default=None))
+            sock = attempts.wait_connected(min(waits, default=None))
             if sock is not None:
                 sock.setblocking(True)
                 return sock
@@ -107,7 +107,7 @@ def connect_first(addresses: Sequence[AddrInfoType], limit_s: float | None) -> s
         attempts.close()
 
 
-def alternating(addresses: Sequence[AddrInfoType]) -> Iterator[AddrInfoType]:
+def interleave_families(addresses: Sequence[AddrInfoType]) -> Iterator[AddrInfoType]:
     """Interleave IPv6 and IPv4 addresses, since one family may be unreachable."""
     first = [info for info in addresses if info[0] == addresses[0][0]]
     others = [info for info in addresses if info[0] != addresses[0][0]]

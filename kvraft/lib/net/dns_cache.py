@@ -21,16 +21,16 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from kvraft.lib.net.blocking import NAME_FRESH_S
+from kvraft.lib.net.blocking import DNS_FRESH_S
 from kvraft.lib.net.lookup import is_no_such_host
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
 
-NAME_REFRESH_WAIT_S: Final = 0.25  # then the old result is used; name servers need only ms
-NAME_KEPT_S: Final = 86400  # an old result bridges an outage of the name servers
-NAMES_KEPT: Final = 1024  # members and endpoints are few; each costs about 500 bytes
-NAME_THREADS: Final = 16  # concurrent lookups: each may take 5 s or more, and costs a thread
+DNS_REFRESH_WAIT_S: Final = 0.25  # then the old result is used; name servers need only ms
+MAX_STALE_S: Final = 86400  # an old result bridges an outage of the name servers
+MAX_CACHED_NAMES: Final = 1024  # members and endpoints are few; each costs about 500 bytes
+MAX_LOOKUP_THREADS: Final = 16  # concurrent lookups: each may take 5 s or more, and costs a thread
 
 Resolve = Callable[[str], "list[AddrInfoType]"]
 """Returns the addresses of a host name, with any port. Blocks; raises OSError."""
@@ -46,7 +46,7 @@ def resolve_with_system(host: str, port: int = 0) -> list[AddrInfoType]:
 
 class _CacheEntry(NamedTuple):
     addresses: list[AddrInfoType]
-    found_s: float
+    resolved_at_s: float
     stale: bool = False
 
 
@@ -70,10 +70,10 @@ class DnsCache:
 
     async def addresses(self, host: str, port: int) -> list[AddrInfoType]:
         """The addresses of a host. Raises OSError if it has none."""
-        kept = _numeric(host) or self._fresh(host)
-        if kept is None:
-            kept = await self._looked_up(host)
-        return [(*info[:4], (_with_zone(info[4]), port, *info[4][2:])) for info in kept]
+        cached = _parse_ip_literal(host) or self._fresh_addresses(host)
+        if cached is None:
+            cached = await self._refresh(host)
+        return [(*info[:4], (_with_zone(info[4]), port, *info[4][2:])) for info in cached]
 
     async def prepare(self, host: str) -> None:
         """Resolve a name before a timeout starts, so that the lookup does not count towards it.
@@ -88,30 +88,30 @@ class DnsCache:
     def mark_stale(self, host: str) -> None:
         """Note that no address was reachable: the name is looked up again before its next use."""
         with self._lock:
-            if kept := self._entries.get(host):
-                self._entries[host] = kept._replace(stale=True)
+            if cached := self._entries.get(host):
+                self._entries[host] = cached._replace(stale=True)
 
-    def _fresh(self, host: str) -> list[AddrInfoType] | None:
-        kept = self._entries.get(host)
-        if kept is None or kept.stale or self._now_s() - kept.found_s >= NAME_FRESH_S:
+    def _fresh_addresses(self, host: str) -> list[AddrInfoType] | None:
+        cached = self._entries.get(host)
+        if cached is None or cached.stale or self._now_s() - cached.resolved_at_s >= DNS_FRESH_S:
             return None
-        return kept.addresses
+        return cached.addresses
 
-    async def _looked_up(self, host: str) -> list[AddrInfoType]:
+    async def _refresh(self, host: str) -> list[AddrInfoType]:
         """Look a name up; fall back to the cached addresses if the lookup is slow or fails."""
-        kept = self._entries.get(host)
-        if kept is not None and self._now_s() - kept.found_s >= NAME_KEPT_S:
-            kept = None
+        cached = self._entries.get(host)
+        if cached is not None and self._now_s() - cached.resolved_at_s >= MAX_STALE_S:
+            cached = None
         future = asyncio.wrap_future(self._start_lookup(host))
         try:
-            await asyncio.wait([future], timeout=None if kept is None else NAME_REFRESH_WAIT_S)
+            await asyncio.wait([future], timeout=None if cached is None else DNS_REFRESH_WAIT_S)
             found = future.result() if future.done() else None
         finally:
             future.cancel()  # this loop may end before the thread does
         if isinstance(found, list):
             return found
-        if kept is not None and not is_no_such_host(found):
-            return kept.addresses
+        if cached is not None and not is_no_such_host(found):
+            return cached.addresses
         assert found is not None, "without an old answer the new one is waited for"
         raise found
 
@@ -123,24 +123,24 @@ class DnsCache:
             if host in self._running:
                 return self._running[host]
             future: Future[list[AddrInfoType] | OSError] = Future()
-            if (fresh := self._fresh(host)) is not None:  # a lookup has just finished
+            if (fresh := self._fresh_addresses(host)) is not None:  # a lookup has just finished
                 future.set_result(fresh)
                 return future
             self._running[host] = future
             future.set_running_or_notify_cancel()  # so one waiter cannot cancel it for the others
             self._waiting.append(host)
-            if self._threads >= NAME_THREADS:
+            if self._threads >= MAX_LOOKUP_THREADS:
                 return future
             self._threads += 1
         # Outside the lock: under gevent the worker runs in this thread, before `start` returns.
         try:
             # A daemon thread, so that a dead name server does not delay process exit.
-            threading.Thread(target=self._work, name="names", daemon=True).start()
+            threading.Thread(target=self._run_lookups, name="names", daemon=True).start()
         except RuntimeError:  # Python 3.12 starts no threads in atexit handlers
-            self._work()
+            self._run_lookups()
         return future
 
-    def _work(self) -> None:
+    def _run_lookups(self) -> None:
         while True:
             with self._lock:
                 if not self._waiting:
@@ -151,7 +151,7 @@ class DnsCache:
             with self._lock:
                 future = self._running.pop(host)
                 if isinstance(found, list):
-                    self._keep(host, found)
+                    self._store(host, found)
                 elif is_no_such_host(found):
                     self._entries.pop(host, None)
             future.set_result(found)
@@ -162,10 +162,10 @@ class DnsCache:
         except OSError as error:
             return error
 
-    def _keep(self, host: str, found: list[AddrInfoType]) -> None:
+    def _store(self, host: str, found: list[AddrInfoType]) -> None:
         self._entries.pop(host, None)
         self._entries[host] = _CacheEntry(found, self._now_s())
-        if len(self._entries) > NAMES_KEPT:
+        if len(self._entries) > MAX_CACHED_NAMES:
             del self._entries[next(iter(self._entries))]  # the one that was looked up longest ago
 
 
@@ -180,7 +180,7 @@ def _with_zone(address: tuple[Any, ...]) -> str:
     return f"{host}%{address[3]}" if len(address) > 3 and address[3] and "%" not in host else host
 
 
-def _numeric(host: str) -> list[AddrInfoType] | None:
+def _parse_ip_literal(host: str) -> list[AddrInfoType] | None:
     """Return the address info of an IP literal; None for a host name."""
     try:
         return list(

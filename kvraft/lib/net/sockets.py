@@ -22,27 +22,27 @@ if TYPE_CHECKING:
 
     from kvraft.lib.net.addresses import ServerAddress
 
-_Made = TypeVar("_Made", bound=asyncio.BaseProtocol)
+_ProtocolT = TypeVar("_ProtocolT", bound=asyncio.BaseProtocol)
 
 
 async def connect(
     address: ServerAddress,
-    factory: Callable[[], _Made],
-    limit_s: float,
+    factory: Callable[[], _ProtocolT],
+    timeout_s: float,
     context: ssl.SSLContext | None,
-) -> tuple[asyncio.Transport, _Made]:
+) -> tuple[asyncio.Transport, _ProtocolT]:
     """Connect a new protocol to a server, over TLS if there is a context.
 
-    `limit_s` applies to each address, and again to the TLS handshake. Raises OSError, including
+    `timeout_s` applies to each address, and again to the TLS handshake. Raises OSError, including
     TimeoutError.
     """
     addresses = await DNS_CACHE.addresses(address.host, address.port)
     loop = asyncio.get_running_loop()
-    name = None if context is None else address.certified
+    name = None if context is None else address.tls_server_name
     try:
-        async with asyncio.timeout(limit_s + DIAL_STAGGER_S * (len(addresses) - 1)):
-            sock = await _first(addresses)
-        async with asyncio.timeout(limit_s):
+        async with asyncio.timeout(timeout_s + DIAL_STAGGER_S * (len(addresses) - 1)):
+            sock = await _connect_first(addresses)
+        async with asyncio.timeout(timeout_s):
             return await loop.create_connection(
                 factory, sock=sock, ssl=context, server_hostname=name
             )
@@ -52,18 +52,18 @@ async def connect(
 
 
 async def connect_streams(
-    address: ServerAddress, limit_s: float, context: ssl.SSLContext | None = None
+    address: ServerAddress, timeout_s: float, context: ssl.SSLContext | None = None
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """As `connect`, with a pair of streams."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(loop=loop)
     transport, protocol = await connect(
-        address, lambda: asyncio.StreamReaderProtocol(reader, loop=loop), limit_s, context
+        address, lambda: asyncio.StreamReaderProtocol(reader, loop=loop), timeout_s, context
     )
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
-async def _first(addresses: list[AddrInfoType]) -> socket.socket:
+async def _connect_first(addresses: list[AddrInfoType]) -> socket.socket:
     from aiohappyeyeballs import start_connection  # a single-member cluster never dials
 
     try:

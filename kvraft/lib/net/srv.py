@@ -20,12 +20,14 @@ import dns.query
 import dns.resolver
 from dns.rdtypes.IN.SRV import SRV
 
-SERVICES_S: Final = 30  # a dead name server costs 2 s for each domain of a long search list
+SRV_LOOKUP_TIMEOUT_S: Final = (
+    30  # a dead name server costs 2 s for each domain of a long search list
+)
 
-_MISSING: Final = (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer)
+_NO_RECORDS_ERRORS: Final = (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer)
 
 
-class Service(NamedTuple):
+class SrvRecord(NamedTuple):
     """One SRV record; `target` keeps its trailing dot."""
 
     target: str
@@ -39,7 +41,7 @@ class Service(NamedTuple):
         return self.target.rstrip(".") or "."
 
 
-class ServicesUnknown(LookupError):
+class SrvLookupError(LookupError):
     """There are no records, or no response; the message names the domain, server and reason."""
 
     def __init__(self, text: str, missing: bool = False) -> None:
@@ -48,7 +50,7 @@ class ServicesUnknown(LookupError):
         """True if the name server confirmed that the domain has no such records."""
 
 
-def look_up(name: str) -> list[Service]:
+def look_up(name: str) -> list[SrvRecord]:
     """Return the SRV records of `_service._tcp.domain`, ordered by priority and weight.
 
     Blocks for half a minute while a name server is silent. Raises ServicesUnknown.
@@ -56,27 +58,27 @@ def look_up(name: str) -> list[Service]:
     try:
         resolver = dns.resolver.Resolver()
     except (dns.exception.DNSException, OSError) as error:
-        raise ServicesUnknown(f"lookup {name}: no name server: {error}") from None
+        raise SrvLookupError(f"lookup {name}: no name server: {error}") from None
     servers = [str(server) for server in resolver.nameservers]
     where = f"lookup {name} on {servers[0]}:{resolver.port}" if servers else f"lookup {name}"
     resolver.nameservers = [_NameServer(server, resolver.port) for server in servers]
     try:
-        answer = resolver.resolve(name, "SRV", search=True, lifetime=SERVICES_S)
-    except _MISSING:
-        raise ServicesUnknown(f"{where}: no such host", missing=True) from None
+        answer = resolver.resolve(name, "SRV", search=True, lifetime=SRV_LOOKUP_TIMEOUT_S)
+    except _NO_RECORDS_ERRORS:
+        raise SrvLookupError(f"{where}: no such host", missing=True) from None
     except (dns.exception.DNSException, OSError, UnicodeError) as error:
-        raise ServicesUnknown(f"{where}: {_reason(error)}") from None
+        raise SrvLookupError(f"{where}: {_describe_dns_error(error)}") from None
     records = [record for record in answer if isinstance(record, SRV)]
     records.sort(key=lambda record: (record.priority, -record.weight))
     return [
-        Service(record.target.to_text(), record.port, record.priority, record.weight)
+        SrvRecord(record.target.to_text(), record.port, record.priority, record.weight)
         for record in records
     ]
 
 
-async def find(name: str) -> list[Service]:
+async def find(name: str) -> list[SrvRecord]:
     """Run `look_up` in a daemon thread, which delays neither a cancellation nor process exit."""
-    found: Future[list[Service]] = Future()
+    found: Future[list[SrvRecord]] = Future()
     found.set_running_or_notify_cancel()
 
     def work() -> None:
@@ -89,7 +91,7 @@ async def find(name: str) -> list[Service]:
     return await asyncio.wrap_future(found)
 
 
-class _Connected(socket.socket):
+class _ConnectedUdpSocket(socket.socket):
     """A connected UDP socket, which reports an error if nothing listens at its address."""
 
     def sendto(self, data: Any, *_address: Any) -> int:
@@ -117,7 +119,7 @@ class _NameServer(dns.nameserver.Do53Nameserver):
         numeric = socket.AI_NUMERICHOST
         found = socket.getaddrinfo(self.address, self.port, type=socket.SOCK_DGRAM, flags=numeric)
         family, kind, protocol, _, address = found[0]
-        with _Connected(family, kind, protocol) as sock:
+        with _ConnectedUdpSocket(family, kind, protocol) as sock:
             sock.setblocking(False)
             sock.connect(address)
             return dns.query.udp(
@@ -134,7 +136,7 @@ class _NameServer(dns.nameserver.Do53Nameserver):
             )
 
 
-def _reason(error: Exception) -> str:
+def _describe_dns_error(error: Exception) -> str:
     if isinstance(error, dns.exception.Timeout):
         return "i/o timeout"
     if isinstance(error, dns.resolver.NoNameservers):

@@ -36,7 +36,7 @@ def client_context(ca_file: str = "", cert_file: str = "", key_file: str = "") -
     Blocks for some milliseconds.
     """
     context = bare_client_context()
-    trust(context, ca_file)
+    load_trusted_cas(context, ca_file)
     if cert_file:
         load_certificate(context, cert_file, key_file or cert_file)
     return context
@@ -46,15 +46,15 @@ def command_context(ca_file: str, cert_file: str, key_file: str) -> ssl.SSLConte
     """The context for the TLS flags of a command, checked in etcdctl's order. Raises TlsError."""
     if cert_file and not key_file:
         with suppress(TlsError):
-            key_file = cert_file if b"PRIVATE KEY-----" in read(cert_file) else ""
+            key_file = cert_file if b"PRIVATE KEY-----" in read_pem_file(cert_file) else ""
     if bool(cert_file) != bool(key_file):
         pair = f"[key: {key_file}, cert: {cert_file}]"
         raise TlsError(f"KeyFile and CertFile must both be present{pair}")
     for path in filter(None, (cert_file, key_file, ca_file)):
-        read(path)
+        read_pem_file(path)
     context = bare_client_context()
     with suppress(TlsError):  # a file without a certificate: no server is trusted, as with etcdctl
-        trust(context, ca_file)
+        load_trusted_cas(context, ca_file)
     if cert_file:
         load_certificate(context, cert_file, key_file)
     return context
@@ -82,7 +82,7 @@ def harden(context: ssl.SSLContext) -> None:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
 
-def trust(context: ssl.SSLContext, path: str) -> None:
+def load_trusted_cas(context: ssl.SSLContext, path: str) -> None:
     """Trust the CAs in a file, or the system's CAs if `path` is empty. Raises TlsError."""
     if not path:
         context.load_default_certs(
@@ -91,26 +91,26 @@ def trust(context: ssl.SSLContext, path: str) -> None:
             else ssl.Purpose.SERVER_AUTH
         )
         return
-    data = read(path)
+    data = read_pem_file(path)
     try:
         if "CERTIFICATE" in _pem_types(data):
             context.load_verify_locations(path)
     except OSError as error:  # ssl.SSLError is one
-        raise TlsError(f"cannot use the CA file {path}: {reason(error)}") from error
+        raise TlsError(f"cannot use the CA file {path}: {openssl_error_text(error)}") from error
     if not context.cert_store_stats()["x509"]:
         raise TlsError(f"there is no certificate in the CA file {path}: nobody could be trusted")
 
 
 def load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
     """Identify ourselves with this certificate and key. Raises TlsError."""
-    _check_pair(cert_file, key_file)
+    _check_key_pair(cert_file, key_file)
     try:
-        context.load_cert_chain(cert_file, key_file, _no_password(key_file))
+        context.load_cert_chain(cert_file, key_file, _rejecting_password_callback(key_file))
     except OSError as error:
-        raise TlsError(_pair_reason(error, cert_file, key_file)) from error
+        raise TlsError(_describe_key_pair_error(error, cert_file, key_file)) from error
 
 
-def read(path: str) -> bytes:
+def read_pem_file(path: str) -> bytes:
     """Read a PEM file, up to `MAX_PEM_BYTES`. Raises TlsError."""
     try:
         with open(path, "rb") as file:
@@ -130,7 +130,7 @@ _WEAKNESSES: Final = {
 }
 
 
-def _no_password(path: str) -> Callable[[], str]:
+def _rejecting_password_callback(path: str) -> Callable[[], str]:
     def reject() -> str:
         raise TlsError(
             f"tls: failed to parse private key: the key in {path} is encrypted, and there is "
@@ -140,22 +140,22 @@ def _no_password(path: str) -> Callable[[], str]:
     return reject
 
 
-def _pair_reason(error: OSError, cert_file: str, key_file: str) -> str:
-    code = getattr(error, "reason", None)
+def _describe_key_pair_error(error: OSError, cert_file: str, key_file: str) -> str:
+    code = getattr(error, "openssl_error_text", None)
     if code == "KEY_VALUES_MISMATCH":
         return "tls: private key does not match public key"
     if code in ("KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
         return "tls: private key type does not match public key type"
     if code is None and not isinstance(error, ssl.SSLError):
         return f"open {cert_file}: {error.strerror or error}"
-    cannot = f"tls: cannot use {cert_file} with {key_file}: {reason(error)}"
+    cannot = f"tls: cannot use {cert_file} with {key_file}: {openssl_error_text(error)}"
     weakness = _WEAKNESSES.get(code or "")
     return f"{cannot} ({weakness})" if weakness else cannot
 
 
-def _check_pair(cert_file: str, key_file: str) -> None:
+def _check_key_pair(cert_file: str, key_file: str) -> None:
     """Validate the PEM blocks of both files, with etcd's messages; OpenSSL's is just `PEM lib`."""
-    certificate, key = read(cert_file), read(key_file)
+    certificate, key = read_pem_file(cert_file), read_pem_file(key_file)
     found = list(_pem_types(certificate))
     if not found:
         raise TlsError("tls: failed to find any PEM data in certificate input")
@@ -193,7 +193,7 @@ def _pem_types(data: bytes) -> Iterator[str]:
 
 _ALERT: Final = r"(?i)\b(?:sslv3|tlsv1|tlsv13)[_ ](?:alert[_ ])?([a-z_ ]+)"
 # Go's texts of TLS alerts, where they differ from OpenSSL's.
-_GO_WORDS: Final = {
+_GO_ALERT_TEXTS: Final = {
     "bad record mac": "bad record MAC",
     "certificate expired": "expired certificate",
     "certificate revoked": "revoked certificate",
@@ -205,8 +205,8 @@ _GO_WORDS: Final = {
     "unknown ca": "unknown certificate authority",
     "user cancelled": "user canceled",
 }
-_NO_TLS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE")
-_OF_CERTIFICATES: Final = ("certificate", "handshake failure", "access denied")
+_NOT_TLS_REASONS: Final = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE")
+_CERTIFICATE_ALERTS: Final = ("certificate", "handshake failure", "access denied")
 # OpenSSL's codes for a certificate without a trusted CA.
 _UNKNOWN_AUTHORITY: Final = (2, 18, 19, 20, 21)
 _EXPIRED: Final = (9, 10)
@@ -223,29 +223,29 @@ def remote_alert(error: BaseException) -> str:
     if found is None:
         return ""
     words = found[1].replace("_", " ").strip().lower()
-    return f"remote error: tls: {_GO_WORDS.get(words, words)}"
+    return f"remote error: tls: {_GO_ALERT_TEXTS.get(words, words)}"
 
 
 def is_certificate_rejected(error: BaseException) -> bool:
     """Whether the peer rejected our certificate, in which case it has not read the request."""
     alert = remote_alert(error)
-    return any(word in alert for word in _OF_CERTIFICATES)
+    return any(word in alert for word in _CERTIFICATE_ALERTS)
 
 
 def is_not_tls(error: BaseException) -> bool:
     """Whether a handshake failed because the other side responded in another protocol."""
-    return getattr(error, "reason", None) in _NO_TLS
+    return getattr(error, "openssl_error_text", None) in _NOT_TLS_REASONS
 
 
-def reason(error: OSError) -> str:
+def openssl_error_text(error: OSError) -> str:
     """Return the human-readable part of an OpenSSL error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
-    code = getattr(error, "reason", None)
+    code = getattr(error, "openssl_error_text", None)
     return code.replace("_", " ").lower() if code else str(error.strerror or error)
 
 
-def describe(error: OSError, host: str) -> str:
+def describe_tls_error(error: OSError, host: str) -> str:
     """Describe a failure of a TLS connection, during or after the handshake, in Go's wording."""
     if alert := remote_alert(error):
         return alert

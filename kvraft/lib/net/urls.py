@@ -39,18 +39,18 @@ class Address(NamedTuple):
     port: int
 
 
-def parse_urls(texts: Iterable[str], allow_path: bool = False) -> tuple[str, ...]:
+def normalize_urls(texts: Iterable[str], allow_path: bool = False) -> tuple[str, ...]:
     """Validate, normalize and sort member URLs; raises `UrlError` for the first invalid one."""
-    urls = sorted(parse_url(text, allow_path) for text in texts)
+    urls = sorted(normalize_url(text, allow_path) for text in texts)
     if not urls:
         raise UrlError("no valid URLs given")
     return tuple(urls)
 
 
-def parse_url(text: str, allow_path: bool = False) -> str:
+def normalize_url(text: str, allow_path: bool = False) -> str:
     """Validate a member URL, strip spaces and lower-case its scheme. Raises `UrlError`."""
     text = text.strip()
-    scheme, host, path = _split(text)
+    scheme, host, path = _split_url(text)
     if scheme not in ("http", "https"):
         raise UrlError(f"URL scheme must be http or https: {text}")
     try:
@@ -62,25 +62,25 @@ def parse_url(text: str, allow_path: bool = False) -> str:
     return scheme + text[len(scheme) :]
 
 
-def check_url(text: str) -> None:
+def check_url_syntax(text: str) -> None:
     """Raise `UrlError` unless `text` is a well-formed URL; any scheme and path are allowed."""
-    _split(text)
+    _split_url(text)
 
 
-def address(url: str) -> Address:
-    """Parse a URL that `parse_url` has accepted into scheme, host and port (0 if missing)."""
-    scheme, host, _path = _split(url)
+def parse_address(url: str) -> Address:
+    """Parse a URL that `normalize_url` has accepted into scheme, host and port (0 if missing)."""
+    scheme, host, _path = _split_url(url)
     name, port = split_host_port(host)
     return Address(scheme, _unquote(name), int(port or "0"))
 
 
-def url_of(where: Address) -> str:
+def format_url(where: Address) -> str:
     """Format an address as a URL; the inverse of `parse_address`."""
     return f"{where.scheme}://{join_host_port(where.host.replace('%', '%25'), where.port)}"
 
 
 def split_host_port(text: str) -> tuple[str, str]:
-    """Split `host:port` or `[v6-address]:port`; the port is not validated."""
+    """Split `host:port` or `[v6-parse_address]:port`; the port is not validated."""
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]"):
         raise UrlError(f"address {text}: missing port in address")
@@ -105,7 +105,7 @@ def same_urls(left: Sequence[str], right: Sequence[str], resolve: Callable[[str]
     if len(left) != len(right):
         return False
     try:
-        return sorted(_resolved(left, resolve)) == sorted(_resolved(right, resolve))
+        return sorted(_resolve_urls(left, resolve)) == sorted(_resolve_urls(right, resolve))
     except OSError:
         return False
 
@@ -119,20 +119,20 @@ def resolve_host(host: str) -> str:
     return str(addresses[0][4][0])
 
 
-def _resolved(urls: Iterable[str], resolve: Callable[[str], str]) -> list[Address]:
-    parts = map(address, urls)
+def _resolve_urls(urls: Iterable[str], resolve: Callable[[str], str]) -> list[Address]:
+    parts = map(parse_address, urls)
     return [Address(scheme, resolve(host), port) for scheme, host, port in parts]
 
 
-def _split(text: str) -> tuple[str, str, str]:
+def _split_url(text: str) -> tuple[str, str, str]:
     """Split a URL into scheme, `host:port` and decoded path; a `UrlError` quotes the URL."""
     try:
-        return _split_unquoted(text)
+        return _split_components(text)
     except UrlError as error:
         raise UrlError(f"parse {quote(text)}: {error}") from None
 
 
-def _split_unquoted(text: str) -> tuple[str, str, str]:
+def _split_components(text: str) -> tuple[str, str, str]:
     rest, _hash, fragment = text.partition("#")
     if _CONTROL.search(rest):
         raise UrlError("net/url: invalid control character in URL")
@@ -146,7 +146,7 @@ def _split_unquoted(text: str) -> tuple[str, str, str]:
     if rest.startswith("//") and (scheme or not rest.startswith("///")):
         host, slash, path = rest[2:].partition("/")
         rest = slash + path
-        host = _checked_host(host, "@" in path + fragment)
+        host = _parse_authority(host, "@" in path + fragment)
     elif not rest.startswith("/"):
         if scheme:
             return scheme, "", ""  # `mailto:x` and the like have neither host nor path
@@ -158,7 +158,7 @@ def _split_unquoted(text: str) -> tuple[str, str, str]:
     return scheme, host, _unquote(rest)
 
 
-def _checked_host(authority: str, before_at: bool) -> str:
+def _parse_authority(authority: str, redact_port: bool) -> str:
     """Validate the authority of a URL, and return its `host:port`.
 
     `redact_port`: hide an invalid port in the error. The caller sets it if an "@" follows the
@@ -174,7 +174,7 @@ def _checked_host(authority: str, before_at: bool) -> str:
     else:
         port = host[host.rindex(":") :] if ":" in host else ""
     if not _PORT.fullmatch(port):
-        raise UrlError(f"invalid port {'***' if before_at else quote(port)} after host")
+        raise UrlError(f"invalid port {'***' if redact_port else quote(port)} after host")
     for found in _BAD_HOST_ESCAPE.finditer(host):
         if found[1] is not None:
             raise UrlError(f"invalid URL escape {quote(found[1])}")

@@ -70,13 +70,15 @@ class Shutdown:
     def __init__(self) -> None:
         self.future: asyncio.Future[ExitStatus] = asyncio.get_running_loop().create_future()
 
-    def begin(self, how: ExitStatus) -> None:
+    def begin(self, exit_status: ExitStatus) -> None:
         """Begin the shutdown. Later calls are ignored, but a second signal kills the process."""
         if not self.future.done():
-            self.future.set_result(how)
-        elif isinstance(how, signal.Signals):
-            _os_log.log(logs.NOTICE, "received %s signal again, not waiting", _SIGNAL_NAMES[how])
-            process.die_by(how)
+            self.future.set_result(exit_status)
+        elif isinstance(exit_status, signal.Signals):
+            _os_log.log(
+                logs.NOTICE, "received %s signal again, not waiting", _SIGNAL_NAMES[exit_status]
+            )
+            process.die_by(exit_status)
 
     def fatal(self, error: BaseException) -> None:
         """Log an error that ends the process, and stop, acknowledging nothing more."""
@@ -113,7 +115,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
         starting.cancel()
         await asyncio.wait((starting,))
     if starting.cancelled():
-        return _logged(await shutdown.future)
+        return _log_shutdown(await shutdown.future)
     try:
         server = starting.result()
     except StartRefused as refusal:
@@ -128,7 +130,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
 async def _serve(
     server: Server, shutdown: Shutdown, notifier: Notifier, hangup: Hangup
 ) -> ExitStatus:
-    supervised = StatusReporter(server, notifier)
+    reporter = StatusReporter(server, notifier)
 
     def reload() -> None:
         notifier.reloading()
@@ -136,21 +138,21 @@ async def _serve(
         notifier.ready()
 
     hangup.handle(reload)
-    supervised.start()
-    how = _logged(await shutdown.future)
+    reporter.start()
+    exit_status = _log_shutdown(await shutdown.future)
     notifier.stopping()
-    if isinstance(how, signal.Signals):
+    if isinstance(exit_status, signal.Signals):
         await server.transfer_leadership()
     await server.stop()
-    await supervised.stop()
+    await reporter.stop()
     notifier.close()
-    return how
+    return exit_status
 
 
-def _logged(how: ExitStatus) -> ExitStatus:
-    if isinstance(how, signal.Signals):
-        _os_log.log(logs.NOTICE, "received %s signal, shutting down...", _SIGNAL_NAMES[how])
-    return how
+def _log_shutdown(exit_status: ExitStatus) -> ExitStatus:
+    if isinstance(exit_status, signal.Signals):
+        _os_log.log(logs.NOTICE, "received %s signal, shutting down...", _SIGNAL_NAMES[exit_status])
+    return exit_status
 
 
 class Hangup:
@@ -195,10 +197,10 @@ class StatusReporter:
     def __init__(self, server: Server, notifier: Notifier) -> None:
         self._server = server
         self._notifier = notifier
-        self._waiting = notifier.connected
+        self._awaiting_ready = notifier.connected
         self._timer: asyncio.TimerHandle | None = None
-        self._count: asyncio.Task[None] | None = None
-        self._next_extension_s = self._next_count_s = self._next_warning_s = 0.0
+        self._descriptor_check: asyncio.Task[None] | None = None
+        self._next_extension_s = self._next_descriptor_check_s = self._next_warning_s = 0.0
 
     def start(self) -> None:
         self._notifier.start_watchdog()
@@ -207,27 +209,29 @@ class StatusReporter:
     async def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._count is not None:
-            await asyncio.gather(self._count, return_exceptions=True)
+        if self._descriptor_check is not None:
+            await asyncio.gather(self._descriptor_check, return_exceptions=True)
         logs.flush_repeats()
 
     def _tick(self) -> None:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
         self._report(now_s)
-        if now_s >= self._next_count_s:
-            self._next_count_s = now_s + _DESCRIPTOR_CHECK_S
-            self._count = loop.create_task(self._check_descriptors(), name="descriptors")
+        if now_s >= self._next_descriptor_check_s:
+            self._next_descriptor_check_s = now_s + _DESCRIPTOR_CHECK_S
+            self._descriptor_check = loop.create_task(self._check_descriptors(), name="descriptors")
         logs.flush_repeats()
-        self._timer = loop.call_later(_WAITING_TICK_S if self._waiting else _TICK_S, self._tick)
+        self._timer = loop.call_later(
+            _WAITING_TICK_S if self._awaiting_ready else _TICK_S, self._tick
+        )
 
     def _report(self, now_s: float) -> None:
         if not self._notifier.connected:
             return
-        if self._waiting and self._server.ready():
-            self._waiting = False
+        if self._awaiting_ready and self._server.ready():
+            self._awaiting_ready = False
             self._notifier.ready()
-        elif self._waiting and now_s >= self._next_extension_s:
+        elif self._awaiting_ready and now_s >= self._next_extension_s:
             self._next_extension_s = now_s + _EXTEND_EVERY_S
             self._notifier.still_starting(_EXTENSION_S)
         self._notifier.status(self._server.status())

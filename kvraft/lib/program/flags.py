@@ -19,7 +19,13 @@ from kvraft.lib.go.flag import Flags, FlagScanner, UndefinedFlag
 from kvraft.lib.go.flag import FlagSyntaxError as FlagSyntaxError
 from kvraft.lib.go.flag import FlagValueError as FlagValueError
 from kvraft.lib.go.flag import read_boolean as read_boolean
-from kvraft.lib.net.urls import UrlError, check_url, join_host_port, parse_urls, split_host_port
+from kvraft.lib.net.urls import (
+    UrlError,
+    check_url_syntax,
+    join_host_port,
+    normalize_urls,
+    split_host_port,
+)
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote, without_credentials
 
@@ -120,7 +126,7 @@ class FlagSet(Flags):
             if not text or variable in shadowed:
                 continue
             used.add(variable)
-            self._note(f"recognized and used environment variable {variable}={text}")
+            self._add_log_line(f"recognized and used environment variable {variable}={text}")
             try:
                 self.set(name, text)
             except FlagValueError as error:
@@ -128,17 +134,17 @@ class FlagSet(Flags):
                 first_error = first_error or FlagValueError(reason)
         for variable in environ:
             if variable in shadowed:
-                self._note(
+                self._add_log_line(
                     f"recognized environment variable {variable}, "
                     "but unused: shadowed by corresponding flag "
                 )
             elif variable not in used and variable.startswith(prefix + "_"):
                 # Without its value: it may be the password of another program.
-                self._note(f"unrecognized environment variable {variable}", logging.WARNING)
+                self._add_log_line(f"unrecognized environment variable {variable}", logging.WARNING)
         if first_error:
             raise first_error
 
-    def _note(self, text: str, level: int = logging.INFO) -> None:
+    def _add_log_line(self, text: str, level: int = logging.INFO) -> None:
         self.lines.append(LogLine(level, "flags", text))
 
     @staticmethod
@@ -190,7 +196,7 @@ def read_time(unit: str) -> Callable[[str], int]:
 def read_urls(text: str, allow_path: bool = False) -> tuple[str, ...]:
     """Parse comma-separated URLs, and sort them."""
     try:
-        return parse_urls(text.split(","), allow_path)
+        return normalize_urls(text.split(","), allow_path)
     except UrlError as error:
         raise FlagValueError(str(error)) from None
 
@@ -228,7 +234,7 @@ def read_origins(text: str) -> tuple[str, ...]:
     origins = read_words(text)
     for origin in origins:
         try:
-            check_url(origin)
+            check_url_syntax(origin)
         except UrlError as error:
             raise FlagValueError(f"Invalid CORS origin: {error}") from None
     return origins

@@ -21,7 +21,7 @@ from kvraft.lib.program.logs import logger
 NOTIFY_RETRY_S: Final = 0.05  # until a busy systemd has read earlier messages
 
 _MICROSECONDS: Final = 1_000_000
-_FULL: Final = frozenset((errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM))
+_SOCKET_FULL_ERRNOS: Final = frozenset((errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM))
 
 _log = logger("etcdmain")
 
@@ -34,7 +34,7 @@ class Notifier:
         path = environ.get("NOTIFY_SOCKET", "")
         if path:
             try:
-                self._socket = _connected(path)
+                self._socket = _connect(path)
             except OSError as error:
                 _log.error("failed to notify systemd for readiness: %s", error)
         self.watchdog_s = _watchdog_s(environ) if self._socket is not None else None
@@ -101,7 +101,7 @@ class Notifier:
             try:
                 self._socket.send(text.encode())
             except OSError as error:
-                if error.errno in _FULL:
+                if error.errno in _SOCKET_FULL_ERRNOS:
                     loop = asyncio.get_running_loop()
                     self._retry = loop.call_later(NOTIFY_RETRY_S, self._flush)
                     return
@@ -109,16 +109,16 @@ class Notifier:
             del self._unsent[kind]
 
 
-def _connected(path: str) -> socket.socket:
-    made = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+def _connect(path: str) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
-        made.setblocking(False)
+        sock.setblocking(False)
         # `@` represents the zero byte of an abstract socket name.
-        made.connect("\0" + path[1:] if path.startswith("@") else path)
+        sock.connect("\0" + path[1:] if path.startswith("@") else path)
     except OSError:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock
 
 
 def _watchdog_s(environ: Mapping[str, str]) -> float | None:

@@ -16,15 +16,15 @@ class NotInstalled(CallerError):
     """A feature needs a library that is missing."""
 
 
-def need(name: str, purpose: str) -> ModuleType:
+def import_optional(name: str, purpose: str) -> ModuleType:
     """Import an optional library at its first use. Raises NotInstalled."""
     try:
         return import_module(name)
     except ImportError:
-        raise NotInstalled(missing(name.partition(".")[0], purpose)) from None
+        raise NotInstalled(missing_library_text(name.partition(".")[0], purpose)) from None
 
 
-def missing(package: str, purpose: str) -> str:
+def missing_library_text(package: str, purpose: str) -> str:
     """The error for a missing library, with the command that installs it for this interpreter.
 
     It names the library, not the extra: kvraft is on no package index.

@@ -41,11 +41,11 @@ class StartRefused(Exception):
         self.code = code
 
 
-def refused(text: str, package: str = "etcdmain") -> StartRefused:
+def start_refused(text: str, package: str = "etcdmain") -> StartRefused:
     return StartRefused(LogLine(logging.CRITICAL, package, text))
 
 
-def runner() -> Callable[[Coroutine[Any, Any, T]], T]:
+def event_loop_runner() -> Callable[[Coroutine[Any, Any, T]], T]:
     """Return `uvloop.run` if uvloop is installed, and otherwise `asyncio.run`."""
     try:
         import uvloop
@@ -70,17 +70,17 @@ def prepare() -> None:
     """
     fill_standard_streams()
     faulthandler.enable(_STANDARD_ERROR)
-    signal.signal(signal.SIGQUIT, _dump)
+    signal.signal(signal.SIGQUIT, _dump_stacks_and_exit)
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
 
 
 def run_to_end(program: Coroutine[Any, Any, ExitStatus]) -> NoReturn:
     """Run the coroutine, and exit with the status that it returns."""
-    how = runner()(program)
-    if isinstance(how, signal.Signals):
-        die_by(how)
-    sys.exit(how)
+    exit_status = event_loop_runner()(program)
+    if isinstance(exit_status, signal.Signals):
+        die_by(exit_status)
+    sys.exit(exit_status)
 
 
 def die_by(number: signal.Signals) -> None:
@@ -94,7 +94,7 @@ def die_by(number: signal.Signals) -> None:
     os.kill(os.getpid(), number)
 
 
-def _dump(_number: int, _frame: FrameType | None) -> None:
+def _dump_stacks_and_exit(_number: int, _frame: FrameType | None) -> None:
     faulthandler.dump_traceback(all_threads=True)
     os._exit(_SIGQUIT_EXIT_CODE)
 
@@ -132,7 +132,7 @@ def check_descriptor_limit() -> None:
     """Raise StartRefused if a member could not even reach its peers and its log."""
     soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft <= limits.RESERVED_DESCRIPTORS:
-        raise refused(
+        raise start_refused(
             f"file descriptor limit[{soft}] of etcd process is too low, and should be set higher "
             f"than {limits.RESERVED_DESCRIPTORS} to ensure internal usage"
         )

@@ -42,8 +42,8 @@ def set_title(title: bytes) -> None:
         ctypes.memmove(start, title, max(0, min(len(title), end - start - 1)))
 
 
-def fork(become: Callable[[], NoReturn]) -> int:
-    """Call `become` in a new child, with all signals blocked; returns the child's process id."""
+def fork(child_main: Callable[[], NoReturn]) -> int:
+    """Call `child_main` in a new child, with all signals blocked; returns the child's process id."""
     # Block signals until the child has replaced the handlers that it inherits.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     pid = -1
@@ -53,7 +53,7 @@ def fork(become: Callable[[], NoReturn]) -> int:
         if pid:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
     if pid == 0:
-        become()
+        child_main()
     return pid
 
 
@@ -66,7 +66,7 @@ def reap(options: int = 0) -> Iterator[tuple[int, int]]:
         yield child
 
 
-def descendants(of: int) -> list[int]:
+def descendants(ancestor: int) -> list[int]:
     """All processes that a process has started, and those that these have started, and so on.
 
     Parents come first: a shell that is signaled after its child would report the child's death.
@@ -75,17 +75,17 @@ def descendants(of: int) -> list[int]:
     for pid in all_pids():
         children.setdefault(parent(pid), []).append(pid)
     found: list[int] = []
-    new = [of]
+    new = [ancestor]
     while new:
         new = [child for pid in new for child in children.get(pid, ())]
         found += new
     return found
 
 
-def kill_all(of: int) -> None:
+def kill_all(ancestor: int) -> None:
     """Kill all descendants, including those that are forked meanwhile."""
     killed: set[int] = set()
-    while new := [pid for pid in descendants(of) if pid not in killed]:
+    while new := [pid for pid in descendants(ancestor) if pid not in killed]:
         for pid in new:
             send(pid, signal.SIGKILL)
         killed.update(new)

@@ -32,19 +32,23 @@ from typing import Any, Final, NoReturn
 
 from kvraft.lib.program import process_tree
 
-LEFTOVER_S: Final = 2.0  # for processes that outlive a command: a `tee` still writes its last lines
+LEFTOVER_GRACE_S: Final = (
+    2.0  # for processes that outlive a command: a `tee` still writes its last lines
+)
 DEADLINE_POLL_S: Final = 1.0  # between checks of a deadline: timers pause while a machine sleeps
 GROUP_SIGNAL_S: Final = 5.0  # two processes note one signal within this time, even under load
 MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096  # a message is a word and a few numbers
 
 
-_FAULTS: Final = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
+_FAULT_SIGNALS: Final = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
 _IGNORED_BY_PYTHON: Final = {signal.SIGPIPE, signal.SIGXFSZ}
-_CATCHABLE: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
-_SUSPENDING: Final = {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
-FORWARDED: Final[Collection[int]] = _CATCHABLE - _FAULTS - _IGNORED_BY_PYTHON - {signal.SIGCHLD}
+_CATCHABLE_SIGNALS: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
+_SUSPENDING_SIGNALS: Final = {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
+FORWARDED: Final[Collection[int]] = (
+    _CATCHABLE_SIGNALS - _FAULT_SIGNALS - _IGNORED_BY_PYTHON - {signal.SIGCHLD}
+)
 """All signals but those that the kernel sends about the owner's own actions."""
-FATAL: Final = {*FORWARDED} - _SUSPENDING - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
+FATAL: Final = {*FORWARDED} - _SUSPENDING_SIGNALS - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
 """The forwarded signals that terminate a process by default."""
 _SHELL: Final = b"/bin/sh"
 _CANNOT_RUN: Final = 126  # exit codes, as in shells
@@ -102,7 +106,7 @@ class Supervisor:
                 process_tree.kill_all(os.getpid())
                 if any(map(process_tree.is_alive, process_tree.descendants(os.getpid()))):
                     break
-                _announce(self._name, "the supervisor process died; killed the command")
+                _print_message(self._name, "the supervisor process died; killed the command")
                 self._status = -signal.SIGKILL
         return self._status
 
@@ -133,7 +137,7 @@ class Supervisor:
         return True
 
 
-def catch(numbers: Collection[int]) -> None:
+def catch_signals(numbers: Collection[int]) -> None:
     """Install no-op handlers, so that these signals only reach `signal.set_wakeup_fd`."""
     for number in numbers:
         signal.signal(number, lambda *_: None)
@@ -143,7 +147,7 @@ def exit_as(status: int) -> NoReturn:
     """Exit with a status of `Supervisor.poll`: shells and systemd tell signals from exit codes."""
     if status < 0:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # keep the command's core file
-        if -status in _CATCHABLE:
+        if -status in _CATCHABLE_SIGNALS:
             signal.signal(-status, signal.SIG_DFL)
         signal.raise_signal(-status)
         status = _SIGNAL_BASE - status  # pid 1 cannot kill itself
@@ -157,7 +161,7 @@ class _Command:
         self._words = list(words)
         self._owner = b"%d" % os.getpid()
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
-        self._ignored = {n for n in _CATCHABLE if signal.getsignal(n) == signal.SIG_IGN}
+        self._ignored = {n for n in _CATCHABLE_SIGNALS if signal.getsignal(n) == signal.SIG_IGN}
         self._ignored -= _IGNORED_BY_PYTHON
 
     def execute(self, name: str, variables: Mapping[str, str]) -> NoReturn:
@@ -167,7 +171,7 @@ class _Command:
             process_tree.die_with_parent()  # in case the owner and the supervisor are both killed
             environ = self._environ() | {k.encode(): v.encode() for k, v in variables.items()}
             signal.set_wakeup_fd(-1)
-            for number in _CATCHABLE:
+            for number in _CATCHABLE_SIGNALS:
                 signal.signal(number, signal.SIG_IGN if number in self._ignored else signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
             program = shutil.which(program) or program
@@ -183,7 +187,7 @@ class _Command:
                 code = _NOT_FOUND
                 if shutil.which(program):
                     cause = "its interpreter does not exist; check the #! line and its line ending"
-            _announce(name, f"cannot run {os.fsdecode(program)}: {cause}")
+            _print_message(name, f"cannot run {os.fsdecode(program)}: {cause}")
         finally:
             os._exit(code)
 
@@ -209,7 +213,7 @@ class _Tree:
         self._owner = owner
         self._owner_pid = os.getpid()
         self._group = os.getpgrp()
-        self._main = 0
+        self._main_pid = 0
         self._status: int | None = None
         self._started_s = math.inf
         self._deadline_term_s = self._deadline_kill_s = math.inf
@@ -223,18 +227,18 @@ class _Tree:
     def supervise(self) -> None:
         """Handle the owner's requests until the last process is gone."""
         process_tree.adopt_orphans()
-        while not self._main:
+        while not self._main_pid:
             if not self._handle_request():
                 return
         wakeups, wakeup_writer = socket.socketpair()
         wakeup_writer.setblocking(False)
         signal.set_wakeup_fd(wakeup_writer.fileno(), warn_on_full_buffer=False)
-        catch([signal.SIGCHLD])
+        catch_signals([signal.SIGCHLD])
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
         sources = [wakeups, self._owner]
         while self._reap():
             self._report_suspension()
-            ready = _readable(sources, self._enforce_times())
+            ready = _readable(sources, self._enforce_deadlines())
             if wakeups in ready:
                 wakeups.recv(MAX_SUPERVISOR_MESSAGE_BYTES)
             if self._owner in ready and not self._handle_request():
@@ -254,7 +258,7 @@ class _Tree:
             case ["forward", number, group_signaled_s]:
                 self._forward(number, group_signaled_s)
             case ["send", pid, number]:
-                if pid in self._all():
+                if pid in self._all_pids():
                     process_tree.send(pid, number)
             case _:
                 return False
@@ -263,7 +267,7 @@ class _Tree:
     def _start(self, variables: Mapping[str, str]) -> None:
         """Fork the command, which waits until this process has left the owner's process group."""
 
-        def become() -> NoReturn:
+        def child_main() -> NoReturn:
             os.close(gate_writer)
             if not os.read(gate, 1):  # the supervisor was killed
                 os._exit(_CANNOT_RUN)
@@ -271,33 +275,35 @@ class _Tree:
 
         gate, gate_writer = os.pipe()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, statuses are discarded
-        self._main = process_tree.fork(become)
+        self._main_pid = process_tree.fork(child_main)
         self._started_s = _now()
         os.setsid()
         os.write(gate_writer, b".")
-        self._report("started", self._main)
+        self._report("started", self._main_pid)
 
     def _forward(self, number: int, group_signaled_s: float) -> None:
         # The owner may have been suspended before it could forward the signal that suspended it.
-        recent = number in _SUSPENDING or _now() - group_signaled_s < GROUP_SIGNAL_S
+        recent = number in _SUSPENDING_SIGNALS or _now() - group_signaled_s < GROUP_SIGNAL_S
         to_group = recent and group_signaled_s > self._started_s
-        if number in _SUSPENDING or number == signal.SIGCONT:
+        if number in _SUSPENDING_SIGNALS or number == signal.SIGCONT:
             self._suspend_requested = number != signal.SIGCONT
         if number == signal.SIGTERM and not self._terminated:
             self._terminate(to_group)
         else:
-            self._signal([self._main] if self._status is None else self._all(), number, to_group)
+            self._signal(
+                [self._main_pid] if self._status is None else self._all_pids(), number, to_group
+            )
 
     def _reap(self) -> bool:
         """Collect the status changes of all children; return False if no child is left."""
         try:
             for pid, status in process_tree.reap(os.WUNTRACED | os.WCONTINUED):
-                if pid != self._main or self._status is not None:
+                if pid != self._main_pid or self._status is not None:
                     continue
                 self._suspended_by = os.WSTOPSIG(status) if os.WIFSTOPPED(status) else 0
                 if os.WIFEXITED(status) or os.WIFSIGNALED(status):
                     self._status = os.waitstatus_to_exitcode(status)
-                    self._leftover_term_s = _now() + LEFTOVER_S
+                    self._leftover_term_s = _now() + LEFTOVER_GRACE_S
                 elif os.WIFCONTINUED(status):
                     self._resume_owner()
         except ChildProcessError:
@@ -308,32 +314,32 @@ class _Tree:
         """Suspend the owner for job control, but not for a SIGSTOP to the command alone."""
         if self._suspended_by == signal.SIGSTOP and self._suspend_requested:
             self._suspended_by = signal.SIGTSTP
-        if self._suspended_by in _SUSPENDING:
+        if self._suspended_by in _SUSPENDING_SIGNALS:
             self._report("suspended", self._suspended_by)
             self._suspended_by = 0
 
-    def _enforce_times(self) -> float:
+    def _enforce_deadlines(self) -> float:
         """Send the signals that are due; returns the seconds until the next check."""
         now_s = _now()
         kill_s = min(self._deadline_kill_s, self._grace_kill_s)
         self._expired |= now_s >= self._deadline_term_s
         if now_s >= kill_s:
             if self._status is None:
-                process_tree.send(self._main, signal.SIGKILL)
+                process_tree.send(self._main_pid, signal.SIGKILL)
             process_tree.kill_all(os.getpid())
             if not self._killed:  # after the kill, since stderr may block
-                _announce(self._name, "the command did not stop in time; sent SIGKILL")
+                _print_message(self._name, "the command did not stop in time; sent SIGKILL")
             self._killed = True
         elif self._terminated:
             # A process that was forked during SIGTERM has missed it, and has lost its parent.
-            missed = [pid for pid in self._all() if pid not in self._terminated]
+            missed = [pid for pid in self._all_pids() if pid not in self._terminated]
             orphans = [pid for pid in missed if process_tree.parent(pid) == os.getpid()]
             self._signal(orphans, signal.SIGTERM)
         elif self._expired:
             self._terminate()
         elif now_s >= self._leftover_term_s:
             self._terminate()
-            _announce(self._name, "the command left processes running; sent them SIGTERM")
+            _print_message(self._name, "the command left processes running; sent them SIGTERM")
         times = (self._deadline_term_s, self._leftover_term_s, kill_s, self._grace_kill_s)
         return min([DEADLINE_POLL_S, *(due_s - now_s for due_s in times if due_s > now_s)])
 
@@ -341,7 +347,7 @@ class _Tree:
         """Send SIGTERM to all processes and begin the grace period; later calls do nothing."""
         if not self._terminated:
             self._grace_kill_s = min(self._grace_kill_s, _now() + self._grace_s)
-            self._signal(self._all(), signal.SIGTERM, skip_group)
+            self._signal(self._all_pids(), signal.SIGTERM, skip_group)
 
     def _signal(self, pids: list[int], number: int, skip_group: bool = False) -> None:
         for pid in pids:
@@ -353,10 +359,10 @@ class _Tree:
                 if process_tree.is_stopped(pid):
                     process_tree.send(pid, signal.SIGCONT)
 
-    def _all(self) -> list[int]:
+    def _all_pids(self) -> list[int]:
         """Return the pids of the command's processes; without /proc, only that of the main one."""
         return process_tree.descendants(os.getpid()) or (
-            [self._main] if self._status is None else []
+            [self._main_pid] if self._status is None else []
         )
 
     def _report(self, *message: object) -> None:
@@ -378,13 +384,15 @@ def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
     while message := _receive(owner):
         number = message[0]
-        if number in _SUSPENDING and signal.SIGCONT in received_s:  # SIGCONT discards pending stops
+        if (
+            number in _SUSPENDING_SIGNALS and signal.SIGCONT in received_s
+        ):  # SIGCONT discards pending stops
             received_s[number] = received_s[signal.SIGCONT]
         _send(supervisor, "forward", number, received_s.pop(number, -math.inf))
 
 
 def _fork(title: bytes, work: Callable[[], None], owners_end: socket.socket) -> int:
-    def become() -> NoReturn:
+    def child_main() -> NoReturn:
         try:
             owners_end.close()
             process_tree.set_title(title)  # `pkill -9 kvraftctl` must not match this process
@@ -394,7 +402,7 @@ def _fork(title: bytes, work: Callable[[], None], owners_end: socket.socket) -> 
         finally:
             os._exit(0)
 
-    return process_tree.fork(become)
+    return process_tree.fork(child_main)
 
 
 def _send(channel: socket.socket, *message: object) -> bool:
@@ -422,7 +430,7 @@ def _readable(sources: list[socket.socket], timeout_s: float) -> list[socket.soc
     return [source for source in sources if source.fileno() in ready]
 
 
-def _announce(name: str, text: str) -> None:
+def _print_message(name: str, text: str) -> None:
     with contextlib.suppress(OSError):
         os.write(2, os.fsencode(f"{name}: {text}\n"))
 

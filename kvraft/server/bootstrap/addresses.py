@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv6Address
 from typing import Any, Final, NamedTuple
 
-from kvraft.lib.net.urls import MAX_PORT, Address, address
+from kvraft.lib.net.urls import MAX_PORT, Address, parse_address
 from kvraft.server.http.listener import bind_error
 
 FREE_PORT_ATTEMPTS: Final = 20  # per host name; a port is rarely free on only some addresses
@@ -100,7 +100,7 @@ async def bind_all(*groups: ListenGroup) -> list[dict[str, Sockets]]:
 
 async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
     """Bind as many addresses as possible; returns the sockets or the error of each URL."""
-    found = [{url: await _resolve(address(url)) for url in group.urls} for group in groups]
+    found = [{url: await _resolve(parse_address(url)) for url in group.urls} for group in groups]
     resolvable = (each for urls in found for each in urls.values() if not isinstance(each, OSError))
     named = [target for resolved in resolvable for target in resolved.named]
     holders: dict[_BindAddress, _Owner] = {}
@@ -114,7 +114,7 @@ async def try_bind(*groups: ListenGroup) -> list[dict[str, Sockets | OSError]]:
                 implied = [
                     target for target in resolved.implied if not any(map(target.overlaps, named))
                 ]
-                owner = (number, address(url).scheme)
+                owner = (number, parse_address(url).scheme)
                 targets, backlog = [*resolved.named, *implied], groups[number].backlog
                 outcomes[-1][url] = _bind_url(targets, owner, holders, backlog)
     return outcomes

@@ -33,7 +33,7 @@ from kvraft.core.store.request import Op, Request
 from kvraft.errors import KvraftError
 from kvraft.lib.files import PosixFiles, disk_errors
 from kvraft.lib.net import tls
-from kvraft.lib.net.urls import address
+from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program.logs import logger
 from kvraft.server.bootstrap import limits, running_cluster
 from kvraft.server.bootstrap.running_cluster import JoinedCluster, JoinError, RemoteCluster
@@ -126,9 +126,10 @@ def _join_error(settings: ServerSettings, cause: object) -> JoinError:
 async def _connect(settings: ServerSettings, context: ContextSource) -> AsyncIterator[Client]:
     """A client that has reached a member. Raises JoinError where waiting would not help."""
     own = {
-        address(url)[1:] for url in (*settings.advertise_client_urls, *settings.listen_client_urls)
+        parse_address(url)[1:]
+        for url in (*settings.advertise_client_urls, *settings.listen_client_urls)
     }
-    urls = [url for url in settings.join if address(url)[1:] not in own]
+    urls = [url for url in settings.join if parse_address(url)[1:] not in own]
     if not urls:
         raise JoinError("these are this member's own client URLs: give those of others")
     # The members may accept either of this member's certificates from a client.
@@ -158,7 +159,7 @@ def _client(settings: ServerSettings, urls: list[str], identity: TlsFiles) -> Cl
         authorities = [side.trusted_ca_file for side in (settings.peer_tls, settings.client_tls)]
         context = tls.client_context(authorities[0], identity.cert_file, identity.key_file)
         if authorities[1]:
-            tls.trust(context, authorities[1])
+            tls.load_trusted_cas(context, authorities[1])
     username = password = ""
     if path := settings.join_password_file:
         with disk_errors(path):

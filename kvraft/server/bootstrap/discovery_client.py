@@ -212,13 +212,13 @@ class DiscoveryClient:
         return result._replace(etcd_index=int(index))
 
     async def _send(
-        self, method: str, path: str, query: Pairs, body: str | None, limit_s: float
+        self, method: str, path: str, query: Pairs, body: str | None, timeout_s: float
     ) -> tuple[int, str, bytes]:
         """Status, index and body of a response that is not a 5xx. Raises TimeoutError."""
         prefix = escape(self._prefix, safe="/%~:@!$&()*+,;=")
         url = f"{self.base}{prefix}{path}?{urlencode(query)}"
         await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
-        response = await self._exchange(method, url, body, limit_s)
+        response = await self._exchange(method, url, body, timeout_s)
         for _ in range(limits.DISCOVERY_MAX_REDIRECTS):
             # A redirected PUT has no body any more, so follow redirects of GET only.
             if response.status not in REDIRECTS or method != "GET":
@@ -227,14 +227,16 @@ class DiscoveryClient:
                 url = redirect_url(url, response.headers.get("Location", ""))
             except ValueError as error:
                 raise ServiceUnreachable(str(error)) from None
-            response = await self._exchange(method, url, body, limit_s)
+            response = await self._exchange(method, url, body, timeout_s)
         if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
             raise ServiceUnreachable(f"unexpected redirect from {self.base}")
         if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise ServiceUnreachable(server_error_text(self.base, response.status))
         return response.status, response.headers.get(INDEX_HEADER), _decompress_body(response)
 
-    async def _exchange(self, method: str, url: str, body: str | None, limit_s: float) -> Response:
+    async def _exchange(
+        self, method: str, url: str, body: str | None, timeout_s: float
+    ) -> Response:
         """Never repeats a PUT: it would find its own key, and take it for another member's."""
         assert self._pool is not None, "used outside of its context"
         parts = urlsplit(url)
@@ -256,11 +258,18 @@ class DiscoveryClient:
 
         try:
             response = await self._pool.exchange(
-                endpoint, request, limit_s=limit_s, max_bytes=0, safe=body is None, receive=receive
+                endpoint,
+                request,
+                timeout_s=timeout_s,
+                max_bytes=0,
+                safe=body is None,
+                receive=receive,
             )
         except (ConnectError, ConnectionLost) as error:
             timed_out = isinstance(error.__cause__, TimeoutError)
-            if timed_out and (isinstance(error, ReadTimeout) or limit_s == self._request_timeout_s):
+            if timed_out and (
+                isinstance(error, ReadTimeout) or timeout_s == self._request_timeout_s
+            ):
                 raise TimeoutError from None
             raise ServiceUnreachable(_describe_failure(error, endpoint)) from None
         return response._replace(body=bytes(pieces) or response.body)
@@ -282,7 +291,7 @@ class DiscoveryClient:
                 raise OSError(f"the proxy does not connect with {address.header}: {status_line}")
             connection = factory()
             secured = await asyncio.get_running_loop().start_tls(
-                transport, connection, default_context(), server_hostname=address.certified
+                transport, connection, default_context(), server_hostname=address.tls_server_name
             )
             assert secured is not None
             connection.connection_made(secured)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from kvraft.core import ids
 from kvraft.lib.net.urls import UrlError
-from kvraft.lib.program.process import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.server.bootstrap.discovery_errors import ClusterFull, DiscoveryError
 from kvraft.server.bootstrap.settings import parse_cluster
 
@@ -77,7 +77,7 @@ async def _cluster_from_dns(settings: ServerSettings, *, proxy: bool) -> dict[st
     except DiscoveryError as error:
         raise StartRefused(*error.lines) from error
     except UrlError as error:  # a name in DNS may hold anything
-        raise refused(f"error setting up initial cluster: {error}") from error
+        raise start_refused(f"error setting up initial cluster: {error}") from error
 
 
 def _with_cluster(

@@ -24,7 +24,7 @@ from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, Locked, StorageError
 from kvraft.lib.program import logs
-from kvraft.lib.program.process import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.server.bootstrap import limits, process_kind, replica_builder
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.initial_members import with_initial_members
@@ -88,7 +88,7 @@ async def open_member(
     except Locked as error:
         raise process_kind.in_use_error(str(error)) from error
     except StorageError as error:
-        raise refused(str(error), "etcdserver") from error
+        raise start_refused(str(error), "etcdserver") from error
 
 
 async def _open(files: Files, settings: ServerSettings, context: ContextSource) -> OpenedMember:
@@ -102,7 +102,7 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
     if exists:
         found = await _reopen(files, settings)
     elif settings.force_new_cluster:
-        raise refused(_NOTHING_TO_FORCE % settings.data_dir, "etcdserver")
+        raise start_refused(_NOTHING_TO_FORCE % settings.data_dir, "etcdserver")
     elif settings.initial_cluster_state == "new" and not settings.join:
         found = await _create_cluster(files, settings, context)
     else:
@@ -229,7 +229,7 @@ async def _force_new_cluster(
     try:
         return await force_new_cluster.force_new_cluster(storage, recovered, store, urls, probe)
     except force_new_cluster.ClusterNotLost as error:
-        raise refused(str(error), "etcdserver") from error
+        raise start_refused(str(error), "etcdserver") from error
 
 
 def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, store: Store) -> str:
@@ -276,7 +276,7 @@ async def _create_cluster(
         from kvraft.server.bootstrap import running_cluster
 
         if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
-            raise refused(str(seen.data_lost(own_id)))
+            raise start_refused(str(seen.data_lost(own_id)))
     entries, hard_state = replica_builder.initial_entries(cluster.members)
     storage = _create_storage(files, settings, cluster.identity, entries, hard_state)
     recovered = Recovered(cluster.identity, hard_state, None, entries, [])
@@ -301,7 +301,7 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
         running_cluster.log_removal()
         raise StartRefused(code=0) from error
     except running_cluster.JoinError as error:
-        raise refused(str(error)) from error
+        raise start_refused(str(error)) from error
     storage = _create_storage(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])
     return _OpenedStorage(storage, recovered, known_members=joined.members, follow_up=follow_up)
@@ -310,7 +310,7 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
 async def _joining_settings(settings: ServerSettings) -> ServerSettings:
     """The validated settings of a member that was added before it was started."""
     if settings.discovery:
-        raise refused("discovery URL should not be set when joining existing initial cluster")
+        raise start_refused("discovery URL should not be set when joining existing initial cluster")
     settings = await with_initial_members(settings)
     server_settings.check_joining(settings)
     return settings

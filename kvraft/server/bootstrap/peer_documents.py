@@ -10,10 +10,10 @@ import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.outcomes import MemberInfo
-from kvraft.lib.http.message import ResponseParser, value_of
+from kvraft.lib.http.message import ResponseParser, header_value
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
-from kvraft.lib.net.urls import parse_urls
+from kvraft.lib.net.urls import normalize_urls
 from kvraft.server.bootstrap import limits
 from kvraft.server.transport.peer import context_for
 
@@ -63,7 +63,7 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
                 raise ValueError("the answer breaks off, or is too long")
         if response.status != 200:
             raise NotServed(f"status {response.status}")
-        cluster_id = value_of(response.fields, b"x-etcd-cluster-id") or b""
+        cluster_id = header_value(response.fields, b"x-etcd-cluster-id") or b""
         return PeerDocument(cluster_id.decode("latin-1"), response.take_body())
     finally:
         response.close()
@@ -97,4 +97,4 @@ def _parse_url_list(value: object) -> tuple[str, ...]:
         return ()
     if not isinstance(value, list) or not all(isinstance(url, str) for url in value):
         raise ValueError("URLs are no list of texts")
-    return parse_urls(value)
+    return normalize_urls(value)

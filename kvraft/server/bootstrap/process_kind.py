@@ -16,7 +16,7 @@ from kvraft.core.storage.datadir import INCOMPLETE, Paths
 from kvraft.errors import DiskFull
 from kvraft.lib.files import disk_error, make_dirs
 from kvraft.lib.program.logs import NOTICE, LogLine
-from kvraft.lib.program.process import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, start_refused
 
 if TYPE_CHECKING:
     from kvraft.core.storage import Files
@@ -39,7 +39,7 @@ def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]
     try:
         names = sorted(files.list_dir(data_dir)) if files.exists(data_dir) else []
     except OSError:
-        raise refused(f"error listing data dir: {data_dir}") from None
+        raise start_refused(f"error listing data dir: {data_dir}") from None
     found = [kind for kind in (ProcessKind.MEMBER, ProcessKind.PROXY) if kind.value in names]
     lines = [
         LogLine(
@@ -53,7 +53,7 @@ def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]
         and name not in _EXPECTED_NAMES
     ]
     if len(found) > 1:
-        both = refused("invalid datadir. Both member and proxy directories exist.")
+        both = start_refused("invalid datadir. Both member and proxy directories exist.")
         raise StartRefused(*lines, *both.lines)
     if not found:
         return ProcessKind.EMPTY, lines
@@ -96,7 +96,7 @@ def _make_writable_dir(files: Files, directory: str, prefix: str) -> None:
         make_dirs(files, posixpath.normpath(directory))
     except OSError as error:
         path = error.filename or directory
-        raise refused(f"{prefix}: mkdir {path}: {_go_error_text(error)}") from None
+        raise start_refused(f"{prefix}: mkdir {path}: {_go_error_text(error)}") from None
     _probe_writable(files, directory, prefix)
 
 
@@ -139,7 +139,7 @@ def _probe_writable(files: Files, directory: str, prefix: str) -> None:
         files.remove(path)
     except OSError as error:
         if not isinstance(disk_error(path, error), DiskFull):  # temporary, unlike permissions
-            raise refused(f"{prefix}: open {path}: {_go_error_text(error)}") from None
+            raise start_refused(f"{prefix}: open {path}: {_go_error_text(error)}") from None
 
 
 def _go_error_text(error: OSError) -> str:

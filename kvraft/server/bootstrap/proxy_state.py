@@ -15,7 +15,7 @@ from typing import Final
 from kvraft.errors import Corrupt
 from kvraft.lib.files import Files, PosixFiles, disk_error, disk_errors, write_file
 from kvraft.lib.go.json_encoding import go_json
-from kvraft.lib.net.urls import UrlError, parse_urls
+from kvraft.lib.net.urls import UrlError, normalize_urls
 
 DIRECTORY: Final = "proxy"
 _FILE_NAME: Final = "cluster"
@@ -42,7 +42,7 @@ def load(data_dir: str, files: Files | None = None) -> tuple[str, ...] | None:
         urls = document["PeerURLs"]
         if not isinstance(urls, list) or not all(isinstance(url, str) for url in urls):
             raise Corrupt(path, 0, "PeerURLs is not a list of URLs", _ADVICE)
-        return parse_urls(urls)
+        return normalize_urls(urls)
     except UrlError as error:
         raise Corrupt(path, 0, str(error), _ADVICE) from None
     except (ValueError, LookupError, TypeError, RecursionError):

@@ -24,7 +24,7 @@ from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.net.urls import resolve_host, same_urls
 from kvraft.lib.program.logs import DedupLogger, logger
-from kvraft.lib.program.process import refused
+from kvraft.lib.program.process import start_refused
 from kvraft.lib.versions import SERVER_VERSION, release
 from kvraft.server.bootstrap import limits
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, NotServed, fetch, read_members
@@ -365,7 +365,7 @@ async def has_moved(
         return False
     own, old, new = format_id(identity.member_id), ",".join(recorded), ",".join(urls)
     if await serves_at(identity, recorded, context):
-        raise refused(
+        raise start_refused(
             f"member {own} already runs at {old}, and {settings.data_dir} is a copy of its data;"
             " stop that member, or start this one with an empty data directory"
         )

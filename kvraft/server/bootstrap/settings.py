@@ -16,10 +16,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
-from kvraft.lib.net.urls import MAX_PORT, UrlError, address, parse_urls, resolve_host, same_urls
+from kvraft.lib.net.urls import (
+    MAX_PORT,
+    UrlError,
+    normalize_urls,
+    parse_address,
+    resolve_host,
+    same_urls,
+)
 from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, HelpRequested
 from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
-from kvraft.lib.program.process import StartRefused, refused
+from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.lib.quoting import quote, without_credentials
 from kvraft.lib.versions import version_text
 from kvraft.server.bootstrap import server_flags
@@ -131,7 +138,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
         try:
             flags.read_environment(environ, "ETCD")
         except FlagValueError as error:
-            raise refused(str(error)) from None
+            raise start_refused(str(error)) from None
         return _build_settings(flags)
     except StartRefused as error:
         lines = (*flags.lines, *error.lines)
@@ -201,7 +208,7 @@ def parse_cluster(text: str) -> dict[str, tuple[str, ...]]:
     for part in filter(None, text.split(",")):
         name, _equals, url = part.partition("=")
         urls.setdefault(name, []).append(url)
-    return {name: parse_urls(texts) for name, texts in urls.items()}
+    return {name: normalize_urls(texts) for name, texts in urls.items()}
 
 
 def format_cluster(cluster: Mapping[str, Iterable[str]]) -> str:
@@ -224,10 +231,10 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
     name = flags.text("name")
     cluster = _initial_cluster(flags, name)
     if flags.boolean("experimental-v3demo"):
-        raise refused("flag -experimental-v3demo is not supported: only the v2 API is served")
+        raise start_refused("flag -experimental-v3demo is not supported: only the v2 API is served")
     for url in (*listen_peer, *listen_client):
-        if address(url).port > MAX_PORT:
-            raise refused(f"listen tcp: address {address(url).port}: invalid port")
+        if parse_address(url).port > MAX_PORT:
+            raise start_refused(f"listen tcp: address {parse_address(url).port}: invalid port")
     fields = flags.fields(
         ServerSettings._fields,
         data_dir=_data_dir(flags, name),
@@ -344,7 +351,7 @@ def _initial_cluster(flags: FlagSet, name: str) -> dict[str, tuple[str, ...]]:
     try:
         return parse_cluster(flags.text("initial-cluster"))
     except UrlError as error:
-        raise refused(f"error setting up initial cluster: {error}") from None
+        raise start_refused(f"error setting up initial cluster: {error}") from None
 
 
 def _data_dir(flags: FlagSet, name: str) -> str:
@@ -390,7 +397,7 @@ def _package_levels(flags: FlagSet) -> tuple[tuple[str, int], ...]:
 def _check_own_name(settings: ServerSettings) -> None:
     if settings.name not in settings.initial_cluster:
         name = quote(settings.name)
-        raise refused(f"couldn't find local name {name} in the initial cluster configuration")
+        raise start_refused(f"couldn't find local name {name} in the initial cluster configuration")
 
 
 def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> None:
@@ -414,7 +421,7 @@ def _check_duplicates(settings: ServerSettings) -> None:
     urls = [url for member in settings.initial_cluster.values() for url in member]
     if len(urls) != len(set(urls)):
         cluster = format_cluster(settings.initial_cluster)
-        raise refused(f"initial cluster {cluster} has duplicate url")
+        raise start_refused(f"initial cluster {cluster} has duplicate url")
 
 
 def _flag_error(reason: str, *more: LogLine) -> StartRefused:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 
 from kvraft.lib.net import srv as services
 from kvraft.lib.net.dns_cache import DNS_CACHE
-from kvraft.lib.net.urls import address, join_host_port
+from kvraft.lib.net.urls import join_host_port, parse_address
 from kvraft.lib.program import logs
 from kvraft.lib.program.logs import LogLine
 from kvraft.lib.quoting import quote
@@ -45,7 +45,7 @@ class Resolver(Protocol):
     async def services(self, name: str) -> list[SrvTarget]:
         """The SRV records of a name, in the order of the response. Raises LookupFailed."""
 
-    async def address(self, host: str) -> str:
+    async def parse_address(self, host: str) -> str:
         """The first address of a host, IPv4 preferred. Raises LookupFailed."""
 
 
@@ -59,7 +59,7 @@ class SystemResolver:
             raise LookupFailed(str(error)) from None
         return [SrvTarget(each.host, each.port) for each in found[:DNS_MAX_RECORDS]]
 
-    async def address(self, host: str) -> str:
+    async def parse_address(self, host: str) -> str:
         try:
             found = await DNS_CACHE.addresses(host, 0)
         except OSError:
@@ -117,7 +117,7 @@ async def _own_addresses(urls: Sequence[str], resolver: Resolver) -> set[tuple[s
     """The addresses and ports that this member advertises."""
     found = set()
     for url in urls:
-        _, host, port = address(url)
+        _, host, port = parse_address(url)
         try:
             found.add((await resolver.address(host), port))
         except LookupFailed as failure:

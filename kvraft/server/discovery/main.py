@@ -13,11 +13,11 @@ import sys
 from functools import partial
 from typing import Final
 
-from kvraft.lib.net.urls import Address, join_host_port, url_of
+from kvraft.lib.net.urls import Address, format_url, join_host_port
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.flags import Exit
-from kvraft.lib.program.process import refused
+from kvraft.lib.program.process import start_refused
 from kvraft.server import lifecycle
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
@@ -69,11 +69,11 @@ class DiscoveryServer(Server):
         """Serve. Raises StartRefused if the address cannot be had."""
         given = self._given
         await self._backend.start()
-        listen_url = url_of(Address("http", given.listen_host, given.listen_port))
+        listen_url = format_url(Address("http", given.listen_host, given.listen_port))
         try:
             port = await self._listener.start(listen_url)
         except OSError as error:
-            raise refused(str(error.strerror or error), "discovery") from error
+            raise start_refused(str(error.strerror or error), "discovery") from error
         prefix = self._service.host = given.host or own_url(given.listen_host, port)
         store = given.etcd or f"embedded:{given.embedded_dir}"
         _log.info('discovery server started with etcd "%s" and host "%s"', store, prefix)

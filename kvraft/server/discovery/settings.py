@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from kvraft import __version__
 from kvraft.lib.go.durations import parse_whole
-from kvraft.lib.net.urls import MAX_PORT, UrlError, check_url, parse_url, split_host_port
+from kvraft.lib.net.urls import MAX_PORT, UrlError, check_url_syntax, normalize_url, split_host_port
 from kvraft.lib.program.flags import Exit
 from kvraft.server.discovery import limits
 
@@ -144,7 +144,7 @@ def _address(text: str) -> tuple[str, int]:
 def _host_only(url: str) -> str:
     """Check that a URL names a server only."""
     try:
-        check_url(url)
+        check_url_syntax(url)
         parts = urlsplit(url)
     except ValueError as error:
         raise _UsageError(f"Invalid url given: {error}") from None
@@ -163,7 +163,7 @@ def _host_only(url: str) -> str:
 
 def _client_url(text: str) -> str:
     try:
-        url = parse_url(text) if text else ""
+        url = normalize_url(text) if text else ""
     except UrlError as error:
         raise _UsageError(f"Invalid url given: {error}") from None
     if url.startswith("https:"):

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from kvraft.lib.http.guards import READS_ONLY, UNSAFE_METHODS
+from kvraft.lib.http.guards import UNSAFE_METHODS, WEB_UI_READ_ONLY_TEXT
 from kvraft.server.http.exchange import Exchange, Stage
 from kvraft.server.http.limits import (
     LINGER_TIMEOUT_S,
@@ -752,7 +752,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return False
         changes = origin is not None and request.method in UNSAFE_METHODS
         if changes and not guards.accepts_referer(self.field(b"referer")):
-            self.respond(403, PLAIN_ERROR, READS_ONLY)
+            self.respond(403, PLAIN_ERROR, WEB_UI_READ_ONLY_TEXT)
             return False
         return True
 

@@ -244,13 +244,15 @@ class Exchange:
         """The response comes later; `stream` is notified if the client disconnects first."""
         self._stream = stream
 
-    def relay_headers(self, status: bytes, headers: bytes, sized: bool, body: bytes = b"") -> None:
+    def relay_headers(
+        self, status: bytes, headers: bytes, has_length: bool, body: bytes = b""
+    ) -> None:
         """Send the other server's status code, reason and headers.
 
-        `sized`: the headers state the length, or there is no body. Then `relay_body` sends what
+        `has_length`: the headers state the length, or there is no body. Then `relay_body` sends what
         follows `body`; otherwise `chunk` sends the whole body.
         """
-        if self._http10 and not sized:
+        if self._http10 and not has_length:
             self._close = True
         self._write(
             b"".join(
@@ -261,7 +263,7 @@ class Exchange:
                     self.cors,
                     headers,
                     self._connection_line(),
-                    b"" if sized or self._http10 else b"Transfer-Encoding: chunked\r\n",
+                    b"" if has_length or self._http10 else b"Transfer-Encoding: chunked\r\n",
                     b"\r\n",
                     body,
                 )
@@ -272,9 +274,9 @@ class Exchange:
         """Write a piece of a body of known length."""
         self._write(data)
 
-    def relay_end(self, sized: bool) -> None:
+    def relay_end(self, has_length: bool) -> None:
         """Complete a relayed response."""
         self._stream = None
-        if not (sized or self._http10):
+        if not (has_length or self._http10):
             self._write(LAST_CHUNK)
         self._finish()

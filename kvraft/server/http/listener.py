@@ -30,8 +30,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
-from kvraft.lib.http.slots import accept_slack, usual_backlog
-from kvraft.lib.http.user_gate import ProtocolFactory, gated
+from kvraft.lib.http.slots import accept_slack, listen_backlog
+from kvraft.lib.http.user_gate import ProtocolFactory, with_gate_if_configured
 from kvraft.lib.net.urls import join_host_port
 from kvraft.server.http.limits import LINGER_TIMEOUT_S, PARSE_SLICE_BYTES
 from kvraft.server.transport.tls import ContextSource, handshaking_socket
@@ -93,8 +93,8 @@ async def listen(
     Raises OSError if another process already listens there. A peer that vanishes is detected after
     some minutes, even on a connection that only waits for events.
     """
-    backlog = usual_backlog() if backlog is None else backlog
-    factory = gated(factory)
+    backlog = listen_backlog() if backlog is None else backlog
+    factory = with_gate_if_configured(factory)
     for sock in sockets:  # done here, since uvloop's own error gives no cause
         try:
             sock.listen(backlog)

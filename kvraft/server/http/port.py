@@ -93,10 +93,10 @@ class Port(ConnectionSlots[HttpConnection]):
             or self.unsent_bytes > PRESSURE_THRESHOLD * MAX_UNSENT_BYTES
         )
 
-    def _load(self) -> str:
+    def _describe_load(self) -> str:
         requests, responses = self.buffered_bytes >> 20, self.unsent_bytes >> 20
         return (
-            f"{super()._load()}, {requests} MiB of unfinished requests and {responses} MiB of "
+            f"{super()._describe_load()}, {requests} MiB of unfinished requests and {responses} MiB of "
             "answers that nobody takes"
         )
 

@@ -117,9 +117,9 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         self._index_query: asyncio.Task[None] | None = None
 
     def on_headers(
-        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+        self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
-        response = partial(super().on_headers, status, headers, sized, body, complete)
+        response = partial(super().on_headers, status, headers, has_length, body, complete)
         raft_index, key_index = _find_raft_index(headers), _find_etcd_index(headers)
         has_index = raft_index is not None or key_index is not None
         # The response to a change of users or members has no index.

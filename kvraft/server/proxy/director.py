@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from kvraft.lib.clock import Clock
-from kvraft.lib.net.urls import Address, UrlError, address
+from kvraft.lib.net.urls import Address, UrlError, parse_address
 
 MIN_REFRESH_MS: Final = 100  # a refresh interval of 0 must not become a busy loop
 
@@ -128,11 +128,11 @@ def own_addresses(
     `listening` and `advertised` are the proxy's client URLs, `host_names` the names of the machine.
     A loop through another name is found by the mark that forwarded requests carry.
     """
-    exact = {address(url) for url in (*listening, *advertised)}
-    everywhere = {found.port for found in map(address, listening) if found.host in _WILDCARDS}
+    exact = {parse_address(url) for url in (*listening, *advertised)}
+    everywhere = {found.port for found in map(parse_address, listening) if found.host in _WILDCARDS}
     # The machine has more loopback addresses, but each of them is another place.
     names = {name.lower() for name in host_names} | {"localhost", "127.0.0.1", "::1"}
-    named = {found.port for found in map(address, listening) if found.host.lower() in names}
+    named = {found.port for found in map(parse_address, listening) if found.host.lower() in names}
 
     def is_here(host: str) -> bool:
         try:
@@ -142,7 +142,7 @@ def own_addresses(
 
     def is_own(url: str) -> bool:
         try:
-            found: Address = address(url)
+            found: Address = parse_address(url)
         except UrlError:
             return False
         if found.port in everywhere:

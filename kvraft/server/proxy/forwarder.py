@@ -19,8 +19,8 @@ from kvraft.lib.http.message import (
     ConnectionLost,
     Fields,
     ReadTimeout,
-    hop_names,
-    value_of,
+    header_value,
+    hop_by_hop_names,
 )
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.addresses import host_header
@@ -63,8 +63,8 @@ def for_member(
 def _unusual_request(
     fields: Fields, client: bytes, proxy_name: bytes, is_accepted: Callable[[bytes, bytes], bool]
 ) -> bytes:
-    dropped = hop_names(fields) | _OWN
-    host = value_of(fields, b"host") or b""
+    dropped = hop_by_hop_names(fields) | _OWN
+    host = header_value(fields, b"host") or b""
     lines = []
     forwarded_for, via = [], []
     for name, value in fields:
@@ -190,7 +190,7 @@ class ForwardedRequest:
     # --- the response -------------------------------------------------------------------
 
     def on_headers(
-        self, status: bytes, headers: bytes, sized: bool, body: bytes, complete: bool
+        self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
         exchange, parts = self._exchange, self._parts
         self._end_wait()
@@ -200,17 +200,17 @@ class ForwardedRequest:
             headers = without(headers, exchange.cors)
         if headers.find(b"Date: ") < 0:
             headers += exchange.port.date_line
-        if sized:
+        if has_length:
             exchange.relay_headers(status, headers, True, body)
         else:
             exchange.relay_headers(status, headers, False)
             if body:
                 exchange.chunk(body)
         if complete:
-            exchange.relay_end(sized)
+            exchange.relay_end(has_length)
             return
         self._begun = True
-        self._sized = sized
+        self._sized = has_length
         exchange.body = b""  # a watch may last for days
         self._await_more()
 

@@ -25,10 +25,10 @@ from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.tls import TlsError
-from kvraft.lib.net.urls import address
+from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
-from kvraft.lib.program.process import refused
+from kvraft.lib.program.process import start_refused
 from kvraft.lib.quoting import quote
 from kvraft.server.api.member_connection import ForwardingConnection
 from kvraft.server.bootstrap import addresses, process_kind, proxy_state
@@ -320,12 +320,12 @@ async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
         return None
 
 
-async def get(upstream: Pool, url: str, path: str, limit_s: float) -> Response:
+async def get(upstream: Pool, url: str, path: str, timeout_s: float) -> Response:
     """Send a request of the proxy's own. Raises ConnectError or ConnectionLost."""
     peer = server_address(url)
     await DNS_CACHE.prepare(peer.host)
     request = f"GET {path} HTTP/1.1\r\nHost: {peer.header}\r\n\r\n".encode()
-    return await upstream.exchange(url, request, limit_s=limit_s, max_bytes=MAX_MEMBERS_BYTES)
+    return await upstream.exchange(url, request, timeout_s=timeout_s, max_bytes=MAX_MEMBERS_BYTES)
 
 
 def _advertises(settings: ServerSettings) -> bool:
@@ -335,9 +335,9 @@ def _advertises(settings: ServerSettings) -> bool:
 
 def guards_of(settings: ServerSettings) -> Guards:
     """The names by which clients may call this proxy, beside addresses."""
-    names = {address(url).host for url in settings.listen_client_urls}
+    names = {parse_address(url).host for url in settings.listen_client_urls}
     if _advertises(settings):
-        names |= {address(url).host for url in settings.advertise_client_urls}
+        names |= {parse_address(url).host for url in settings.advertise_client_urls}
     names |= {socket.gethostname(), *settings.host_whitelist}
     guards = Guards(names, settings.cors, strict=bool(settings.host_whitelist))
     guards.web_ui_read_only = settings.ui == READ  # the members cannot tell where a request began
@@ -383,9 +383,9 @@ async def start_proxy(
         server = server_class(settings, urls, shutdown.fatal)
         await server.start()
     except (StorageError, TlsError) as error:
-        raise refused(str(error)) from error
+        raise start_refused(str(error)) from error
     except OSError as error:
-        raise refused(str(error.strerror or error)) from error
+        raise start_refused(str(error.strerror or error)) from error
     return server
 
 

@@ -20,14 +20,14 @@ from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
 from kvraft.lib.files import PosixFiles
-from kvraft.lib.net.addresses import certified_name
+from kvraft.lib.net.addresses import to_tls_server_name
 from kvraft.lib.net.tls import (
     TlsError,
     bare_client_context,
     harden,
     load_certificate,
-    reason,
-    trust,
+    load_trusted_cas,
+    openssl_error_text,
 )
 from kvraft.server.transport.limits import CERTIFICATE_NOTICE_S
 
@@ -243,7 +243,7 @@ class Tls:
         if self._loaded is None or self._loaded.server is None:
             return ""
         try:
-            _decode_certificate(self.files, both_roles=False, host=certified_name(host))
+            _decode_certificate(self.files, both_roles=False, host=to_tls_server_name(host))
         except ssl.SSLCertVerificationError as error:
             return error.verify_message
         return ""
@@ -318,13 +318,13 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
             )
         except ssl.SSLError as error:
             remarks.append(
-                f"the certificate in {files.cert_file} will not do: {reason(error)}"
+                f"the certificate in {files.cert_file} will not do: {openssl_error_text(error)}"
                 + ("; members need it for both the server's and the client's role" * peer)
             )
-    trust(client, files.trusted_ca_file)
+    load_trusted_cas(client, files.trusted_ca_file)
     if server is not None and files.client_cert_auth:
         server.verify_mode = ssl.CERT_REQUIRED
-        trust(server, files.trusted_ca_file)
+        load_trusted_cas(server, files.trusted_ca_file)
     if files.trusted_ca_file:
         for authority in client.get_ca_certs():
             dates += _parse_validity(f"a certificate in {files.trusted_ca_file}", authority)

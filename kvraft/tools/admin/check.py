@@ -26,7 +26,7 @@ from kvraft.errors import StorageError
 from kvraft.lib.files import DIRECTORY_MODE, parent
 from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.net.tls import TlsError
-from kvraft.lib.net.urls import address, resolve_host
+from kvraft.lib.net.urls import parse_address, resolve_host
 from kvraft.lib.program import process
 from kvraft.lib.program.logs import NOTICE
 from kvraft.lib.program.process import StartRefused
@@ -201,7 +201,7 @@ def _bind_advice(problem: OSError, url: str, flag: str) -> str:
 
 def _advertised(settings: ServerSettings) -> Iterator[Finding]:
     others = running_cluster.other_urls(settings.initial_cluster, settings.name)
-    is_distributed = any(not _is_local(address(url).host) for url in others)
+    is_distributed = any(not _is_local(parse_address(url).host) for url in others)
     for flag, urls in (
         ("advertise-client-urls", settings.advertise_client_urls),
         ("initial-advertise-peer-urls", settings.initial_advertise_peer_urls),
@@ -213,7 +213,7 @@ def _advertised(settings: ServerSettings) -> Iterator[Finding]:
 
 
 def _check_reachable(url: str, flag: str, is_distributed: bool) -> Iterator[Finding]:
-    host = address(url).host
+    host = parse_address(url).host
     if _is_wildcard(host):
         yield warning(f"{url} in {flag} is no address that others can call; name a real one.")
     elif is_distributed and _is_local(host):
@@ -284,7 +284,7 @@ def _check_tls(
         if days * _DAY_S >= transport_limits.CERTIFICATE_NOTICE_S:
             yield ok(f"{what[0].upper()}{what[1:]} is good for another {days} days.")
     for url in advertised:
-        reason = tls.hostname_error(address(url).host) if url.startswith("https:") else ""
+        reason = tls.hostname_error(parse_address(url).host) if url.startswith("https:") else ""
         if reason:
             yield warning(
                 f"The certificate in {tls.files.cert_file} is not for {url}, where others are told "

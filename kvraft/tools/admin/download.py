@@ -22,7 +22,7 @@ from kvraft.lib.http.message import (
     ConnectError,
     ConnectionLost,
     basic_auth,
-    value_of,
+    header_value,
 )
 from kvraft.lib.net.addresses import path_prefix
 
@@ -79,7 +79,7 @@ def download(
             if written:  # a second backup would be appended to the beginning of the first
                 break
         else:
-            left_out = value_of(connection.response.fields, b"x-kvraft-left-out") or b""
+            left_out = header_value(connection.response.fields, b"x-kvraft-left-out") or b""
             return state.info, left_out.decode("latin-1")
     raise DownloadFailed("; ".join(reasons))
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.client.errors import ClientError
 from kvraft.client.model import Resync
 from kvraft.lib.go.durations import parse_seconds, parse_whole
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 from kvraft.testing.control import OBSERVER, ControlError
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ class KeyCommands:
         keys = [node.key + "/" * node.dir for node in top.walk() if node is not top or not node.dir]
         self._remember(*keys)
         return CommandResult(
-            "\n".join(map(visible, keys)) or f"{top.key} is empty.", {"keys": keys}
+            "\n".join(map(escape_controls, keys)) or f"{top.key} is empty.", {"keys": keys}
         )
 
     async def watch(self, key: str | None) -> CommandResult:
@@ -123,14 +123,14 @@ class KeyCommands:
         node = result.node
         self._remember(node.key)
         fields = {"key": node.key, "value": node.value, "modified_index": node.modified_index}
-        return CommandResult(visible(node.value or ""), fields)
+        return CommandResult(escape_controls(node.value or ""), fields)
 
 
 def _describe(event: WatchEvent | Resync) -> str:
     if isinstance(event, Resync):
         return f"[events were lost] {event.reason}"
     value = "" if event.value is None else f" {event.value}"
-    return visible(f"[{event.action}] {event.key}{value}")
+    return escape_controls(f"[{event.action}] {event.key}{value}")
 
 
 QUIT: Final = ("quit", "exit", "q")

@@ -22,7 +22,7 @@ import time
 from typing import Final
 
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
-from kvraft.lib.http.user_gate import ONLY_USER
+from kvraft.lib.http.user_gate import ONLY_USER_VARIABLE
 from kvraft.tools.lab import disk, docker, programs, systemctl
 from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORT, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
@@ -69,7 +69,7 @@ def environment_of(host: Host) -> dict[str, str]:
     store = f"http://{host.address}:{CLIENT_PORT}"
     return {
         programs.ROOT_VARIABLE: ROOT,
-        ONLY_USER: str(os.getuid()),
+        ONLY_USER_VARIABLE: str(os.getuid()),
         "ETCDCTL_ENDPOINT": store,
         "FLEET_ETCD_SERVERS": store,
         "FLEET_MACHINE_ID": _id(host),

@@ -18,7 +18,7 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.main import validate
 from kvraft.layers.cloudinit.validator import ERROR
 from kvraft.lib.http import user_gate
-from kvraft.lib.program.optional_deps import need
+from kvraft.lib.program.optional_deps import import_optional
 from kvraft.tools.lab import control, isolation, plan, programs
 
 MAX_HOSTS: Final = 50  # each takes some 150 MB, and the network has enough addresses
@@ -112,7 +112,7 @@ def main(argv: Sequence[str]) -> NoReturn:
 def up(args: argparse.Namespace) -> None:
     """Start a lab. Raises CallerError, after removing everything."""
     for library in ("yaml", "pyroute2"):  # else each host would fail by itself
-        need(library, "a lab")
+        import_optional(library, "a lab")
     documents = [_read(path) for path in (args.document, args.for_workers)]
     namespaces = isolation.supervisor_command()
     network = isolation.Namespaces.network if namespaces else isolation.free_network()

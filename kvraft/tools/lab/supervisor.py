@@ -27,7 +27,7 @@ from kvraft.errors import KvraftError
 from kvraft.layers.fleet.process.processes import descendants
 from kvraft.lib.http.blocking import get
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
-from kvraft.lib.http.user_gate import ONLY_USER, UserGate
+from kvraft.lib.http.user_gate import ONLY_USER_VARIABLE, UserGate
 from kvraft.tools.lab import control, programs
 from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
 from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORTS, DISCOVERY_PORT, POLL_S, Host, with_token
@@ -364,7 +364,9 @@ def main() -> None:
         asyncio.run(run(config, Namespaces()))
         os._exit(0)  # the kernel ends the rest
     os.environ[ROOT_VARIABLE] = f"{directory}/"  # marks all processes of the lab
-    os.environ[ONLY_USER] = str(os.getuid())  # other users of the machine share its network
+    os.environ[ONLY_USER_VARIABLE] = str(
+        os.getuid()
+    )  # other users of the machine share its network
     guard = os.getpid()
     if child := os.fork():
         os.waitpid(child, 0)

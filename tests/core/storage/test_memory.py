@@ -48,7 +48,7 @@ def test_files_are_written_read_and_cut(files: Files, home: str) -> None:
 def test_a_lengthened_file_has_no_gaps_between_writes(files: Files, home: str) -> None:
     handle = files.create(f"{home}/a")
     files.write(handle, b"one")
-    files.lengthen(handle, 100)
+    files.extend_to(handle, 100)
     files.write(handle, b"two")
     assert files.read(f"{home}/a").rstrip(b"\0") == b"onetwo"
     files.truncate(handle, 4)

@@ -243,7 +243,7 @@ def test_a_record_that_has_not_arrived_whole_is_cut_off(disk: FakeDisk, arrived:
 
 def test_where_no_file_can_be_made_longer_it_grows_with_each_record() -> None:
     class Short(FakeDisk):
-        def lengthen(self, handle: int, size: int) -> None:
+        def extend_to(self, handle: int, size: int) -> None:
             raise OSError(errno.ENOSPC, "No space left on device")
 
     disk = Short()

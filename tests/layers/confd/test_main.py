@@ -13,7 +13,7 @@ from kvraft.layers.confd import main, settings, toml
 from kvraft.layers.confd.main import open_backend
 from kvraft.layers.confd.preview import diff_files, explain
 from kvraft.layers.confd.settings import ConfdSettings
-from kvraft.lib.net.srv import Service, ServicesUnknown
+from kvraft.lib.net.srv import SrvLookupError, SrvRecord
 from tests.layers.confd.fakes import FakeStore, resource, updater_for
 from tests.server.transport.authority import Authority
 from tests.support.scripted import Stub, answer
@@ -116,8 +116,8 @@ def test_a_store_that_wants_certificate_and_password(port, tmp_path):
 def test_the_members_that_the_dns_names(port, tmp_path, monkeypatch):
     def look_up(name):
         if name != "_etcd._tcp.example.com.":
-            raise ServicesUnknown("lookup x on 127.0.0.1:53: connection refused")
-        return [Service("localhost.", port, 0, 0)]
+            raise SrvLookupError("lookup x on 127.0.0.1:53: connection refused")
+        return [SrvRecord("localhost.", port, 0, 0)]
 
     monkeypatch.setattr("kvraft.lib.net.srv.look_up", look_up)
     found = secure(tmp_path, "-srv-domain=example.com", "-scheme=https")

@@ -12,7 +12,7 @@ from kvraft.layers.confd.renderer import RenderingError, SystemHost, functions, 
 from kvraft.lib.go.template.builtins import BUILTINS
 from kvraft.lib.go.template.verbs import text_of
 from kvraft.lib.net import srv as services
-from kvraft.lib.net.srv import ServicesUnknown
+from kvraft.lib.net.srv import SrvLookupError
 from tests.layers.confd.fakes import FakeHost
 
 VALUES = Keys(
@@ -164,9 +164,9 @@ def test_looking_up_services(monkeypatch, caplog):
 
     def look_up(name):
         if name == "_db._udp.example.com":
-            raise ServicesUnknown("no such host", missing=True)
+            raise SrvLookupError("no such host", missing=True)
         if name not in ("_db._tcp.example.com", "plain.example.com"):
-            raise ServicesUnknown(f"lookup {name}: connection refused")
+            raise SrvLookupError(f"lookup {name}: connection refused")
         return [services.Service("host.example.com.", 80, 1, 2)]
 
     monkeypatch.setattr(services, "look_up", look_up)

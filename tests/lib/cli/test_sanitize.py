@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.lib.cli.sanitize import on_one_line
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 
 EVIL = "a\x1b]0;title\x07\x1b[2J\x9b1m\x85\u202egpj\u2028\u2066\x7f\x08\rz"
 SHOWN = "a\\x1b]0;title\\x07\\x1b[2J\\x9b1m\\x85\\u202egpj\\u2028\\u2066\\x7f\\x08\\x0dz"
@@ -20,7 +20,7 @@ SHOWN = "a\\x1b]0;title\\x07\\x1b[2J\\x9b1m\\x85\\u202egpj\\u2028\\u2066\\x7f\\x
     ],
 )
 def test_characters_that_steer_a_terminal_are_escaped(text, shown):
-    assert visible(text) == shown
+    assert escape_controls(text) == shown
 
 
 def test_a_name_stays_on_its_line():

@@ -12,8 +12,8 @@ from kvraft.lib.cli.url import (
     clean_path,
     encode_form,
     escape_path,
+    parse_endpoint,
     parse_url,
-    with_scheme,
 )
 
 
@@ -37,7 +37,7 @@ from kvraft.lib.cli.url import (
     ],
 )
 def test_endpoints_as_given(text, url, address):
-    found = with_scheme(text)
+    found = parse_endpoint(text)
     assert str(found) == url
     assert found.address == address
 
@@ -77,14 +77,14 @@ def test_invalid_urls(text, error):
         parse_url(text)
     assert str(caught.value) == error
     with pytest.raises(ConfigError) as refused:
-        with_scheme(text)
+        parse_endpoint(text)
     assert (refused.value.text, refused.value.code) == (error + "\n", 1)
 
 
 def test_urls_that_are_invalid_only_with_a_scheme():
     for text, shown in (("%41", "%41"), (" ", "%20")):
         with pytest.raises(ConfigError) as refused:
-            with_scheme(text)
+            parse_endpoint(text)
         assert refused.value.message == f'parse "http://{shown}": invalid URL escape "{shown}"'
 
 

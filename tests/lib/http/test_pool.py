@@ -27,9 +27,9 @@ class RecordingHandler:
         self.error = None
         self.over = asyncio.Event()
 
-    def on_headers(self, status, headers, sized, body, complete):
+    def on_headers(self, status, headers, has_length, body, complete):
         assert self.head is None
-        self.head = status, headers, sized
+        self.head = status, headers, has_length
         self.on_body(body, complete)
 
     def on_body(self, data, complete):
@@ -113,7 +113,9 @@ async def test_a_usual_answer_is_the_same_in_one_piece_and_in_two(member):
         opened.send(member.url, whole, REQUEST.replace(b"/a", b"/whole"))
         assert await whole.end() == b"{}\n"
         opened.send(member.url, halves, REQUEST)
-        await until(lambda: halves.connection is not None and not halves.connection._fresh)
+        await until(
+            lambda: halves.connection is not None and not halves.connection._no_response_bytes_yet
+        )
         more.set()
         assert await halves.end() == b"{}\n"
         assert whole.head == halves.head

@@ -24,7 +24,7 @@ from kvraft.lib.net.addresses import host_header, server_address
 def test_a_host_in_its_forms(url, host, certified, header):
     address = server_address(url)
     assert address == (host, 2380)
-    assert address.certified == certified
+    assert address.tls_server_name == certified
     assert address.header == header
 
 

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from kvraft.lib.net import blocking
-from kvraft.lib.net.blocking import NoConnection, alternating, connect_first
+from kvraft.lib.net.blocking import NoConnection, connect_first, interleave_families
 from tests.support.sockets import silent_address
 
 TCP = (socket.SOCK_STREAM, socket.IPPROTO_TCP, "")
@@ -59,5 +59,5 @@ def test_reasons_for_a_failed_connection(refusing, silent, monkeypatch):
 def test_both_families_take_turns():
     four = [(int(socket.AF_INET), *TCP, (f"10.0.0.{n}", 1)) for n in range(2)]
     six = [(int(socket.AF_INET6), *TCP, (f"fd00::{n}", 1, 0, 0)) for n in range(3)]
-    assert list(alternating([*six, *four])) == [six[0], four[0], six[1], four[1], six[2]]
-    assert list(alternating([])) == []
+    assert list(interleave_families([*six, *four])) == [six[0], four[0], six[1], four[1], six[2]]
+    assert list(interleave_families([])) == []

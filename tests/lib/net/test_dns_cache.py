@@ -58,7 +58,7 @@ def time():
 
 @pytest.fixture
 def names(resolver, time, monkeypatch):
-    monkeypatch.setattr(dns_cache, "NAME_REFRESH_WAIT_S", 0.01)
+    monkeypatch.setattr(dns_cache, "DNS_REFRESH_WAIT_S", 0.01)
     return DnsCache(resolver.ask, lambda: time.now_s)
 
 
@@ -91,9 +91,11 @@ async def test_a_late_lookup_is_kept_for_the_next_client(names, resolver):
 async def test_an_answer_that_comes_just_before_the_question_serves(names, resolver, monkeypatch):
     resolver.at_once["m0"] = "10.0.0.1"
     await found(names, "m0")
-    fresh = names._fresh
+    fresh = names._fresh_addresses
     too_early = [None]
-    monkeypatch.setattr(names, "_fresh", lambda host: too_early.pop() if too_early else fresh(host))
+    monkeypatch.setattr(
+        names, "_fresh_addresses", lambda host: too_early.pop() if too_early else fresh(host)
+    )
     assert await found(names, "m0") == "10.0.0.1"
     assert resolver.asked == ["m0"]
 
@@ -119,7 +121,7 @@ async def test_a_doubted_name_is_asked_for_at_once(names, resolver, monkeypatch)
     resolver.at_once["m0"] = "10.0.0.2"
     assert await found(names, "m0") == "10.0.0.1"
     names.mark_stale("m0")
-    monkeypatch.setattr(dns_cache, "NAME_REFRESH_WAIT_S", 30)
+    monkeypatch.setattr(dns_cache, "DNS_REFRESH_WAIT_S", 30)
     assert await found(names, "m0") == "10.0.0.2"
 
 
@@ -137,7 +139,7 @@ async def test_failing_name_servers_do_no_harm_for_a_day(names, resolver, time):
     resolver.at_once["m0"] = "10.0.0.1"
     await found(names, "m0")
     resolver.at_once["m0"] = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
-    time.now_s += dns_cache.NAME_KEPT_S - 1
+    time.now_s += dns_cache.MAX_STALE_S - 1
     assert await found(names, "m0") == "10.0.0.1"
     time.now_s += 1
     with pytest.raises(OSError, match="Temporary"):
@@ -146,7 +148,7 @@ async def test_failing_name_servers_do_no_harm_for_a_day(names, resolver, time):
 
 @pytest.mark.parametrize("code", [socket.EAI_NONAME, socket.EAI_NODATA])
 async def test_a_removed_name_loses_its_addresses(names, resolver, time, monkeypatch, code):
-    monkeypatch.setattr(dns_cache, "NAME_REFRESH_WAIT_S", 30)
+    monkeypatch.setattr(dns_cache, "DNS_REFRESH_WAIT_S", 30)
     resolver.at_once["m0"] = "10.0.0.1"
     await found(names, "m0")
     time.now_s += dns_cache.NAME_FRESH_S
@@ -174,8 +176,8 @@ async def test_a_zone_stands_in_the_address(names):
 
 
 async def test_there_are_bounds(names, resolver, monkeypatch):
-    monkeypatch.setattr(dns_cache, "NAME_THREADS", 2)
-    monkeypatch.setattr(dns_cache, "NAMES_KEPT", 3)
+    monkeypatch.setattr(dns_cache, "MAX_LOOKUP_THREADS", 2)
+    monkeypatch.setattr(dns_cache, "MAX_CACHED_NAMES", 3)
     hosts = [f"m{number}" for number in range(5)]
     waiting = [asyncio.create_task(found(names, host)) for host in hosts]
     await until(lambda: len(resolver.asked) == 2)

@@ -10,7 +10,7 @@ import dns.rrset
 import pytest
 
 from kvraft.lib.net import srv
-from kvraft.lib.net.srv import Service, ServicesUnknown
+from kvraft.lib.net.srv import SrvLookupError, SrvRecord
 
 pytestmark = pytest.mark.asyncio
 NAME = "_etcd-server._tcp.example.com"
@@ -63,7 +63,7 @@ async def looked_up(records, monkeypatch):
     use(port, monkeypatch)
     try:
         return await srv.find(NAME)
-    except ServicesUnknown as error:
+    except SrvLookupError as error:
         certainty = "; for certain" if error.missing else ""
         return str(error).replace(str(port), "{port}") + certainty
     finally:
@@ -74,9 +74,9 @@ async def test_records_in_order(monkeypatch):
     records = ["20 0 2380 c.example.com.", "10 1 2380 b.example.com.", "10 5 2381 a.example.com."]
     found = await looked_up(records, monkeypatch)
     assert found == [
-        Service("a.example.com.", 2381, 10, 5),
-        Service("b.example.com.", 2380, 10, 1),
-        Service("c.example.com.", 2380, 20, 0),
+        SrvRecord("a.example.com.", 2381, 10, 5),
+        SrvRecord("b.example.com.", 2380, 10, 1),
+        SrvRecord("c.example.com.", 2380, 20, 0),
     ]
     assert found[0].host == "a.example.com"
 
@@ -88,18 +88,18 @@ async def test_failed_lookups(monkeypatch):
     assert await looked_up(dns.rcode.SERVFAIL, monkeypatch) == f"{where}: server misbehaving"
     refuses = f"{where}: server misbehaving: it refuses to answer this machine"
     assert await looked_up(dns.rcode.REFUSED, monkeypatch) == refuses
-    monkeypatch.setattr(srv, "SERVICES_S", 0.05)
+    monkeypatch.setattr(srv, "SRV_LOOKUP_TIMEOUT_S", 0.05)
     assert await looked_up(None, monkeypatch) == f"{where}: i/o timeout"
 
 
 async def test_a_port_without_a_name_server_is_told_at_once(monkeypatch):
     """Not when all the time is up: this test would not end."""
-    monkeypatch.setattr(srv, "SERVICES_S", 1e6)
+    monkeypatch.setattr(srv, "SRV_LOOKUP_TIMEOUT_S", 1e6)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.0.1", 0))
         taken.connect(("127.0.0.1", 9))  # bound to this peer, so its port stays taken
         use(taken.getsockname()[1], monkeypatch)
-        with pytest.raises(ServicesUnknown, match="connection refused: no name server listens"):
+        with pytest.raises(SrvLookupError, match="connection refused: no name server listens"):
             await srv.find(NAME)
 
 
@@ -108,5 +108,5 @@ async def test_a_machine_without_name_servers(monkeypatch):
         raise dns.resolver.NoResolverConfiguration
 
     monkeypatch.setattr(dns.resolver, "Resolver", fail)
-    with pytest.raises(ServicesUnknown, match=f"^lookup {NAME}: no name server: "):
+    with pytest.raises(SrvLookupError, match=f"^lookup {NAME}: no name server: "):
         await srv.find(NAME)

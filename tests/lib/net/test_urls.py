@@ -48,7 +48,7 @@ NO_PORT = 'URL address does not have the form "host:port": '
 )
 def test_refused(text: str, error: str) -> None:
     with pytest.raises(UrlError) as caught:
-        urls.parse_urls([text])
+        urls.normalize_urls([text])
     assert str(caught.value) == error
 
 
@@ -69,25 +69,25 @@ def test_refused(text: str, error: str) -> None:
     ],
 )
 def test_accepted(text: str, url: str, address: Address) -> None:
-    assert urls.parse_url(text) == url
-    assert urls.address(url) == address
+    assert urls.normalize_url(text) == url
+    assert urls.parse_address(url) == address
 
 
 @pytest.mark.parametrize(
     "url", ["http://127.0.0.1:2379", "https://[::1]:1", "http://[fe80::1%25eth0.7]:2", "http://:3"]
 )
 def test_an_address_can_be_written_as_a_url(url: str) -> None:
-    assert urls.url_of(urls.address(url)) == url
+    assert urls.format_url(urls.parse_address(url)) == url
 
 
 def test_a_list_is_sorted_as_text() -> None:
     given = ["http://b:9", "http://b:10", "http://a:1"]
-    assert urls.parse_urls(given) == ("http://a:1", "http://b:10", "http://b:9")
+    assert urls.normalize_urls(given) == ("http://a:1", "http://b:10", "http://b:9")
 
 
 def test_an_empty_list_is_refused() -> None:
     with pytest.raises(UrlError, match="^no valid URLs given$"):
-        urls.parse_urls([])
+        urls.normalize_urls([])
 
 
 @pytest.mark.parametrize(
@@ -132,6 +132,6 @@ def test_resolving_an_address_needs_no_name_server() -> None:
 
 
 def test_any_kind_of_url_can_be_checked() -> None:
-    urls.check_url("app://some/where?x=%zz")
+    urls.check_url_syntax("app://some/where?x=%zz")
     with pytest.raises(UrlError):
-        urls.check_url("http://a b")
+        urls.check_url_syntax("http://a b")

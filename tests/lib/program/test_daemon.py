@@ -11,7 +11,7 @@ import pytest
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Hangup, StatusReporter
 from kvraft.lib.program.notify import Notifier
-from kvraft.lib.program.process import refused
+from kvraft.lib.program.process import start_refused
 from tests.support.loops import until
 
 
@@ -101,7 +101,7 @@ async def test_many_descriptors_in_use(monkeypatch, caplog, used, warns):
 
 def test_a_refusal_is_the_status(tmp_path, monkeypatch):
     async def start(shutdown):
-        raise refused("port 2379 is taken")
+        raise start_refused("port 2379 is taken")
 
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))

@@ -17,7 +17,7 @@ from kvraft.lib.http.slots import connection_cap
 from kvraft.lib.limits import ACCEPT_SLACK, MAX_CLIENT_CONNECTIONS, RESERVED_DESCRIPTORS
 from kvraft.lib.program import process
 from kvraft.lib.program.logs import JournalFormatter, JsonFormatter, LineFormatter
-from kvraft.lib.program.optional_deps import NotInstalled, need
+from kvraft.lib.program.optional_deps import NotInstalled, import_optional
 from kvraft.lib.program.process import StartRefused
 
 
@@ -70,7 +70,7 @@ def test_the_form_of_the_log_depends_on_where_it_goes(monkeypatch):
 
 def test_the_standard_loop_does_where_there_is_no_other(monkeypatch):
     monkeypatch.setitem(sys.modules, "uvloop", None)
-    assert process.runner() is asyncio.run
+    assert process.event_loop_runner() is asyncio.run
 
 
 def test_closed_standard_streams_are_filled():
@@ -133,7 +133,7 @@ def test_too_few_descriptors(monkeypatch, limit):
 def test_the_advice_installs_the_library_for_this_interpreter(monkeypatch, module):
     monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(NotInstalled, match=r"^this needs \w+, which is missing: ") as caught:
-        need(module, "this")
+        import_optional(module, "this")
     *pip, distribution = shlex.split(str(caught.value).partition("missing: ")[2])
     assert pip == [sys.executable, "-m", "pip", "install"]
     assert "kvraft" not in distribution

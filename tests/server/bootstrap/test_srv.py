@@ -4,7 +4,7 @@ import pytest
 
 from kvraft.core import ids
 from kvraft.lib.net import srv as services
-from kvraft.lib.net.srv import Service, ServicesUnknown
+from kvraft.lib.net.srv import SrvLookupError, SrvRecord
 from kvraft.server.bootstrap.discovery_errors import SrvFailed
 from kvraft.server.bootstrap.settings import parse_cluster
 from kvraft.server.bootstrap.srv import (
@@ -144,8 +144,8 @@ async def test_the_own_host_has_no_address():
 async def test_the_records_of_the_system(monkeypatch):
     async def find(name):
         if name != PLAIN:
-            raise ServicesUnknown(f"lookup {name}: connection refused")
-        return [Service("a.example.com.", 2381, 10, 5)] * (DNS_MAX_RECORDS + 1)
+            raise SrvLookupError(f"lookup {name}: connection refused")
+        return [SrvRecord("a.example.com.", 2381, 10, 5)] * (DNS_MAX_RECORDS + 1)
 
     monkeypatch.setattr(services, "find", find)
     found = await SystemResolver().services(PLAIN)

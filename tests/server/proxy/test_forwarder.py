@@ -1,6 +1,6 @@
 """Changes of headers on their way through a proxy."""
 
-from kvraft.lib.http.message import end_to_end
+from kvraft.lib.http.message import encode_end_to_end_headers
 from kvraft.server.proxy.forwarder import for_member, has_passed, without
 
 Fields = list[tuple[bytes, bytes]]
@@ -18,7 +18,7 @@ def up(fields, judged=b""):
 
 
 def down(fields):
-    return end_to_end(fields).split(b"\r\n")[:-1]
+    return encode_end_to_end_headers(fields).split(b"\r\n")[:-1]
 
 
 def test_end_to_end_headers_go_along_as_they_are():

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
-from kvraft.lib.http.guards import FOREIGN_ORIGIN, READS_ONLY
+from kvraft.lib.http.guards import FOREIGN_ORIGIN_TEXT, WEB_UI_READ_ONLY_TEXT
 from kvraft.server.http.connection import MAX_HEAD_BYTES
 from kvraft.server.proxy.health import MAX_FAILED_PROBES
 from tests.server.proxy.fakes import OK, FakeMember, never_respond, proxying, respond_ok
@@ -653,7 +653,7 @@ async def test_cors(tmp_path):
 
 async def test_foreign_pages_change_nothing(member, client):
     response = await client.request("PUT", "/v2/keys/a", "Origin: http://evil.example", body=b"v=1")
-    assert (response.status, response.body) == (403, FOREIGN_ORIGIN)
+    assert (response.status, response.body) == (403, FOREIGN_ORIGIN_TEXT)
     assert member.seen == []
     response = await client.request("PUT", "/v2/keys/a", "Origin: http://127.0.0.1")
     assert response.status == 200
@@ -663,7 +663,7 @@ async def test_foreign_pages_change_nothing(member, client):
 async def test_the_members_web_page_may_only_read(member, client):
     page = ("Origin: http://127.0.0.1", "Referer: http://127.0.0.1/ui/")
     response = await client.request("PUT", "/v2/keys/a", *page)
-    assert (response.status, response.body) == (403, READS_ONLY)
+    assert (response.status, response.body) == (403, WEB_UI_READ_ONLY_TEXT)
     assert member.seen == []
     assert (await client.request("GET", "/v2/keys/a", *page)).status == 200
 

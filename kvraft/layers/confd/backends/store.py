@@ -35,7 +35,7 @@ from kvraft.lib.http.message import (
     ConnectError,
     ConnectionLost,
     Headers,
-    end_to_end,
+    encode_end_to_end_headers,
 )
 
 if TYPE_CHECKING:
@@ -208,7 +208,9 @@ def get_once(url: str, target: str) -> ApiResponse | None:
         with closing(blocking.get(url, target, QUICK_READ_S)) as connection:
             body = connection.read_all(QUICK_READ_S, MAX_RESPONSE_BYTES)
             head = connection.response
-            return ApiResponse(head.status, Headers(end_to_end(head.fields)), body, url)
+            return ApiResponse(
+                head.status, Headers(encode_end_to_end_headers(head.fields)), body, url
+            )
     except (ConnectError, ConnectionLost):
         return None
 

@@ -65,7 +65,7 @@ def _allowed_host_names(listen: str) -> set[str]:
     """Return the host names under which clients may address this machine."""
     names = {socket.gethostname()}
     with contextlib.suppress(urls.UrlError):
-        names.add(urls.address(urls.parse_url(listen)).host)
+        names.add(urls.parse_address(urls.normalize_url(listen)).host)
     return names
 
 
@@ -77,12 +77,12 @@ def advertised_url(listen: str, public_ip: str, environ: Mapping[str, str]) -> s
                 if sock.family == socket.AF_UNIX:
                     return f"{UNIX_SCHEME}{sock.getsockname()}"
     try:
-        address = urls.address(urls.parse_url(listen))
+        address = urls.parse_address(urls.normalize_url(listen))
     except urls.UrlError:
         return listen if listen.startswith(UNIX_SCHEME) else ""
     if address.host not in ("", "0.0.0.0", "::"):
         return listen
-    return urls.url_of(address._replace(host=public_ip)) if public_ip else ""
+    return urls.format_url(address._replace(host=public_ip)) if public_ip else ""
 
 
 def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, Any]]:
@@ -95,7 +95,7 @@ def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, An
         yield {"path": path}
     elif listen:
         try:
-            address = urls.address(urls.parse_url(listen))
+            address = urls.parse_address(urls.normalize_url(listen))
         except urls.UrlError as error:
             raise CannotListen(f"{error} (unix:///PATH or http://HOST:PORT)") from None
         if address.scheme != "http":

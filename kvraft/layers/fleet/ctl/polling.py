@@ -18,7 +18,7 @@ from kvraft.layers.fleet.ctl.driver import DriverError
 from kvraft.layers.fleet.model import SHORT_ID_LENGTH, DesiredState, Fleet, Unit, UnitState
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, OWN_USAGE, Failure
 from kvraft.lib.cli.sanitize import raw_terminal
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.context import Context
@@ -237,7 +237,7 @@ class ProgressLine:
     def show(self, text: str) -> None:
         """Replace the line; "" clears it."""
         if self._terminal is not None:
-            self._terminal.write(_CLEAR_LINE + visible(text))
+            self._terminal.write(_CLEAR_LINE + escape_controls(text))
             self._terminal.flush()
 
 

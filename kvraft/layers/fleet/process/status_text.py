@@ -15,7 +15,7 @@ from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.journal import SYSTEMD_AUTHOR, JournalEntry
 from kvraft.layers.fleet.process.lifecycle import ACTIVE_STATE, Result, State
 from kvraft.layers.fleet.process.unit_directory import Process, Status
-from kvraft.lib.quoting import visible
+from kvraft.lib.quoting import escape_controls
 
 ACTIVE_CODE: Final = 0  # exit codes of `systemctl status`
 INACTIVE_CODE: Final = 3
@@ -57,8 +57,8 @@ def describe(
     if status.main is not None:
         rows.append(("Main PID", _process_text(status.main)))
     rows += [("Cntrl PID", _process_text(each)) for each in status.processes if each.exit is None]
-    lines = [f"{_SYMBOLS.get(active, '●')} {visible(title)}"]
-    lines += [f"{name:>11}: {visible(text)}" for name, text in rows]
+    lines = [f"{_SYMBOLS.get(active, '●')} {escape_controls(title)}"]
+    lines += [f"{name:>11}: {escape_controls(text)}" for name, text in rows]
     return "".join(f"{line}\n" for line in lines), (
         ACTIVE_CODE if active == "active" else INACTIVE_CODE
     )
@@ -115,7 +115,7 @@ def _pluralize(number: int, what: str) -> str:
 
 def _format_short(entry: JournalEntry, source: Source, time_format: str, fraction: str = "") -> str:
     when = time.strftime(time_format, time.localtime(entry.time_s)) + fraction
-    return f"{when} {source.host} {entry.author}[{entry.pid}]: {visible(entry.text)}"
+    return f"{when} {source.host} {entry.author}[{entry.pid}]: {escape_controls(entry.text)}"
 
 
 def _format_precise(entry: JournalEntry, source: Source) -> str:
@@ -138,6 +138,6 @@ _OUTPUT_FORMATS: Final[Mapping[str, Callable[[JournalEntry, Source], str]]] = {
     "short": lambda entry, source: _format_short(entry, source, _TIME_FORMAT),
     "short-precise": _format_precise,
     "short-iso": lambda entry, source: _format_short(entry, source, "%Y-%m-%dT%H:%M:%S%z"),
-    "cat": lambda entry, _source: visible(entry.text),
+    "cat": lambda entry, _source: escape_controls(entry.text),
     "json": _format_json,
 }

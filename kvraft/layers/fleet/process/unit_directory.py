@@ -155,7 +155,7 @@ class UnitDirectory:
             if create:
                 os.makedirs(self.path, _DIRECTORY_MODE, exist_ok=True)
             try:
-                descriptor = files.hold(self.path)
+                descriptor = files.open_dir(self.path)
             except FileNotFoundError:
                 if create:  # removed since
                     continue

@@ -132,7 +132,7 @@ def _document_error(error: Any, text: str) -> DocumentError:
     return DocumentError(reason, mark.line + 1)
 
 
-class _Open:
+class _OpenCollection:
     """An unclosed list or map."""
 
     def __init__(self, line: int, is_mapping: bool, anchor: str, left: int) -> None:
@@ -159,8 +159,8 @@ class _Builder:
     def __init__(self, yaml: Any, max_values: int) -> None:
         self.root: Node | None = None
         self._max = self._left = max_values
-        self._open: list[_Open] = []
-        self._anchors: dict[str, _Anchored | _Open] = {}
+        self._open: list[_OpenCollection] = []
+        self._anchors: dict[str, _Anchored | _OpenCollection] = {}
         self._steps = {
             yaml.ScalarEvent: self._scalar,
             yaml.AliasEvent: self._alias,
@@ -223,13 +223,15 @@ class _Builder:
         known = self._anchors.get(event.anchor)
         if known is None:
             raise DocumentError(f"no anchor &{event.anchor} stands before this *", line)
-        if isinstance(known, _Open):
+        if isinstance(known, _OpenCollection):
             raise DocumentError(f"the value of &{event.anchor} contains itself", line)
         self._count(known.size, known.height, line)
         self._add(known.node, known.height)
 
     def _begin(self, event: Any, line: int) -> None:
-        begun = _Open(line, isinstance(event, self._mapping), event.anchor or "", self._left)
+        begun = _OpenCollection(
+            line, isinstance(event, self._mapping), event.anchor or "", self._left
+        )
         self._count(1, 1, line)
         self._open.append(begun)
         if begun.anchor:
@@ -247,7 +249,7 @@ class _Builder:
         self._add(node, ended.height)
 
 
-def _pairs(ended: _Open) -> Iterator[tuple[Scalar, Node]]:
+def _pairs(ended: _OpenCollection) -> Iterator[tuple[Scalar, Node]]:
     """The keys of a map with their values; `<<` is replaced by those of other maps."""
     items = iter(ended.items)
     for index, (key, value) in enumerate(zip(items, items, strict=True)):

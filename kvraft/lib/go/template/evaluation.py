@@ -93,7 +93,7 @@ _NOTHING: Final = _Piped.NOTHING
 Node: TypeAlias = Operand | Command | Call
 
 
-def _deciding(decisive: bool) -> Function:
+def _short_circuit(decisive: bool) -> Function:
     """Build `and` or `or`, which evaluate their operands lazily and short-circuit."""
 
     @function("(interface {}, ...interface {}) interface {}")
@@ -107,7 +107,7 @@ def _deciding(decisive: bool) -> Function:
     return decide
 
 
-AND_OR: Final[Mapping[str, Function]] = {"and": _deciding(False), "or": _deciding(True)}
+AND_OR: Final[Mapping[str, Function]] = {"and": _short_circuit(False), "or": _short_circuit(True)}
 
 
 class Evaluation:

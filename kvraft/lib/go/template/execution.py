@@ -44,7 +44,7 @@ class _Frame:
         self.scope = scope
         self.statements: Iterator[Statement] = iter(body)
 
-    def starts_again(self) -> bool:
+    def next_iteration(self) -> bool:
         """Called at the end of the body; True if a loop repeats it."""
         self.scope.forget(self.mark)
         return False
@@ -53,7 +53,7 @@ class _Frame:
 class _Loop(_Frame):
     """The body of a `range`, with its remaining rounds."""
 
-    __slots__ = ("_body", "_inner_mark", "_item_name", "_key_name", "_rounds")
+    __slots__ = ("_body", "_inner_mark", "_item_name", "_key_name", "_range_items")
 
     def __init__(
         self, statement: Range, rounds: Iterable[tuple[object, object]], scope: Scope, mark: int
@@ -61,15 +61,15 @@ class _Loop(_Frame):
         super().__init__((), None, scope, mark)
         self._body = statement.body
         self._inner_mark = scope.mark()
-        self._rounds = iter(rounds)
+        self._range_items = iter(rounds)
         # one variable gets the item, two get key and item
         names = statement.pipeline.variables
         self._key_name = names[0] if len(names) > 1 else None
         self._item_name = names[-1] if names else None
 
-    def starts_again(self) -> bool:
+    def next_iteration(self) -> bool:
         self.scope.forget(self._inner_mark)
-        for key, item in self._rounds:
+        for key, item in self._range_items:
             if self._key_name:
                 self.scope.assign(self._key_name, key)
             if self._item_name:
@@ -77,7 +77,7 @@ class _Loop(_Frame):
             self.dot = item
             self.statements = iter(self._body)
             return True
-        return super().starts_again()
+        return super().next_iteration()
 
 
 class Execution:
@@ -109,7 +109,7 @@ class Execution:
                     self._enter(statement, frame)
                     break
             else:
-                if not frame.starts_again():
+                if not frame.next_iteration():
                     self._frames.pop()
         return "".join(self._pieces)
 
@@ -119,7 +119,7 @@ class Execution:
         mark = scope.mark()
         match statement:
             case If():
-                body = self._chosen(statement)
+                body = self._choose_branch(statement)
                 self._frames.append(_Frame(body, dot, scope, mark))
             case With():
                 value = self.evaluation.pipeline(statement.pipeline)
@@ -128,7 +128,7 @@ class Execution:
                 else:
                     self._frames.append(_Frame(statement.otherwise, dot, scope, mark))
             case Range():
-                rounds = _rounds(self.evaluation.pipeline(statement.pipeline))
+                rounds = _range_items(self.evaluation.pipeline(statement.pipeline))
                 if rounds is not None:
                     self._frames.append(_Loop(statement, rounds, scope, mark))
                 else:
@@ -142,7 +142,7 @@ class Execution:
             case Continue():
                 self._innermost_loop().statements = iter(())
 
-    def _chosen(self, statement: If) -> Body:
+    def _choose_branch(self, statement: If) -> Body:
         for condition, body in statement.arms:
             if is_true(self.evaluation.pipeline(condition)):
                 return body
@@ -171,7 +171,7 @@ def _printed(value: object) -> str:
     return MISSING.value if value is MISSING else text_of(value)
 
 
-def _rounds(value: object) -> Iterable[tuple[object, object]] | None:
+def _range_items(value: object) -> Iterable[tuple[object, object]] | None:
     """Keys and items for `range`; None for a value without items."""
     if value is MISSING:
         return None

@@ -38,7 +38,7 @@ def parse(name: str, text: str, functions: Container[str]) -> dict[str, Body]:
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenStatement:
     """A statement whose `end` has not been read."""
 
     keyword: str  # "" is the whole text
@@ -58,7 +58,7 @@ class _Parser:
         self._cursor = Cursor(name, text)
         self._pipelines = PipelineParser(self._cursor, functions)
         self._bodies: dict[str, Body] = {}
-        self._open = [_Open("", name=name)]
+        self._open = [_OpenStatement("", name=name)]
 
     def run(self) -> dict[str, Body]:
         cursor = self._cursor
@@ -113,12 +113,12 @@ class _Parser:
         mark = self._pipelines.declared.mark()
         pipeline = self._pipelines.pipeline(keyword)
         loops = self._open[-1].loops + (keyword == "range")
-        self._open.append(_Open(keyword, mark, loops, pipeline))
+        self._open.append(_OpenStatement(keyword, mark, loops, pipeline))
 
     def _enter_template(self, keyword: str, name: str) -> None:
         """Begin another template, which does not see the variables of the one around it."""
         outside = self._pipelines.declared
-        self._open.append(_Open(keyword, name=name, declared_outside=outside))
+        self._open.append(_OpenStatement(keyword, name=name, declared_outside=outside))
         self._pipelines.declared = Declared()
 
     def _break_or_continue(self, token: Token) -> None:
@@ -158,9 +158,9 @@ class _Parser:
             self._add(statement)
             return
         self._pipelines.declared.forget(statement.mark)
-        self._open[-1].body.append(_closed(statement))
+        self._open[-1].body.append(_build_node(statement))
 
-    def _add(self, template: _Open) -> None:
+    def _add(self, template: _OpenStatement) -> None:
         """Register a template; a name may be defined twice only if one of the bodies is empty."""
         body = tuple(template.body)
         if _is_empty(self._bodies.get(template.name, ())):
@@ -169,7 +169,7 @@ class _Parser:
             self._cursor.fail(f"template: multiple definition of template {quote(template.name)}")
 
 
-def _closed(statement: _Open) -> Statement:
+def _build_node(statement: _OpenStatement) -> Statement:
     """The node of an `if`, `range` or `with` that has ended."""
     body = tuple(statement.body)
     otherwise: Body = ()

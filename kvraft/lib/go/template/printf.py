@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Final
 
 from kvraft.lib.go.template.values import MISSING, type_name
-from kvraft.lib.go.template.verbs import PLAIN, Style, text_of, written
+from kvraft.lib.go.template.verbs import PLAIN, Style, format_verb, text_of
 
 MAX_PRINTF_NUMBER: Final = 1_000_000  # a width, precision or operand's number: what Go allows
 
@@ -46,10 +46,10 @@ def join_line(operands: Sequence[object]) -> str:
 
 def fill(template: str, operands: Sequence[object]) -> str:
     """Go's `Sprintf`: replace the directives in `template`."""
-    return _Filling(template, operands).result()
+    return _Printf(template, operands).result()
 
 
-class _Filling:
+class _Printf:
     """The state of one `printf`."""
 
     def __init__(self, template: str, operands: Sequence[object]) -> None:
@@ -58,7 +58,7 @@ class _Filling:
         self._at = 0
         self._operand = 0
         self._reordered = False
-        self._index_is_good = True  # of the present directive
+        self._index_is_valid = True  # of the present directive
         self._pieces: list[str] = []
 
     def result(self) -> str:
@@ -74,10 +74,10 @@ class _Filling:
         return "".join(self._pieces)
 
     def _directive(self) -> None:
-        self._index_is_good = True
+        self._index_is_valid = True
         match = _USUAL.match(self._template, self._at)
         if match is None:
-            verb, style = self._unusual()
+            verb, style = self._parse_directive()
         else:
             self._at = match.end()
             flags, width, precision, verb = match.groups()
@@ -86,18 +86,18 @@ class _Filling:
             )
         self._pieces.append(self._written(verb, style))
 
-    def _unusual(self) -> tuple[str, Style]:
+    def _parse_directive(self) -> tuple[str, Style]:
         """Parse the verb and style of a directive that the fast path does not match."""
         flags = self._take(_FLAGS)
         indexed = self._index()
         starred = self._next() == "*"
         width = self._size("%!(BADWIDTH)")
-        self._index_is_good &= starred or not indexed or width is None
+        self._index_is_valid &= starred or not indexed or width is None
         indexed &= not starred
         precision = None
         if self._next() == "." and self._at + 1 < len(self._template):
             self._at += 1
-            self._index_is_good &= not indexed
+            self._index_is_valid &= not indexed
             indexed = self._index()
             if self._next() == "*":
                 indexed = False
@@ -115,12 +115,12 @@ class _Filling:
             return "%!(NOVERB)"
         if verb == "%":
             return "%"
-        if not self._index_is_good:
+        if not self._index_is_valid:
             return f"%!{verb}(BADINDEX)"
         if self._operand >= len(self._operands):
             return f"%!{verb}(MISSING)"
         self._operand += 1
-        return written(self._operands[self._operand - 1], verb, style)
+        return format_verb(self._operands[self._operand - 1], verb, style)
 
     def _size(self, problem: str, least: int = -MAX_PRINTF_NUMBER) -> int | None:
         """Parse an optional width or precision: digits, or an operand of at least `least`."""
@@ -149,7 +149,7 @@ class _Filling:
         end = self._template.find("]", start)
         if end < 0 or len(self._template) < start + 2:  # `[]` at the end is one bracket to Go
             self._at = start
-            self._index_is_good = False
+            self._index_is_valid = False
             return False
         self._at = end + 1
         inside = self._template[start:end]
@@ -157,7 +157,7 @@ class _Filling:
         if number is not None and 0 < number <= len(self._operands):
             self._operand = number - 1
         else:
-            self._index_is_good = False
+            self._index_is_valid = False
         return number is not None
 
     def _next(self) -> str:
@@ -197,4 +197,4 @@ def _style(flags: str, verb: str, width: int, precision: int | None) -> Style:
 def _with_type(operand: object) -> str:
     if operand is None or operand is MISSING:
         return "<nil>"
-    return f"{type_name(operand)}={written(operand, 'v', PLAIN)}"
+    return f"{type_name(operand)}={format_verb(operand, 'v', PLAIN)}"

@@ -64,10 +64,10 @@ PLAIN: Final = Style()
 
 def text_of(value: object) -> str:
     """`%v`: a value as it appears in a template's output."""
-    return value if isinstance(value, str) else written(value, "v", PLAIN)
+    return value if isinstance(value, str) else format_verb(value, "v", PLAIN)
 
 
-def written(value: object, verb: str, style: Style) -> str:
+def format_verb(value: object, verb: str, style: Style) -> str:
     if value is None or value is MISSING:
         return style.pad(_NIL) if verb in "vT" else f"%!{verb}({_NIL})"
     if verb == "T":
