@@ -221,6 +221,7 @@ MOVED = {
     "kvraft.lib.go.template.scope": "kvraft.lib.go.template.evaluation",
     "kvraft.lib.go.template.strings": "kvraft.lib.go.template.values",
     "kvraft.lib.http.answer": "kvraft.lib.http.message",
+    "kvraft.lib.http.connection": "kvraft.lib.http.client_connection",
     "kvraft.lib.http.fields": "kvraft.lib.http.message",
     "kvraft.lib.http.front": "kvraft.lib.http.aiohttp_guard",
     "kvraft.lib.http.limits": "kvraft.lib.http.slots",

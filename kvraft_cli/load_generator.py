@@ -20,7 +20,7 @@ from kvraft.lib.http.message import MAX_RESPONSE_BYTES
 from kvraft.lib.net.addresses import host_header, path_prefix
 
 if TYPE_CHECKING:
-    from kvraft.lib.http.connection import Connection
+    from kvraft.lib.http.client_connection import Connection
     from kvraft.lib.http.message import ConnectError, ConnectionLost
     from kvraft.lib.http.pool import Pool
 

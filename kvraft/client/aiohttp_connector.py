@@ -9,7 +9,7 @@ from collections.abc import Callable
 import aiohttp
 from yarl import URL
 
-from kvraft.lib.http.connection import Connection
+from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.pool import Dial
 from kvraft.lib.net.tls import default_context
 

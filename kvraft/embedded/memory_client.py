@@ -19,7 +19,7 @@ from kvraft.client.errors import DidNotHappen
 from kvraft.lib.net.addresses import server_address
 
 if TYPE_CHECKING:
-    from kvraft.lib.http.connection import Connection
+    from kvraft.lib.http.client_connection import Connection
     from kvraft.lib.http.pool import Dial
 
 PIPE_HIGH_WATER_BYTES: Final = 64 << 10  # unread bytes until a writer pauses; as sockets in asyncio

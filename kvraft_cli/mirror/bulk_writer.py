@@ -17,7 +17,7 @@ from kvraft.client.codec import KEYS
 from kvraft.client.errors import OutcomeUnknown
 from kvraft.client.requests import key_target
 from kvraft.client.responses import Disposition, classify
-from kvraft.lib.http.connection import Connection
+from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
 from kvraft_cli import load_generator
 from kvraft_cli.mirror.tree import Entry

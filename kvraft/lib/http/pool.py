@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvraft.lib.http.blocking import enable_keepalive
-from kvraft.lib.http.connection import Connection, ResponseHandler
+from kvraft.lib.http.client_connection import Connection, ResponseHandler
 from kvraft.lib.http.message import (
     MAX_ERROR_BODY_BYTES,
     ConnectError,

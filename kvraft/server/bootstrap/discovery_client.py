@@ -34,7 +34,7 @@ from kvraft.client.codec import (
     wait_query,
     write_form,
 )
-from kvraft.lib.http.connection import Connection
+from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.message import (
     FORM,
     ConnectError,

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from kvraft.lib.http.connection import Connection
+from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.message import (
     ConnectError,
     ConnectionLost,

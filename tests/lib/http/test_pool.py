@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
+from kvraft.lib.http.client_connection import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.message import ConnectionLost, ReadTimeout
 from kvraft.lib.http.pool import Pool
 from kvraft.lib.net.tls import default_context

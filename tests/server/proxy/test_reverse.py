@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvraft.lib.clock import ManualClock
-from kvraft.lib.http.connection import SMALL_RESPONSE_BYTES
+from kvraft.lib.http.client_connection import SMALL_RESPONSE_BYTES
 from kvraft.lib.http.guards import FOREIGN_ORIGIN_TEXT, WEB_UI_READ_ONLY_TEXT
 from kvraft.server.http.connection import MAX_HEAD_BYTES
 from kvraft.server.proxy.health import MAX_FAILED_PROBES
