@@ -1,8 +1,8 @@
 """`python -m jepsen_like idle-cost`: what idle daemons of large fleets and networks cost.
 
-Machines with units and hosts of a container network work on three members, each daemon a process as
-in the fault matrix. Once everything runs, no more orders are given. What a daemon takes then must
-not grow.
+Machines with units and hosts of a container network use three members, each daemon a process as in
+the fault matrix. Once everything runs, no more commands are sent. A daemon's memory and file
+descriptors must not grow from then on.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
 """`python -m jepsen_like migrate`: move from a real etcd to kvraft while several programs write.
 
-Writers of several kinds work on one etcd (`--enable-v2`): values, compare-and-swap, TTLs that are
-kept alive or left to expire, queues in order, directories that are filled and removed. `kvraftctl
-sync` follows them to a cluster of kvraft. Then the writers stop, the difference has to become 0,
-the command is interrupted as a user would, and both trees are read and compared here, by code that
-the command does not share.
+Several kinds of writers use one etcd (`--enable-v2`): values, compare-and-swap, TTLs that are
+refreshed or left to expire, in-order queues, directories that are filled and removed. `kvraftctl
+sync` mirrors them to a kvraft cluster. After the writers stop, the difference must reach 0. The
+command then gets a SIGINT, and both trees are compared here, by code that it does not share.
 
-Knows the command by its words, output and exit code only.
+Only the command's arguments, output and exit status are used.
 """
 
 from __future__ import annotations
