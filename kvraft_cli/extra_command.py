@@ -428,4 +428,5 @@ async def with_error_prefix(argument: str, call: Coroutine[Any, Any, Result]) ->
     except (KeyNotFound, NotADirectory):
         raise
     except ClientError as error:
-        raise CommandFailed(f"{argument}: {explain(error, f'--{argument.lower()}-user')}") from None
+        text = describe_error(error, f"--{argument.lower()}-user")
+        raise CommandFailed(f"{argument}: {text}") from None

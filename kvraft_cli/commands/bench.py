@@ -296,8 +296,8 @@ def _warn(context: Context, results: Sequence[Measurement]) -> None:
         if measured.problem:
             print_line(
                 context.stderr,
-                f"kvraftctl bench: {KIND_LABELS[measured.kind]}: {measured.failed} failed, the first: "
-                f"{measured.problem}",
+                f"kvraftctl bench: {KIND_LABELS[measured.kind]}: {measured.failed} failed, "
+                f"the first: {measured.problem}",
             )
     busy = [
         KIND_LABELS[measured.kind] for measured in results if measured.cpu_share > BUSY_CPU_SHARE

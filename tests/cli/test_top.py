@@ -9,11 +9,11 @@ from kvraft_cli.member_status import (
     COLUMNS,
     MemberSample,
     build_rows,
-    document,
     fit_table,
     format_summary,
     format_table,
     parse_metrics,
+    to_document,
     with_observers,
     with_own_versions,
 )
@@ -110,7 +110,7 @@ def test_two_leaders_are_told_loudly():
 def test_a_narrow_terminal_gets_fewer_columns_and_our_own_version():
     rows = build_rows([ours("a", "StateLeader"), ours("b")], {})
     assert format_table(with_own_versions(rows))[1].split()[-2:] == ["0.7.1", "http://a"]
-    assert "own_version" not in document(rows)["members"][0]
+    assert "own_version" not in to_document(rows)["members"][0]
     head, leader, _ = fit_table(rows, 200)
     assert head == COLUMNS
     assert leader[-2:] == ("0.7.1", "http://a")
@@ -136,7 +136,7 @@ def test_observers_stand_below_those_that_they_follow():
     lines = format_table(with_observers(rows))
     assert [len(line) - len(line.lstrip()) for line in lines] == [0, 0, 2, 4, 2, 0]
     assert lines[3].split() == ["a-1", "observer", *"---3-5---", "http://a-1"]
-    told = document(rows)["members"]
+    told = to_document(rows)["members"]
     assert [len(member["observers"]) for member in told] == [3, 0]
 
 

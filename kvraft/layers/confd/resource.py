@@ -268,7 +268,8 @@ def matching_keys(pattern: str, keys: Iterable[str]) -> list[str]:
     found = sorted(filter(fits, {"/".join(key.split("/")[:depth]) for key in keys}))
     if len(found) > MAX_EACH_FILES:
         raise CallerError(
-            f"{len(found)} keys match {pattern}, and the limit is {MAX_EACH_FILES}: narrow the pattern"
+            f"{len(found)} keys match {pattern}, and the limit is {MAX_EACH_FILES}: "
+            "narrow the pattern"
         )
     return found
 

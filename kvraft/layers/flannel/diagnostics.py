@@ -1,8 +1,8 @@
 """`-status`, `-check` and `-cleanup`, which work without the host's daemon.
 
 They find the daemon's device, routes and rules through its subnet file. So they touch no other
-network, and `-cleanup` works while the store is down. `status_rows` and `find_faults` are pure functions of a
-`NetworkState`.
+network, and `-cleanup` works while the store is down. `status_rows` and `find_faults`
+are pure functions of a `NetworkState`.
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ async def clean_up(settings: FlannelSettings, kernel: Kernel, write: Write) -> i
     for rules in iptables.rule_sets(file.network, file.subnet, True):
         try:
             if count := await iptables.remove(rules):
-                write(f"removed {count} rules from {rules.format_table} {rules.chain}\n")
+                write(f"removed {count} rules from {rules.table} {rules.chain}\n")
         except RuleError as error:
             write(f"{error}\n")
     remove_subnet_file(settings.subnet_file)

@@ -31,12 +31,12 @@ from kvraft.lib.go.goyaml.scalars import format_scalar
 from kvraft.lib.program.optional_deps import import_optional
 
 FILE_POLL_S: Final = 1.0  # to notice changed files; mounts of containers send no events
-MAX_FILE_VALUES: Final = 2_000_000  # and keys of a YAML file: a million pairs, aliases included
+MAX_FILE_VALUES: Final = 2_000_000  # nodes of a YAML file: a million pairs, aliases included
 MAX_KEYS_CHARS: Final = 256 << 20  # of all keys of a YAML file: each repeats the names above it
 
 
 def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:
-    """The keys of a document, which is a map. Null and empty values give none."""
+    """Yield the keys and values of a document, which is a map; nulls and empty nodes give none."""
     if isinstance(node, Scalar):
         if node.value is not None:
             yield path, format_scalar(node.value)
@@ -51,7 +51,7 @@ def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:
 
 
 def parse(path: str, data: bytes) -> dict[str, str]:
-    """The keys of one file. Raises BackendError, which names the line."""
+    """Parse one file into keys and values. Raises BackendError, which names the line."""
     yaml = import_optional("yaml", "-backend file")
     try:
         root = reader.read(reader.decode(data), yaml, MAX_FILE_VALUES).root

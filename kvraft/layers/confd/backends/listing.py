@@ -26,7 +26,7 @@ class Listing(NamedTuple):
 
 
 class Change(NamedTuple):
-    """Keys have changed. With `is_resync` this counts at any index, as that may have restarted."""
+    """A change of keys. A resync counts whatever its index, since indices may have restarted."""
 
     store_index: int
     is_resync: bool = False
@@ -40,26 +40,26 @@ Read = Callable[[Sequence[str]], Listing]
 
 
 class Backend(Protocol):
-    """Reads keys. Any thread may call."""
+    """A source of keys; thread-safe."""
 
     def read(self, wanted: Sequence[str]) -> Listing:
-        """These keys and all below them. Raises KvraftError."""
+        """Read these keys and all below them. Raises KvraftError."""
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
-        """Capture these keys as of one moment; the result reads any of them from that state.
+        """Take a consistent snapshot of these keys; return a function that reads from it.
 
         Raises KvraftError, but not for a missing key: that error comes when the key is read.
         """
 
     def follow(self, wanted: Sequence[str], index: int) -> AbstractContextManager[NextChange]:
-        """Changes of these keys, or of keys below them, after this index."""
+        """Watch these keys, and the keys below them, for changes after this index."""
 
     def close(self) -> None:
         """Close connections; waiting calls raise Closed."""
 
 
 class MergedChanges:
-    """All changes since the last `wait`, as one."""
+    """Merges all changes since the last `wait` into one."""
 
     def __init__(self) -> None:
         self._condition = threading.Condition()
@@ -76,13 +76,13 @@ class MergedChanges:
             self._condition.notify()
 
     def fail(self, error: Exception) -> None:
-        """There will be no more changes."""
+        """End the changes: `wait` raises this error once the last change is consumed."""
         with self._condition:
             self._error = error
             self._condition.notify()
 
     def wait(self, timeout_s: float | None) -> Change | None:
-        """See `NextChange`. Also raises the error that `fail` was given."""
+        """Wait for a change, as a `NextChange`. Also raises the error that `fail` was given."""
         with self._condition:
             self._condition.wait_for(lambda: self._change or self._error, timeout_s)
             change, self._change = self._change, None
@@ -92,6 +92,6 @@ class MergedChanges:
 
 
 def without_prefix(values: Mapping[str, str], prefix: str) -> dict[str, str]:
-    """The keys as a template sees them: without the prefix."""
+    """Strip the prefix from the keys, which is how a template sees them."""
     start = "" if prefix == "/" else prefix
     return {key.removeprefix(start) or "/": value for key, value in values.items()}

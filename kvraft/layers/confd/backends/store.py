@@ -71,7 +71,7 @@ class Store:
     """The backend `etcd`."""
 
     def __init__(self, nodes: Sequence[str], connect: Callable[[], Client], plain: bool) -> None:
-        """`connect` makes the client; `plain`: it has neither password nor certificates."""
+        """Set up without connecting. `connect` makes the client; `plain`: no password or TLS."""
         self._node = nodes[int.from_bytes(os.urandom(4), "big") % len(nodes)]
         self._connect = connect
         self._plain = plain
@@ -80,7 +80,7 @@ class Store:
         self._closed = False
 
     def read(self, wanted: Sequence[str]) -> Listing:
-        """See `Backend`. The index is that of the oldest read, since later ones may have more."""
+        """Read the keys. The index is that of the oldest read, since later ones may have more."""
         values: dict[str, str] = {}
         indices = []
         for key in wanted:
@@ -92,7 +92,7 @@ class Store:
         return Listing(values, min(indices, default=0))
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
-        """See `Backend`. The v2 API has no transactions: only a single request is atomic."""
+        """Take a consistent snapshot, though only a single request of the v2 API is atomic."""
         roots = outermost(wanted)
         trees = self._read_consistently(roots)
         if trees is None:
@@ -107,11 +107,11 @@ class Store:
         return partial(_select, trees)
 
     def _read_consistently(self, roots: list[str]) -> dict[str, _Tree] | None:
-        """The trees as they all were at one index; None if several of them keep changing."""
+        """Read the trees as they all were at one index; None if several of them keep changing."""
         trees = {root: self._tree(root) for root in roots}
         if len({tree.store_index for tree in trees.values()}) <= 1:
             return trees
-        # A read fits all other trees if each of them is the same before and after that read.
+        # A read is consistent with the other trees if each is the same before and after it.
         unchanged = 0
         for root in roots * SNAPSHOT_PASSES:
             before, trees[root] = trees[root], self._tree(root)
@@ -173,7 +173,7 @@ class Store:
             return self._connected
 
     def _read(self, key: str) -> Result:
-        """A linearizable read. Raises ClientError."""
+        """Read a key recursively and linearizably. Raises ClientError."""
         if self._connected is None and self._plain:
             target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
             response = get_once(self._node, target)
@@ -201,7 +201,7 @@ def _select(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
 
 
 def get_once(url: str, target: str) -> ApiResponse | None:
-    """The response of the member at `url`; None on any failure, which the client then diagnoses."""
+    """Send one GET to the member at `url`; None on any failure, which the client then diagnoses."""
     if not url.startswith("http://") or "@" in url or "/" in url[7:].rstrip("/"):
         return None
     try:

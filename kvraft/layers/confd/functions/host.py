@@ -74,7 +74,7 @@ class Time(Struct):
         return f"{text} m=+{seconds}.{nanoseconds:09d}"
 
     def format(self, layout: str) -> str:
-        """`layout` with this moment instead of Go's."""
+        """Format this time with a Go layout."""
         here = self._local()
         month, weekday = _MONTHS[here.month - 1], _WEEKDAYS[here.isoweekday() % 7]
         hour12 = here.hour % 12 or 12
@@ -111,7 +111,7 @@ class Time(Struct):
         return _EPOCH + timedelta(seconds=self.time_ns // _SECOND_NS + self.offset_s)
 
     def _part(self, part: str) -> str:
-        """The fraction of a second, or the difference from UTC."""
+        """Format a layout element for the fraction of a second or the UTC offset."""
         if part[0] in ".,":
             digits = f"{self.time_ns % _SECOND_NS:09}"[: len(part) - 1]
             if part[1] == "9":
@@ -158,16 +158,16 @@ class Host(Protocol):
     def now(self) -> Time: ...
 
     def variable(self, name: str) -> str:
-        """A variable of the environment; empty if it is not set."""
+        """Return an environment variable; empty if it is not set."""
 
     def file_exists(self, path: str) -> bool:
         """Whether there is a file or directory."""
 
     def addresses(self, name: str) -> list[str]:
-        """The addresses of a host."""
+        """Resolve a host name to its addresses."""
 
     def services(self, service: str, protocol: str, name: str) -> list[Service]:
-        """The records `_service._protocol.name`."""
+        """Look up the SRV records of `_service._protocol.name`."""
 
 
 def host_functions(host: Host) -> dict[str, Function]:
@@ -177,7 +177,7 @@ def host_functions(host: Host) -> dict[str, Function]:
         return host.variable(name) or (defaults[0] if defaults else "")
 
     def lookup_ip(mark: str) -> Function:
-        """A function that finds those addresses of a host that contain this character."""
+        """Make a template function that returns a host's addresses that contain `mark`."""
 
         @function("(string) []string")
         def look_up(name: str) -> Slice:
@@ -202,5 +202,5 @@ def host_functions(host: Host) -> dict[str, Function]:
 
 
 def _as_text(service: Service) -> str:
-    """The sort key, as in confd, so that the order does not change from run to run."""
+    """Return confd's sort key, so that the order does not change from run to run."""
     return f"{service.target}{service.port}{service.priority}{service.weight}"

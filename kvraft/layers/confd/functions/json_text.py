@@ -57,13 +57,13 @@ def _parse(text: str, decoder: json.JSONDecoder) -> object:
     except RecursionError:
         raise FunctionError("exceeded max depth") from None
     except ValueError as error:
-        # Go reads bytes: of a longer character it names the first byte.
+        # Go parses bytes, so its message names the first byte of a multi-byte character.
         reason = syntax_error(to_bytes(text).decode("latin-1"))
         raise FunctionError(reason or str(error)) from None
 
 
 def _value(found: object, depth: int) -> object:
-    """Convert what Python has read to a value of templates."""
+    """Convert a decoded JSON value to a template value."""
     if isinstance(found, str):
         return well_formed(found)
     if isinstance(found, list | dict) and depth == MAX_JSON_DEPTH:
@@ -83,7 +83,7 @@ def _float(digits: str) -> float:
 
 
 def _reject_constant(name: str) -> object:
-    """Python would take `NaN` and `Infinity`."""
+    """Reject `NaN` and `Infinity`, which Python would accept."""
     raise ValueError(name)
 
 

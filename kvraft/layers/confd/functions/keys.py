@@ -47,7 +47,7 @@ class Keys:
         return Pair(key, self.value(key))
 
     def value(self, key: str, *defaults: str) -> str:
-        """The value of a key, or the first default if it is missing."""
+        """Return the value of a key, or the first default if it is missing."""
         if key in self._values:
             return self._values[key]
         if not defaults:
@@ -58,18 +58,18 @@ class Keys:
         return Slice(_SORTED_PAIRS, self._matching(pattern), PAIRS)
 
     def matching_values(self, pattern: str) -> Slice:
-        """The sorted values of these pairs."""
+        """Return the sorted values of the keys that match the pattern."""
         return _in_order(pair.value for pair in self._matching(pattern))
 
     def children(self, directory: str) -> Slice:
-        """The names right below a directory; for a key its own name."""
+        """List the names directly below a directory; for a key, its own name."""
         names = {name for name, _ in self._below(directory)}
         if directory in self._values:
             names.add(base(directory))
         return _in_order(names)
 
     def directories(self, directory: str) -> Slice:
-        """The names of the directories right below a directory."""
+        """List the names of the directories directly below a directory."""
         names = {name for name, is_directory in self._below(directory) if is_directory}
         return _in_order(names)
 
@@ -87,9 +87,10 @@ class Keys:
                 yield Pair(key, self._values[key])
 
     def _below(self, directory: str) -> Iterator[tuple[str, bool]]:
-        """The names right below a directory, each with whether it is a directory itself.
+        """Yield the names directly below a directory, each with whether it is a directory.
 
-        Below the root only keys: confd has always listed it so, and templates may rely on it.
+        Below the root, only keys are listed: confd has always done so, and templates may rely on
+        it.
         """
         path = clean(directory)
         start = to_bytes(path if path == "/" else path + "/")
@@ -122,7 +123,7 @@ def functions(keys: Keys) -> dict[str, Function]:
 
 @function("(interface {}) interface {}")
 def _reverse(value: object) -> object:
-    """Reverses the list itself. The result of `gets` stays as it is, as in confd."""
+    """Reverse a list in place. The result of `gets` is left unchanged, as in confd."""
     if isinstance(value, Slice) and value.type_name in (STRINGS, PAIRS):
         value.reverse()
     return value

@@ -22,7 +22,7 @@ _PADDING: Final = b"="
 
 
 def clean(path: str) -> str:
-    """The shortest equivalent path; `.` for an empty one."""
+    """Return the shortest equivalent path, as Go's `path.Clean`; `.` for an empty one."""
     shortest = posixpath.normpath(path)
     # two slashes in front have a special meaning in POSIX, but not in Go
     return "/" + shortest.lstrip("/") if path.startswith("/") else shortest
@@ -59,7 +59,7 @@ def _to_lower(text: str) -> str:
 
 
 def _upper(each: str) -> str:
-    """Go gives one character for one. Where Python gives several, its title case may be one."""
+    """Upper-case one character to one, as Go does; title case stands in if Python gives several."""
     return next((upper for upper in (each.upper(), each.title()) if len(upper) == 1), each)
 
 
@@ -83,7 +83,7 @@ def _decode(text: str) -> str:
 
 
 def _base64_error_offset(data: bytes) -> int:
-    """The position at which Go reports an error in wrong base64."""
+    """Find the offset at which Go reports the error in invalid base64."""
     filled = position = 0
     while (position := _next(data, position)) < len(data):
         if not _DIGIT.match(data, position):
@@ -101,7 +101,7 @@ def _base64_error_offset(data: bytes) -> int:
 
 
 def _next(data: bytes, position: int) -> int:
-    """The first position at or after `position` that is not a line ending."""
+    """Return the first position at or after `position` that is not a line ending."""
     while position < len(data) and data[position] in _LINE_ENDS:
         position += 1
     return position
@@ -133,7 +133,7 @@ def _remainder(first: int, second: int) -> int:
 
 
 def _quotient(first: int, second: int) -> int:
-    """Rounded towards zero, where Python rounds down."""
+    """Divide, rounding towards zero as Go does; Python rounds down."""
     if not second:
         raise FunctionError("runtime error: integer divide by zero")
     size = abs(first) // abs(second)
