@@ -83,7 +83,7 @@ def render_jinja(
     )
     known = functions(visible_keys, SystemHost())
     environment.globals |= {called: function.call for called, function in known.items()}
-    environment.globals |= json_text.AS_WRITTEN
+    environment.globals |= json_text.JINJA_FUNCTIONS
     try:
         return str(environment.from_string(text).render(names or {}))
     except jinja2.TemplateSyntaxError as error:

@@ -44,7 +44,9 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.syncrecipes import SyncLock
 
-QUICK_READ_S: Final = 3.0  # for the first attempt; then the client tries all members, for longer
+PLAIN_READ_TIMEOUT_S: Final = (
+    3.0  # for the first attempt; then the client tries all members, for longer
+)
 SNAPSHOT_PASSES: Final = 5  # over the keys of a group; if these fail, the keys change constantly
 
 
@@ -74,9 +76,9 @@ class Store:
         """Set up without connecting. `connect` makes the client; `plain`: no password or TLS."""
         self._node = nodes[int.from_bytes(os.urandom(4), "big") % len(nodes)]
         self._connect = connect
-        self._plain = plain
+        self._allows_plain_requests = plain
         self._lock = threading.Lock()
-        self._connected: _ClientThread | None = None
+        self._client_thread: _ClientThread | None = None
         self._closed = False
 
     def read(self, wanted: Sequence[str]) -> Listing:
@@ -93,34 +95,36 @@ class Store:
 
     def snapshot(self, wanted: Sequence[str]) -> Read:
         """Take a consistent snapshot, though only a single request of the v2 API is atomic."""
-        roots = outermost(wanted)
+        roots = outermost_keys(wanted)
         trees = self._read_consistently(roots)
         if trees is None:
             # The common parent is the last resort, as it may be much larger, or forbidden.
             with suppress(Unauthorized):
-                trees = self._read_consistently(outermost([posixpath.commonpath(roots), *roots]))
+                trees = self._read_consistently(
+                    outermost_keys([posixpath.commonpath(roots), *roots])
+                )
         if trees is None:
             raise BackendError(
                 f"cannot read {', '.join(roots)} at one index: they keep changing; move them into "
                 "one directory that this user may read, with no hidden names below it"
             )
-        return partial(_select, trees)
+        return partial(_read_from_snapshot, trees)
 
     def _read_consistently(self, roots: list[str]) -> dict[str, _Tree] | None:
         """Read the trees as they all were at one index; None if several of them keep changing."""
-        trees = {root: self._tree(root) for root in roots}
+        trees = {root: self._read_tree(root) for root in roots}
         if len({tree.store_index for tree in trees.values()}) <= 1:
             return trees
         # A read is consistent with the other trees if each is the same before and after it.
         unchanged = 0
         for root in roots * SNAPSHOT_PASSES:
-            before, trees[root] = trees[root], self._tree(root)
+            before, trees[root] = trees[root], self._read_tree(root)
             unchanged = unchanged + 1 if trees[root].nodes == before.nodes else 0
             if unchanged == len(roots) - 1:
                 return trees
         return None
 
-    def _tree(self, root: str) -> _Tree:
+    def _read_tree(self, root: str) -> _Tree:
         try:
             result = self._read(root)
         except (KeyNotFound, NotADirectory) as error:
@@ -133,7 +137,7 @@ class Store:
 
     @contextmanager
     def follow(self, wanted: Sequence[str], index: int) -> Iterator[NextChange]:
-        connected, changes = self._open(), MergedChanges()
+        connected, changes = self._ensure_client(), MergedChanges()
 
         async def listen(key: str) -> None:
             watch = connected.client.watch(key, recursive=True, after_index=index)
@@ -148,33 +152,33 @@ class Store:
                 changes.fail(end)
 
         with ExitStack() as stack:
-            for key in outermost(wanted):
+            for key in outermost_keys(wanted):
                 stack.callback(connected.portal.submit(listen, key).cancel)
             yield changes.wait
 
     def lock(self, key: str, ttl: int) -> AbstractContextManager[SyncLock]:
         """Hold this key while the block runs; waits until it is free."""
         directory, _, name = key.rpartition("/")
-        return self._open().blocking.lock(name, ttl=ttl, directory=directory or "/")
+        return self._ensure_client().blocking.lock(name, ttl=ttl, directory=directory or "/")
 
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            connected = self._connected
+            connected = self._client_thread
         if connected is not None:
             connected.portal.close()
 
-    def _open(self) -> _ClientThread:
+    def _ensure_client(self) -> _ClientThread:
         with self._lock:
             if self._closed:
                 raise Closed
-            if self._connected is None:
-                self._connected = _ClientThread(self._connect())
-            return self._connected
+            if self._client_thread is None:
+                self._client_thread = _ClientThread(self._connect())
+            return self._client_thread
 
     def _read(self, key: str) -> Result:
         """Read a key recursively and linearizably. Raises ClientError."""
-        if self._connected is None and self._plain:
+        if self._client_thread is None and self._allows_plain_requests:
             target = requests.get(key, recursive=True, sorted_=True, quorum=True).target
             response = get_once(self._node, target)
             if (
@@ -183,10 +187,10 @@ class Store:
             ):
                 with responses.parsing(response):
                     return responses.result_of(response)
-        return self._open().blocking.get(key, recursive=True, sorted=True, quorum=True)
+        return self._ensure_client().blocking.get(key, recursive=True, sorted=True, quorum=True)
 
 
-def _select(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
+def _read_from_snapshot(trees: dict[str, _Tree], wanted: Sequence[str]) -> Listing:
     """Read keys from a snapshot. Raises KeyNotFound."""
     index = min((tree.store_index for tree in trees.values()), default=0)
     values = {}
@@ -205,8 +209,8 @@ def get_once(url: str, target: str) -> ApiResponse | None:
     if not url.startswith("http://") or "@" in url or "/" in url[7:].rstrip("/"):
         return None
     try:
-        with closing(blocking.get(url, target, QUICK_READ_S)) as connection:
-            body = connection.read_all(QUICK_READ_S, MAX_RESPONSE_BYTES)
+        with closing(blocking.get(url, target, PLAIN_READ_TIMEOUT_S)) as connection:
+            body = connection.read_all(PLAIN_READ_TIMEOUT_S, MAX_RESPONSE_BYTES)
             head = connection.response
             return ApiResponse(
                 head.status, Headers(encode_end_to_end_headers(head.fields)), body, url
@@ -215,7 +219,7 @@ def get_once(url: str, target: str) -> ApiResponse | None:
         return None
 
 
-def outermost(keys: Sequence[str]) -> list[str]:
+def outermost_keys(keys: Sequence[str]) -> list[str]:
     """The keys to watch: without those that the watch of another one shows."""
     return [
         key

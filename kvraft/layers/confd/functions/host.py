@@ -20,7 +20,7 @@ _MONTHS: Final = (
     "January February March April May June July August September October November December".split()
 )
 _WEEKDAYS: Final = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".split()
-_PARTS: Final = re.compile(
+_LAYOUT_ELEMENTS: Final = re.compile(
     r"January|Jan(?![a-z])|Monday|Mon(?![a-z])|MST|PM|pm"
     r"|002|0[1-6]|15|2006|__2|_2(?!006)|[1-5]"
     r"|[-Z]07(?:00(?:00)?|:00(?::00)?)?|[.,](?:0+|9+)(?![0-9])"
@@ -44,17 +44,17 @@ class Time(Struct):
         return {}
 
     def methods(self) -> dict[str, Function]:
-        here = self._local()
-        weekday = here.isoweekday() % 7
+        local = self._local_datetime()
+        weekday = local.isoweekday() % 7
         seconds, nanosecond = divmod(self.time_ns, _SECOND_NS)
         return {
-            "Day": _getter("int", here.day),
+            "Day": _getter("int", local.day),
             "Format": function("(string) string")(self.format),
-            "Hour": _getter("int", here.hour),
-            "Minute": _getter("int", here.minute),
-            "Month": _getter("time.Month", here.month, _MONTHS[here.month - 1]),
+            "Hour": _getter("int", local.hour),
+            "Minute": _getter("int", local.minute),
+            "Month": _getter("time.Month", local.month, _MONTHS[local.month - 1]),
             "Nanosecond": _getter("int", nanosecond),
-            "Second": _getter("int", here.second),
+            "Second": _getter("int", local.second),
             "String": function("() string")(self.text),
             "UTC": function("() time.Time")(lambda: Time(self.time_ns)),
             "Unix": _getter("int64", seconds),
@@ -62,8 +62,8 @@ class Time(Struct):
             "UnixMilli": _getter("int64", self.time_ns // 1_000_000),
             "UnixNano": _getter("int64", self.time_ns),
             "Weekday": _getter("time.Weekday", weekday, _WEEKDAYS[weekday]),
-            "Year": _getter("int", here.year),
-            "YearDay": _getter("int", here.timetuple().tm_yday),
+            "Year": _getter("int", local.year),
+            "YearDay": _getter("int", local.timetuple().tm_yday),
         }
 
     def text(self) -> str:
@@ -75,42 +75,44 @@ class Time(Struct):
 
     def format(self, layout: str) -> str:
         """Format this time with a Go layout."""
-        here = self._local()
-        month, weekday = _MONTHS[here.month - 1], _WEEKDAYS[here.isoweekday() % 7]
-        hour12 = here.hour % 12 or 12
-        year_day = here.timetuple().tm_yday
-        half = "PM" if here.hour >= 12 else "AM"
+        local = self._local_datetime()
+        month, weekday = _MONTHS[local.month - 1], _WEEKDAYS[local.isoweekday() % 7]
+        hour12 = local.hour % 12 or 12
+        year_day = local.timetuple().tm_yday
+        meridiem = "PM" if local.hour >= 12 else "AM"
         parts = {
             "January": month,
             "Jan": month[:3],
-            "1": f"{here.month}",
-            "01": f"{here.month:02}",
+            "1": f"{local.month}",
+            "01": f"{local.month:02}",
             "Monday": weekday,
             "Mon": weekday[:3],
             "MST": self.zone,
-            "2": f"{here.day}",
-            "_2": f"{here.day:2}",
-            "02": f"{here.day:02}",
+            "2": f"{local.day}",
+            "_2": f"{local.day:2}",
+            "02": f"{local.day:02}",
             "__2": f"{year_day:3}",
             "002": f"{year_day:03}",
-            "15": f"{here.hour:02}",
+            "15": f"{local.hour:02}",
             "3": f"{hour12}",
             "03": f"{hour12:02}",
-            "4": f"{here.minute}",
-            "04": f"{here.minute:02}",
-            "5": f"{here.second}",
-            "05": f"{here.second:02}",
-            "2006": f"{here.year:04}",
-            "06": f"{here.year % 100:02}",
-            "PM": half,
-            "pm": half.lower(),
+            "4": f"{local.minute}",
+            "04": f"{local.minute:02}",
+            "5": f"{local.second}",
+            "05": f"{local.second:02}",
+            "2006": f"{local.year:04}",
+            "06": f"{local.year % 100:02}",
+            "PM": meridiem,
+            "pm": meridiem.lower(),
         }
-        return _PARTS.sub(lambda match: parts.get(match[0]) or self._part(match[0]), layout)
+        return _LAYOUT_ELEMENTS.sub(
+            lambda match: parts.get(match[0]) or self._format_element(match[0]), layout
+        )
 
-    def _local(self) -> datetime:
+    def _local_datetime(self) -> datetime:
         return _EPOCH + timedelta(seconds=self.time_ns // _SECOND_NS + self.offset_s)
 
-    def _part(self, part: str) -> str:
+    def _format_element(self, part: str) -> str:
         """Format a layout element for the fraction of a second or the UTC offset."""
         if part[0] in ".,":
             digits = f"{self.time_ns % _SECOND_NS:09}"[: len(part) - 1]
@@ -130,14 +132,14 @@ def _getter(type_name: str, number: int, name: str = "") -> Function:
     return function(f"() {type_name}")(lambda: value)
 
 
-_SERVICE: Final = "*net.SRV"
+_SERVICE_TYPE: Final = "*net.SRV"
 
 
 @dataclass(frozen=True, slots=True)
 class Service(Struct):
     """An SRV record: where a service is offered. `target` ends with a dot."""
 
-    type_name = _SERVICE
+    type_name = _SERVICE_TYPE
     target: str
     port: int
     priority: int
@@ -187,8 +189,8 @@ def host_functions(host: Host) -> dict[str, Function]:
 
     @function("(string, string, string) []*net.SRV")
     def lookup_srv(service: str, protocol: str, name: str) -> Slice:
-        found = sorted(host.services(service, protocol, name), key=_as_text)
-        return Slice("[]" + _SERVICE, found)
+        found = sorted(host.services(service, protocol, name), key=_service_sort_key)
+        return Slice("[]" + _SERVICE_TYPE, found)
 
     return {
         "datetime": function("() time.Time")(host.now),
@@ -201,6 +203,6 @@ def host_functions(host: Host) -> dict[str, Function]:
     }
 
 
-def _as_text(service: Service) -> str:
+def _service_sort_key(service: Service) -> str:
     """Return confd's sort key, so that the order does not change from run to run."""
     return f"{service.target}{service.port}{service.priority}{service.weight}"

@@ -18,7 +18,7 @@ from kvraft.lib.go.template.values import ANYTHING, MAP, Slice, to_bytes, well_f
 
 MAX_JSON_DEPTH: Final = 100  # of nested arrays and objects: 10 is usual; printing recurses, too
 
-_NAMES: Final = {
+_GO_TYPE_NAMES: Final = {
     dict: "object",
     list: "array",
     str: "string",
@@ -47,13 +47,13 @@ def _read_array(text: str, decoder: json.JSONDecoder) -> Slice:
 
 
 def _mismatch(found: object, wanted: str) -> FunctionError:
-    name = next(name for kind, name in _NAMES.items() if isinstance(found, kind))
+    name = next(name for kind, name in _GO_TYPE_NAMES.items() if isinstance(found, kind))
     return FunctionError(f"json: cannot unmarshal {name} into Go value of type {wanted}")
 
 
 def _parse(text: str, decoder: json.JSONDecoder) -> object:
     try:
-        return _value(decoder.decode(text), 0)
+        return _to_template_value(decoder.decode(text), 0)
     except RecursionError:
         raise FunctionError("exceeded max depth") from None
     except ValueError as error:
@@ -62,20 +62,22 @@ def _parse(text: str, decoder: json.JSONDecoder) -> object:
         raise FunctionError(reason or str(error)) from None
 
 
-def _value(found: object, depth: int) -> object:
+def _to_template_value(found: object, depth: int) -> object:
     """Convert a decoded JSON value to a template value."""
     if isinstance(found, str):
         return well_formed(found)
     if isinstance(found, list | dict) and depth == MAX_JSON_DEPTH:
         raise FunctionError("exceeded max depth")
     if isinstance(found, list):
-        return Slice(ANYTHING, [_value(item, depth + 1) for item in found])
+        return Slice(ANYTHING, [_to_template_value(item, depth + 1) for item in found])
     if isinstance(found, dict):
-        return {well_formed(key): _value(item, depth + 1) for key, item in found.items()}
+        return {
+            well_formed(key): _to_template_value(item, depth + 1) for key, item in found.items()
+        }
     return found
 
 
-def _float(digits: str) -> float:
+def _parse_float(digits: str) -> float:
     number = float(digits)
     if math.isinf(number):
         raise FunctionError(f"json: cannot unmarshal number {digits} into Go value of type float64")
@@ -87,25 +89,27 @@ def _reject_constant(name: str) -> object:
     raise ValueError(name)
 
 
-_AS_IN_GO: Final = json.JSONDecoder(
-    parse_float=_float, parse_int=_float, parse_constant=_reject_constant
+_FLOAT_DECODER: Final = json.JSONDecoder(
+    parse_float=_parse_float, parse_int=_parse_float, parse_constant=_reject_constant
 )
-_AS_WRITTEN: Final = json.JSONDecoder(parse_float=_float, parse_constant=_reject_constant)
+_INTEGER_DECODER: Final = json.JSONDecoder(
+    parse_float=_parse_float, parse_constant=_reject_constant
+)
 
 
 @function("(string) (map[string]interface {}, error)")
-def _object(text: str) -> dict[str, object]:
-    return _read_object(text, _AS_IN_GO)
+def _json_object(text: str) -> dict[str, object]:
+    return _read_object(text, _FLOAT_DECODER)
 
 
 @function("(string) ([]interface {}, error)")
-def _array(text: str) -> Slice:
-    return _read_array(text, _AS_IN_GO)
+def _json_array(text: str) -> Slice:
+    return _read_array(text, _FLOAT_DECODER)
 
 
-FUNCTIONS: Final[dict[str, Function]] = {"json": _object, "jsonArray": _array}
-AS_WRITTEN: Final[dict[str, Callable[[str], object]]] = {
-    "json": lambda text: _read_object(text, _AS_WRITTEN),
-    "jsonArray": lambda text: _read_array(text, _AS_WRITTEN),
+FUNCTIONS: Final[dict[str, Function]] = {"json": _json_object, "jsonArray": _json_array}
+JINJA_FUNCTIONS: Final[dict[str, Callable[[str], object]]] = {
+    "json": lambda text: _read_object(text, _INTEGER_DECODER),
+    "jsonArray": lambda text: _read_array(text, _INTEGER_DECODER),
 }
 """The same functions for templates that distinguish integers from floats."""

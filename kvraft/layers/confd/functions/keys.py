@@ -16,8 +16,8 @@ from kvraft.lib.go.globs import PatternError, literal_start, translate
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import STRINGS, Slice, Struct, to_bytes, to_text
 
-PAIRS: Final = "[]memkv.KVPair"
-_SORTED_PAIRS: Final = "memkv.KVPairs"
+PAIRS_TYPE: Final = "[]memkv.KVPair"
+_SORTED_PAIRS_TYPE: Final = "memkv.KVPairs"
 _AFTER_SLASH: Final = b"0"  # the next byte: all names that begin with `x/` come before `x0`
 
 
@@ -55,23 +55,23 @@ class Keys:
         return defaults[0]
 
     def matching(self, pattern: str) -> Slice:
-        return Slice(_SORTED_PAIRS, self._matching(pattern), PAIRS)
+        return Slice(_SORTED_PAIRS_TYPE, self._matching(pattern), PAIRS_TYPE)
 
     def matching_values(self, pattern: str) -> Slice:
         """Return the sorted values of the keys that match the pattern."""
-        return _in_order(pair.value for pair in self._matching(pattern))
+        return _sorted_strings(pair.value for pair in self._matching(pattern))
 
     def children(self, directory: str) -> Slice:
         """List the names directly below a directory; for a key, its own name."""
-        names = {name for name, _ in self._below(directory)}
+        names = {name for name, _ in self._list_directory(directory)}
         if directory in self._values:
             names.add(base(directory))
-        return _in_order(names)
+        return _sorted_strings(names)
 
     def directories(self, directory: str) -> Slice:
         """List the names of the directories directly below a directory."""
-        names = {name for name, is_directory in self._below(directory) if is_directory}
-        return _in_order(names)
+        names = {name for name, is_directory in self._list_directory(directory) if is_directory}
+        return _sorted_strings(names)
 
     def _matching(self, pattern: str) -> Iterator[Pair]:
         try:
@@ -86,7 +86,7 @@ class Keys:
             if fits(key := to_text(name)):
                 yield Pair(key, self._values[key])
 
-    def _below(self, directory: str) -> Iterator[tuple[str, bool]]:
+    def _list_directory(self, directory: str) -> Iterator[tuple[str, bool]]:
         """Yield the names directly below a directory, each with whether it is a directory.
 
         Below the root, only keys are listed: confd has always done so, and templates may rely on
@@ -104,7 +104,7 @@ class Keys:
                 position = bisect_left(self._names, start + name + _AFTER_SLASH, position)
 
 
-def _in_order(texts: Iterable[str]) -> Slice:
+def _sorted_strings(texts: Iterable[str]) -> Slice:
     ordered = sorted(texts, key=to_bytes)
     return Slice(STRINGS, ordered)
 
@@ -124,21 +124,21 @@ def functions(keys: Keys) -> dict[str, Function]:
 @function("(interface {}) interface {}")
 def _reverse(value: object) -> object:
     """Reverse a list in place. The result of `gets` is left unchanged, as in confd."""
-    if isinstance(value, Slice) and value.type_name in (STRINGS, PAIRS):
+    if isinstance(value, Slice) and value.type_name in (STRINGS, PAIRS_TYPE):
         value.reverse()
     return value
 
 
 @function("([]string) []string")
-def _by_length(items: Slice) -> Slice:
+def _sort_by_length(items: Slice) -> Slice:
     items.sort(key=_length)
     return items
 
 
 @function("([]memkv.KVPair) []memkv.KVPair")
-def _by_length_of_key(pairs: Slice) -> Slice:
+def _sort_by_key_length(pairs: Slice) -> Slice:
     pairs.sort(key=_length)
-    return Slice(PAIRS, pairs)
+    return Slice(PAIRS_TYPE, pairs)
 
 
 def _length(item: object) -> int:
@@ -149,17 +149,17 @@ def _length(item: object) -> int:
 def _map(*items: object) -> dict[str, object]:
     if len(items) % 2:
         raise FunctionError("invalid map call")
-    made: dict[str, object] = {}
+    result: dict[str, object] = {}
     for key, value in zip(items[::2], items[1::2], strict=True):
         if not isinstance(key, str):
             raise FunctionError("map keys must be strings")
-        made[key] = value
-    return made
+        result[key] = value
+    return result
 
 
 FUNCTIONS: Final[dict[str, Function]] = {
     "map": _map,
     "reverse": _reverse,
-    "sortByLength": _by_length,
-    "sortKVByLength": _by_length_of_key,
+    "sortByLength": _sort_by_length,
+    "sortKVByLength": _sort_by_key_length,
 }

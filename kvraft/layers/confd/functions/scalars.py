@@ -16,8 +16,8 @@ MAX_SEQUENCE: Final = 1_000_000  # numbers of one `seq`: 40 MB; a wrong count in
 
 _LINE_ENDS: Final = b"\r\n"
 _BASE64: Final = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
-_DIGIT: Final = re.compile(rb"[A-Za-z0-9+/]")
-_GROUP: Final = 4  # digits that make three bytes
+_BASE64_DIGIT: Final = re.compile(rb"[A-Za-z0-9+/]")
+_BASE64_GROUP: Final = 4  # digits that make three bytes
 _PADDING: Final = b"="
 
 
@@ -50,7 +50,7 @@ def _join(items: list[str], separator: str) -> str:
 
 @function("(string) string")
 def _to_upper(text: str) -> str:
-    return text.upper() if text.isascii() else "".join(map(_upper, well_formed(text)))
+    return text.upper() if text.isascii() else "".join(map(_upper_char, well_formed(text)))
 
 
 @function("(string) string")
@@ -58,7 +58,7 @@ def _to_lower(text: str) -> str:
     return text.lower() if text.isascii() else "".join(c.lower()[0] for c in well_formed(text))
 
 
-def _upper(each: str) -> str:
+def _upper_char(each: str) -> str:
     """Upper-case one character to one, as Go does; title case stands in if Python gives several."""
     return next((upper for upper in (each.upper(), each.title()) if len(upper) == 1), each)
 
@@ -69,12 +69,12 @@ def _replace(text: str, old: str, new: str, count: int) -> str:
 
 
 @function("(string) string")
-def _encode(text: str) -> str:
+def _base64_encode(text: str) -> str:
     return b64encode(to_bytes(text)).decode()
 
 
 @function("(string) (string, error)")
-def _decode(text: str) -> str:
+def _base64_decode(text: str) -> str:
     data = to_bytes(text)
     bare = data.translate(None, _LINE_ENDS)
     if _BASE64.fullmatch(bare) is None:
@@ -85,22 +85,22 @@ def _decode(text: str) -> str:
 def _base64_error_offset(data: bytes) -> int:
     """Find the offset at which Go reports the error in invalid base64."""
     filled = position = 0
-    while (position := _next(data, position)) < len(data):
-        if not _DIGIT.match(data, position):
+    while (position := _skip_line_ends(data, position)) < len(data):
+        if not _BASE64_DIGIT.match(data, position):
             break
-        filled = (filled + 1) % _GROUP
+        filled = (filled + 1) % _BASE64_GROUP
         position += 1
     else:
         return len(data) - filled
-    if data[position : position + 1] != _PADDING or filled < _GROUP // 2:
+    if data[position : position + 1] != _PADDING or filled < _BASE64_GROUP // 2:
         return position
-    after = _next(data, position + 1)
-    if filled == _GROUP - 1 or after == len(data):
+    after = _skip_line_ends(data, position + 1)
+    if filled == _BASE64_GROUP - 1 or after == len(data):
         return after
-    return _next(data, after + 1) if data[after : after + 1] == _PADDING else after - 1
+    return _skip_line_ends(data, after + 1) if data[after : after + 1] == _PADDING else after - 1
 
 
-def _next(data: bytes, position: int) -> int:
+def _skip_line_ends(data: bytes, position: int) -> int:
     """Return the first position at or after `position` that is not a line ending."""
     while position < len(data) and data[position] in _LINE_ENDS:
         position += 1
@@ -153,8 +153,8 @@ FUNCTIONS: Final[dict[str, Function]] = {
     "add": _add,
     "atoi": function("(string) (int, error)")(parse_integer),
     "base": function("(string) string")(base),
-    "base64Decode": _decode,
-    "base64Encode": _encode,
+    "base64Decode": _base64_decode,
+    "base64Encode": _base64_encode,
     "contains": function("(string, string) bool")(operator.contains),
     "dir": function("(string) string")(directory),
     "div": _divide,

@@ -10,7 +10,7 @@ from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft import Client
 from kvraft.client.errors import KeyNotFound
 from kvraft.layers.confd.backends.listing import BackendError, Closed
-from kvraft.layers.confd.backends.store import Store, get_once, outermost
+from kvraft.layers.confd.backends.store import Store, get_once, outermost_keys
 from kvraft.layers.confd.update import read_group
 from tests.layers.confd.fakes import resource
 from tests.support.scripted import Stub, breaks
@@ -138,7 +138,7 @@ def test_a_lock_is_a_key_while_it_is_held(store, kvraft_server):
     ],
 )
 def test_what_is_watched(keys, watched):
-    assert outermost(keys) == watched
+    assert outermost_keys(keys) == watched
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.layers.confd.functions import keys, scalars
-from kvraft.layers.confd.functions.keys import PAIRS, Pair
+from kvraft.layers.confd.functions.keys import PAIRS_TYPE, Pair
 from kvraft.layers.confd.functions.scalars import MAX_SEQUENCE
 from kvraft.lib.go.template.signatures import FunctionError
 from kvraft.lib.go.template.values import ANYTHING, STRINGS, Slice
@@ -80,8 +80,8 @@ def test_lists_are_turned_round_where_they_are():
     assert call("reverse", words) is words
     assert words == ["c", "b", "a"]
     pairs = [Pair("/long", "1"), Pair("/s", "2")]
-    assert call("reverse", Slice("memkv.KVPairs", pairs, PAIRS)) == pairs
-    sorted_pairs = call("sortKVByLength", Slice("memkv.KVPairs", pairs, PAIRS))
+    assert call("reverse", Slice("memkv.KVPairs", pairs, PAIRS_TYPE)) == pairs
+    sorted_pairs = call("sortKVByLength", Slice("memkv.KVPairs", pairs, PAIRS_TYPE))
     assert sorted_pairs == pairs[::-1]
     assert call("reverse", sorted_pairs) == pairs
     assert call("reverse", Slice(ANYTHING, [1, 2])) == [1, 2]
