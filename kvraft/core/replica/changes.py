@@ -352,7 +352,8 @@ class LeaderChanges:
         if not self.queue:
             self._promote_learner()
         elif self.queue[0].held:
-            self._promote_learner()  # retries of an unsafe change can keep the queue occupied indefinitely
+            # Retries of an unsafe change can keep the queue occupied indefinitely.
+            self._promote_learner()
             self.queue[0].held = False
             self.queue[0].wait_ticks -= 1
 

@@ -264,7 +264,7 @@ class Restorer:
                 raise CorruptSnapshot(f"a chunk of kind {kind!r} after one of {self._last_kind}")
             self._last_kind = kind
             (
-                self._header,
+                self._read_header,
                 self._read_records,
                 self._events.extend,
                 self._read_nodes,
@@ -282,7 +282,7 @@ class Restorer:
             raise CorruptSnapshot("the snapshot ends before its last chunk")
         return self._state
 
-    def _header(self, version: Any, index: Any, now_ns: Any, counters: Any) -> None:
+    def _read_header(self, version: Any, index: Any, now_ns: Any, counters: Any) -> None:
         if version != _FORMAT:
             raise CorruptSnapshot(f"snapshot format {version!r}; this version reads {_FORMAT}")
         _require_consistent(isinstance(counters, list) and len(counters) == len(LOGGED_COUNTERS))
