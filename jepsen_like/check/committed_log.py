@@ -181,7 +181,7 @@ class CommittedLog:
         member = change.member
         if member in self.removed:
             raise Violation(f"{member} was removed before, and comes back: {change}")
-        if change.kind in membership.ADDING:
+        if change.kind in membership.ADD_KINDS:
             self.added.add(member)
         elif change.kind == ConfChangeKind.REMOVE:
             self.removed.add(member)

@@ -205,8 +205,8 @@ class Feeds:
                 if self._is_foreign(feed.position):
                     self._begin_snapshot(feed)
             elif replica.up_to_date_ns >= feed.admitted_ns:
-                current_ns = min(max(0, replica.up_to_date_ns + feed.clock_offset_ns), MAX_ID)
-                feed.link.write(self._encode_notice(NoticeKind.CURRENT, current_ns) + data)
+                up_to_date_ns = min(max(0, replica.up_to_date_ns + feed.clock_offset_ns), MAX_ID)
+                feed.link.write(self._encode_notice(NoticeKind.CURRENT, up_to_date_ns) + data)
 
     def advance(self) -> None:
         """Send what has been applied since; called after each step of the replica."""

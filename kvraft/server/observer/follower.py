@@ -68,7 +68,7 @@ class SourceFollower:
         search = self.search
         while True:
             search.begin()
-            current_ns = self._state.replica.up_to_date_ns
+            up_to_date_ns = self._state.replica.up_to_date_ns
             problems: dict[str, Exception] = {}
             while (url := search.next()) is not None:
                 if problem := await self._try_source(url):
@@ -76,7 +76,7 @@ class SourceFollower:
             reasons = "; ".join(
                 sorted(f"{url}: {_describe_failure(why)}" for url, why in problems.items())
             )
-            if search.found_other_cluster() and self._state.replica.up_to_date_ns == current_ns:
+            if search.found_other_cluster() and self._state.replica.up_to_date_ns == up_to_date_ns:
                 raise ClusterReplaced(f"another cluster has taken the place of this one: {reasons}")
             self._warn_once("" if search.followed else reasons)
             await asyncio.sleep(search.pause_s())

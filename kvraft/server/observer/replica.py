@@ -111,13 +111,13 @@ class ObserverState:
     def is_healthy(self) -> bool:
         return self.accepting() and self.staleness_s() < SOURCE_SILENCE_S
 
-    def confirm(self, current_ns: int, *, proven: bool = True) -> None:
+    def confirm(self, up_to_date_ns: int, *, proven: bool = True) -> None:
         """This copy has all that was committed at this time of its clock.
 
         `proven`: False if that is only assumed, because the source is of release 0.3.0.
         """
-        if current_ns > self.replica.up_to_date_ns:
-            self.replica.up_to_date_ns = current_ns
+        if up_to_date_ns > self.replica.up_to_date_ns:
+            self.replica.up_to_date_ns = up_to_date_ns
             self.confirmed = True
             if self.feeds is not None:
                 self.feeds.proven = proven

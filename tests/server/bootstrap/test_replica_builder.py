@@ -153,7 +153,7 @@ def test_peer_urls_are_found_in_the_log_and_in_the_records():
     store = Store()
     add = ConfChange(ConfChangeKind.ADD_VOTER, 1, b"")
     context = membership.ChangeContext(infos(1)[0].peer_urls, "m1")
-    for write in membership.writes_of(add, context, store.get_record):
+    for write in membership.record_writes(add, context, store.get_record):
         store.apply(write)
     empty = recovered._replace(entries=[])
     assert replica_builder.stored_peer_urls(empty, store) == infos(1)[0].peer_urls
