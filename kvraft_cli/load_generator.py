@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
-from kvraft.client.http import basic
+from kvraft.client.http import basic_authorization
 from kvraft.lib.http.message import MAX_RESPONSE_BYTES
 from kvraft.lib.net.addresses import host_header, path_prefix
 
@@ -43,7 +43,7 @@ class Server(NamedTuple):
 def make_server(url: str, user: tuple[str | None, str | None], pool: Pool) -> Server:
     headers = f"Host: {host_header(url)}\r\n"
     if user[0] is not None:
-        headers += f"Authorization: {basic(user[0], user[1] or '')}\r\n"
+        headers += f"Authorization: {basic_authorization(user[0], user[1] or '')}\r\n"
     return Server(url, path_prefix(url).encode(), headers.encode(), pool)
 
 

@@ -45,7 +45,7 @@ def _lost_leases_forgotten() -> list[Patch]:
     return [(LostLeases, "with_held", lambda _, leases, now_s: list(leases))]
 
 
-@wraps(QueueEntry, "_ahead")
+@wraps(QueueEntry, "_read_keys_ahead")
 async def _second_in_line_counts(original: Function, place: QueueEntry) -> Any:
     found, index = await original(place)
     return found[1:], index

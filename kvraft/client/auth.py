@@ -55,11 +55,11 @@ class Auth:
 
     async def users(self) -> list[UserRecord]:
         """Return all users, sorted by name."""
-        return [_user(item) for item in _objects(await self._read(USERS), "users")]
+        return [_parse_user(item) for item in _objects(await self._read(USERS), "users")]
 
     async def user(self, name: str) -> UserRecord:
         """Return the user of this name. Raises AuthError if there is none."""
-        return _user(await self._read(name_target(USERS, name)))
+        return _parse_user(await self._read(name_target(USERS, name)))
 
     async def add_user(self, name: str, password: str, roles: Sequence[str] = ()) -> None:
         """Create a user. If the user exists, raise AuthError and leave the password unchanged.
@@ -70,8 +70,8 @@ class Auth:
         """
         document: dict[str, object] = {"user": name, "password": password}
         if roles:
-            document["roles"] = _names(roles)
-        elif await self._exists(name):
+            document["roles"] = _name_list(roles)
+        elif await self._user_exists(name):
             raise AuthError(0, f"auth: User {name} already exists.")
         request = requests.change("PUT", name_target(USERS, name), document, new=True)
         responses.check_accepted(await self._call(request), _ROUTE)
@@ -85,21 +85,21 @@ class Auth:
 
         The server would create a missing user, so the client looks it up first.
         """
-        if not await self._exists(name):
+        if not await self._user_exists(name):
             raise AuthError(0, f"auth: User {name} does not exist.")
         await self._change("PUT", name_target(USERS, name), {"user": name, "password": password})
 
     async def grant_roles(self, name: str, roles: Sequence[str]) -> UserRecord:
         """Add roles to a user, and return the updated user."""
-        document = {"user": name, "grant": _names(roles)}
-        return _user(await self._put(name_target(USERS, name), document))
+        document = {"user": name, "grant": _name_list(roles)}
+        return _parse_user(await self._put(name_target(USERS, name), document))
 
     async def revoke_roles(self, name: str, roles: Sequence[str]) -> UserRecord:
         """Remove roles from a user, and return the updated user."""
-        document = {"user": name, "revoke": _names(roles)}
-        return _user(await self._put(name_target(USERS, name), document))
+        document = {"user": name, "revoke": _name_list(roles)}
+        return _parse_user(await self._put(name_target(USERS, name), document))
 
-    async def _exists(self, name: str) -> bool:
+    async def _user_exists(self, name: str) -> bool:
         response = await self._call(requests.read(name_target(USERS, name), 404))
         if response.status == 404:
             # The status is also 404 for a user that exists, if one of its roles was removed.
@@ -111,18 +111,18 @@ class Auth:
 
     async def roles(self) -> list[RoleRecord]:
         """Return all roles, sorted by name."""
-        return [_role(item) for item in _objects(await self._read(ROLES), "roles")]
+        return [_parse_role(item) for item in _objects(await self._read(ROLES), "roles")]
 
     async def role(self, name: str) -> RoleRecord:
         """Return the role of this name. Raises AuthError if there is none."""
-        return _role(await self._read(name_target(ROLES, name)))
+        return _parse_role(await self._read(name_target(ROLES, name)))
 
     async def add_role(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
         """Create a role that may read and write these key patterns, and return it."""
         document = {"role": name, "permissions": _permissions(read, write)}
-        return _role(await self._put(name_target(ROLES, name), document))
+        return _parse_role(await self._put(name_target(ROLES, name), document))
 
     async def remove_role(self, name: str) -> None:
         """Delete a role; its name stays in the role lists of users."""
@@ -133,14 +133,14 @@ class Auth:
     ) -> RoleRecord:
         """Add key patterns to a role's permissions, and return the updated role."""
         document = {"role": name, "grant": _permissions(read, write)}
-        return _role(await self._put(name_target(ROLES, name), document))
+        return _parse_role(await self._put(name_target(ROLES, name), document))
 
     async def revoke(
         self, name: str, *, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> RoleRecord:
         """Remove key patterns from a role's permissions, and return the updated role."""
         document = {"role": name, "revoke": _permissions(read, write)}
-        return _role(await self._put(name_target(ROLES, name), document))
+        return _parse_role(await self._put(name_target(ROLES, name), document))
 
     # --- calls --------------------------------------------------------------------------
 
@@ -160,23 +160,23 @@ class Auth:
             return responses.document_of(response, _ROUTE)
 
 
-def _names(names: Sequence[str]) -> list[str]:
+def _name_list(names: Sequence[str]) -> list[str]:
     if isinstance(names, str):  # it would be taken as a sequence of characters
         raise TypeError(f"a sequence of names is needed, not the text {names!r}")
     return list(names)
 
 
 def _permissions(read: Sequence[str], write: Sequence[str]) -> dict[str, object]:
-    return {"kv": {"read": _names(read), "write": _names(write)}}
+    return {"kv": {"read": _name_list(read), "write": _name_list(write)}}
 
 
 def _objects(document: object, name: str) -> list[object]:
     return [item for item in list_of(document, name) if isinstance(item, dict)]
 
 
-def _user(document: object) -> UserRecord:
+def _parse_user(document: object) -> UserRecord:
     return UserRecord(*user_of(document))
 
 
-def _role(document: object) -> RoleRecord:
+def _parse_role(document: object) -> RoleRecord:
     return RoleRecord(*role_of(document))

@@ -24,7 +24,7 @@ from importlib import import_module
 from inspect import isawaitable
 from typing import Any, Final
 
-from kvraft.client.errors import fork_problem, reject_fork
+from kvraft.client.errors import fork_error_text, reject_fork
 
 
 class BackgroundLoop:
@@ -32,29 +32,29 @@ class BackgroundLoop:
 
     def __init__(self, name: str) -> None:
         self.closed = False
-        self.at_end: list[Callable[[], Awaitable[None]]] = []
+        self.close_callbacks: list[Callable[[], Awaitable[None]]] = []
         self._name = name
         self._pid = 0  # of the process that started the thread
         # Concurrent first calls each start a thread. Only the first one listed here keeps running.
-        self._started: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
+        self._loop_threads: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
         self._pending: set[Future[Any]] = set()  # cancelled when the thread exits
         self._stop = asyncio.Event()
         self._exited = False
-        self._closers = itertools.count()
+        self._close_counter = itertools.count()
 
     @property
     def forked(self) -> bool:
         """Whether the thread belongs to a parent of this process."""
-        return bool(fork_problem(self._pid))
+        return bool(fork_error_text(self._pid))
 
     def call(self, function: Callable[[], object]) -> Any:
         """Run a function in the loop and wait for it. An interrupted wait cancels the function."""
         future: Future[Any] = Future()
         try:
-            _wait(future, partial(self.submit, function, future))
+            _submit_and_wait(future, partial(self.submit, function, future))
         except BaseException:
             if future in self._pending:
-                self._post(future.cancel)
+                self._call_soon(future.cancel)
             raise
         try:
             return future.result()
@@ -71,11 +71,11 @@ class BackgroundLoop:
                 "this client or node is closed because the interpreter is shutting down; "
                 "use it in an atexit handler at the latest"
             )
-        if self._is_current():
+        if self._in_loop_thread():
             raise RuntimeError(
                 "cannot use a client or node in its own callback: it would wait for itself"
             )
-        if not self._started and not self.closed:
+        if not self._loop_threads and not self.closed:
             self._start()
         future.add_done_callback(self._pending.discard)
         # Added before the check: a later `close` then finds the future and cancels it.
@@ -83,17 +83,17 @@ class BackgroundLoop:
         if self.closed:
             self._pending.discard(future)
             raise RuntimeError("this client or node is closed")
-        self._post(lambda: asyncio.create_task(self._execute(function, future)))
+        self._call_soon(lambda: asyncio.create_task(self._execute(function, future)))
 
     def close(self) -> None:
         """Run the `close_callbacks`, cancel all calls, and wait for the thread to exit."""
         if self.forked or sys.is_finalizing():
             return  # the thread does not run here, or not any more
         self.closed = True
-        if not self._started:
+        if not self._loop_threads:
             return
-        self._post(self._stop.set)
-        if self._is_current():
+        self._call_soon(self._stop.set)
+        if self._in_loop_thread():
             return
         exited: Future[None] = Future()
 
@@ -102,25 +102,27 @@ class BackgroundLoop:
             if self._exited:
                 exited.cancel()
 
-        _wait(exited, register)
+        _submit_and_wait(exited, register)
         # One caller only: a signal handler could interrupt a join while that holds its lock.
-        if next(self._closers) == 0 and _gevent() is None:
-            self._started[0][1].join()
+        if next(self._close_counter) == 0 and _gevent() is None:
+            self._loop_threads[0][1].join()
 
-    def _is_current(self) -> bool:
-        return bool(self._started) and asyncio._get_running_loop() is self._started[0][0]
+    def _in_loop_thread(self) -> bool:
+        return bool(self._loop_threads) and asyncio._get_running_loop() is self._loop_threads[0][0]
 
-    def _post(self, callback: Callable[[], object]) -> None:
-        if self._started and not self.forked:
+    def _call_soon(self, callback: Callable[[], object]) -> None:
+        if self._loop_threads and not self.forked:
             with suppress(RuntimeError):  # the loop is closed, and pending calls are cancelled
-                self._started[0][0].call_soon_threadsafe(callback)
+                self._loop_threads[0][0].call_soon_threadsafe(callback)
 
     def _start(self) -> None:
         self._pid = os.getpid()
         ready: Future[None] = Future()
         # `Thread.start` takes a lock that every new thread needs, so the caller must not run it.
         target = self._run if _gevent() else self._launch
-        _wait(ready, partial(_native("start_new_thread"), target, (ready,)))
+        _submit_and_wait(
+            ready, partial(_unpatched_thread_function("start_new_thread"), target, (ready,))
+        )
         ready.result()
 
     # --- in the thread ------------------------------------------------------------------
@@ -145,22 +147,22 @@ class BackgroundLoop:
             if gevent := _gevent():
                 gevent.get_hub().join()  # name lookups that other clients may be waiting for
                 gevent.get_hub().destroy()
-            if self._started and self._started[0][1] is thread:
-                _RUNNING.discard(self)
+            if self._loop_threads and self._loop_threads[0][1] is thread:
+                _RUNNING_LOOPS.discard(self)
                 self._exited = True
                 for future in self._pending.copy():
                     future.cancel()
 
     async def _serve(self, ready: Future[None]) -> None:
-        self._started.append((asyncio.get_running_loop(), threading.current_thread()))
-        _RUNNING.add(self)
+        self._loop_threads.append((asyncio.get_running_loop(), threading.current_thread()))
+        _RUNNING_LOOPS.add(self)
         ready.set_result(None)
-        if not self._is_current():
+        if not self._in_loop_thread():
             return
         if not self.closed:
             await self._stop.wait()
         async with AsyncExitStack() as stack:
-            for function in self.at_end:
+            for function in self.close_callbacks:
                 stack.push_async_callback(function)
 
     async def _execute(self, function: Callable[[], object], future: Future[Any]) -> None:
@@ -168,7 +170,7 @@ class BackgroundLoop:
         assert task is not None
         running = True
         # Not `future.cancelled()`: it takes the future's lock, which the woken caller may hold.
-        future.add_done_callback(lambda _: self._post(task.cancel) if running else None)
+        future.add_done_callback(lambda _: self._call_soon(task.cancel) if running else None)
         deliver: Callable[[], object]
         try:
             outcome = function()
@@ -212,13 +214,13 @@ def _gevent() -> Any:
     return sys.modules["gevent"] if monkey and monkey.is_module_patched("socket") else None
 
 
-def _native(name: str) -> Any:
+def _unpatched_thread_function(name: str) -> Any:
     """Return a function of `_thread`, without gevent's patches."""
     gevent = _gevent()
     return gevent.monkey.get_original("_thread", name) if gevent else getattr(_thread, name)
 
 
-def _wait(future: Future[Any], submit: Callable[[], object]) -> None:
+def _submit_and_wait(future: Future[Any], submit: Callable[[], object]) -> None:
     """Call `submit`, which passes the future to another thread, and wait until it is done.
 
     `Future.result` would take the future's lock. A signal handler that interrupted it there would
@@ -235,7 +237,7 @@ def _wait(future: Future[Any], submit: Callable[[], object]) -> None:
             finished.wait()
         return
     # gevent runs signal handlers in its hub, which cannot yield and has to block the thread.
-    done = _native("allocate_lock")()
+    done = _unpatched_thread_function("allocate_lock")()
     done.acquire()
     future.add_done_callback(lambda _: done.release())
     submit()
@@ -258,9 +260,9 @@ class _AtExit:
     def __del__(self) -> None:
         if self._called:
             _AtExit.closing = True
-            for loop in _RUNNING.copy():
+            for loop in _RUNNING_LOOPS.copy():
                 loop.close()
 
 
-_RUNNING: Final[set[BackgroundLoop]] = set()
+_RUNNING_LOOPS: Final[set[BackgroundLoop]] = set()
 atexit.register(_AtExit())

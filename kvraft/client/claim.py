@@ -26,11 +26,11 @@ from kvraft.client.errors import (
     OutcomeUnknown,
     ReadFailed,
 )
-from kvraft.client.held_lock import Exclusive
+from kvraft.client.held_lock import MutexBase
 from kvraft.client.lease import Lease
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import QUEUE_LEAVE_S, QUEUE_PAUSE_S, Clock, boot_time
+from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, boot_time
 from kvraft.client.requests import stored_key
 
 Outranks = Callable[[str], bool]
@@ -43,7 +43,7 @@ def outranks_none(_value: str) -> bool:
     return False
 
 
-class Claim(Exclusive):
+class Claim(MutexBase):
     """A lock on one given key; made by `client.claim(key, value, ttl=30)`. Used like a `Lock`:
 
         async with client.claim("/roles/scheduler", "host-7", ttl=10):
@@ -67,14 +67,14 @@ class Claim(Exclusive):
         resume: bool = True,
     ) -> None:
         key = stored_key(key)
-        self._claimed = _ClaimedKey(operations, key, value, ttl, outranks, clock, resume)
-        super().__init__(self._claimed, key)
+        self._claimed_key = _ClaimedKey(operations, key, value, ttl, outranks, clock, resume)
+        super().__init__(self._claimed_key, key)
 
     @property
     def fencing_index(self) -> int:
         """The fencing token: the index at which the key was acquired; see `Lock.fencing_index`."""
         assert self.key
-        return self._claimed.taken_index
+        return self._claimed_key.acquired_index
 
 
 class _ClaimedKey:
@@ -92,7 +92,7 @@ class _ClaimedKey:
     ) -> None:
         self.key = key
         self.on_lost: Callable[[], None] | None = None
-        self.taken_index = 0
+        self.acquired_index = 0
         self._operations = operations
         self._value = value
         self._outranks = outranks
@@ -116,14 +116,14 @@ class _ClaimedKey:
         """Return for how many seconds the key is certainly still ours."""
         return self._lease.remaining_s(self.key)
 
-    async def reach_front(self, *, wait: bool = True) -> bool:
+    async def acquire(self, *, wait: bool = True) -> bool:
         """Acquire the key; return False if `wait` is false and another client holds it.
 
         An outage raises DidNotHappen, OutcomeUnknown or ReadFailed.
         """
         while True:
             try:
-                other = await self._take(replace=wait)
+                other = await self._try_acquire(replace=wait)
                 if other is None:
                     await asyncio.sleep(max(0.0, self._not_before_s - self._clock()))
                     if self.remaining_s() > 0:
@@ -131,16 +131,16 @@ class _ClaimedKey:
                 elif not wait:
                     return False
                 else:
-                    await self._until_changed(other)
+                    await self._wait_until_changed(other)
             except (KeyNotFound, CompareFailed):
                 continue  # the holder has changed meanwhile
 
-    async def leave(self) -> None:
+    async def release(self) -> None:
         """Try for up to `RELEASE_TIMEOUT_S` to delete the key; failing that, it expires."""
         if self.key in self._lease.keys:
             self._lease.detach(self.key)
         try:
-            async with asyncio.timeout(QUEUE_LEAVE_S):
+            async with asyncio.timeout(RELEASE_TIMEOUT_S):
                 await self._delete_if_ours()
         except (ClientError, TimeoutError) as error:
             why = str(error) or "no answer in time"
@@ -150,28 +150,28 @@ class _ClaimedKey:
         if self.on_lost is not None:
             self.on_lost()
 
-    async def _take(self, *, replace: bool) -> Result | None:
+    async def _try_acquire(self, *, replace: bool) -> Result | None:
         """Acquire the key and return None, or return the read that shows another holder."""
         try:
             taken = await self._lease.create(self.key, self._value)
         except KeyExists:
             found = await self._operations.get(self.key, quorum=True)
-            left_s = 0
+            holder_ttl_s = 0
             # A directory has no holder to wait for; the swap raises NotAFile.
             if not found.node.dir and not self._is_ours(found.node):
                 if not replace or not self._outranks(found.value or ""):
                     return found
                 # The preempted holder considers itself the holder until its TTL would end.
-                left_s = found.node.ttl or 0
-                self._not_before_s = self._clock() + left_s
+                holder_ttl_s = found.node.ttl or 0
+                self._not_before_s = self._clock() + holder_ttl_s
             taken = await self._operations.compare_and_swap(
                 self.key,
                 self._value,
                 prev_index=found.node.modified_index,
-                ttl=self._lease.ttl + left_s,
+                ttl=self._lease.ttl + holder_ttl_s,
             )
             await self._lease.adopt(taken.node)
-        self.taken_index = taken.node.modified_index
+        self.acquired_index = taken.node.modified_index
         self._created_index = taken.node.created_index
         return None
 
@@ -180,7 +180,7 @@ class _ClaimedKey:
             self._resume or node.created_index == self._created_index
         )
 
-    async def _until_changed(self, other: Result) -> None:
+    async def _wait_until_changed(self, other: Result) -> None:
         """Wait until the key is gone or has another value; most holders renew it by writing it."""
         async with self._operations.watch(self.key, after_index=other.etcd_index) as changes:
             async for change in changes:
@@ -200,4 +200,4 @@ class _ClaimedKey:
             except (KeyNotFound, NotADirectory):
                 return
             except (CompareFailed, DidNotHappen, OutcomeUnknown, ReadFailed):
-                await asyncio.sleep(QUEUE_PAUSE_S)
+                await asyncio.sleep(RETRY_PAUSE_S)

@@ -25,14 +25,14 @@ from kvraft.client import requests, responses
 from kvraft.client.auth import Auth
 from kvraft.client.codec import MEMBERS, without_downgrades
 from kvraft.client.dispatch import ROUNDS, Dispatcher, Timeouts
-from kvraft.client.endpoints import Endpoints, normal_url, origin_of
-from kvraft.client.errors import ClientError, ReadFailed, fork_problem, reject_fork
-from kvraft.client.http import Http, basic
+from kvraft.client.endpoints import Endpoints, normalize_url, origin_of
+from kvraft.client.errors import ClientError, ReadFailed, fork_error_text, reject_fork
+from kvraft.client.http import Http, basic_authorization
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.model import MemberRecord, Result
 from kvraft.client.requests import Receiver, Request
 from kvraft.client.responses import ApiResponse, parsing
-from kvraft.client.watcher import Outage, Watch, parse_result
+from kvraft.client.watcher import OutageLogger, Watch, parse_result
 from kvraft.lib.net.tls import TlsError, client_context
 
 if TYPE_CHECKING:
@@ -86,14 +86,14 @@ class Client(KeyMethods):
         """Create a client without connecting. Raises ValueError for contradictory settings."""
         self._rng = rng or random.Random()
         self._endpoints = Endpoints(requests.url_list(endpoints), self._rng)
-        self._given = self._endpoints.urls
+        self._given_urls = self._endpoints.urls
         self._timeouts = Timeouts(timeout_s, connect_timeout_s, attempt_timeout_s)
         self._timeouts.check()
         self._timeout_s = timeout_s
         self._authorization = _authorization(username, password)
-        self._tls = _context(tls, ca_file, cert_file, key_file)
+        self._tls = _tls_context(tls, ca_file, cert_file, key_file)
         self._connector = connector
-        self._origins = frozenset(map(origin_of, self._given))
+        self._trusted_origins = frozenset(map(origin_of, self._given_urls))
         self._sync_due_s: float | None = 0.0 if sync_endpoints else None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pid = 0  # of the process that opened the connections
@@ -101,7 +101,7 @@ class Client(KeyMethods):
         self._dispatcher: Dispatcher | None = None
         self._closed = False
         self._watches: WeakSet[Watch] = WeakSet()
-        self._outage = Outage(self._endpoints)
+        self._outage = OutageLogger(self._endpoints)
         self.auth = Auth(self._call)
 
     def __repr__(self) -> str:
@@ -115,10 +115,10 @@ class Client(KeyMethods):
 
     async def close(self) -> None:
         """Release locks and leases, end watches, close connections. May be called repeatedly."""
-        if fork_problem(self._pid):
+        if fork_error_text(self._pid):
             return  # all of these belong to the parent process
         try:
-            await self._holdings.close()
+            await self._key_owners.close()
         finally:
             self._closed = True
             for watch in list(self._watches):
@@ -224,25 +224,27 @@ class Client(KeyMethods):
 
     async def version(self) -> dict[str, Any]:
         """Return the versions of the server (`etcdserver`) and the cluster (`etcdcluster`)."""
-        return await self._document("/version")
+        return await self._get_json("/version")
 
     async def health(self, endpoint: str | None = None) -> bool:
         """Return whether `endpoint` can serve writes; by default, whether any endpoint can."""
         request = requests.read("/health", 503)
-        only = None if endpoint is None else [normal_url(endpoint)]
+        only = None if endpoint is None else [normalize_url(endpoint)]
         try:
-            response = await self._call(request, only=only, settled=responses.is_healthy, rounds=1)
+            response = await self._call(
+                request, only=only, is_acceptable=responses.is_healthy, rounds=1
+            )
         except ReadFailed:
             return False
         return responses.is_healthy(response)
 
     async def self_stats(self, endpoint: str | None = None) -> dict[str, Any]:
         """Return `/v2/stats/self`: a member's Raft role, its leader, and their traffic."""
-        return await self._document("/v2/stats/self", endpoint)
+        return await self._get_json("/v2/stats/self", endpoint)
 
     async def store_stats(self, endpoint: str | None = None) -> dict[str, Any]:
         """Return `/v2/stats/store`: how many operations of each kind a member has executed."""
-        return await self._document("/v2/stats/store", endpoint)
+        return await self._get_json("/v2/stats/store", endpoint)
 
     async def leader_stats(self) -> dict[str, Any]:
         """Return `/v2/stats/leader`: the leader's latency and failure counts for each follower.
@@ -254,7 +256,7 @@ class Client(KeyMethods):
         request = requests.read("/v2/stats/leader")
         candidates = [*urls, *(url for url in self.endpoints if url not in urls)]
         response = await self._call(
-            request, only=candidates, settled=lambda response: response.status == 200
+            request, only=candidates, is_acceptable=lambda response: response.status == 200
         )
         with parsing(response):
             return responses.document_of(response)
@@ -266,8 +268,8 @@ class Client(KeyMethods):
         with parsing(response, request.changes):
             return await parse_result(response)
 
-    async def _document(self, target: str, endpoint: str | None = None) -> dict[str, Any]:
-        only = None if endpoint is None else [normal_url(endpoint)]
+    async def _get_json(self, target: str, endpoint: str | None = None) -> dict[str, Any]:
+        only = None if endpoint is None else [normalize_url(endpoint)]
         response = await self._call(requests.read(target), only=only)
         with parsing(response):
             return responses.document_of(response)
@@ -277,11 +279,11 @@ class Client(KeyMethods):
         request: Request,
         *,
         only: Sequence[str] | None = None,
-        settled: Callable[[ApiResponse], bool] | None = None,
+        is_acceptable: Callable[[ApiResponse], bool] | None = None,
         rounds: int = ROUNDS,
     ) -> ApiResponse:
         dispatcher = await self._get_dispatcher()
-        return await dispatcher.call(request, only=only, settled=settled, rounds=rounds)
+        return await dispatcher.call(request, only=only, is_acceptable=is_acceptable, rounds=rounds)
 
     async def _get_dispatcher(self) -> Dispatcher:
         """Return the dispatcher, after refreshing the endpoints if `sync_endpoints` is due."""
@@ -311,11 +313,11 @@ class Client(KeyMethods):
         for url in dict.fromkeys(url for member in members for url in member.client_urls):
             if url.startswith(("http://", "https://")):
                 with contextlib.suppress(ValueError):  # skip invalid URLs
-                    found.append(normal_url(url))
-        found = without_downgrades(self._given, found)
+                    found.append(normalize_url(url))
+        found = without_downgrades(self._given_urls, found)
         if found:
-            self._endpoints.replace([*found, *self._given])
-            self._origins = frozenset(map(origin_of, self._endpoints.urls))
+            self._endpoints.replace([*found, *self._given_urls])
+            self._trusted_origins = frozenset(map(origin_of, self._endpoints.urls))
         return found
 
     def _open(self) -> Dispatcher:
@@ -329,8 +331,8 @@ class Client(KeyMethods):
                 authorization=self._authorization,
                 tls=self._tls,
                 connect_timeout_s=self._timeouts.connect_timeout_s,
-                dial=self._dial(),
-                trusted=lambda url: origin_of(url) in self._origins,
+                dial=self._custom_dialer(),
+                trusted=lambda url: origin_of(url) in self._trusted_origins,
             )
             self._dispatcher = Dispatcher(self._http, self._endpoints, self._timeouts, self._rng)
         elif loop is not self._loop:
@@ -340,7 +342,7 @@ class Client(KeyMethods):
             )
         return self._dispatcher
 
-    def _dial(self) -> Dial | None:
+    def _custom_dialer(self) -> Dial | None:
         """Return a custom function for opening connections, or None for plain TCP."""
         if self._connector is None:
             return None
@@ -356,10 +358,10 @@ def _authorization(username: str | None, password: str | None) -> str:
         if password is not None:
             raise ValueError("a password is given, but no username")
         return ""
-    return basic(username, password or "")
+    return basic_authorization(username, password or "")
 
 
-def _context(
+def _tls_context(
     tls: ssl.SSLContext | None, ca_file: str | None, cert_file: str | None, key_file: str | None
 ) -> ssl.SSLContext | None:
     """Return the TLS context, or None for the default. Raises ValueError, OSError, ssl.SSLError."""

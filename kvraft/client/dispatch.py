@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from kvraft.client.endpoints import Endpoints, share_s, summary
+from kvraft.client.endpoints import Endpoints, attempt_budget_s, format_failures
 from kvraft.client.errors import ClientError, DidNotHappen, OutcomeUnknown, ReadFailed
 from kvraft.client.http import AttemptFailed, Http
 from kvraft.client.requests import Request
@@ -44,22 +44,22 @@ class _Call:
     def __init__(self, request: Request, deadline_s: float) -> None:
         self.request = request
         self.deadline_s = deadline_s
-        self.problems: list[tuple[str, str]] = []
+        self.failures: list[tuple[str, str]] = []
 
-    def note(self, url: str, text: str) -> None:
-        self.problems.append((url, text))
+    def record_failure(self, url: str, text: str) -> None:
+        self.failures.append((url, text))
 
-    def unknown(self, url: str, text: str) -> OutcomeUnknown:
+    def outcome_unknown_error(self, url: str, text: str) -> OutcomeUnknown:
         request = self.request
         return OutcomeUnknown(
             f"{request.method} {_path(request)} may have been executed, or may yet be: "
             f"{url}: {text}"
         )
 
-    def failure(self) -> ClientError:
+    def all_failed_error(self) -> ClientError:
         """Build the error for a call that no endpoint accepted."""
         request = self.request
-        text = f"{request.method} {_path(request)}: {summary(self.problems)}"
+        text = f"{request.method} {_path(request)}: {format_failures(self.failures)}"
         return DidNotHappen(text) if request.changes else ReadFailed(text)
 
 
@@ -74,14 +74,14 @@ class Dispatcher:
         self._timeouts = timeouts
         self._rng = rng
         self._now_s = asyncio.get_running_loop().time
-        self.only_polls: set[str] = set()  # endpoints that cannot stream a watch without loss
+        self.poll_only_urls: set[str] = set()  # endpoints that cannot stream a watch without loss
 
     async def call(
         self,
         request: Request,
         *,
         only: Sequence[str] | None = None,
-        settled: Callable[[ApiResponse], bool] | None = None,
+        is_acceptable: Callable[[ApiResponse], bool] | None = None,
         rounds: int = ROUNDS,
     ) -> ApiResponse:
         """Return a success, or a rejection that every endpoint would repeat.
@@ -99,17 +99,19 @@ class Dispatcher:
             for tried, url in enumerate(urls):
                 remaining_s = call.deadline_s - self._now_s()
                 if remaining_s <= 0:
-                    raise call.failure()
-                most_s = self._timeouts.attempt_timeout_s
-                limit_s = share_s(remaining_s, len(urls) - tried, request.changes, most_s)
+                    raise call.all_failed_error()
+                attempt_timeout_s = self._timeouts.attempt_timeout_s
+                limit_s = attempt_budget_s(
+                    remaining_s, len(urls) - tried, request.changes, attempt_timeout_s
+                )
                 response = await self._attempt(url, call, limit_s)
                 if response is None:
                     continue
-                if settled is None or settled(response):
+                if is_acceptable is None or is_acceptable(response):
                     self.endpoints.succeeded(url)
                     return response
-                call.note(url, f"status {response.status}")
-        raise call.failure()
+                call.record_failure(url, f"status {response.status}")
+        raise call.all_failed_error()
 
     async def _attempt(self, url: str, call: _Call, limit_s: float) -> ApiResponse | None:
         """Try one endpoint; None if the next one may be tried. Raises OutcomeUnknown."""
@@ -119,16 +121,16 @@ class Dispatcher:
         except AttemptFailed as failed:
             self.endpoints.failed(url, self._now_s())
             if failed.sent and request.changes:
-                raise call.unknown(url, failed.text) from failed
-            call.note(url, failed.text)
+                raise call.outcome_unknown_error(url, failed.text) from failed
+            call.record_failure(url, failed.text)
             return None
         disposition, text = classify(response.status, response.body, request.expected)
         if disposition is Disposition.FINAL:
             return response
         self.endpoints.failed(url, self._now_s())
         if disposition is Disposition.UNKNOWN and request.changes:
-            raise call.unknown(url, text)
-        call.note(url, text)
+            raise call.outcome_unknown_error(url, text)
+        call.record_failure(url, text)
         return None
 
     async def _pause(self, number: int, deadline_s: float) -> bool:

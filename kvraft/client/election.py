@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from kvraft.client.errors import KeyNotFound
-from kvraft.client.held_lock import Held
-from kvraft.client.lock_queue import QueueEntry, index_of, queue_directory, queued
+from kvraft.client.held_lock import LockBase
+from kvraft.client.lock_queue import QueueEntry, index_of, queue_directory, queue_nodes
 from kvraft.client.model import KeyNode
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
@@ -35,7 +35,7 @@ class Leader:
     fencing_index: int
 
 
-class Election(Held):
+class Election(LockBase):
     """An election to campaign in or only to follow; made by `client.election(name, value, ttl=30)`.
 
         async with client.election("scheduler", "host-7") as leadership:
@@ -60,8 +60,8 @@ class Election(Held):
         clock: Clock = boot_time,
     ) -> None:
         path = queue_directory(directory, name)
-        place = QueueEntry(operations, path, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock)
-        super().__init__(place, path)
+        entry = QueueEntry(operations, path, lambda: f"{uuid.uuid4().hex} {value}", ttl, clock)
+        super().__init__(entry, path)
         self._operations = operations
         self._observes_only = value is None
 
@@ -97,7 +97,7 @@ class Election(Held):
 
     async def __aenter__(self) -> Self:
         await self.campaign()
-        self._guard()
+        self._guard_current_task()
         return self
 
 
@@ -107,8 +107,8 @@ class LeaderChanges:
     def __init__(self, election: Election) -> None:
         self._queue = Tree(election.directory)
         self._changes = election._operations.watch(election.directory, recursive=True, initial=True)
-        self._known = False
-        self._shown: Leader | None = None
+        self._has_yielded = False
+        self._last_leader: Leader | None = None
 
     @property
     def problem(self) -> str:
@@ -123,8 +123,8 @@ class LeaderChanges:
             self._queue.take(await anext(self._changes))
             nodes = self._queue.files.values()
             leader = _leader_of(n for n in nodes if parent_of(n.key) == self._queue.root)
-            if not self._known or leader != self._shown:
-                self._known, self._shown = True, leader
+            if not self._has_yielded or leader != self._last_leader:
+                self._has_yielded, self._last_leader = True, leader
                 return leader
 
     async def aclose(self) -> None:
@@ -133,14 +133,14 @@ class LeaderChanges:
 
 
 def _leader_of(nodes: Iterable[KeyNode]) -> Leader | None:
-    places = queued(nodes)
-    return _as_leader(places[0]) if places else None
+    entries = queue_nodes(nodes)
+    return _as_leader(entries[0]) if entries else None
 
 
 def _as_leader(node: KeyNode) -> Leader:
     """Convert a candidate's key to a `Leader`. A value that was written by hand has no id."""
     text = node.value or ""
-    marked = len(text) > ID_LENGTH and text[ID_LENGTH] == " "
+    has_id = len(text) > ID_LENGTH and text[ID_LENGTH] == " "
     index = index_of(node.key)
     assert index is not None
-    return Leader(text[ID_LENGTH + 1 :] if marked else text, node.key, index)
+    return Leader(text[ID_LENGTH + 1 :] if has_id else text, node.key, index)

@@ -34,10 +34,10 @@ from urllib.parse import urlsplit
 
 BACKOFF_MIN_S: Final = 0.5  # the backoff of an endpoint after its first failure
 BACKOFF_MAX_S: Final = 30  # the backoff of an endpoint that keeps failing
-MIN_SHARE_S: Final = 0.5  # for one endpoint of many: quorum reads need this long
+MIN_ATTEMPT_BUDGET_S: Final = 0.5  # for one endpoint of many: quorum reads need this long
 
 
-def normal_url(text: str) -> str:
+def normalize_url(text: str) -> str:
     """Strip an endpoint's trailing slash, and add `http://` if it has no scheme.
 
     Raises ValueError for anything but http and https, and for credentials in the URL, which would
@@ -68,7 +68,7 @@ def origin_of(url: str) -> tuple[str, str, int]:
     return parts.scheme, (parts.hostname or "").lower(), parts.port or default
 
 
-class _State:
+class _Backoff:
     __slots__ = ("failures", "backoff_until_s")
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class Endpoints:
     def __init__(self, urls: Iterable[str], rng: random.Random) -> None:
         """Raises ValueError if a URL is malformed or there is none."""
         self._rng = rng
-        self._states: dict[str, _State] = {}
+        self._states: dict[str, _Backoff] = {}
         self._order: list[str] = []
         self.replace(urls)
         rng.shuffle(self._order)
@@ -94,13 +94,13 @@ class Endpoints:
 
     def replace(self, urls: Iterable[str]) -> None:
         """Replace the list. Endpoints that stay keep their order and their failures."""
-        wanted = list(dict.fromkeys(normal_url(url) for url in urls))
-        if not wanted:
+        normalized = list(dict.fromkeys(normalize_url(url) for url in urls))
+        if not normalized:
             raise ValueError("no endpoint is given")
-        added = [url for url in wanted if url not in self._states]
+        added = [url for url in normalized if url not in self._states]
         self._rng.shuffle(added)
-        self._order = [url for url in self._order if url in wanted] + added
-        self._states = {url: self._states.get(url) or _State() for url in self._order}
+        self._order = [url for url in self._order if url in normalized] + added
+        self._states = {url: self._states.get(url) or _Backoff() for url in self._order}
 
     def candidates(self, now_s: float) -> list[str]:
         """Return all endpoints, in the order in which one call tries them."""
@@ -123,25 +123,27 @@ class Endpoints:
         """Back off from the endpoint, exponentially longer with each consecutive failure."""
         state = self._states.get(url)
         if state is not None:
-            rest_s = min(BACKOFF_MIN_S * 2.0**state.failures, BACKOFF_MAX_S)
+            backoff_s = min(BACKOFF_MIN_S * 2.0**state.failures, BACKOFF_MAX_S)
             state.failures = min(state.failures + 1, 16)
-            state.backoff_until_s = now_s + rest_s * (0.5 + self._rng.random() / 2)
+            state.backoff_until_s = now_s + backoff_s * (0.5 + self._rng.random() / 2)
 
 
-def share_s(remaining_s: float, untried: int, changes: bool, most_s: float | None) -> float:
+def attempt_budget_s(
+    remaining_s: float, untried: int, changes: bool, attempt_timeout_s: float | None
+) -> float:
     """Return how much of a call's remaining time one attempt may use.
 
     A read leaves time for the untried endpoints, so that a hanging one does not use up all of it. A
     write that was sent is not retried anywhere else, so it gets all the time.
     """
-    if most_s is not None:
-        return min(most_s, remaining_s)
+    if attempt_timeout_s is not None:
+        return min(attempt_timeout_s, remaining_s)
     if changes or untried <= 1:
         return remaining_s
-    return min(remaining_s, max(remaining_s / untried, MIN_SHARE_S))
+    return min(remaining_s, max(remaining_s / untried, MIN_ATTEMPT_BUDGET_S))
 
 
-def summary(problems: Sequence[tuple[str, str]]) -> str:
+def format_failures(problems: Sequence[tuple[str, str]]) -> str:
     """Join the (URL, message) pairs of failed attempts into one message, without duplicates."""
     if not problems:
         return "the time was up before any endpoint was asked"

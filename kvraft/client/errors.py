@@ -27,7 +27,7 @@ from typing import Final
 
 from kvraft.errors import KvraftError
 
-SHOWN_BYTES: Final = 200  # of an invalid response or value, quoted in an error message
+EXCERPT_BYTES: Final = 200  # of an invalid response or value, quoted in an error message
 
 
 class ClientError(KvraftError):
@@ -160,7 +160,7 @@ def etcd_error(code: int, message: str, cause: str = "", index: int = 0) -> Etcd
     return _BY_CODE.get(code, EtcdError)(code, message, cause, index)
 
 
-def fork_problem(pid: int) -> str:
+def fork_error_text(pid: int) -> str:
     """Return an error message if this process is a fork of process `pid`; otherwise "".
 
     `pid` is the process that first used an object, or 0 if the object is still unused.
@@ -175,5 +175,5 @@ def fork_problem(pid: int) -> str:
 
 def reject_fork(pid: int) -> None:
     """Raise RuntimeError if this process is a fork of process `pid`."""
-    if problem := fork_problem(pid):
+    if problem := fork_error_text(pid):
         raise RuntimeError(problem)

@@ -19,15 +19,15 @@ from kvraft.client.errors import (
     LockTimeout,
     OutcomeUnknown,
     ReadFailed,
-    fork_problem,
+    fork_error_text,
     reject_fork,
 )
 from kvraft.client.lock_queue import index_of
-from kvraft.client.refresher import QUEUE_PAUSE_S, Holdings
+from kvraft.client.refresher import RETRY_PAUSE_S, KeyOwners
 
-QUEUE_WARN_S: Final = 60  # between warnings while a lock cannot reach the cluster
+WARN_INTERVAL_S: Final = 60  # between warnings while a lock cannot reach the cluster
 
-INTERRUPTED: Final = "the place was lost"  # message of the cancellation
+CANCEL_MESSAGE: Final = "the place was lost"  # message of the cancellation
 
 CALLING_THREAD: Final[ContextVar[object]] = ContextVar("calling_thread")
 """The thread on whose behalf a task acquires. If it is unset, the task itself is the caller."""
@@ -35,7 +35,7 @@ CALLING_THREAD: Final[ContextVar[object]] = ContextVar("calling_thread")
 log = logging.getLogger("kvraft.client.heldlock")  # the released name
 
 
-class KeptKey(Protocol):
+class KeyRefresher(Protocol):
     """Keeps a key alive, and knows until when it certainly lives; a `Refresher`, for instance."""
 
     key: str
@@ -50,24 +50,24 @@ class KeptKey(Protocol):
         """Return for how many seconds the key certainly lives."""
 
 
-class Acquirable(Protocol):
+class Contender(Protocol):
     """One client's attempt to get a lock: a `QueueEntry`, or the key of a claim."""
 
     @property
-    def refresher(self) -> KeptKey | None:
+    def refresher(self) -> KeyRefresher | None:
         """The refresher of this client's key; None until the key exists."""
 
-    async def reach_front(self, *, wait: bool = True) -> bool:
+    async def acquire(self, *, wait: bool = True) -> bool:
         """Acquire the lock; return False if `wait` is false and another client holds it.
 
         After DidNotHappen, OutcomeUnknown or ReadFailed it may be called again.
         """
 
-    async def leave(self) -> None:
+    async def release(self) -> None:
         """Release the lock, or stop waiting for it."""
 
 
-class Held:
+class LockBase:
     """Tracks whether a lock is held, and by whom; base of `Lock`, `Claim` and `Election`.
 
     As an asynchronous context manager it interrupts its block (by cancellation, as
@@ -77,18 +77,18 @@ class Held:
 
     _noun = "place"  # what messages call this object
 
-    def __init__(self, place: Acquirable, directory: str) -> None:
+    def __init__(self, contender: Contender, directory: str) -> None:
         self.directory = directory
-        self._place = place
-        self._holdings = Holdings()  # the creating client replaces it with its own
-        self._turn = asyncio.Lock()  # held from the start of acquiring until released
+        self._contender = contender
+        self._key_owners = KeyOwners()  # the creating client replaces it with its own
+        self._local_lock = asyncio.Lock()  # held from the start of acquiring until released
         self._waiters: dict[object, asyncio.Timeout] = {}  # by task or thread
         self._holder: object = None
         self._pid = 0  # of the process that acquired
         self._last_error = ""
         self._lost_by_close = asyncio.Event()
-        self._guarded: asyncio.Task[object] | None = None
-        self._cancelling = 0
+        self._guarded_task: asyncio.Task[object] | None = None
+        self._cancel_count_at_entry = 0
         self._interrupted = False
 
     def __repr__(self) -> str:
@@ -96,7 +96,7 @@ class Held:
 
     @property
     def _held(self) -> bool:
-        return self._holder is not None and not fork_problem(self._pid)
+        return self._holder is not None and not fork_error_text(self._pid)
 
     @property
     def held(self) -> bool:
@@ -105,19 +105,19 @@ class Held:
 
     def remaining_s(self) -> float:
         """Return how many seconds the lock is certainly held even if all further refreshes fail."""
-        refresher = self._place.refresher
+        refresher = self._contender.refresher
         return refresher.remaining_s() if self._held and refresher is not None else 0.0
 
     @property
     def lost(self) -> asyncio.Event:
         """An event that is set as soon as the acquired lock is known to be lost."""
-        refresher = self._place.refresher
+        refresher = self._contender.refresher
         return refresher.lost if self._held and refresher is not None else self._lost_by_close
 
     @property
     def key(self) -> str:
         """The key that represents the lock in the store. Raises LockLost if it is not held."""
-        refresher = self._place.refresher
+        refresher = self._contender.refresher
         if not self._held or refresher is None:
             raise LockLost(f"the {self._noun} {self.directory} is not held")
         return refresher.key
@@ -136,7 +136,7 @@ class Held:
     def check(self) -> None:
         """Raise LockLost unless the lock is certainly held at this moment."""
         if not self.held:
-            raise LockLost(self._loss())
+            raise LockLost(self._loss_message())
 
     # --- for subclasses -------------------------------------------------------------------------
 
@@ -146,69 +146,69 @@ class Held:
         caller = CALLING_THREAD.get(asyncio.current_task())
         if caller is self._holder or caller in self._waiters:
             raise RuntimeError(f"the {self._noun} {self.directory} is in use: it is not reentrant")
-        self._holdings.add(self)
+        self._key_owners.add(self)
         wait = timeout_s is None or timeout_s > 0
         limit = asyncio.timeout(timeout_s if wait else None)
-        has_turn = reached = False
+        has_local_lock = acquired = False
         try:
             async with limit:
-                busy = self._turn.locked() or bool(self._waiters)
+                busy = self._local_lock.locked() or bool(self._waiters)
                 self._waiters[caller] = limit
                 if wait or not busy:
-                    has_turn = await self._turn.acquire()
-                    reached = await self._reach_front(wait)
+                    has_local_lock = await self._local_lock.acquire()
+                    acquired = await self._acquire_with_retries(wait)
         except TimeoutError:
             pass
         finally:
             aborted = self._waiters.get(caller) is not limit
             if not aborted:
                 del self._waiters[caller]
-            if reached and not aborted:
+            if acquired and not aborted:
                 self._holder, self._pid = caller, os.getpid()
-            elif has_turn:
-                await self._leave()
+            elif has_local_lock:
+                await self._release_contender()
             self._unregister_if_idle()
-        if aborted and self._holdings.closed:
+        if aborted and self._key_owners.closed:
             raise RuntimeError("the client was closed")
         if aborted:
             raise LockLost(f"the {self._noun} {self.directory} was given up while waiting for it")
-        if not reached:
+        if not acquired:
             cause = f"; last error: {self._last_error}" if self._last_error else ""
             raise LockTimeout(f"the {self._noun} {self.directory}: not within {timeout_s} s{cause}")
 
-    async def _reach_front(self, wait: bool) -> bool:
+    async def _acquire_with_retries(self, wait: bool) -> bool:
         """With `wait`, retry during outages, and log them: a wrong URL looks the same."""
         now_s = asyncio.get_running_loop().time
         self._last_error, warn_at_s = "", now_s()
         while True:
             try:
-                return await self._place.reach_front(wait=wait)
+                return await self._contender.acquire(wait=wait)
             except (DidNotHappen, OutcomeUnknown, ReadFailed) as error:
                 if not wait:
                     raise
                 self._last_error = str(error)
             if now_s() >= warn_at_s:
-                warn_at_s = now_s() + QUEUE_WARN_S
+                warn_at_s = now_s() + WARN_INTERVAL_S
                 what = f"{self._noun} {self.directory}"
                 log.warning("cannot acquire the %s, retrying: %s", what, self._last_error)
-            await asyncio.sleep(QUEUE_PAUSE_S)
+            await asyncio.sleep(RETRY_PAUSE_S)
 
     async def _release(self) -> None:
         reject_fork(self._pid)
         if self._holder is not None:
             self._holder = None
-            await self._leave()
+            await self._release_contender()
 
-    async def _leave(self) -> None:
+    async def _release_contender(self) -> None:
         try:
-            await self._place.leave()
+            await self._contender.release()
         finally:
-            self._turn.release()
+            self._local_lock.release()
             self._unregister_if_idle()
 
     def _unregister_if_idle(self) -> None:
-        if not self._waiters and not self._turn.locked():
-            self._holdings.discard(self)
+        if not self._waiters and not self._local_lock.locked():
+            self._key_owners.discard(self)
 
     async def _abandon(self, caller: object) -> None:
         """Undo the acquisition of a thread whose call was interrupted and is being cancelled."""
@@ -228,38 +228,38 @@ class Held:
         if self._held:
             self.lost.set()
             self._lost_by_close.set()
-            if self._guarded is not asyncio.current_task():  # the closing task has to finish
+            if self._guarded_task is not asyncio.current_task():  # the closing task has to finish
                 self._interrupt()
         return self._release_and_wait()
 
     async def _release_and_wait(self) -> None:
         await self._release()
-        async with self._turn:
+        async with self._local_lock:
             pass  # aborted waiters have deleted their keys, too
 
-    def _loss(self) -> str:
-        refresher = self._place.refresher
+    def _loss_message(self) -> str:
+        refresher = self._contender.refresher
         reason = refresher.reason if refresher is not None else ""
-        if self._holdings.closed:
+        if self._key_owners.closed:
             reason = "the client was closed"
-        reason = fork_problem(self._pid) or reason
+        reason = fork_error_text(self._pid) or reason
         return f"the {self._noun} {self.directory} is not held" + (f": {reason}" if reason else "")
 
-    def _guard(self) -> None:
+    def _guard_current_task(self) -> None:
         """Arrange for the current task to be cancelled when the lock is lost."""
         task = asyncio.current_task()
-        refresher = self._place.refresher
+        refresher = self._contender.refresher
         assert task is not None
         assert refresher is not None
-        self._guarded = task
-        self._cancelling = task.cancelling()
+        self._guarded_task = task
+        self._cancel_count_at_entry = task.cancelling()
         self._interrupted = False
         refresher.on_lost = self._interrupt
 
     def _interrupt(self) -> None:
-        if self._guarded is not None and not self._interrupted:
+        if self._guarded_task is not None and not self._interrupted:
             self._interrupted = True
-            self._guarded.cancel(INTERRUPTED)
+            self._guarded_task.cancel(CANCEL_MESSAGE)
 
     async def __aexit__(
         self,
@@ -268,24 +268,26 @@ class Held:
         trace: TracebackType | None,
     ) -> None:
         """Release the lock, and raise LockLost if it was lost inside the block."""
-        refresher = self._place.refresher
+        refresher = self._contender.refresher
         if refresher is not None:
             refresher.on_lost = None
-        task, self._guarded = self._guarded, None
+        task, self._guarded_task = self._guarded_task, None
         still_held = self.held
-        loss = self._loss()
+        loss = self._loss_message()
         cancelled_by_us = False
         if self._interrupted:
             assert task is not None
             # As in asyncio.timeout: a cancellation from elsewhere must propagate.
-            cancelled_by_us = task.uncancel() <= self._cancelling and kind is asyncio.CancelledError
+            cancelled_by_us = (
+                task.uncancel() <= self._cancel_count_at_entry and kind is asyncio.CancelledError
+            )
         if self._held:  # not in a fork, which may exit through the block of its parent
             await self._release()
         if cancelled_by_us or (kind is None and not still_held):
             raise LockLost(loss) from error
 
 
-class Exclusive(Held):
+class MutexBase(LockBase):
     """Adds `acquire` and `release`; base of `Lock` and `Claim`."""
 
     async def acquire(self, *, timeout_s: float | None = None) -> Self:
@@ -314,5 +316,5 @@ class Exclusive(Held):
 
     async def __aenter__(self) -> Self:
         await self.acquire()
-        self._guard()
+        self._guard_current_task()
         return self

@@ -33,14 +33,14 @@ from kvraft.lib.net.tls import default_context, is_certificate_rejected, is_not_
 
 MAX_REDIRECTS: Final = 5  # of one request; a proxy or standby needs one
 MAX_ORIGINS: Final = 64  # servers whose Host header is cached; a cluster has a few
-LOOKUP_S: Final = 10  # for new names, before a call's timeout starts: one dead name server
+LOOKUP_TIMEOUT_S: Final = 10  # for new names, before a call's timeout starts: one dead name server
 
 _SEE_OTHER: Final = 303
 _COMMON_HEADERS: Final = (("User-Agent", "kvraft"), ("Accept", "*/*"))
 _PRINTABLE: Final = "!$%&'()*+,/:;=?@[]~"  # not escaped in the path of an endpoint
 _host: Final = lru_cache(MAX_ORIGINS)(host_header)
 
-_Head = TypeVar("_Head", Response, Stream)
+_ResponseT = TypeVar("_ResponseT", Response, Stream)
 
 
 class AttemptFailed(Exception):
@@ -92,7 +92,7 @@ class Http:
         self._resolved.update(endpoints)
         hosts = {server_address(endpoint).host for endpoint in endpoints}
         try:
-            async with asyncio.timeout(LOOKUP_S):
+            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
                 await asyncio.gather(*map(DNS_CACHE.prepare, hosts))
         except TimeoutError:
             return  # the hosts that were resolved can be used
@@ -112,7 +112,7 @@ class Http:
                 receive=None if request.receiver is None else request.receiver(),
             )
 
-        status, headers, body = await self._follow(endpoint, request, exchange)
+        status, headers, body = await self._send_with_redirects(endpoint, request, exchange)
         return ApiResponse(status, headers, body, endpoint)
 
     async def open(self, endpoint: str, request: Request, timeout_s: float) -> Stream:
@@ -125,22 +125,22 @@ class Http:
         async def begin(origin: str, message: bytes) -> Stream:
             return await self._pool.open(origin, message, deadline_s - self._now_s())
 
-        return await self._follow(endpoint, request, begin)
+        return await self._send_with_redirects(endpoint, request, begin)
 
-    async def _follow(
-        self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[_Head]]
-    ) -> _Head:
+    async def _send_with_redirects(
+        self, endpoint: str, request: Request, send: Callable[[str, bytes], Awaitable[_ResponseT]]
+    ) -> _ResponseT:
         """Send, and follow redirects with the same method and body. Raises AttemptFailed.
 
         A redirecting server has not executed the request, so following is safe even for a change.
         """
         url, with_credentials = endpoint + request.target, True
         for _ in range(MAX_REDIRECTS + 1):
-            origin, target = _parts(url)
+            origin, target = _split_url(url)
             try:
-                head = await send(origin, self._message(origin, target, request, with_credentials))
+                head = await send(origin, self._encode(origin, target, request, with_credentials))
             except (ConnectError, ConnectionLost) as error:
-                raise _failed(error) from error
+                raise _attempt_error(error) from error
             if head.status not in REDIRECTS or not (location := head.headers.get("Location")):
                 return head
             if isinstance(head, Stream):
@@ -159,7 +159,7 @@ class Http:
                     raise AttemptFailed(text, sent=False)
         raise AttemptFailed(f"more than {MAX_REDIRECTS} redirects", sent=False)
 
-    def _message(self, origin: str, target: str, request: Request, with_credentials: bool) -> bytes:
+    def _encode(self, origin: str, target: str, request: Request, with_credentials: bool) -> bytes:
         headers = [("Host", _host(origin)), *_COMMON_HEADERS]
         if with_credentials and self._authorization and self._trusted(origin):
             headers.append(("Authorization", self._authorization))
@@ -170,7 +170,7 @@ class Http:
         return encode_request(request.method, target, headers, body)
 
 
-def _parts(url: str) -> tuple[str, str]:
+def _split_url(url: str) -> tuple[str, str]:
     """Split a URL into origin and request target, quoting the target where necessary."""
     start = url.index("/", url.index("://") + 3)
     target = url[start:]
@@ -179,22 +179,22 @@ def _parts(url: str) -> tuple[str, str]:
     return url[:start], target
 
 
-def basic(username: str, password: str) -> str:
+def basic_authorization(username: str, password: str) -> str:
     """Build a Basic Authorization header value. Raises ValueError for a colon in the name."""
     if ":" in username:
         raise ValueError("a user name cannot hold a colon")
     return basic_auth(f"{username}:{password}", errors="strict")
 
 
-def _failed(error: ConnectError | ConnectionLost) -> AttemptFailed:
-    kept = isinstance(error, ConnectionLost) and error.reused
+def _attempt_error(error: ConnectError | ConnectionLost) -> AttemptFailed:
+    reused = isinstance(error, ConnectionLost) and error.reused
     sent = isinstance(error, ConnectionLost)
-    if sent and not kept and is_certificate_rejected(error.__cause__ or error):
+    if sent and not reused and is_certificate_rejected(error.__cause__ or error):
         sent = False
-    return AttemptFailed(reason(error), sent)
+    return AttemptFailed(error_text(error), sent)
 
 
-def reason(error: BaseException) -> str:
+def error_text(error: BaseException) -> str:
     """Describe a connection or TLS error; some exceptions have no message of their own."""
     cause = error.__cause__ or error
     if alert := remote_alert(cause):
@@ -204,7 +204,7 @@ def reason(error: BaseException) -> str:
     if is_not_tls(cause):
         return "the server speaks no TLS; is it an http:// URL?"
     if isinstance(cause, ssl.SSLError):
-        return f"TLS: {cause.reason or cause}"
+        return f"TLS: {cause.error_text or cause}"
     if isinstance(cause, OSError) and cause.errno and cause.errno > 0:
         return os.strerror(cause.errno).lower()
     if isinstance(cause, TimeoutError):

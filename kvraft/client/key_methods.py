@@ -16,7 +16,7 @@ from kvraft.client.lock import LOCKS, Lock
 from kvraft.client.mapping import SharedMapping
 from kvraft.client.model import Result, Resync, WatchEvent
 from kvraft.client.operations import Derive, KeyOperations, rewrite
-from kvraft.client.refresher import Clock, Holdings, boot_time
+from kvraft.client.refresher import Clock, KeyOwners, boot_time
 from kvraft.client.requests import Request, Value
 
 H = TypeVar("H", Lock, Claim, Election, Lease)
@@ -157,12 +157,12 @@ class KeyMethods(KeyOperations):
     # --- recipes --------------------------------------------------------------------------
 
     @cached_property
-    def _holdings(self) -> Holdings:
-        return Holdings()
+    def _key_owners(self) -> KeyOwners:
+        return KeyOwners()
 
-    def _track(self, holding: H) -> H:
-        holding._holdings = self._holdings
-        return holding
+    def _track(self, owner: H) -> H:
+        owner._key_owners = self._key_owners
+        return owner
 
     def lock(
         self,

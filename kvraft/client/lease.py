@@ -26,31 +26,31 @@ from kvraft.client.errors import (
 from kvraft.client.model import KeyNode, Result
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import (
-    KEEP_MIN_PAUSE_S,
-    KEEP_TRIES_PER_TTL,
-    QUEUE_LEAVE_S,
+    REFRESH_RETRY_MIN_S,
+    REFRESHES_PER_TTL,
+    RELEASE_TIMEOUT_S,
     Clock,
-    Holdings,
+    KeyOwners,
     boot_time,
     check_ttl,
 )
 from kvraft.client.requests import Value, stored_key, value_bytes
 
-LEASE_PARALLEL: Final = 8  # per lease; its refreshes come in bursts
+MAX_CONCURRENT_REQUESTS: Final = 8  # per lease; its refreshes come in bursts
 
 log = logging.getLogger(__name__)
 
 
-class _Leased:
+class _LeasedKey:
     """One key of a lease: the version that is ours, and until when it certainly lives."""
 
-    __slots__ = ("deadline_s", "keeping", "node", "unsure")
+    __slots__ = ("deadline_s", "refresh_task", "node", "index_unknown")
 
     def __init__(self, node: KeyNode, deadline_s: float) -> None:
         self.node = node
         self.deadline_s = deadline_s
-        self.unsure = False  # a refresh may have changed the modified index
-        self.keeping: asyncio.Task[None] | None = None
+        self.index_unknown = False  # a refresh may have changed the modified index
+        self.refresh_task: asyncio.Task[None] | None = None
 
 
 class Lease:
@@ -74,10 +74,10 @@ class Lease:
         self._lost_values: dict[str, str] = {}
         self._operations = operations
         self._clock = clock
-        self._interval_s = ttl / KEEP_TRIES_PER_TTL
-        self._keys: dict[str, _Leased] = {}
-        self._gate = asyncio.Semaphore(LEASE_PARALLEL)
-        self._holdings = Holdings()  # the creating client replaces it with its own
+        self._interval_s = ttl / REFRESHES_PER_TTL
+        self._keys: dict[str, _LeasedKey] = {}
+        self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
+        self._key_owners = KeyOwners()  # the creating client replaces it with its own
 
     def __repr__(self) -> str:
         return f"<Lease ttl={self.ttl} keys={list(self._keys)} lost={list(self.lost_keys)}>"
@@ -103,14 +103,16 @@ class Lease:
         After OutcomeUnknown the key is not under the lease; if it was created, it expires.
         """
         sent_s = self._clock()
-        return self._hold(await self._operations.create(key, value, ttl=self.ttl), sent_s)
+        return self._start_refreshing(
+            await self._operations.create(key, value, ttl=self.ttl), sent_s
+        )
 
     async def set(self, key: str, value: Value) -> Result:
         """Set a key, whether it exists or not; from now on it is leased."""
         value_bytes(value)  # an invalid value must not end the lease of the existing key
         sent_s = self._clock()
         self._stop_refreshing(stored_key(key))  # a refresh must not race with this write
-        return self._hold(await self._operations.set(key, value, ttl=self.ttl), sent_s)
+        return self._start_refreshing(await self._operations.set(key, value, ttl=self.ttl), sent_s)
 
     async def adopt(self, node: KeyNode) -> Result:
         """Keep an existing key alive, such as one from before a restart; `node` is a read of it.
@@ -119,7 +121,7 @@ class Lease:
         """
         sent_s = self._clock()
         result = await self._operations.refresh(node.key, self.ttl, prev_index=node.modified_index)
-        return self._hold(result, sent_s)
+        return self._start_refreshing(result, sent_s)
 
     async def restore(self, key: str) -> Result:
         """Create a lost key again with its previous value.
@@ -131,7 +133,7 @@ class Lease:
         sent_s = self._clock()
         result = await self._operations.create(key, self._lost_values[key], ttl=self.ttl)
         log.info("lease: %s is back; %s", key, reason)
-        return self._hold(result, sent_s)
+        return self._start_refreshing(result, sent_s)
 
     def detach(self, key: str) -> None:
         """Stop refreshing a key, so that it expires. Raises KeyError if it is not leased."""
@@ -164,110 +166,112 @@ class Lease:
         """Mark all keys as lost, and delete them; see `KeyOwner`."""
         self.lost_keys.update(dict.fromkeys(self._keys, "the client was closed"))
         self.lost.set()
-        return self._revoke_briefly()
+        return self._revoke_with_timeout()
 
-    async def _revoke_briefly(self) -> None:
+    async def _revoke_with_timeout(self) -> None:
         with contextlib.suppress(TimeoutError):  # the remaining keys expire
-            await asyncio.wait_for(self.__aexit__(), QUEUE_LEAVE_S)
+            await asyncio.wait_for(self.__aexit__(), RELEASE_TIMEOUT_S)
 
     # --- one key --------------------------------------------------------------------------------
 
-    def _hold(self, result: Result, sent_s: float) -> Result:
+    def _start_refreshing(self, result: Result, sent_s: float) -> Result:
         self._stop_refreshing(result.key)
-        self._holdings.add(self)
-        leased = self._keys[result.key] = _Leased(result.node, sent_s + self.ttl)
-        leased.keeping = asyncio.create_task(self._keep(leased), name=f"lease {result.key}")
+        self._key_owners.add(self)
+        leased = self._keys[result.key] = _LeasedKey(result.node, sent_s + self.ttl)
+        leased.refresh_task = asyncio.create_task(
+            self._keep_alive(leased), name=f"lease {result.key}"
+        )
         self.lost_keys.pop(result.key, None)
         self._lost_values.pop(result.key, None)
         if not self.lost_keys:
             self.lost.clear()
         return result
 
-    def _stop_refreshing(self, key: str) -> _Leased | None:
+    def _stop_refreshing(self, key: str) -> _LeasedKey | None:
         """Remove a key from the lease and return its state; None if it is not leased."""
         leased = self._keys.pop(key, None)
         if not self._keys:
-            self._holdings.discard(self)
-        if leased is not None and leased.keeping is not None:
-            leased.keeping.cancel()
+            self._key_owners.discard(self)
+        if leased is not None and leased.refresh_task is not None:
+            leased.refresh_task.cancel()
         return leased
 
-    async def _keep(self, leased: _Leased) -> None:
+    async def _keep_alive(self, leased: _LeasedKey) -> None:
         """Refresh a key three times within its TTL, until it is lost."""
         next_s = leased.deadline_s - self.ttl + self._interval_s
         while self._keys.get(leased.node.key) is leased:
             await asyncio.sleep(max(0.0, min(next_s, leased.deadline_s) - self._clock()))
             if self._clock() >= leased.deadline_s:
-                self._lose(leased, "it could not be refreshed in time")
+                self._mark_lost(leased, "it could not be refreshed in time")
                 return
-            async with self._gate:
+            async with self._request_slots:
                 refreshed = await self._refresh(leased)
             if refreshed:
                 next_s = leased.deadline_s - self.ttl + self._interval_s
             else:
-                next_s = self._clock() + max(KEEP_MIN_PAUSE_S, self._interval_s / 4)
+                next_s = self._clock() + max(REFRESH_RETRY_MIN_S, self._interval_s / 4)
 
-    async def _remove(self, leased: _Leased) -> None:
+    async def _remove(self, leased: _LeasedKey) -> None:
         """Delete a key unless another client has written it."""
-        async with self._gate:
-            if leased.unsure and not await self._is_still_ours(leased):
+        async with self._request_slots:
+            if leased.index_unknown and not await self._is_still_ours(leased):
                 return
             with contextlib.suppress(KeyNotFound, CompareFailed):
                 await self._operations.compare_and_delete(
                     leased.node.key, prev_index=leased.node.modified_index
                 )
 
-    async def _refresh(self, leased: _Leased) -> bool:
+    async def _refresh(self, leased: _LeasedKey) -> bool:
         """Try once to refresh a key, and return whether that succeeded. Detects a lost key."""
         key = leased.node.key
         limit_s = min(self._interval_s, leased.deadline_s - self._clock())
         try:
             async with asyncio.timeout(max(0.0, limit_s)):
-                if leased.unsure and not await self._is_still_ours(leased):
+                if leased.index_unknown and not await self._is_still_ours(leased):
                     return False
                 sent_s = self._clock()
-                leased.unsure = True
+                leased.index_unknown = True
                 result = await self._operations.refresh(
                     key, self.ttl, prev_index=leased.node.modified_index
                 )
         except KeyNotFound:
-            self._lose(leased, "it has expired or was deleted")
+            self._mark_lost(leased, "it has expired or was deleted")
         except CompareFailed:
             # perhaps a late refresh of ours changed the index; the next attempt checks
-            leased.unsure = True
+            leased.index_unknown = True
         except DidNotHappen:
-            leased.unsure = False
+            leased.index_unknown = False
         except (OutcomeUnknown, ReadFailed, TimeoutError):
             pass
         except ClientError as error:
             log.warning("lease: %s is not refreshed: %s", key, error)
         else:
             leased.node = result.node
-            leased.unsure = False
+            leased.index_unknown = False
             leased.deadline_s = sent_s + self.ttl
             return True
         return False
 
-    async def _is_still_ours(self, leased: _Leased) -> bool:
+    async def _is_still_ours(self, leased: _LeasedKey) -> bool:
         """Read which version of a key is there; if it is not ours, the key is lost."""
         try:
             node = (await self._operations.get(leased.node.key, quorum=True)).node
         except KeyNotFound:
-            self._lose(leased, "it has expired or was deleted")
+            self._mark_lost(leased, "it has expired or was deleted")
             return False
         if node.created_index != leased.node.created_index or node.value != leased.node.value:
-            self._lose(leased, "somebody else has changed it")
+            self._mark_lost(leased, "somebody else has changed it")
             return False
         leased.node = node
-        leased.unsure = False
+        leased.index_unknown = False
         return True
 
-    def _lose(self, leased: _Leased, reason: str) -> None:
+    def _mark_lost(self, leased: _LeasedKey, reason: str) -> None:
         key = leased.node.key
         if self._keys.get(key) is leased:
             del self._keys[key]
             if not self._keys:
-                self._holdings.discard(self)
+                self._key_owners.discard(self)
             self.lost_keys[key] = reason
             self._lost_values[key] = leased.node.value or ""
             self.lost.set()

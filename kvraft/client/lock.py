@@ -25,7 +25,7 @@ import socket
 import time
 import uuid
 
-from kvraft.client.held_lock import Exclusive
+from kvraft.client.held_lock import MutexBase
 from kvraft.client.lock_queue import QueueEntry, queue_directory
 from kvraft.client.operations import KeyOperations
 from kvraft.client.refresher import Clock, boot_time
@@ -33,7 +33,7 @@ from kvraft.client.refresher import Clock, boot_time
 LOCKS = "/_locks"
 
 
-class Lock(Exclusive):
+class Lock(MutexBase):
     """A lock; made by `client.lock(name, ttl=30)`.
 
         async with client.lock("migration", ttl=10) as lock:
@@ -60,10 +60,10 @@ class Lock(Exclusive):
         clock: Clock = boot_time,
     ) -> None:
         path = queue_directory(directory, name)
-        super().__init__(QueueEntry(operations, path, _holder, ttl, clock), path)
+        super().__init__(QueueEntry(operations, path, _holder_value, ttl, clock), path)
 
 
-def _holder() -> str:
+def _holder_value() -> str:
     """Return a unique value for a lock's key, which shows an operator the holder's process."""
     started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     return f"host={socket.gethostname()} pid={os.getpid()} started={started} id={uuid.uuid4().hex}"

@@ -28,10 +28,10 @@ from kvraft.client.errors import (
 )
 from kvraft.client.model import KeyNode, Result, Resync
 from kvraft.client.operations import KeyOperations
-from kvraft.client.refresher import QUEUE_LEAVE_S, QUEUE_PAUSE_S, Clock, Refresher, check_ttl
+from kvraft.client.refresher import RELEASE_TIMEOUT_S, RETRY_PAUSE_S, Clock, Refresher, check_ttl
 from kvraft.client.requests import stored_key
 
-DIGITS: Final = 20  # of the name of an in-order key
+IN_ORDER_NAME_DIGITS: Final = 20  # of the name of an in-order key
 
 log = logging.getLogger("kvraft.client.lockqueue")  # the released name
 
@@ -39,13 +39,17 @@ log = logging.getLogger("kvraft.client.lockqueue")  # the released name
 def index_of(key: str) -> int | None:
     """Return the index at which an in-order key was created; None for any other key."""
     name = key.rpartition("/")[2]
-    return int(name) if len(name) == DIGITS and name.isascii() and name.isdigit() else None
+    return (
+        int(name)
+        if len(name) == IN_ORDER_NAME_DIGITS and name.isascii() and name.isdigit()
+        else None
+    )
 
 
-def queued(nodes: Iterable[KeyNode]) -> list[KeyNode]:
+def queue_nodes(nodes: Iterable[KeyNode]) -> list[KeyNode]:
     """Return the in-order keys among `nodes`, oldest first; other nodes are ignored."""
-    places = [node for node in nodes if not node.dir and index_of(node.key) is not None]
-    return sorted(places, key=lambda node: node.key)
+    entries = [node for node in nodes if not node.dir and index_of(node.key) is not None]
+    return sorted(entries, key=lambda node: node.key)
 
 
 def queue_directory(parent: str, name: str) -> str:
@@ -77,13 +81,13 @@ class QueueEntry:
         self._mark = ""
         self._ttl = check_ttl(ttl)
         self._clock = clock
-        self._creating: asyncio.Task[Result] | None = None
+        self._create_task: asyncio.Task[Result] | None = None
         # when the first create with an unknown outcome was sent, until that is resolved
-        self._unsure_s: float | None = None
+        self._unresolved_create_s: float | None = None
         # whether a key of ours may exist, or come to exist, beside that of the refresher
-        self._strays = False
+        self._may_have_duplicates = False
 
-    async def reach_front(self, *, wait: bool = True) -> bool:
+    async def acquire(self, *, wait: bool = True) -> bool:
         """Enqueue, and wait for the front; False if `wait` is false and another client is ahead.
 
         Enqueues again if the key expires meanwhile. An outage raises DidNotHappen, OutcomeUnknown
@@ -93,75 +97,77 @@ class QueueEntry:
         self._mark = self._mark or self._new_mark()
         while True:
             if self.refresher is None or self.refresher.lost.is_set():
-                await self._enter()
-            ahead, index = await self._ahead()
-            if not ahead and self._alive():
+                await self._enqueue()
+            ahead, index = await self._read_keys_ahead()
+            if not ahead and self._is_key_alive():
                 return True
             if ahead and not wait:
                 return False
             if ahead:
-                await self._until_gone(ahead[-1], index)
+                await self._wait_until_removed(ahead[-1], index)
 
-    async def leave(self) -> None:
+    async def release(self) -> None:
         """Try for up to `RELEASE_TIMEOUT_S` to delete our keys; failing that, they expire.
 
         Finishes even if the caller is cancelled, or other clients would have to wait for the TTL.
         """
-        leaving = asyncio.create_task(self._leave(), name=f"leave {self._directory}")
+        leaving = asyncio.create_task(self._delete_own_keys(), name=f"leave {self._directory}")
         try:
             await asyncio.shield(leaving)
         except asyncio.CancelledError:
             await leaving
             raise
 
-    async def _leave(self) -> None:
+    async def _delete_own_keys(self) -> None:
         refresher, self.refresher = self.refresher, None
         if refresher is not None:
             await refresher.stop()
         try:
-            async with asyncio.timeout(QUEUE_LEAVE_S):
+            async with asyncio.timeout(RELEASE_TIMEOUT_S):
                 if refresher is not None:
                     await self._delete(refresher.key)
-                await self._delete_strays()
+                await self._delete_duplicates()
         except (ClientError, TimeoutError) as error:
             why = str(error) or "no answer in time"
             log.warning("queue %s: the place is left to its TTL: %s", self._directory, why)
         finally:
-            if self._creating is not None:
-                self._creating.cancel()
-                self._creating = None
-            self._unsure_s = None
-            self._strays = False
+            if self._create_task is not None:
+                self._create_task.cancel()
+                self._create_task = None
+            self._unresolved_create_s = None
+            self._may_have_duplicates = False
 
     # --- queueing up ----------------------------------------------------------------------------
 
-    async def _enter(self) -> None:
+    async def _enqueue(self) -> None:
         """Create our key and keep it alive, or find the one that we created."""
         if self.refresher is not None:  # considered lost, but its key may still exist
             await self.refresher.stop()
             self.refresher = None
-            self._strays = True
-        if self._unsure_s is not None:
-            mine = [node for node in await self._listing() if node.value == self._mark]
+            self._may_have_duplicates = True
+        if self._unresolved_create_s is not None:
+            mine = [node for node in await self._list_keys() if node.value == self._mark]
             if mine:
-                await self._adopt(mine[0].key, self._unsure_s)
+                await self._adopt(mine[0].key, self._unresolved_create_s)
                 return
         sent_s = self._clock()
         # In its own task: if we are cancelled, the cleanup still needs the outcome.
-        self._creating = asyncio.create_task(self._create(), name=f"queue up in {self._directory}")
+        self._create_task = asyncio.create_task(
+            self._create(), name=f"queue up in {self._directory}"
+        )
         try:
-            result = await asyncio.shield(self._creating)
+            result = await asyncio.shield(self._create_task)
         except OutcomeUnknown:
-            self._creating = None
-            self._strays = True
-            if self._unsure_s is None:
-                self._unsure_s = sent_s
+            self._create_task = None
+            self._may_have_duplicates = True
+            if self._unresolved_create_s is None:
+                self._unresolved_create_s = sent_s
             raise
         except ClientError:
-            self._creating = None
+            self._create_task = None
             raise
-        self._creating = None
-        self._unsure_s = None
+        self._create_task = None
+        self._unresolved_create_s = None
         self.refresher = Refresher(self._operations, result.key, self._ttl, sent_s, self._clock)
         self.refresher.start()
 
@@ -170,18 +176,18 @@ class QueueEntry:
 
     async def _adopt(self, key: str, sent_s: float) -> None:
         """Keep a key with our mark alive; the request that created it was sent after `sent_s`."""
-        self._unsure_s = None
+        self._unresolved_create_s = None
         self.refresher = Refresher(self._operations, key, self._ttl, sent_s, self._clock)
         # it may be old; only a refresh establishes its deadline
         await self.refresher.refresh()
         self.refresher.start()
 
-    def _alive(self) -> bool:
+    def _is_key_alive(self) -> bool:
         return self.refresher is not None and self.refresher.remaining_s() > 0
 
     # --- waiting --------------------------------------------------------------------------------
 
-    async def _listing(self) -> list[KeyNode]:
+    async def _list_keys(self) -> list[KeyNode]:
         return (await self._read())[0]
 
     async def _read(self) -> tuple[list[KeyNode], int]:
@@ -190,24 +196,24 @@ class QueueEntry:
             result = await self._operations.get(self._directory, quorum=True)
         except KeyNotFound as error:
             return [], error.index
-        return queued(result.node.nodes), result.etcd_index
+        return queue_nodes(result.node.nodes), result.etcd_index
 
-    async def _ahead(self) -> tuple[list[KeyNode], int]:
+    async def _read_keys_ahead(self) -> tuple[list[KeyNode], int]:
         """Return the keys before ours and the store's index; report our key if it is lost."""
-        places, index = await self._read()
+        entries, index = await self._read()
         refresher = self.refresher
         assert refresher is not None
-        if self._strays:
-            strays = [n for n in places if n.value == self._mark and n.key != refresher.key]
-            for stray in strays:
-                await self._delete(stray.key)
-            places = [node for node in places if node not in strays]
-        if all(node.key != refresher.key for node in places):
-            refresher.lose("the key has expired or was deleted")
+        if self._may_have_duplicates:
+            duplicates = [n for n in entries if n.value == self._mark and n.key != refresher.key]
+            for duplicate in duplicates:
+                await self._delete(duplicate.key)
+            entries = [node for node in entries if node not in duplicates]
+        if all(node.key != refresher.key for node in entries):
+            refresher.mark_lost("the key has expired or was deleted")
             return [], index
-        return [node for node in places if node.key < refresher.key], index
+        return [node for node in entries if node.key < refresher.key], index
 
-    async def _until_gone(self, node: KeyNode, index: int) -> None:
+    async def _wait_until_removed(self, node: KeyNode, index: int) -> None:
         """Wait until a key is gone or may be gone, or until our own key is lost."""
         assert self.refresher is not None
         lost = asyncio.ensure_future(self.refresher.lost.wait())
@@ -230,19 +236,19 @@ class QueueEntry:
 
     # --- leaving --------------------------------------------------------------------------------
 
-    async def _delete_strays(self) -> None:
+    async def _delete_duplicates(self) -> None:
         """Delete all keys with our mark other than the refresher's."""
-        creating = self._creating
+        creating = self._create_task
         if creating is not None:
             try:
                 await self._delete((await asyncio.shield(creating)).key)
             except OutcomeUnknown:
-                self._strays = True
+                self._may_have_duplicates = True
             except ClientError:
                 pass  # it was not created
-            self._creating = None
-        if self._strays:
-            for node in await self._listing():
+            self._create_task = None
+        if self._may_have_duplicates:
+            for node in await self._list_keys():
                 if node.value == self._mark:
                     await self._delete(node.key)
 
@@ -255,4 +261,4 @@ class QueueEntry:
                 return
             except (DidNotHappen, OutcomeUnknown) as error:
                 log.info("queue %s: deleting %s: %s", self._directory, key, error)
-                await asyncio.sleep(QUEUE_PAUSE_S)
+                await asyncio.sleep(RETRY_PAUSE_S)

@@ -74,7 +74,7 @@ class Portal:
         """
         return self._loop.call(partial(function, *args, **kwargs))
 
-    def clean_up(self, function: Callable[[], object]) -> None:
+    def call_if_open(self, function: Callable[[], object]) -> None:
         """Like `call`, but do nothing if the portal is closed or was inherited through a fork.
 
         For releasing resources: `close` has released them already, and a child process owns none.
@@ -97,12 +97,12 @@ class Portal:
         """Wrap an asynchronous iterator in a blocking one; items are fetched on demand."""
         return Iteration(self, iterator)
 
-    def at_end(self, function: Callable[[], Awaitable[None]]) -> None:
+    def on_close(self, function: Callable[[], Awaitable[None]]) -> None:
         """Register a coroutine function for `close` to run; the last one registered runs first.
 
         The callbacks run in the portal's thread, and not at all if that thread never started.
         """
-        self._loop.at_end.append(function)
+        self._loop.on_close.append(function)
 
     def close(self) -> None:
         """Run the close callbacks, cancel the pending calls, and stop the thread.
@@ -126,7 +126,7 @@ class Iteration(Generic[T]):
     def __init__(self, portal: Portal, iterator: AsyncIterator[T]) -> None:
         self._portal = portal
         self._iterator = iterator
-        self._step_task: asyncio.Task[object] | None = None
+        self._fetch_task: asyncio.Task[object] | None = None
         self._closed = False
 
     def __repr__(self) -> str:
@@ -147,7 +147,7 @@ class Iteration(Generic[T]):
         """Wait for the next item. Raises TimeoutError, and StopIteration at the end."""
         if self._closed:
             raise StopIteration
-        item = self._portal.call(self._step, timeout_s)
+        item = self._portal.call(self._fetch_next, timeout_s)
         if item is _END:
             raise StopIteration
         return cast("T", item)
@@ -164,13 +164,13 @@ class Iteration(Generic[T]):
     def close(self) -> None:
         """End the iteration; a thread that is blocked in `next` gets StopIteration."""
         if not self._closed:
-            self._portal.clean_up(self._finish)
+            self._portal.call_if_open(self._aclose)
         self._closed = True
 
-    async def _step(self, timeout_s: float | None) -> object:
-        if self._step_task is not None:
+    async def _fetch_next(self, timeout_s: float | None) -> object:
+        if self._fetch_task is not None:
             raise RuntimeError("another thread waits for the next item already")
-        self._step_task = asyncio.current_task()
+        self._fetch_task = asyncio.current_task()
         try:
             async with asyncio.timeout(timeout_s):
                 return await anext(self._iterator)
@@ -181,11 +181,11 @@ class Iteration(Generic[T]):
                 return _END
             raise
         finally:
-            self._step_task = None
+            self._fetch_task = None
 
-    async def _finish(self) -> None:
+    async def _aclose(self) -> None:
         self._closed = True
-        task = self._step_task
+        task = self._fetch_task
         if task is not None:
             task.cancel()
             await asyncio.wait((task,))
@@ -197,12 +197,12 @@ class Iteration(Generic[T]):
 class SyncProxy(Generic[T]):
     """Wraps an object in a portal's thread; subclasses define their methods with `blocking`."""
 
-    def __init__(self, portal: Portal, original: T) -> None:
+    def __init__(self, portal: Portal, wrapped: T) -> None:
         self._portal = portal
-        self._original = original
+        self._wrapped = wrapped
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self._original!r}>"
+        return f"<{type(self).__name__} of {self._wrapped!r}>"
 
 
 @overload
@@ -224,21 +224,21 @@ def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(method)
     def wait(proxy: SyncProxy[Any], /, *args: Any, **kwargs: Any) -> Any:
-        return proxy._portal.call(getattr(proxy._original, name), *args, **kwargs)
+        return proxy._portal.call(getattr(proxy._wrapped, name), *args, **kwargs)
 
     return wait
 
 
-class ThreadOwner:
+class PortalOwner:
     """Adds `close` and `with` to an object that owns a portal, and thus a background thread.
 
     If `close` is never called, the portal closes when it is garbage collected, or at exit.
     """
 
-    _finish: Callable[[], object]
+    _aclose: Callable[[], object]
 
-    def _own(self, portal: Portal) -> None:
-        self._finish = portal.close
+    def _own_portal(self, portal: Portal) -> None:
+        self._aclose = portal.close
 
     def __enter__(self) -> Self:
         return self
@@ -248,4 +248,4 @@ class ThreadOwner:
 
     def close(self) -> None:
         """Release all resources and stop the thread. May be called repeatedly, from any thread."""
-        self._finish()
+        self._aclose()

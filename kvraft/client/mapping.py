@@ -14,12 +14,18 @@ import os
 from collections.abc import ItemsView, Iterator, Mapping
 from typing import Any, Final, Self
 
-from kvraft.client.errors import SHOWN_BYTES, KeyExists, KeyNotFound, MappingTimeout, fork_problem
+from kvraft.client.errors import (
+    EXCERPT_BYTES,
+    KeyExists,
+    KeyNotFound,
+    MappingTimeout,
+    fork_error_text,
+)
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.operations import KeyOperations, Watching
 from kvraft.client.tree import Tree
 
-MAPPING_SEE_S: Final = 0.5  # until the watch shows a write; normally milliseconds
+WRITE_VISIBLE_TIMEOUT_S: Final = 0.5  # until the watch shows a write; normally milliseconds
 
 
 class SharedMapping(Mapping[str, Any]):
@@ -42,8 +48,8 @@ class SharedMapping(Mapping[str, Any]):
         self._prefix = f"{self._tree.root.rstrip('/')}/"
         self._texts: dict[str, str] = {}  # other threads read it, so it changes key by key
         self._updated = asyncio.Condition()
-        self._reloading = asyncio.Lock()
-        self._following: asyncio.Task[None] | None = None
+        self._reload_lock = asyncio.Lock()
+        self._watch_task: asyncio.Task[None] | None = None
         self._pid = 0  # of the process that keeps the copy current
 
     def __repr__(self) -> str:
@@ -54,21 +60,21 @@ class SharedMapping(Mapping[str, Any]):
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        if self._following is not None:
-            self._following.cancel()
-            await asyncio.wait({self._following})
+        if self._watch_task is not None:
+            self._watch_task.cancel()
+            await asyncio.wait({self._watch_task})
 
     async def refresh(self) -> None:
         """Reload the copy, so that it shows all earlier writes of any client.
 
         Raises MappingTimeout; the previous copy then stays in use.
         """
-        self._current()
+        self._current_texts()
         before = self._tree.index
         state, changes = await self._load()
-        assert self._following is not None
+        assert self._watch_task is not None
         # The old watch may have overtaken the read. An index below `before` is a replaced store.
-        if self._following.done() or before <= state.index < self._tree.index:
+        if self._watch_task.done() or before <= state.index < self._tree.index:
             await changes.aclose()
         else:
             self._follow_from(state, changes)
@@ -100,20 +106,20 @@ class SharedMapping(Mapping[str, Any]):
         await self._wait_until_shown(result.node.modified_index)
 
     def __getitem__(self, name: str) -> Any:
-        return self._decode(name, self._current()[name])
+        return self._decode(name, self._current_texts()[name])
 
     def __contains__(self, name: object) -> bool:
-        return name in self._current()
+        return name in self._current_texts()
 
     def __iter__(self) -> Iterator[str]:
-        return iter(list(self._current()))
+        return iter(list(self._current_texts()))
 
     def __len__(self) -> int:
-        return len(self._current())
+        return len(self._current_texts())
 
     def items(self) -> ItemsView[str, Any]:
         """Return a consistent snapshot of the items."""
-        texts = self._current().copy()
+        texts = self._current_texts().copy()
         return {name: self._decode(name, text) for name, text in texts.items()}.items()
 
     def _key(self, name: str) -> str:
@@ -132,7 +138,7 @@ class SharedMapping(Mapping[str, Any]):
         try:
             return json.loads(text)
         except ValueError:
-            text = text[:SHOWN_BYTES]
+            text = text[:EXCERPT_BYTES]
             raise ValueError(f"{self._prefix}{name} has to be JSON, not {text!r}") from None
 
     def _describe(self, kind: str) -> str:
@@ -142,11 +148,11 @@ class SharedMapping(Mapping[str, Any]):
             content = f"({error})"
         return f"<{kind} {self._tree.root} {content}>"
 
-    def _current(self) -> dict[str, str]:
-        task = self._following
+    def _current_texts(self) -> dict[str, str]:
+        task = self._watch_task
         # The second comparison is for other threads: `refresh` may have replaced the task.
-        stopped = task is None or (task.done() and task is self._following)
-        if (forked := fork_problem(self._pid)) or stopped:
+        stopped = task is None or (task.done() and task is self._watch_task)
+        if (forked := fork_error_text(self._pid)) or stopped:
             cause = task.exception() if task and task.done() and not task.cancelled() else None
             why = forked or cause or "the mapping is not open, or its client is closed"
             text = f"the copy of {self._prefix} is not kept current here: {why}"
@@ -171,21 +177,21 @@ class SharedMapping(Mapping[str, Any]):
         )
 
     def _follow_from(self, state: WatchEvent | Resync, changes: Watching) -> None:
-        self._take(state)
+        self._apply_change(state)
         self._pid = os.getpid()
-        previous = self._following
-        self._following = asyncio.create_task(self._follow(changes), name=f"copy {self._prefix}")
+        previous = self._watch_task
+        self._watch_task = asyncio.create_task(self._follow(changes), name=f"copy {self._prefix}")
         if previous is not None:
             previous.cancel()
 
     async def _follow(self, changes: Watching) -> None:
         async with changes:
             async for change in changes:
-                self._take(change)
+                self._apply_change(change)
                 async with self._updated:
                     self._updated.notify_all()
 
-    def _take(self, change: WatchEvent | Resync) -> None:
+    def _apply_change(self, change: WatchEvent | Resync) -> None:
         for key in self._tree.take(change):
             name, node = key.removeprefix(self._prefix), self._tree.files.get(key)
             if node is None:
@@ -195,9 +201,9 @@ class SharedMapping(Mapping[str, Any]):
 
     async def _wait_until_shown(self, index: int) -> None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(MAPPING_SEE_S), self._updated:
+            async with asyncio.timeout(WRITE_VISIBLE_TIMEOUT_S), self._updated:
                 await self._updated.wait_for(lambda: self._tree.index >= index)
-        if self._tree.index < index and self._following and not self._following.done():
-            async with self._reloading:  # one reload serves all writes that are waiting
+        if self._tree.index < index and self._watch_task and not self._watch_task.done():
+            async with self._reload_lock:  # one reload serves all writes that are waiting
                 if self._tree.index < index:
                     await self.refresh()

@@ -1,4 +1,4 @@
-"""Keeps a key alive by refreshing its TTL. `Holdings` tracks what a client releases on close.
+"""Keeps a key alive by refreshing its TTL. `KeyOwners` tracks what a client releases on close.
 
 The server counts a TTL from when it receives the request, which is after it was sent. So a
 refreshed key lives for at least its TTL from *before the request was sent*, on a monotonic clock of
@@ -19,10 +19,10 @@ from typing import Final, Protocol
 from kvraft.client.errors import ClientError, KeyNotFound
 from kvraft.client.operations import KeyOperations
 
-KEEP_TRIES_PER_TTL: Final = 3  # two may fail before the key is lost
-KEEP_MIN_PAUSE_S: Final = 0.1  # after a failed refresh; matters for TTLs of a second
-QUEUE_PAUSE_S: Final = 0.2  # in an outage; waiters must not hammer the servers
-QUEUE_LEAVE_S: Final = 3.0  # for deleting one's own key; after that it is left to expire
+REFRESHES_PER_TTL: Final = 3  # two may fail before the key is lost
+REFRESH_RETRY_MIN_S: Final = 0.1  # after a failed refresh; matters for TTLs of a second
+RETRY_PAUSE_S: Final = 0.2  # in an outage; waiters must not hammer the servers
+RELEASE_TIMEOUT_S: Final = 3.0  # for deleting one's own key; after that it is left to expire
 
 Clock = Callable[[], float]
 
@@ -63,8 +63,8 @@ class Refresher:
         self._operations = operations
         self._ttl = ttl
         self._clock = clock
-        self._interval_s = ttl / KEEP_TRIES_PER_TTL
-        self._next_s = sent_s + self._interval_s
+        self._interval_s = ttl / REFRESHES_PER_TTL
+        self._next_refresh_s = sent_s + self._interval_s
         self._last_error = ""
         self._task: asyncio.Task[None] | None = None
 
@@ -94,16 +94,16 @@ class Refresher:
             async with asyncio.timeout(limit_s):
                 await self._operations.refresh(self.key, self._ttl)
         except KeyNotFound:
-            self.lose("the key has expired or was deleted")
+            self.mark_lost("the key has expired or was deleted")
         except (ClientError, TimeoutError) as error:
             self._last_error = str(error) or "no answer in time"
-            self._next_s = self._clock() + max(KEEP_MIN_PAUSE_S, self._interval_s / 4)
+            self._next_refresh_s = self._clock() + max(REFRESH_RETRY_MIN_S, self._interval_s / 4)
         else:
             self._last_error = ""
             self.deadline_s = sent_s + self._ttl
-            self._next_s = sent_s + self._interval_s
+            self._next_refresh_s = sent_s + self._interval_s
 
-    def lose(self, reason: str) -> None:
+    def mark_lost(self, reason: str) -> None:
         """Report the key as lost; only the first reason is kept."""
         if self.lost.is_set():
             return
@@ -115,44 +115,44 @@ class Refresher:
     async def _run(self) -> None:
         try:
             while not self.lost.is_set():
-                wake_s = min(self._next_s, self.deadline_s)
+                wake_s = min(self._next_refresh_s, self.deadline_s)
                 await asyncio.sleep(max(0.0, wake_s - self._clock()))
                 if self._clock() >= self.deadline_s:
                     detail = f": {self._last_error}" if self._last_error else ""
-                    self.lose(f"it could not be refreshed in time{detail}")
-                elif self._clock() >= self._next_s:
+                    self.mark_lost(f"it could not be refreshed in time{detail}")
+                elif self._clock() >= self._next_refresh_s:
                     await self.refresh()
         except asyncio.CancelledError:
             raise
         except BaseException as error:
-            self.lose(f"refreshing it failed: {error!r}")
+            self.mark_lost(f"refreshing it failed: {error!r}")
             raise
 
 
-class Holding(Protocol):
+class KeyOwner(Protocol):
     """A lock, claim, election or lease: keeps keys alive until its client closes it."""
 
     def _close(self) -> Awaitable[None]:
         """Notify the holder at once; the result deletes the keys, and raises no ClientError."""
 
 
-class Holdings:
+class KeyOwners:
     """One client's active locks, claims, elections and leases. Each adds and removes itself."""
 
     def __init__(self) -> None:
-        self._active: set[Holding] = set()
+        self._active: set[KeyOwner] = set()
         self.closed = False
 
-    def add(self, holding: Holding) -> None:
+    def add(self, owner: KeyOwner) -> None:
         """Register an owner. Raises RuntimeError once closing has begun."""
         if self.closed:
             raise RuntimeError("the client is closed")
-        self._active.add(holding)
+        self._active.add(owner)
 
-    def discard(self, holding: Holding) -> None:
-        self._active.discard(holding)
+    def discard(self, owner: KeyOwner) -> None:
+        self._active.discard(owner)
 
     async def close(self) -> None:
         """Close all owners in parallel, which deletes their keys."""
         self.closed = True
-        await asyncio.gather(*(holding._close() for holding in list(self._active)))
+        await asyncio.gather(*(owner._close() for owner in list(self._active)))

@@ -81,7 +81,7 @@ def value_bytes(value: Value) -> bytes:
     return value.encode("utf-8", "surrogateescape")
 
 
-def _seconds(ttl: int) -> str:
+def _format_ttl(ttl: int) -> str:
     if isinstance(ttl, bool) or not isinstance(ttl, int):
         raise TypeError(f"a TTL is a whole number of seconds, not {ttl!r}")
     if ttl < 0:
@@ -89,7 +89,7 @@ def _seconds(ttl: int) -> str:
     return str(ttl)
 
 
-def _index(name: str, index: int) -> str:
+def _format_index(name: str, index: int) -> str:
     if isinstance(index, bool) or not isinstance(index, int):
         raise TypeError(f"{name} is a whole number, not {index!r}")
     if index <= 0:
@@ -97,14 +97,14 @@ def _index(name: str, index: int) -> str:
     return str(index)
 
 
-def _form(
+def _encode_form(
     value: bytes | None = None, ttl: int | None = None, prev_value: Value | None = None
 ) -> bytes:
     fields: list[tuple[str, bytes | str]] = []
     if value is not None:
         fields.append(("value", value))
     if ttl is not None:
-        fields.append(("ttl", _seconds(ttl)))
+        fields.append(("ttl", _format_ttl(ttl)))
     if prev_value is not None:
         fields.append(("prevValue", value_bytes(prev_value)))
     return urlencode(fields).encode("ascii")
@@ -133,7 +133,7 @@ def wait(key: str, *, recursive: bool, from_index: int, stream: bool = False) ->
 
     A server whose streams omit no event echoes the header in its response.
     """
-    query = {"wait": "true", "waitIndex": _index("from_index", from_index)}
+    query = {"wait": "true", "waitIndex": _format_index("from_index", from_index)}
     if recursive:
         query["recursive"] = "true"
     if stream:
@@ -156,7 +156,7 @@ def put(
         query["prevExist"] = "true" if exist else "false"
     if directory:
         query["dir"] = "true"
-    form = _form(None if directory else value_bytes(value), ttl)
+    form = _encode_form(None if directory else value_bytes(value), ttl)
     return Request("PUT", key_target(key, query), form, FORM, changes=True)
 
 
@@ -171,7 +171,7 @@ def compare_and_swap(
     """Build a write that is conditional on `prev_value` and `prev_index`."""
     query = _conditions(prev_value, prev_index)
     target = key_target(key, query)
-    form = _form(value_bytes(value), ttl, prev_value)
+    form = _encode_form(value_bytes(value), ttl, prev_value)
     return Request("PUT", target, form, FORM, changes=True)
 
 
@@ -179,20 +179,20 @@ def _conditions(prev_value: Value | None, prev_index: int | None) -> dict[str, s
     # Without a condition the server would take it for an ordinary write.
     if prev_value is None and prev_index is None:
         raise ValueError("nothing to compare with: give prev_value, prev_index or both")
-    return {} if prev_index is None else {"prevIndex": _index("prev_index", prev_index)}
+    return {} if prev_index is None else {"prevIndex": _format_index("prev_index", prev_index)}
 
 
 def refresh(key: str, ttl: int, prev_index: int | None = None) -> Request:
     """Give an existing key a new TTL, without notifying watchers."""
     query = {"prevExist": "true", "refresh": "true"}
     if prev_index is not None:
-        query["prevIndex"] = _index("prev_index", prev_index)
-    return Request("PUT", key_target(key, query), _form(ttl=ttl), FORM, changes=True)
+        query["prevIndex"] = _format_index("prev_index", prev_index)
+    return Request("PUT", key_target(key, query), _encode_form(ttl=ttl), FORM, changes=True)
 
 
 def post(directory: str, *, value: Value, ttl: int | None = None) -> Request:
     """Build the creation of an in-order key, which is named after the index of the write."""
-    form = _form(value_bytes(value), ttl)
+    form = _encode_form(value_bytes(value), ttl)
     return Request("POST", key_target(directory), form, FORM, changes=True)
 
 

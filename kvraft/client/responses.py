@@ -29,7 +29,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.client import codec
 from kvraft.client.codec import INDEX_HEADER
 from kvraft.client.errors import (
-    SHOWN_BYTES,
+    EXCERPT_BYTES,
     AuthError,
     ClientError,
     EtcdError,
@@ -45,11 +45,11 @@ _RAFT_INDEX: Final = "X-Raft-Index"
 _RAFT_TERM: Final = "X-Raft-Term"
 
 _REQUEST_TIMEOUT: Final = 408
-_TOO_MANY: Final = 429
+_TOO_MANY_REQUESTS: Final = 429
 _RAFT_CODES: Final = range(300, 400)
 
 # Sent only before the request was forwarded to the leader, or to any member at all.
-_NOT_APPLIED: Final = frozenset(
+_NOT_APPLIED_MESSAGES: Final = frozenset(
     (
         "etcdserver: too many requests",
         "etcdserver: no space left on the device of the data directory",
@@ -113,8 +113,8 @@ def classify(
     """Return a response's disposition, and the message of a failure; `expected`: see `Request`."""
     if 200 <= status < 300 or status in expected:
         return Disposition.FINAL, ""
-    code, text = _reason(status, body)
-    if text in _NOT_APPLIED or status == _TOO_MANY:
+    code, text = _code_and_message(status, body)
+    if text in _NOT_APPLIED_MESSAGES or status == _TOO_MANY_REQUESTS:
         return Disposition.NOT_APPLIED, text
     if code in _RAFT_CODES:
         return Disposition.UNKNOWN, text
@@ -127,15 +127,15 @@ def classify(
 
 def unavailable_reason(status: int, body: bytes) -> str:
     """Return the reason why a member currently accepts no requests; empty for other responses."""
-    text = _reason(status, body)[1]
-    return text if text in _NOT_APPLIED else ""
+    text = _code_and_message(status, body)[1]
+    return text if text in _NOT_APPLIED_MESSAGES else ""
 
 
-def _reason(status: int, body: bytes) -> tuple[int, str]:
+def _code_and_message(status: int, body: bytes) -> tuple[int, str]:
     """Return a response's error code (0 if there is none) and its most specific message."""
     (code, message, cause, _), _ = codec.parse_error(body)
     text = cause if code in _RAFT_CODES else ""
-    if not (text or message) and (line := _first_line(body)) in _NOT_APPLIED:
+    if not (text or message) and (line := _first_line(body)) in _NOT_APPLIED_MESSAGES:
         text = line
     return code, text or message or f"status {status}{_detail(body)}"
 
@@ -146,7 +146,7 @@ def _detail(body: bytes) -> str:
 
 
 def _first_line(body: bytes) -> str:
-    lines = body[:SHOWN_BYTES].decode("utf-8", "replace").strip().splitlines()
+    lines = body[:EXCERPT_BYTES].decode("utf-8", "replace").strip().splitlines()
     return lines[0] if lines else ""
 
 
@@ -214,7 +214,7 @@ _KEY_NODES: Final = codec.NodeParser(KeyNode, _key_node)
 
 
 def _excerpt(text: bytes) -> str:
-    return repr(text[:SHOWN_BYTES].decode("utf-8", "replace"))
+    return repr(text[:EXCERPT_BYTES].decode("utf-8", "replace"))
 
 
 # --- other APIs -------------------------------------------------------------------------

@@ -41,7 +41,7 @@ class StoreAccess:
                 "KeyFile and CertFile must both be present"
                 f"[key: {self.key_file}, cert: {self.cert_file}]"
             )
-        parts = [_split(endpoint) for endpoint in self.endpoints]
+        parts = [_split_credentials(endpoint) for endpoint in self.endpoints]
         named = {user for _, user in parts if user[0]}
         if len(named) > 1 and not self.username:
             names = " and ".join(sorted(name for name, _ in named))
@@ -70,7 +70,7 @@ class StoreAccess:
             raise InvalidStoreSettings(str(error)) from error
 
 
-def _split(endpoint: str) -> tuple[str, tuple[str, str]]:
+def _split_credentials(endpoint: str) -> tuple[str, tuple[str, str]]:
     """Split an endpoint into its URL without credentials, and (name, password), possibly empty."""
     scheme, mark, rest = endpoint.rpartition("://")
     authority, slash, path = rest.partition("/")

@@ -24,7 +24,7 @@ from kvraft.client.client import DEFAULT_ENDPOINT, Client
 from kvraft.client.election import ELECTIONS
 from kvraft.client.key_methods import KeyMethods
 from kvraft.client.lock import LOCKS
-from kvraft.client.loopthread import Iteration, Portal, SyncProxy, ThreadOwner, blocking
+from kvraft.client.loopthread import Iteration, Portal, PortalOwner, SyncProxy, blocking
 from kvraft.client.model import Resync, WatchEvent
 from kvraft.client.syncrecipes import SyncElection, SyncLease, SyncLock, SyncMapping
 
@@ -67,36 +67,36 @@ class SyncKeyOperations(SyncProxy[KeyMethods]):
         Returns a blocking iterator that is also a context manager. Its `next(timeout_s)` waits for
         one event or raises TimeoutError; a timeout loses no event.
         """
-        watch = self._original.watch(
+        watch = self._wrapped.watch(
             key, recursive=recursive, after_index=after_index, initial=initial
         )
         return self._portal.iterate(watch)
 
     def lock(self, name: str, *, ttl: int = 30, directory: str = LOCKS) -> SyncLock:
         """Return a distributed lock, not yet acquired; see `kvraft.client.lock`."""
-        return SyncLock(self._portal, self._original.lock(name, ttl=ttl, directory=directory))
+        return SyncLock(self._portal, self._wrapped.lock(name, ttl=ttl, directory=directory))
 
     def claim(
         self, key: str, value: str, *, ttl: int = 30, outranks: Outranks = outranks_none
     ) -> SyncLock:
         """Return a lock on `key` itself; `value` names the holder. See `kvraft.client.claim`."""
-        claim = self._original.claim(key, value, ttl=ttl, outranks=outranks)
+        claim = self._wrapped.claim(key, value, ttl=ttl, outranks=outranks)
         return SyncLock(self._portal, claim)
 
     def election(
         self, name: str, value: str = "", *, ttl: int = 30, directory: str = ELECTIONS
     ) -> SyncElection:
         """Return an election, to campaign in with `value` or only to follow; see `Election`."""
-        election = self._original.election(name, value, ttl=ttl, directory=directory)
+        election = self._wrapped.election(name, value, ttl=ttl, directory=directory)
         return SyncElection(self._portal, election)
 
     def lease(self, ttl: int) -> SyncLease:
         """Return a lease, which keeps several keys with one TTL alive; see `Lease`."""
-        return SyncLease(self._portal, self._original.lease(ttl))
+        return SyncLease(self._portal, self._wrapped.lease(ttl))
 
     def mapping(self, directory: str, *, timeout_s: float | None = None) -> SyncMapping:
         """Return a dictionary that all clients share; see `Client.mapping`."""
-        return SyncMapping(self._portal, self._original.mapping(directory, timeout_s=timeout_s))
+        return SyncMapping(self._portal, self._wrapped.mapping(directory, timeout_s=timeout_s))
 
 
 class SyncAuth(SyncProxy[Auth]):
@@ -120,7 +120,7 @@ class SyncAuth(SyncProxy[Auth]):
     revoke = blocking(Auth.revoke)
 
 
-class SyncClient(SyncKeyOperations, ThreadOwner):
+class SyncClient(SyncKeyOperations, PortalOwner):
     """A connection to a cluster for programs without an event loop; arguments as for `Client`.
 
     Threads and signal handlers may share one. Close it, or use it in a `with`; otherwise it is
@@ -163,22 +163,22 @@ class SyncClient(SyncKeyOperations, ThreadOwner):
             rng=rng,
         )
         portal = Portal("kvraft-client")
-        self._use(portal, client)
-        self._own(portal)
+        self._attach(portal, client)
+        self._own_portal(portal)
 
     @classmethod
-    def within(cls, portal: Portal, client: Client) -> Self:
+    def in_portal(cls, portal: Portal, client: Client) -> Self:
         """Wrap a client that runs in an existing portal; closing it leaves the portal open."""
         self = cls.__new__(cls)
-        self._use(portal, client)
-        self._finish = lambda: portal.clean_up(client.close)
+        self._attach(portal, client)
+        self._close_action = lambda: portal.call_if_open(client.close)
         return self
 
-    def _use(self, portal: Portal, client: Client) -> None:
+    def _attach(self, portal: Portal, client: Client) -> None:
         super().__init__(portal, client)
         self._client = client
         self.auth = SyncAuth(portal, client.auth)
-        portal.at_end(client.close)
+        portal.on_close(client.close)
 
     @property
     def endpoints(self) -> list[str]:

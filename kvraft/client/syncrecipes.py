@@ -17,16 +17,16 @@ from typing import Any, Self, TypeVar
 
 from kvraft.client.election import Election, Leader, LeaderChanges
 from kvraft.client.errors import ClientError, reject_fork
-from kvraft.client.held_lock import CALLING_THREAD, Exclusive, Held
+from kvraft.client.held_lock import CALLING_THREAD, LockBase, MutexBase
 from kvraft.client.lease import Lease
 from kvraft.client.loopthread import Iteration, Portal, SyncProxy, blocking
 from kvraft.client.mapping import SharedMapping
 
-H = TypeVar("H", bound=Held)
+H = TypeVar("H", bound=LockBase)
 T = TypeVar("T")
 
 
-class SyncHeld(SyncProxy[H]):
+class SyncLockBase(SyncProxy[H]):
     """The base of `SyncLock` and `SyncElection`, whose lock is the leadership; see `LockBase`.
 
     Leaving the `with` block raises LockLost if the lock was lost inside it.
@@ -35,66 +35,66 @@ class SyncHeld(SyncProxy[H]):
     @property
     def held(self) -> bool:
         """Whether the lock is certainly held at this moment, according to the local clock."""
-        return self._original.held
+        return self._wrapped.held
 
     @property
     def lost(self) -> bool:
         """Whether the lock is known to be lost."""
-        return self._original.lost.is_set()
+        return self._wrapped.lost.is_set()
 
     @property
     def key(self) -> str:
         """The key that represents the lock in the store. Raises LockLost if it is not held."""
-        return self._original.key
+        return self._wrapped.key
 
     @property
     def fencing_index(self) -> int:
         """The fencing token, which increases from holder to holder; see `Lock.fencing_index`."""
-        return self._original.fencing_index
+        return self._wrapped.fencing_index
 
     def remaining_s(self) -> float:
         """Return how many seconds the lock is certainly held even if all further refreshes fail."""
-        return self._original.remaining_s()
+        return self._wrapped.remaining_s()
 
     def check(self) -> None:
         """Raise LockLost unless the lock is certainly held at this moment."""
-        self._original.check()
+        self._wrapped.check()
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until the lock is lost, and return True; return False after `timeout_s`."""
-        return self._portal.call(_wait_set, self._original.lost, timeout_s)
+        return self._portal.call(_wait_for_event, self._wrapped.lost, timeout_s)
 
     def _acquire(self, acquire: Callable[..., Awaitable[T]], **options: float | None) -> T:
         """Run `acquire` in the background thread, with the calling thread as the lock's holder."""
         thread = threading.current_thread()
 
-        async def on_behalf() -> T:
+        async def acquire_for_thread() -> T:
             CALLING_THREAD.set(thread)
             return await acquire(**options)
 
         try:
-            return self._portal.call(on_behalf)
+            return self._portal.call(acquire_for_thread)
         except (ClientError, RuntimeError):
             raise
         except BaseException:
             # The wait was interrupted, possibly just after the loop had acquired the lock.
             with contextlib.suppress(RuntimeError):
-                self._portal.submit(self._original._abandon, thread)
+                self._portal.submit(self._wrapped._abandon, thread)
             raise
 
     def _release_with(self, release: Callable[[], Awaitable[None]]) -> None:
-        reject_fork(self._original._pid)  # the caller must not believe that the lock is free
-        self._portal.clean_up(release)
+        reject_fork(self._wrapped._pid)  # the caller must not believe that the lock is free
+        self._portal.call_if_open(release)
 
     def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
         try:
             if kind is None:
                 self.check()
         finally:
-            self._portal.clean_up(self._original._release)
+            self._portal.call_if_open(self._wrapped._release)
 
 
-class SyncLock(SyncHeld[Exclusive]):
+class SyncLock(SyncLockBase[MutexBase]):
     """A blocking lock and context manager; see `Lock`.
 
     `SyncClient.lock` returns one that waits in a queue of generated keys. `SyncClient.claim`
@@ -103,22 +103,22 @@ class SyncLock(SyncHeld[Exclusive]):
 
     def acquire(self, *, timeout_s: float | None = None) -> Self:
         """Wait until the lock is held; see `Lock.acquire`."""
-        self._acquire(self._original.acquire, timeout_s=timeout_s)
+        self._acquire(self._wrapped.acquire, timeout_s=timeout_s)
         return self
 
     def try_acquire(self) -> bool:
         """Acquire the lock if it is free; see `Lock.try_acquire`."""
-        return self._acquire(self._original.try_acquire)
+        return self._acquire(self._wrapped.try_acquire)
 
     def release(self) -> None:
         """Release the lock if it is held. Any thread may call this."""
-        self._release_with(self._original.release)
+        self._release_with(self._wrapped.release)
 
     def __enter__(self) -> Self:
         return self.acquire()
 
 
-class SyncElection(SyncHeld[Election]):
+class SyncElection(SyncLockBase[Election]):
     """A blocking election, to campaign in or only to follow the leader of; see `Election`.
 
     Made by `SyncClient.election`.
@@ -126,18 +126,18 @@ class SyncElection(SyncHeld[Election]):
 
     def campaign(self, *, timeout_s: float | None = None) -> Self:
         """Wait until this candidate leads; see `Election.campaign`."""
-        self._acquire(self._original.campaign, timeout_s=timeout_s)
+        self._acquire(self._wrapped.campaign, timeout_s=timeout_s)
         return self
 
     def resign(self) -> None:
         """Give up the leadership or the campaign; see `Election.resign`."""
-        self._release_with(self._original.resign)
+        self._release_with(self._wrapped.resign)
 
     leader = blocking(Election.leader)
 
     def observe(self) -> Iteration[Leader | None]:
         """Iterate over the leaders, as `Election.observe` does; the iterator has `close()`."""
-        return self._portal.iterate(LeaderChanges(self._original))
+        return self._portal.iterate(LeaderChanges(self._wrapped))
 
     def __enter__(self) -> Self:
         return self.campaign()
@@ -149,21 +149,21 @@ class SyncLease(SyncProxy[Lease]):
     @property
     def keys(self) -> tuple[str, ...]:
         """The keys that the lease currently refreshes."""
-        return self._original.keys
+        return self._wrapped.keys
 
     @property
     def lost(self) -> bool:
         """Whether any key of the lease is known to be lost."""
-        return self._original.lost.is_set()
+        return self._wrapped.lost.is_set()
 
     @property
     def lost_keys(self) -> dict[str, str]:
         """Maps each lost key to the reason why it was lost."""
-        return dict(self._original.lost_keys)
+        return dict(self._wrapped.lost_keys)
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until any key is lost, and return True; return False after `timeout_s`."""
-        return self._portal.call(_wait_set, self._original.lost, timeout_s)
+        return self._portal.call(_wait_for_event, self._wrapped.lost, timeout_s)
 
     check = blocking(Lease.check)
     create = blocking(Lease.create)
@@ -177,7 +177,7 @@ class SyncLease(SyncProxy[Lease]):
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._portal.clean_up(self._original.__aexit__)
+        self._portal.call_if_open(self._wrapped.__aexit__)
 
 
 class SyncMapping(MutableMapping[str, Any]):
@@ -236,10 +236,10 @@ class SyncMapping(MutableMapping[str, Any]):
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._portal.clean_up(self._mapping.__aexit__)
+        self._portal.call_if_open(self._mapping.__aexit__)
 
 
-async def _wait_set(event: asyncio.Event, timeout_s: float | None) -> bool:
+async def _wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
     try:
         async with asyncio.timeout(timeout_s):
             return await event.wait()

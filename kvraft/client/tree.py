@@ -92,12 +92,12 @@ class EventFilter:
     (etcd-2.3.8.md, sections 9, 10 and 15.)
     """
 
-    __slots__ = ("_below", "_key", "_recursive")
+    __slots__ = ("_child_prefix", "_key", "_recursive")
 
     def __init__(self, key: str, recursive: bool) -> None:
         """`key` must have been normalized by `clean_key`."""
         self._key = key.rstrip("/") or "/"
-        self._below = "/" if self._key == "/" else f"{self._key}/"
+        self._child_prefix = "/" if self._key == "/" else f"{self._key}/"
         self._recursive = recursive
 
     def wants(self, event: WatchEvent) -> bool:
@@ -105,7 +105,9 @@ class EventFilter:
         key = event.node.key
         if key == self._key:
             return True
-        if self._recursive and key.startswith(self._below):
-            return not any(part.startswith("_") for part in key[len(self._below) :].split("/"))
+        if self._recursive and key.startswith(self._child_prefix):
+            return not any(
+                part.startswith("_") for part in key[len(self._child_prefix) :].split("/")
+            )
         above = key == "/" or self._key.startswith(f"{key}/")
         return above and event.action in _REMOVALS

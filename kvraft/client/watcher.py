@@ -7,7 +7,7 @@ do not reach back far enough, the watch reads the current state and yields a Res
 **Indices.** `seen` is the index up to which everything has been yielded; an event at or below it is
 a duplicate, and is dropped. `resume` is where the next request starts. It runs ahead of `seen`
 while a watch is idle, so that 1000 changes to other keys do not push it out of the history. It
-advances when a poll has been idle for `WATCH_SETTLED_S` after its headers: an event from the
+advances when a poll has been idle for `POLL_IDLE_S` after its headers: an event from the
 history is returned at once or not at all, so there was none up to the index in those headers. That
 index is the responding member's own, so a lagging member does no harm.
 
@@ -36,7 +36,7 @@ from typing import Any, Final, Self
 from kvraft.client import requests, responses
 from kvraft.client.codec import CLUSTER_HEADER, INDEX_HEADER
 from kvraft.client.dispatch import Dispatcher
-from kvraft.client.endpoints import Endpoints, summary
+from kvraft.client.endpoints import Endpoints, format_failures
 from kvraft.client.errors import (
     DidNotHappen,
     EventIndexCleared,
@@ -45,7 +45,7 @@ from kvraft.client.errors import (
     ReadFailed,
     WatcherCleared,
 )
-from kvraft.client.http import AttemptFailed, reason
+from kvraft.client.http import AttemptFailed, error_text
 from kvraft.client.model import KeyNode, Result, Resync, WatchEvent
 from kvraft.client.responses import (
     ApiResponse,
@@ -62,19 +62,19 @@ from kvraft.lib.http.pool import Stream
 PARSE_INLINE_BYTES: Final = 64 << 10  # takes 1 ms; longer documents are parsed in a thread
 WATCH_PAUSE_MIN_S: Final = 0.05  # before a failed watch is retried
 WATCH_PAUSE_MAX_S: Final = 5  # between retries while the cluster is unreachable
-OUTAGE_S: Final = 5  # before an outage is logged: a single member restarts in less
-WATCH_STEADY_S: Final = 1  # a poll that lasted this long did not fail: no pause follows
-WATCH_HEAD_S: Final = 5  # of a poll; some proxies hold the headers back
-STREAM_HEAD_S: Final = 2  # kvraft sends them at once; after that, fall back to polls
-WATCH_SETTLED_S: Final = 5  # of silence after the headers: the history had no event
-WATCH_QUIET_MAX_S: Final = 60  # between checks of how far an idle watch lags
-WATCH_BEHIND: Final = 250  # events of other keys after which an idle poll is renewed
-WATCH_TOO_FAR: Final = 800  # of the 1000 that a server keeps: renewing might find them cleared
+OUTAGE_LOG_DELAY_S: Final = 5  # before an outage is logged: a single member restarts in less
+POLL_HEALTHY_S: Final = 1  # a poll that lasted this long did not fail: no pause follows
+POLL_HEADER_TIMEOUT_S: Final = 5  # of a poll; some proxies hold the headers back
+STREAM_HEADER_TIMEOUT_S: Final = 2  # kvraft sends them at once; after that, fall back to polls
+POLL_IDLE_S: Final = 5  # of silence after the headers: the history had no event
+IDLE_CHECK_MAX_S: Final = 60  # between checks of how far an idle watch lags
+RENEW_POLL_LAG: Final = 250  # events of other keys after which an idle poll is renewed
+RENEW_POLL_MAX_LAG: Final = 800  # of the 1000 that a server keeps: renewing might find them cleared
 
 _log: Final = logging.getLogger("kvraft.client")
 
 
-class Outage:
+class OutageLogger:
     """Logs the start and the end of an outage, once for all watches of a client.
 
     A watch waits silently during an outage, so its application would not notice stale keys. An
@@ -90,19 +90,19 @@ class Outage:
         self._timer: asyncio.TimerHandle | None = None  # from the beginning to the end
         self._logged = False
 
-    def failed(self, url: str, reason: str) -> None:
+    def failed(self, url: str, error_text: str) -> None:
         """Record that an endpoint could not serve a watch; the outage begins once all have."""
-        self._failed[url] = reason
+        self._failed[url] = error_text
         if self._failed.keys() >= set(self._endpoints.urls):
-            self.begin(summary(list(self._failed.items())))
+            self.begin(format_failures(list(self._failed.items())))
 
-    def begin(self, reason: str) -> None:
-        """Start the outage: all endpoints have failed, and `reason` names them."""
-        self._reason = reason
+    def begin(self, error_text: str) -> None:
+        """Start the outage: all endpoints have failed, and `error_text` names them."""
+        self._reason = error_text
         if self._timer is None:
             loop = asyncio.get_running_loop()
             self._began_s = loop.time()
-            self._timer = loop.call_later(OUTAGE_S, self._log_begin)
+            self._timer = loop.call_later(OUTAGE_LOG_DELAY_S, self._log_begin)
 
     def end(self) -> None:
         """End the outage, if any: a watch is being served again."""
@@ -140,7 +140,7 @@ class _EndpointFailed(Exception):
         self.url = url
 
 
-_RETRIED: Final = (ReadFailed, DidNotHappen, _EndpointFailed)
+_RETRYABLE_ERRORS: Final = (ReadFailed, DidNotHappen, _EndpointFailed)
 
 
 class _Poll:
@@ -149,27 +149,27 @@ class _Poll:
     def __init__(self, stream: Stream, url: str, now_s: float) -> None:
         self.url = url
         self.index = responses.header_number(stream.headers, INDEX_HEADER)
-        self.cluster = stream.headers.get(CLUSTER_HEADER, "")
+        self.cluster_id = stream.headers.get(CLUSTER_HEADER, "")
         self.opened_s = now_s
-        self.quiet_at_s = now_s  # when to check a silent poll; set by the watch
+        self.idle_check_at_s = now_s  # when to check a silent poll; set by the watch
         self.has_events = False  # at least one event has arrived
         self._stream = stream
         self._buffer = bytearray()
-        self._searched = 0
+        self._search_offset = 0
 
-    def line(self) -> bytes | None:
+    def next_line(self) -> bytes | None:
         """Remove and return the next buffered JSON document; None if it is incomplete."""
-        end = self._buffer.find(b"\n", self._searched)
+        end = self._buffer.find(b"\n", self._search_offset)
         if end < 0:
-            self._searched = len(self._buffer)
+            self._search_offset = len(self._buffer)
             return None
         self.has_events = True
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
-        self._searched = 0
+        self._search_offset = 0
         return line
 
-    async def more(self) -> bool:
+    async def read_more(self) -> bool:
         """Wait for further bytes; False at the end of the response. May be cancelled."""
         data = await self._stream.read()
         self._buffer += data
@@ -202,7 +202,7 @@ class Watch:
         after_index: int | None,
         initial: bool,
         rng: random.Random,
-        outage: Outage,
+        outage: OutageLogger,
         on_close: Callable[[Watch], None],
     ) -> None:
         if after_index is not None and (after_index < 0 or isinstance(after_index, bool)):
@@ -216,18 +216,18 @@ class Watch:
         self._rng = rng
         self._outage = outage
         self._on_close = on_close
-        self._seen = self._resume = after_index or 0
-        self._begun = after_index is not None
-        self._resync = INITIAL if initial else ""  # why the state has to be read first
-        self._cluster = ""
+        self._seen_index = self._resume_index = after_index or 0
+        self._has_start_index = after_index is not None
+        self._resync_reason = INITIAL if initial else ""  # why the state has to be read first
+        self._cluster_id = ""
         self._poll: _Poll | None = None
-        self._quiet_s = float(WATCH_SETTLED_S)
+        self._idle_interval_s = float(POLL_IDLE_S)
         self._failures = 0
         self._problem = ""
-        self._served_s = 0.0  # when an endpoint last served the watch
+        self._last_success_s = 0.0  # when an endpoint last served the watch
         self._next_item: WatchEvent | Resync | None = None  # kept if the caller is cancelled
         self._task: asyncio.Task[None] | None = None  # the fetch in progress
-        self._waited_for = False
+        self._has_waiter = False
         self._closed = False
 
     def __repr__(self) -> str:
@@ -236,7 +236,7 @@ class Watch:
     @property
     def index(self) -> int:
         """Every change up to this index has been yielded; 0 before the watch has begun."""
-        return self._seen
+        return self._seen_index
 
     @property
     def problem(self) -> str:
@@ -262,7 +262,7 @@ class Watch:
         return item
 
     async def __aenter__(self) -> Self:
-        if not self._begun and not self._resync and not self._closed:
+        if not self._has_start_index and not self._resync_reason and not self._closed:
             try:
                 await self._run(self._begin)
             except BaseException:
@@ -291,16 +291,16 @@ class Watch:
 
         So a caller that waits with a timeout, however short, eventually gets each event.
         """
-        if self._waited_for:
+        if self._has_waiter:
             raise RuntimeError("this watch is being waited for already")
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(work())
         task = self._task
-        self._waited_for = True
+        self._has_waiter = True
         try:
             await asyncio.wait((task,))
         finally:
-            self._waited_for = False
+            self._has_waiter = False
         self._task = None
         if not task.cancelled():
             task.result()
@@ -313,21 +313,21 @@ class Watch:
                 await self._step()
             except EventIndexCleared as error:
                 self._close_poll()
-                self._resync = error.cause or error.message
-            except _RETRIED as error:
+                self._resync_reason = error.cause or error.message
+            except _RETRYABLE_ERRORS as error:
                 await self._report_failure(error)
             except (InvalidResponse, WatcherCleared) as error:
                 await self._pause_after(str(error))
             except _CONNECTION_ERRORS as error:
-                await self._pause_after(reason(error))
+                await self._pause_after(error_text(error))
 
     async def _step(self) -> None:
-        if self._resync:
+        if self._resync_reason:
             self._next_item = await self._read_state()
-        elif not self._begun:
+        elif not self._has_start_index:
             await self._begin()
         elif self._poll is None:
-            self._poll = await self._open()
+            self._poll = await self._open_poll()
         else:
             await self._listen(self._poll)
 
@@ -338,31 +338,31 @@ class Watch:
                 dispatcher = await self._get_dispatcher()
                 response = await dispatcher.call(requests.head(self._key))
                 break
-            except _RETRIED as error:
+            except _RETRYABLE_ERRORS as error:
                 await self._report_failure(error)
         index = response.etcd_index()
         if not index:  # the request was rejected, not just its key
             raise error_of(response)
-        self._seen = self._resume = index
-        self._begun = True
+        self._seen_index = self._resume_index = index
+        self._has_start_index = True
 
     async def _read_state(self) -> Resync:
         """Read the current state; the events resume after it."""
-        node, index = await self._state()
-        reason_, self._resync = self._resync, ""
-        self._seen = self._resume = index
-        self._begun = True
+        node, index = await self._quorum_read()
+        reason, self._resync_reason = self._resync_reason, ""
+        self._seen_index = self._resume_index = index
+        self._has_start_index = True
         self._report_success()
-        return Resync(node, index, reason_)
+        return Resync(node, index, reason)
 
     async def _index_at(self, url: str) -> int:
         """Return the store's index, if this endpoint has a quorum. Raises _EndpointFailed."""
         try:
-            return (await self._state(url))[1]
+            return (await self._quorum_read(url))[1]
         except ReadFailed as error:
             raise _EndpointFailed(url, str(error).rpartition(f"{url}: ")[2]) from error
 
-    async def _state(self, url: str = "") -> tuple[KeyNode | None, int]:
+    async def _quorum_read(self, url: str = "") -> tuple[KeyNode | None, int]:
         """Read the watched node and the index linearizably; with `url`, there and not recursive."""
         dispatcher = await self._get_dispatcher()
         request = requests.get(self._key, recursive=self._recursive and not url, quorum=True)
@@ -370,7 +370,7 @@ class Watch:
             response = await dispatcher.call(request, only=[url], rounds=1)
         else:
             response = await dispatcher.call(request)
-        self._cluster = response.headers.get(CLUSTER_HEADER, "")
+        self._cluster_id = response.headers.get(CLUSTER_HEADER, "")
         try:
             with parsing(response):
                 result = await parse_result(response)
@@ -378,17 +378,20 @@ class Watch:
             return None, error.index
         return result.node, result.etcd_index
 
-    async def _open(self) -> _Poll | None:
+    async def _open_poll(self) -> _Poll | None:
         """Send a poll to the preferred endpoint; None if the caller has to try again."""
         dispatcher = await self._get_dispatcher()
         loop = asyncio.get_running_loop()
         url = dispatcher.endpoints.candidates(loop.time())[0]
-        streaming = url not in dispatcher.only_polls
+        streaming = url not in dispatcher.poll_only_urls
         request = requests.wait(
-            self._key, recursive=self._recursive, from_index=self._resume + 1, stream=streaming
+            self._key,
+            recursive=self._recursive,
+            from_index=self._resume_index + 1,
+            stream=streaming,
         )
         began_s = loop.time()
-        limit_s = STREAM_HEAD_S if streaming else WATCH_HEAD_S
+        limit_s = STREAM_HEADER_TIMEOUT_S if streaming else POLL_HEADER_TIMEOUT_S
         try:
             stream = await dispatcher.http.open(url, request, limit_s)
             if stream.status != 200:
@@ -398,31 +401,35 @@ class Watch:
             timed_out = loop.time() >= began_s + 0.9 * limit_s
             if timed_out and isinstance(error, AttemptFailed) and error.sent:
                 # etcd's proxy holds back even the headers until there is an event.
-                dispatcher.only_polls.add(url)
-                if self._problem or loop.time() >= self._served_s + WATCH_QUIET_MAX_S:
+                dispatcher.poll_only_urls.add(url)
+                if self._problem or loop.time() >= self._last_success_s + IDLE_CHECK_MAX_S:
                     await self._index_at(url)  # a stalled endpoint is just as silent
                     self._report_success()
                 return None
             raise _EndpointFailed(url, str(error)) from error
         if streaming and stream.headers.get(requests.STREAM_HEADER) != requests.COMPLETE:
             stream.close()
-            dispatcher.only_polls.add(url)
+            dispatcher.poll_only_urls.add(url)
             return None
         dispatcher.endpoints.succeeded(url)
         poll = _Poll(stream, url, loop.time())
-        if self._cluster and poll.cluster and poll.cluster != self._cluster:
+        if self._cluster_id and poll.cluster_id and poll.cluster_id != self._cluster_id:
             poll.close()
-            self._resync = f"another cluster answers: {poll.cluster}, not {self._cluster}"
+            self._resync_reason = (
+                f"another cluster answers: {poll.cluster_id}, not {self._cluster_id}"
+            )
             return None
-        self._cluster = poll.cluster or self._cluster
+        self._cluster_id = poll.cluster_id or self._cluster_id
         # After an outage, check early: a partitioned member also accepts polls.
-        poll.quiet_at_s = poll.opened_s + (WATCH_SETTLED_S if self._problem else self._quiet_s)
+        poll.idle_check_at_s = poll.opened_s + (
+            POLL_IDLE_S if self._problem else self._idle_interval_s
+        )
         return poll
 
     async def _raise_for_status(self, url: str, stream: Stream) -> None:
         """Raise the error of a poll that was not accepted."""
         try:
-            async with asyncio.timeout(WATCH_HEAD_S):
+            async with asyncio.timeout(POLL_HEADER_TIMEOUT_S):
                 body = (await stream.read())[:MAX_ERROR_BODY_BYTES]
         finally:
             stream.close()
@@ -433,29 +440,29 @@ class Watch:
 
     async def _listen(self, poll: _Poll) -> None:
         try:
-            async with asyncio.timeout_at(poll.quiet_at_s):
-                received = await poll.more()
+            async with asyncio.timeout_at(poll.idle_check_at_s):
+                received = await poll.read_more()
         except TimeoutError:
             await self._check_idle_poll(poll)
             return
         if received:
-            poll.quiet_at_s = asyncio.get_running_loop().time() + self._quiet_s
+            poll.idle_check_at_s = asyncio.get_running_loop().time() + self._idle_interval_s
             self._next_item = self._buffered_event()
         elif poll is self._poll:
             self._close_poll()
             lasted_s = asyncio.get_running_loop().time() - poll.opened_s
-            if not poll.has_events and lasted_s < WATCH_STEADY_S:
+            if not poll.has_events and lasted_s < POLL_HEALTHY_S:
                 await self._pause_after(f"{poll.url} ended the watch without an event")
 
     def _buffered_event(self) -> WatchEvent | None:
         """Return the next event that has already arrived; None if there is none."""
         poll = self._poll
-        while poll is not None and (line := poll.line()) is not None:
+        while poll is not None and (line := poll.next_line()) is not None:
             event = responses.event_of(line)
-            if event.index <= self._seen:
+            if event.index <= self._seen_index:
                 continue
-            self._seen = event.index
-            self._resume = max(self._resume, event.index)
+            self._seen_index = event.index
+            self._resume_index = max(self._resume_index, event.index)
             if self._filter.wants(event):
                 self._report_success()
                 return event
@@ -469,16 +476,16 @@ class Watch:
         # Checked after the read, during which a stalled event loop has polled its sockets again.
         if not poll.is_idle():
             return
-        if index < self._seen:
+        if index < self._seen_index:
             self._close_poll()
-            self._resync = f"the store's index went back from {self._seen} to {index}"
+            self._resync_reason = f"the store's index went back from {self._seen_index} to {index}"
             return
         self._report_success()
-        self._resume = max(self._resume, poll.index)
-        behind = index - self._resume
-        self._quiet_s = quiet_interval_s(self._quiet_s, behind)
-        poll.quiet_at_s = asyncio.get_running_loop().time() + self._quiet_s
-        if WATCH_BEHIND <= behind < WATCH_TOO_FAR:
+        self._resume_index = max(self._resume_index, poll.index)
+        behind = index - self._resume_index
+        self._idle_interval_s = idle_check_interval_s(self._idle_interval_s, behind)
+        poll.idle_check_at_s = asyncio.get_running_loop().time() + self._idle_interval_s
+        if RENEW_POLL_LAG <= behind < RENEW_POLL_MAX_LAG:
             self._close_poll()  # the headers of a new poll have a later index
 
     # --- failures -----------------------------------------------------------------------
@@ -491,7 +498,7 @@ class Watch:
     def _report_success(self) -> None:
         self._failures = 0
         self._problem = ""
-        self._served_s = asyncio.get_running_loop().time()
+        self._last_success_s = asyncio.get_running_loop().time()
         self._outage.end()
 
     async def _report_failure(self, error: Exception) -> None:
@@ -527,11 +534,11 @@ async def parse_result(response: ApiResponse) -> Result:
     return responses.result_of(response)
 
 
-def quiet_interval_s(last_s: float, behind: int) -> float:
+def idle_check_interval_s(last_s: float, behind: int) -> float:
     """Return the time until the next check of an idle watch that lags by `behind` events.
 
     About `RENEW_POLL_LAG` events should pass until then. It is at least `POLL_IDLE_S`.
     """
-    wanted_s = last_s * WATCH_BEHIND / max(1, behind)
-    wanted_s = min(wanted_s, 2 * last_s, WATCH_QUIET_MAX_S)
-    return max(wanted_s, float(WATCH_SETTLED_S))
+    wanted_s = last_s * RENEW_POLL_LAG / max(1, behind)
+    wanted_s = min(wanted_s, 2 * last_s, IDLE_CHECK_MAX_S)
+    return max(wanted_s, float(POLL_IDLE_S))

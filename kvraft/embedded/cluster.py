@@ -58,11 +58,11 @@ class Links:
     def partition(self, *groups: Iterable[AnyNode]) -> None:
         """Let members reach only their own group; a member without a group is isolated."""
         parts = [{self._id(node) for node in group} for group in groups]
-        every = [self._id(node) for node in self._nodes]
+        member_ids = [self._id(node) for node in self._nodes]
         network = self._memory_network()
         network.heal()
-        for sender in every:
-            for to in every:
+        for sender in member_ids:
+            for to in member_ids:
                 if sender != to and not any(sender in part and to in part for part in parts):
                     network.block(sender, to)
 
@@ -149,8 +149,8 @@ class Cluster:
         if peer_sockets and data_dir is not None and peer_urls is None:
             raise ValueError("peer_urls: a cluster with a data_dir needs the same ones each time")
         names = [f"m{number}" for number in range(1, size + 1)]
-        clients = _urls("client_urls", client_urls, sockets, size)
-        peers = _urls("peer_urls", peer_urls, peer_sockets, size)
+        clients = _member_urls("client_urls", client_urls, sockets, size)
+        peers = _member_urls("peer_urls", peer_urls, peer_sockets, size)
         self._network = None if peer_sockets else MemoryNetwork()
         self._make_node = partial(
             Node,
@@ -378,11 +378,11 @@ class Cluster:
         return node if isinstance(node, Node) else node.node
 
 
-def _urls(
-    argument: str, given: Sequence[str] | None, wanted: bool, size: int
+def _member_urls(
+    argument: str, given: Sequence[str] | None, enabled: bool, size: int
 ) -> Sequence[str | None]:
     """Return one URL per member: the given ones, or free ports; None if sockets are disabled."""
-    if not wanted:
+    if not enabled:
         return [None] * size
     if given is None:
         return [ANY_PORT] * size
@@ -391,9 +391,9 @@ def _urls(
     return given
 
 
-async def _await_all(works: Iterable[Coroutine[Any, Any, None]]) -> None:
+async def _await_all(coroutines: Iterable[Coroutine[Any, Any, None]]) -> None:
     """Await all coroutines concurrently, and then raise the first error."""
-    outcomes = await asyncio.gather(*works, return_exceptions=True)
+    outcomes = await asyncio.gather(*coroutines, return_exceptions=True)
     for outcome in outcomes:
         if isinstance(outcome, BaseException):
             raise outcome

@@ -27,7 +27,7 @@ from kvraft.client.model import Result
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.store.errors import StoreError
 from kvraft.core.store.path import clean
-from kvraft.embedded.values import nodes_of, read_tree, text
+from kvraft.embedded.values import decode_text, nodes_of, read_tree
 from kvraft.embedded.watch import NodeWatch
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode
 from kvraft.server.api.params import BadParameters, parse_params
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from kvraft.server.member import Member
     from kvraft.server.running_member import RunningMember
 
-_PREFIX = len(KEYS)
+_KEYS_PREFIX_LENGTH = len(KEYS)
 
 
 class DirectKeys(KeyMethods):
@@ -72,7 +72,7 @@ class DirectKeys(KeyMethods):
         path = clean(requests.clean_key(key).encode("utf-8", "surrogateescape"))
         await self._wait_caught_up(ReadFailed)
         if quorum:
-            await self._barrier()
+            await self._read_barrier()
         member = self.running_member.member
         index = member.store.index
         term, applied = member.applied_term, member.applied_index
@@ -104,7 +104,7 @@ class DirectKeys(KeyMethods):
         await self._wait_caught_up(DidNotHappen)
         running = self.running_member
         target, _, query = request.target.partition("?")
-        path = decode_path(target[_PREFIX:].encode("ascii"))
+        path = decode_path(target[_KEYS_PREFIX_LENGTH:].encode("ascii"))
         assert path is not None, "the client's own quoting"
         method = request.method
         try:
@@ -126,7 +126,7 @@ class DirectKeys(KeyMethods):
             await waiting.done
             _ = self.running_member  # raises if the member has stopped meanwhile
 
-    async def _barrier(self) -> None:
+    async def _read_barrier(self) -> None:
         """Wait until everything that was written before is applied here. Raises ReadFailed."""
         done: asyncio.Future[Unavailable | None] = asyncio.get_running_loop().create_future()
         self.running_member.member.read_barrier(partial(set_result_if_pending, done))
@@ -147,7 +147,7 @@ class _StartupWaiter:
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         if not self.done.done():
-            self.done.set_exception(self._kind(text(cause)))
+            self.done.set_exception(self._kind(decode_text(cause)))
 
 
 class _WriteHandler:
@@ -189,7 +189,7 @@ class _WriteHandler:
         if self.result.done():
             return
         if code is RAFT_INTERNAL:
-            self.result.set_exception(DidNotHappen(text(cause)))
+            self.result.set_exception(DidNotHappen(decode_text(cause)))
         else:
             self.result.set_exception(_client_error(code, cause, index))
 
@@ -204,7 +204,7 @@ def _store_error(error: StoreError) -> EtcdError:
 
 
 def _client_error(code: ErrorCode, cause: bytes, index: int) -> EtcdError:
-    return etcd_error(code.number, code.message, text(cause), index)
+    return etcd_error(code.number, code.message, decode_text(cause), index)
 
 
 def set_result_if_pending(future: asyncio.Future[Any], outcome: object) -> None:

@@ -79,7 +79,7 @@ class PipeEnd(asyncio.Transport):
         if other is None or self._wrote_eof or self._closing or not data:
             return
         if other._closing:
-            self._lose(ConnectionResetError("the other side has closed the connection"))
+            self._disconnect(ConnectionResetError("the other side has closed the connection"))
             return
         other._inbox.append(bytes(data))
         other._inbox_bytes += len(data)
@@ -109,14 +109,14 @@ class PipeEnd(asyncio.Transport):
         self._inbox.clear()
         self._inbox_bytes = 0
         if not self.get_write_buffer_size():
-            self._lose(None)
+            self._disconnect(None)
 
     def abort(self) -> None:
         """Close at once; the other side finds the connection reset."""
         other = self._other
-        self._lose(None)
+        self._disconnect(None)
         if other is not None:
-            other._lose(ConnectionResetError("the other side has reset the connection"))
+            other._disconnect(ConnectionResetError("the other side has reset the connection"))
 
     # --- delivering -----------------------------------------------------------------------
 
@@ -143,12 +143,12 @@ class PipeEnd(asyncio.Transport):
     def _on_drained(self) -> None:
         """Finish closing, or resume writing, now that the other end has read everything."""
         if self._closing:
-            self._lose(None)
+            self._disconnect(None)
         elif self._paused_writing:
             self._paused_writing = False
             self._protocol.resume_writing()
 
-    def _lose(self, error: Exception | None) -> None:
+    def _disconnect(self, error: Exception | None) -> None:
         """Close this end; the protocol is notified in a later event loop iteration."""
         if self._other is None:
             return
@@ -185,7 +185,7 @@ class MemoryClient(Client):
         super().__init__(endpoints, **settings)
         self._nodes = nodes
 
-    def _dial(self) -> Dial:
+    def _custom_dialer(self) -> Dial:
         return self._connect
 
     async def _connect(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:

@@ -231,7 +231,7 @@ class Node(DirectKeys):
         if keep_addresses and self._sockets is None:
             # If another process has bound them, the next start reports that.
             with contextlib.suppress(StartFailed):
-                self._sockets = await self._starter.take_addresses(early=False)
+                self._sockets = await self._starter.take_addresses(accept_early=False)
 
     async def wait_ready(self, timeout_s: float | None = None) -> None:
         """Wait until a leader is known and everything that was committed before is applied.
@@ -285,7 +285,7 @@ class Node(DirectKeys):
 
     def _notify_watches(self) -> None:
         for watch in list(self.watches):
-            watch.node_ended()
+            watch.on_node_stopped()
 
     @property
     def running_member(self) -> RunningMember:
@@ -382,12 +382,12 @@ class Node(DirectKeys):
 
     async def members(self) -> list[MemberRecord]:
         """Return all members, sorted by id."""
-        return [_record(info) for info in self.running_member.member.members()]
+        return [_member_record(info) for info in self.running_member.member.members()]
 
     async def leader(self) -> MemberRecord | None:
         """Return the leader that this node knows of, or None."""
         info = self.running_member.member.leader()
-        return None if info is None else _record(info)
+        return None if info is None else _member_record(info)
 
     async def change_members(self, change: MemberChange) -> MemberInfo | None:
         """Change the membership; returns the changed member, or None for a removed one.
@@ -471,5 +471,5 @@ class Node(DirectKeys):
         return error
 
 
-def _record(info: MemberInfo) -> MemberRecord:
+def _member_record(info: MemberInfo) -> MemberRecord:
     return MemberRecord(format_id(info.id), info.name, info.peer_urls, info.client_urls)

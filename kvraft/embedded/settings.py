@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kvraft.lib.clock import Clock
     from kvraft.server.transport.memory import MemoryNetwork
 
-ALONE_TICK_MS: Final = 100
+DEFAULT_TICK_MS: Final = 100
 """For a lone member, which needs no heartbeats, and for members on other machines."""
 MEMORY_TICK_MS: Final = 10
 """Members of one process are delayed together, so a busy loop causes no spurious elections."""
@@ -75,13 +75,13 @@ def validate(given: NodeSettings) -> NodeSettings:
     ):
         if not least <= number <= most:  # also rejects NaN
             raise ValueError(f"{argument}: {number} is not between {least} and {most}")
-    peer_url = _url("peer_url", given.peer_url)
+    peer_url = _validate_url("peer_url", given.peer_url)
     if members and name not in members:
         raise ValueError(f"initial_cluster: it does not name this node, {name!r}")
     if not members and given.initial_cluster_state == "existing" and given.network is None:
         raise ValueError("initial_cluster: a node that joins has to know the members")
     return given._replace(
-        client_url=_url("client_url", given.client_url),
+        client_url=_validate_url("client_url", given.client_url),
         peer_url=peer_url,
         initial_cluster={
             member: (urls,) if isinstance(urls, str) else tuple(urls)
@@ -92,10 +92,10 @@ def validate(given: NodeSettings) -> NodeSettings:
 
 def default_tick_ms(peer_url: str | None, network: MemoryNetwork | None) -> int:
     """Return the default heartbeat interval, which is shorter on an in-memory network."""
-    return ALONE_TICK_MS if network is None or peer_url is not None else MEMORY_TICK_MS
+    return DEFAULT_TICK_MS if network is None or peer_url is not None else MEMORY_TICK_MS
 
 
-def _url(argument: str, text: str | None) -> str | None:
+def _validate_url(argument: str, text: str | None) -> str | None:
     if text is None:
         return None
     try:

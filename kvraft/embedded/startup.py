@@ -92,12 +92,12 @@ def open_storage(
     """Open or create the data. Raises StorageError; Locked if it is in use."""
     if Storage.exists(files, data_dir):
         storage, recovered = Storage.open(files, data_dir, segment_bytes=segment_bytes)
-        return _opened(files, data_dir, storage, recovered, (), initial.known_members)
+        return _restore_member(files, data_dir, storage, recovered, (), initial.known_members)
     make_dirs(files, data_dir)
     identity, entries, state, initial_member_ids, known_members = initial
     storage = Storage.create(files, data_dir, identity, entries, state, segment_bytes=segment_bytes)
     recovered = Recovered(identity, state, None, entries, [])
-    return _opened(files, data_dir, storage, recovered, initial_member_ids, known_members)
+    return _restore_member(files, data_dir, storage, recovered, initial_member_ids, known_members)
 
 
 def reopen_storage(files: Files, data_dir: str) -> OpenedMember | None:
@@ -112,10 +112,10 @@ def reopen_storage(files: Files, data_dir: str) -> OpenedMember | None:
     if recovered.snapshot is None and not recovered.entries:
         storage.close()
         return None
-    return _opened(files, data_dir, storage, recovered, (), ())
+    return _restore_member(files, data_dir, storage, recovered, (), ())
 
 
-def _opened(
+def _restore_member(
     files: Files,
     data_dir: str,
     storage: Storage,
@@ -139,18 +139,18 @@ class Sockets(NamedTuple):
 
     clients: SocketsByUrl
     peers: SocketsByUrl
-    listening: tuple[str | None, str | None]
+    listen_urls: tuple[str | None, str | None]
     """The listen URLs, for clients and for peers."""
 
     @property
     def client_url(self) -> str | None:
         """The URL that clients connect to."""
-        return _dialable_url(self.listening[0])
+        return _dialable_url(self.listen_urls[0])
 
     @property
     def peer_url(self) -> str | None:
         """The URL that peers connect to."""
-        return _dialable_url(self.listening[1])
+        return _dialable_url(self.listen_urls[1])
 
     def close(self) -> None:
         """Close the sockets; harmless for those that a listener owns."""
@@ -174,14 +174,14 @@ class NodeStarter:
         self.memory = MemoryFiles() if settings.data_dir is None else None
         self._urls: tuple[str | None, str | None] = (settings.client_url, settings.peer_url)
 
-    async def take_addresses(self, *, early: bool = True) -> Sockets:
+    async def take_addresses(self, *, accept_early: bool = True) -> Sockets:
         """Bind the sockets for the next start, at the same addresses as before. Raises StartFailed.
 
-        `early`: clients that connect before the start wait for it; otherwise they are refused, as
+        `accept_early`: clients that connect before the start wait for it; otherwise they are refused, as
         peers are.
         """
         client_urls, peer_urls = (() if url is None else (url,) for url in self._urls)
-        backlog = listen_backlog() if early else 0
+        backlog = listen_backlog() if accept_early else 0
         try:
             peers, clients = await addresses.bind_all(
                 ListenGroup(peer_urls), ListenGroup(client_urls, backlog)
@@ -221,7 +221,7 @@ class NodeStarter:
             try:
                 await running.start()
             except BaseException as error:
-                await _finish(running.stop())
+                await _await_uncancellable(running.stop())
                 if isinstance(error, OSError):
                     raise StartFailed(str(error.strerror or error)) from error
                 raise
@@ -235,18 +235,18 @@ class NodeStarter:
     ) -> OpenedMember:
         settings = self.settings
         if sockets.peer_url is not None:
-            return await self._open_among_others(sockets.peer_url, initial_cluster)
+            return await self._open_with_peers(sockets.peer_url, initial_cluster)
         initial = self._initial_data()
         if self.memory is not None:
             return open_storage(self.memory, MEMORY_DATA_DIR, initial, MEMORY_SEGMENT_BYTES)
         assert settings.data_dir is not None
-        opened = await _in_thread(
+        opened = await _open_in_thread(
             open_storage, PosixFiles(), settings.data_dir, initial, WAL_SEGMENT_BYTES
         )
         assert opened is not None
         return opened
 
-    async def _open_among_others(
+    async def _open_with_peers(
         self, peer_url: str, initial_cluster: Mapping[str, Sequence[str]] | None
     ) -> OpenedMember:
         """Start as a server does, but read a large log in a thread."""
@@ -257,7 +257,7 @@ class NodeStarter:
         settings = as_server_settings(given, peer_url)
         try:
             if self.memory is None:
-                opened = await _in_thread(reopen_storage, PosixFiles(), settings.data_dir)
+                opened = await _open_in_thread(reopen_storage, PosixFiles(), settings.data_dir)
             else:
                 opened = reopen_storage(self.memory, settings.data_dir)
             if opened is None:
@@ -314,21 +314,21 @@ class NodeStarter:
 P = ParamSpec("P")
 
 
-async def _in_thread(
-    open_it: Callable[P, OpenedMember | None], *args: P.args, **kwargs: P.kwargs
+async def _open_in_thread(
+    open_function: Callable[P, OpenedMember | None], *args: P.args, **kwargs: P.kwargs
 ) -> OpenedMember | None:
     """Open a data directory in a thread; if the caller is cancelled, close it again."""
-    opening = asyncio.ensure_future(asyncio.to_thread(open_it, *args, **kwargs))
+    opening = asyncio.ensure_future(asyncio.to_thread(open_function, *args, **kwargs))
     try:
         return await asyncio.shield(opening)
     except asyncio.CancelledError:
-        opened = await _finish(opening)
+        opened = await _await_uncancellable(opening)
         if opened is not None:
             opened.storage.close()
         raise
 
 
-async def _finish(work: Coroutine[Any, Any, Any] | asyncio.Future[Any]) -> Any:
+async def _await_uncancellable(work: Coroutine[Any, Any, Any] | asyncio.Future[Any]) -> Any:
     """Await `work` to completion, even if the caller is cancelled."""
     task = asyncio.ensure_future(work)
     while not task.done():

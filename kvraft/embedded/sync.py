@@ -13,7 +13,7 @@ import asyncio
 import os
 from typing import Any, Self
 
-from kvraft.client.loopthread import Portal, SyncProxy, ThreadOwner, blocking
+from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
 from kvraft.client.sync import SyncClient, SyncKeyOperations
 from kvraft.core.store.machine import Machine
 from kvraft.embedded.cluster import Cluster, Links
@@ -42,7 +42,7 @@ class SyncMember(SyncKeyOperations):
     self_stats = blocking(Node.self_stats)
 
     def client(self, **settings: Any) -> SyncClient:
-        return SyncClient.within(self._portal, self._portal.call(self.node.client, **settings))
+        return SyncClient.in_portal(self._portal, self._portal.call(self.node.client, **settings))
 
     # Any thread may read these single values.
 
@@ -95,7 +95,7 @@ class SyncMember(SyncKeyOperations):
         return self.node.state_machine
 
 
-class _StartedByWith(ThreadOwner):
+class _StartOnEnter(PortalOwner):
     """Adds a `with` that calls `start`, and `close` if that fails."""
 
     def start(self) -> None:
@@ -110,16 +110,16 @@ class _StartedByWith(ThreadOwner):
         return self
 
 
-class SyncNode(SyncMember, _StartedByWith):
+class SyncNode(SyncMember, _StartOnEnter):
     """A node with a background thread of its own. `with` starts it; `close` ends the thread."""
 
     def __init__(self, data_dir: str | os.PathLike[str] | None = None, **settings: Any) -> None:
         """Arguments as for `Node`."""
         portal = Portal("kvraft-node")
         super().__init__(portal, Node(data_dir, **settings))
-        portal.at_end(self.node.stop)
-        portal.at_end(self.node._holdings.close)
-        self._own(portal)
+        portal.on_close(self.node.stop)
+        portal.on_close(self.node._key_owners.close)
+        self._own_portal(portal)
 
 
 class SyncLinks(SyncProxy[Links]):
@@ -132,7 +132,7 @@ class SyncLinks(SyncProxy[Links]):
     heal = blocking(Links.heal)
 
 
-class SyncCluster(SyncProxy[Cluster], _StartedByWith):
+class SyncCluster(SyncProxy[Cluster], _StartOnEnter):
     """Several members in one background thread; see `Cluster` for each method."""
 
     def __init__(
@@ -147,11 +147,11 @@ class SyncCluster(SyncProxy[Cluster], _StartedByWith):
         self.links = SyncLinks(portal, cluster.links)
 
         async def release() -> None:
-            await asyncio.gather(*(node._holdings.close() for node in cluster.nodes))
+            await asyncio.gather(*(node._key_owners.close() for node in cluster.nodes))
 
-        portal.at_end(cluster.stop)
-        portal.at_end(release)
-        self._own(portal)
+        portal.on_close(cluster.stop)
+        portal.on_close(release)
+        self._own_portal(portal)
 
     start = blocking(Cluster.start)
     stop = blocking(Cluster.stop)
@@ -184,7 +184,9 @@ class SyncCluster(SyncProxy[Cluster], _StartedByWith):
         return self._member(leader)
 
     def client(self, **settings: Any) -> SyncClient:
-        return SyncClient.within(self._portal, self._portal.call(self.cluster.client, **settings))
+        return SyncClient.in_portal(
+            self._portal, self._portal.call(self.cluster.client, **settings)
+        )
 
     def add(self) -> SyncMember:
         return self._member(self._portal.call(self.cluster.add))

@@ -26,7 +26,7 @@ _SURROGATE: Final = re.compile("[\udc80-\udcff]")
 _UNDERSCORE: Final = ord("_")
 
 
-def text(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -41,7 +41,7 @@ def key_node(
     if expiration_ns:
         ttl = remaining_seconds(expiration_ns, now_ns) or None
         expiration = rfc3339(expiration_ns).decode("ascii")
-    value = text(node.value) if type(node) is File else None
+    value = decode_text(node.value) if type(node) is File else None
     return KeyNode(
         key, value, value is None, node.created, node.modified, ttl, expiration, tuple(nodes)
     )
@@ -51,7 +51,7 @@ def key_node(
 
 
 def nodes_of(event: Event) -> tuple[KeyNode, KeyNode | None]:
-    key, now_ns, previous = text(event.path), event.time_ns, event.prev
+    key, now_ns, previous = decode_text(event.path), event.time_ns, event.prev
     before = None
     if previous is not None:
         before = key_node(key, previous, previous.expiration_ns, now_ns, [])
@@ -81,9 +81,9 @@ async def read_tree(
     """
     node, frozen = store.frozen_tree(path)
     if type(node) is File:
-        return key_node(text(path), node, node.expiration_ns, now_ns, [])
+        return key_node(decode_text(path), node, node.expiration_ns, now_ns, [])
     assert type(node) is Directory
-    slices = _tree(frozen, node, recursive, sorted_, now_ns)
+    slices = _read_in_slices(frozen, node, recursive, sorted_, now_ns)
     opened = False
     try:
         while True:
@@ -113,7 +113,7 @@ class _Level:
         self.nodes: list[KeyNode] = []
 
 
-def _tree(
+def _read_in_slices(
     frozen: FrozenTree, root: Directory, recursive: bool, sorted_: bool, now_ns: int
 ) -> Generator[None, None, KeyNode]:
     """Read a tree depth first; yields when it is time to pause."""
@@ -127,7 +127,7 @@ def _tree(
         expiration_ns = frozen.expiration_ns(done.directory)
         return key_node(done.key, done.directory, expiration_ns, now_ns, done.nodes)
 
-    stack = [level(text(frozen.path), root)]
+    stack = [level(decode_text(frozen.path), root)]
     budget = GET_INLINE_NODES
     while True:
         current = stack[-1]
@@ -140,7 +140,7 @@ def _tree(
             budget -= 1
             if node.name[0] == _UNDERSCORE:
                 continue
-            key = current.prefix + text(node.name)
+            key = current.prefix + decode_text(node.name)
             if type(node) is File:
                 shown = key_node(key, node, node.expiration_ns, now_ns, [])
                 current.nodes.append(shown)

@@ -4,7 +4,7 @@ A watcher of the store collects events as they are applied. If its queue overflo
 and the watch reads the rest from the store's history. If the history has been cleared, the watch
 reads the current state and yields a `Resync`. So no event is lost silently.
 
-Invariants: `_seen` is the index up to which everything has been yielded; an event is taken from the
+Invariants: `_seen_index` is the index up to which everything has been yielded; an event is taken from the
 watcher only when it is yielded.
 """
 
@@ -20,7 +20,7 @@ from kvraft.client.tree import EventFilter
 from kvraft.core.store.errors import ErrorKind, StoreError
 from kvraft.core.store.path import clean
 from kvraft.embedded.errors import NodeStopped
-from kvraft.embedded.values import text, watch_event
+from kvraft.embedded.values import decode_text, watch_event
 
 if TYPE_CHECKING:
     from kvraft.core.store.watch import Watcher
@@ -52,12 +52,12 @@ class NodeWatch:
         self._path = clean(self._key.encode("utf-8", "surrogateescape"))
         self._recursive = recursive
         self._filter = EventFilter(self._key, recursive)
-        self._seen = after_index or 0
-        self._begun = after_index is not None
-        self._resync = INITIAL if initial else ""  # why the state has to be read first
+        self._seen_index = after_index or 0
+        self._has_start_index = after_index is not None
+        self._resync_reason = INITIAL if initial else ""  # why the state has to be read first
         self._running_member: RunningMember | None = None
         self._watcher: Watcher | None = None
-        self._waiting: asyncio.Future[None] | None = None
+        self._wakeup: asyncio.Future[None] | None = None
         self._closed = False
 
     def __repr__(self) -> str:
@@ -66,13 +66,13 @@ class NodeWatch:
     @property
     def index(self) -> int:
         """Every change up to this index has been yielded; 0 before the watch has begun."""
-        return self._seen
+        return self._seen_index
 
     def __aiter__(self) -> Self:
         return self
 
     async def __aenter__(self) -> Self:
-        if not self._begun and not self._resync and not self._closed:
+        if not self._has_start_index and not self._resync_reason and not self._closed:
             self._begin()
         return self
 
@@ -87,7 +87,7 @@ class NodeWatch:
 
     async def __anext__(self) -> WatchEvent | Resync:
         while not self._closed:
-            if self._resync:
+            if self._resync_reason:
                 return await self._read_state()
             event = self._pending_event()
             if event is not None:
@@ -104,7 +104,7 @@ class NodeWatch:
         """Wake the reader: events have arrived, or the watcher was closed."""
         self._wake()
 
-    def node_ended(self) -> None:
+    def on_node_stopped(self) -> None:
         """Wake the reader; events that the stopped node had applied are still yielded."""
         self._wake()
 
@@ -112,22 +112,24 @@ class NodeWatch:
 
     def _begin(self) -> None:
         """Start the watch at the store's current index."""
-        self._seen = self._node.running_member.member.store.index
-        self._begun = True
+        self._seen_index = self._node.running_member.member.store.index
+        self._has_start_index = True
         self._register()
 
     def _register(self) -> None:
         """Register a store watcher for the events after the last one seen. Raises NodeStopped."""
-        if not self._begun:
+        if not self._has_start_index:
             self._begin()
             return
         running = self._node.running_member
         try:
-            watcher = running.member.store.watch(self._path, self._recursive, True, self._seen + 1)
+            watcher = running.member.store.watch(
+                self._path, self._recursive, True, self._seen_index + 1
+            )
         except StoreError as error:
             if error.kind is not ErrorKind.HISTORY_CLEARED:
                 raise
-            self._resync = text(error.cause)
+            self._resync_reason = decode_text(error.cause)
             return
         watcher.owner = self
         self._running_member, self._watcher = running, watcher
@@ -140,8 +142,8 @@ class NodeWatch:
             return None
         while watcher.events:
             event = watch_event(watcher.events.popleft())
-            if event.index > self._seen:
-                self._seen = event.index
+            if event.index > self._seen_index:
+                self._seen_index = event.index
                 if self._filter.wants(event):
                     return event
         assert self._running_member is not None
@@ -151,7 +153,7 @@ class NodeWatch:
             return None
         # Everything that the stopped member applied has been seen: no other event matched.
         if not watcher.closed:
-            self._seen = max(self._seen, self._running_member.member.store.index)
+            self._seen_index = max(self._seen_index, self._running_member.member.store.index)
         self._unregister()
         return None
 
@@ -163,13 +165,13 @@ class NodeWatch:
             return True
 
     async def _wait(self) -> None:
-        if self._waiting is not None:
+        if self._wakeup is not None:
             raise RuntimeError("this watch is being waited for already")
-        self._waiting = asyncio.get_running_loop().create_future()
+        self._wakeup = asyncio.get_running_loop().create_future()
         try:
-            await self._waiting
+            await self._wakeup
         finally:
-            self._waiting = None
+            self._wakeup = None
 
     async def _read_state(self) -> Resync:
         """Read the current state; events continue after its index."""
@@ -179,9 +181,9 @@ class NodeWatch:
             tree, index = result.node, result.etcd_index
         except (KeyNotFound, NotADirectory) as error:
             index = error.index
-        reason, self._resync = self._resync, ""
-        self._seen = index
-        self._begun = True
+        reason, self._resync_reason = self._resync_reason, ""
+        self._seen_index = index
+        self._has_start_index = True
         return Resync(tree, index, reason)
 
     def _unregister(self) -> None:
@@ -193,5 +195,5 @@ class NodeWatch:
         self._watcher = self._running_member = None
 
     def _wake(self) -> None:
-        if self._waiting is not None and not self._waiting.done():
-            self._waiting.set_result(None)
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)

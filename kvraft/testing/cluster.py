@@ -16,7 +16,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from urllib.parse import urlsplit
 
-from kvraft.client.loopthread import Portal, SyncProxy, ThreadOwner, blocking
+from kvraft.client.loopthread import Portal, PortalOwner, SyncProxy, blocking
 from kvraft.testing.control import TICK_MS, AsyncCluster
 
 if TYPE_CHECKING:
@@ -33,8 +33,8 @@ def _awaitable(
     """Wrap a method so that it runs in the cluster's thread."""
 
     @wraps(method)
-    async def call(twin: AwaitableCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        future = twin._portal.submit(method, twin._original, *args, **kwargs)
+    async def call(proxy: AwaitableCluster, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        future = proxy._portal.submit(method, proxy._wrapped, *args, **kwargs)
         return await asyncio.wrap_future(future)
 
     return call
@@ -57,7 +57,7 @@ class AwaitableCluster(SyncProxy[AsyncCluster]):
     advance = _awaitable(AsyncCluster.advance)
 
 
-class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
+class Cluster(SyncProxy[AsyncCluster], PortalOwner):
     """A cluster in a background thread; calls inject or heal a fault and wait for the effect.
 
         with Cluster(3) as cluster:
@@ -96,10 +96,10 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
         cluster = AsyncCluster(size, data_dir=data_dir, ports=ports, tick_ms=tick_ms, ui=ui)
         portal = Portal("kvraft-testing")
         super().__init__(portal, cluster)
-        self._own(portal)
+        self._own_portal(portal)
         self._clients: list[SyncClient] = []
         self._shared: SyncClient | None = None
-        portal.at_end(cluster.close)
+        portal.on_close(cluster.close)
         try:
             portal.call(cluster.start)
         except BaseException:
@@ -122,12 +122,12 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
     @property
     def observers(self) -> tuple[str, ...]:
         """The names of all observers, running or not: ("o1",)."""
-        return self._portal.call(lambda: self._original.observers)
+        return self._portal.call(lambda: self._wrapped.observers)
 
     @property
     def leader(self) -> str | None:
         """The name of the member that leads a majority now; None while none does."""
-        return self._portal.call(lambda: self._original.leader)
+        return self._portal.call(lambda: self._wrapped.leader)
 
     url = blocking(AsyncCluster.url)
     status = blocking(AsyncCluster.status)
@@ -151,7 +151,7 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
 
     def async_client(self, **settings: Any) -> Client:
         """Return a new client for the caller's event loop; close it, or use `async with`."""
-        return self._original.client(**settings)
+        return self._wrapped.client(**settings)
 
     # --- operations ------------------------------------------------------------------------
 
@@ -169,13 +169,13 @@ class Cluster(SyncProxy[AsyncCluster], ThreadOwner):
     advance = blocking(AsyncCluster.advance)
 
 
-class Server(ThreadOwner):
+class Server(PortalOwner):
     """A single-member cluster, for tests that only need a server."""
 
     def __init__(self, *, data_dir: str | os.PathLike[str] | None = None, port: int = 0) -> None:
         """Start the server; by default with its data in memory, and at a free port."""
         self.cluster = Cluster(1, data_dir=data_dir, ports=(port,))
-        self._finish = self.cluster.close
+        self._close_action = self.cluster.close
         (self.url,) = self.cluster.urls
         where = urlsplit(self.url)
         assert where.hostname is not None

@@ -83,14 +83,14 @@ class ReservedPorts:
     """
 
     def __init__(self) -> None:
-        self._kept: list[socket.socket] = []
+        self._sockets: list[socket.socket] = []
 
-    def take(self, ports: Iterable[int]) -> list[str]:
+    def reserve(self, ports: Iterable[int]) -> list[str]:
         """Reserve these ports (0: a free one) and return URLs. Raises OSError if one is in use."""
         urls = []
         for port in ports:
             sock = socket.socket()
-            self._kept.append(sock)
+            self._sockets.append(sock)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 sock.bind((_HOST, port))
@@ -104,9 +104,9 @@ class ReservedPorts:
 
     def close(self) -> None:
         """Release the ports."""
-        for sock in self._kept:
+        for sock in self._sockets:
             sock.close()
-        self._kept.clear()
+        self._sockets.clear()
 
 
 class AsyncCluster:
@@ -140,7 +140,7 @@ class AsyncCluster:
         self._tick_ms = tick_ms
         self._ui = ui
         self._clock = ShiftedClock()
-        self._reserved = ReservedPorts()
+        self._reserved_ports = ReservedPorts()
         self._cluster: EmbeddedCluster | None = None
         self._nodes: dict[str, Node] = {}
         self._observers: dict[str, Observer] = {}
@@ -171,7 +171,7 @@ class AsyncCluster:
         """Kill all members and release everything; a second call does nothing."""
         for group in (self._observers, self._nodes):  # observers look for members until they end
             await asyncio.gather(*(one.kill() for one in group.values()))
-        self._reserved.close()
+        self._reserved_ports.close()
 
     # --- status ----------------------------------------------------------------------------
 
@@ -199,7 +199,7 @@ class AsyncCluster:
     @property
     def leader(self) -> str | None:
         """The name of the member that leads a majority now; None while none does."""
-        node = self._leading()
+        node = self._leader_node()
         return None if node is None else node.name
 
     def status(self, name: str) -> MemberStatus:
@@ -230,7 +230,7 @@ class AsyncCluster:
 
     def index(self, name: str) -> int:
         """Return the store's index at a running member or observer."""
-        return self._running(name).etcd_index
+        return self._running_node(name).etcd_index
 
     def client(self, **settings: Any) -> Client:
         """Return a new `kvraft.Client(urls, **settings)`, which the caller has to close."""
@@ -261,7 +261,7 @@ class AsyncCluster:
             raise ControlError(f"a cluster has {MAX_OBSERVERS} observers at most")
         await self._admit_observers()
         name = f"o{len(self._observers) + 1}"
-        (url,) = self._reserved.take([port])
+        (url,) = self._reserved_ports.reserve([port])
         observer = Observer(name, url, self._ui, partial(self._reachable_members, name))
         await observer.start()
         self._observers[name] = observer
@@ -280,7 +280,7 @@ class AsyncCluster:
                 while self._observers and self._has_majority():
                     leader = self._nodes[await self.wait_leader(timeout_s)]
                     last = leader.running_member.status().last_index
-                    while self._leading() is leader:
+                    while self._leader_node() is leader:
                         behind = [
                             name
                             for name, observer in self._observers.items()
@@ -319,7 +319,7 @@ class AsyncCluster:
 
         Acknowledged writes survive a `restart`. Returns the member's name.
         """
-        node = self._running(await self._name_or_leader(name))
+        node = self._running_node(await self._name_or_leader(name))
         await node.kill()
         return node.name
 
@@ -329,7 +329,7 @@ class AsyncCluster:
 
     async def stop(self, name: str) -> None:
         """Stop a member gracefully; a leader transfers leadership first."""
-        node = self._running(name)
+        node = self._running_node(name)
         if node.paused:
             await node.resume()
         await node.stop()
@@ -356,7 +356,7 @@ class AsyncCluster:
         Its sockets stay open and the kernel accepts connections to them; it reads and sends
         nothing, while its clock keeps running. Returns its name.
         """
-        node = self._running(await self._name_or_leader(name))
+        node = self._running_node(await self._name_or_leader(name))
         if not node.paused:
             node.pause()
         return node.name
@@ -366,7 +366,7 @@ class AsyncCluster:
 
         Returns the names of those that were paused.
         """
-        targets = self._all().values() if name is None else [self._running(name)]
+        targets = self._all_nodes().values() if name is None else [self._running_node(name)]
         paused = [node for node in targets if node.paused]
         for node in paused:
             await node.resume()
@@ -380,17 +380,17 @@ class AsyncCluster:
         A group is a name or several; the rest form one more group. Without arguments the leader is
         isolated. A new partition replaces the previous one.
         """
-        wanted = [(g,) if isinstance(g, str) else tuple(g) for g in groups]
-        if not wanted:
-            wanted = [(await self.wait_leader(),)]
-        named = [name for group in wanted for name in group]
+        requested = [(g,) if isinstance(g, str) else tuple(g) for g in groups]
+        if not requested:
+            requested = [(await self.wait_leader(),)]
+        named = [name for group in requested for name in group]
         for name in named:
             self._node(name)
         if len(set(named)) < len(named):
             raise ControlError("a member can be in one group only")
-        nodes = self._all()
+        nodes = self._all_nodes()
         rest = tuple(name for name in nodes if name not in named)
-        sides = tuple(group for group in (*wanted, rest) if group)
+        sides = tuple(group for group in (*requested, rest) if group)
         side_of = {name: side for side in sides for name in side}
         assert self._cluster is not None, "started"
         self._cluster.links.partition(*([n for n in side if n in self._nodes] for side in sides))
@@ -425,7 +425,7 @@ class AsyncCluster:
 
     async def _expire(self) -> bool:
         """Have the current leader expire the keys that are due; returns whether it succeeded."""
-        leader = self._leading()
+        leader = self._leader_node()
         if leader is None:
             return False
         running = leader.running_member
@@ -440,7 +440,7 @@ class AsyncCluster:
                 for node in self._connected_members(leader)
             ):
                 await asyncio.sleep(_POLL_S / 4)
-                if self._leading() is not leader:
+                if self._leader_node() is not leader:
                     return False
             if not running.member.store.expiry_due():
                 break
@@ -449,7 +449,7 @@ class AsyncCluster:
     # --- internals -----------------------------------------------------------------------------
 
     async def _start(self) -> None:
-        urls = self._reserved.take(self._ports)
+        urls = self._reserved_ports.reserve(self._ports)
         cluster = EmbeddedCluster(
             len(urls),
             self._data_dir,
@@ -467,13 +467,13 @@ class AsyncCluster:
                 raise error.__cause__ from None
             raise
 
-    def _all(self) -> dict[str, Node | Observer]:
+    def _all_nodes(self) -> dict[str, Node | Observer]:
         return {**self._nodes, **self._observers}
 
     def _node(self, name: str) -> Node | Observer:
         node = self._nodes.get(name) or self._observers.get(name)
         if node is None:
-            known = ", ".join(self._all())
+            known = ", ".join(self._all_nodes())
             raise ControlError(f"there is no member {name!r}; there are {known}")
         return node
 
@@ -488,7 +488,7 @@ class AsyncCluster:
         if self._is_removed(node):
             raise ControlError(f"{node.name} was removed from the cluster, and stays out")
 
-    def _running(self, name: str) -> Node | Observer:
+    def _running_node(self, name: str) -> Node | Observer:
         node = self._node(name)
         self._require_member(node)
         if not node.running:
@@ -515,17 +515,17 @@ class AsyncCluster:
             and int(node.id, 16) in (*status.voters, *status.learners)
         ]
 
-    def _leading(self) -> Node | None:
+    def _leader_node(self) -> Node | None:
         return None if self._cluster is None else self._cluster.followed_leader()
 
     def _has_majority(self) -> bool:
         """Whether some active members that reach each other could elect a leader."""
         active = [node for node in self._active_members() if not self._is_removed(node)]
         return any(
-            2 * sum(self._are_connected(one, other) for other in active) > _voters(one)
+            2 * sum(self._are_connected(one, other) for other in active) > _voter_count(one)
             for one in active
         )
 
 
-def _voters(node: Node) -> int:
+def _voter_count(node: Node) -> int:
     return len(node.running_member.status().voters)

@@ -75,13 +75,15 @@ class FakeKeys(KeyMethods):
         self.nodes: dict[str, _Node] = {}
         self.events: list[WatchEvent] = []
         self.down = False
-        self._due_s = math.inf  # no key expires before this time
+        self._next_expiry_s = math.inf  # no key expires before this time
         self._changed = asyncio.Event()
-        self._late: set[asyncio.Task[None]] = set()
+        self._late_tasks: set[asyncio.Task[None]] = set()
 
     # --- faults ---------------------------------------------------------------------------------
 
-    async def _do(self, name: str, action: Callable[[], Result], changes: bool = True) -> Result:
+    async def _run_with_fault(
+        self, name: str, action: Callable[[], Result], changes: bool = True
+    ) -> Result:
         number = len(self.calls)
         self.calls.append(name)
         fault = self.faults.get(number)
@@ -91,7 +93,7 @@ class FakeKeys(KeyMethods):
             raise DidNotHappen("no server") if changes else ReadFailed("no server")
         if fault in (Fault.LOST, Fault.LATE):
             if fault is Fault.LATE and changes:
-                self._later(action)
+                self._apply_later(action)
             await asyncio.sleep(CALLER_TIMEOUT_S)
             raise OutcomeUnknown("no answer") if changes else ReadFailed("no answer")
         if fault is Fault.SLOW:
@@ -106,7 +108,7 @@ class FakeKeys(KeyMethods):
         await asyncio.sleep(LATENCY_S)
         return result
 
-    def _later(self, action: Callable[[], Result]) -> None:
+    def _apply_later(self, action: Callable[[], Result]) -> None:
         async def apply_late() -> None:
             await asyncio.sleep(LATE_S)
             self.expire()
@@ -116,32 +118,32 @@ class FakeKeys(KeyMethods):
                 pass
 
         task = asyncio.create_task(apply_late())
-        self._late.add(task)
-        task.add_done_callback(self._late.discard)
+        self._late_tasks.add(task)
+        task.add_done_callback(self._late_tasks.discard)
 
     async def settle(self) -> None:
         """Wait until late requests have been applied."""
-        if self._late:
-            await asyncio.wait(self._late)
+        if self._late_tasks:
+            await asyncio.wait(self._late_tasks)
 
     # --- the store ------------------------------------------------------------------------------
 
     def expire(self) -> None:
         now_s = now()
-        if now_s < self._due_s:
+        if now_s < self._next_expiry_s:
             return
         ends = [(n.expires_s, key) for key, n in self.nodes.items() if n.expires_s is not None]
-        self._due_s = min((end_s for end_s, _ in ends if end_s > now_s), default=math.inf)
+        self._next_expiry_s = min((end_s for end_s, _ in ends if end_s > now_s), default=math.inf)
         for _, key in sorted((end for end in ends if end[0] <= now_s), key=itemgetter(0)):
-            self._removed("expire", key)
+            self._remove("expire", key)
 
-    def _end_s(self, ttl: int | None) -> float | None:
+    def _schedule_expiry(self, ttl: int | None) -> float | None:
         """Return when a key with this TTL expires, and schedule that expiry."""
         if ttl is None:
             return None
         end_s = now() + ttl
-        if end_s < self._due_s:
-            self._due_s = end_s
+        if end_s < self._next_expiry_s:
+            self._next_expiry_s = end_s
             self._wake()  # watches sleep until the next expiry
         return end_s
 
@@ -153,13 +155,13 @@ class FakeKeys(KeyMethods):
         text = value if isinstance(value, str) else value.decode()
         previous = self._find(key)
         self.index += 1
-        self.nodes[key] = _Node(text, created or self.index, self.index, self._end_s(ttl))
-        self.events.append(WatchEvent(action, self._existing(key), previous, self.index))
+        self.nodes[key] = _Node(text, created or self.index, self.index, self._schedule_expiry(ttl))
+        self.events.append(WatchEvent(action, self._get_node(key), previous, self.index))
         self._wake()
-        return Result(action, self._existing(key), previous, self.index)
+        return Result(action, self._get_node(key), previous, self.index)
 
-    def _removed(self, action: str, key: str) -> Result:
-        previous = self._existing(key)
+    def _remove(self, action: str, key: str) -> Result:
+        previous = self._get_node(key)
         del self.nodes[key]
         self.index += 1
         node = KeyNode(key, None, False, previous.created_index, self.index)
@@ -167,7 +169,7 @@ class FakeKeys(KeyMethods):
         self._wake()
         return Result(action, node, previous, self.index)
 
-    def _removed_dir(self, key: str) -> Result:
+    def _remove_dir(self, key: str) -> Result:
         """Delete a directory and its contents, with a single event."""
         names = self.tree(key).nodes
         for child in names:
@@ -184,9 +186,9 @@ class FakeKeys(KeyMethods):
         self._changed = asyncio.Event()
 
     def _find(self, key: str) -> KeyNode | None:
-        return self._existing(key) if key in self.nodes else None
+        return self._get_node(key) if key in self.nodes else None
 
-    def _existing(self, key: str) -> KeyNode:
+    def _get_node(self, key: str) -> KeyNode:
         if key not in self.nodes:
             raise KeyNotFound(100, "Key not found", key, self.index)
         node = self.nodes[key]
@@ -198,8 +200,8 @@ class FakeKeys(KeyMethods):
     def tree(self, key: str) -> KeyNode:
         """Return a file, or a directory with all files below it as its children. Takes no time."""
         if key in self.nodes:
-            return self._existing(key)
-        below = tuple(self._existing(name) for name in self.keys(key))
+            return self._get_node(key)
+        below = tuple(self._get_node(name) for name in self.keys(key))
         if not below:
             raise KeyNotFound(100, "Key not found", key, self.index)
         return KeyNode(key, None, True, nodes=below)
@@ -208,13 +210,13 @@ class FakeKeys(KeyMethods):
         path, _, query = request.target.partition("?")
         key = unquote(path.removeprefix(KEYS))
         if request.method == "GET":
-            return await self._do(f"get {key}", lambda: self._read(key), changes=False)
+            return await self._run_with_fault(f"get {key}", lambda: self._read(key), changes=False)
         form = (request.body or b"").decode("ascii")
         params = dict(parse_qsl(f"{query}&{form}", keep_blank_values=True))
         if "dir" in params:
             raise DidNotHappen("this store of a test holds files only")
         if request.method == "DELETE":
-            return await self._do(f"delete {key}", lambda: self._delete(key, params))
+            return await self._run_with_fault(f"delete {key}", lambda: self._delete(key, params))
         if request.method == "POST":
             name = "queue"
         elif "refresh" in params:
@@ -223,7 +225,7 @@ class FakeKeys(KeyMethods):
             name = "swap"
         else:
             name = {"": "set", "false": "create", "true": "update"}[params.get("prevExist", "")]
-        return await self._do(f"{name} {key}", lambda: self._write(name, key, params))
+        return await self._run_with_fault(f"{name} {key}", lambda: self._write(name, key, params))
 
     def _read(self, key: str) -> Result:
         return Result("get", self.tree(key), None, self.index)
@@ -236,25 +238,25 @@ class FakeKeys(KeyMethods):
             raise KeyExists(105, "Key already exists", key, self.index)
         if name in ("set", "create"):
             return self.put(name, key, value, ttl)
-        created = self._expected(key, params).created_index
+        created = self._check_conditions(key, params).created_index
         if name != "refresh":
             action = "compareAndSwap" if name == "swap" else name
             return self.put(action, key, value, ttl, created)
         self.index += 1
         node = self.nodes[key]
-        self.nodes[key] = node._replace(modified=self.index, expires_s=self._end_s(ttl))
-        return Result("update", self._existing(key), None, self.index)
+        self.nodes[key] = node._replace(modified=self.index, expires_s=self._schedule_expiry(ttl))
+        return Result("update", self._get_node(key), None, self.index)
 
     def _delete(self, key: str, params: dict[str, str]) -> Result:
         if "recursive" in params and key not in self.nodes:
-            return self._removed_dir(key)
-        self._expected(key, params)
+            return self._remove_dir(key)
+        self._check_conditions(key, params)
         compares = "prevIndex" in params or "prevValue" in params
-        return self._removed("compareAndDelete" if compares else "delete", key)
+        return self._remove("compareAndDelete" if compares else "delete", key)
 
-    def _expected(self, key: str, params: dict[str, str]) -> KeyNode:
+    def _check_conditions(self, key: str, params: dict[str, str]) -> KeyNode:
         """Return the node if it meets the request's conditions. Raises CompareFailed otherwise."""
-        node = self._existing(key)
+        node = self._get_node(key)
         if params.get("prevIndex", str(node.modified_index)) != str(node.modified_index):
             raise CompareFailed(101, "Compare failed", f"[{params['prevIndex']}]", self.index)
         if params.get("prevValue", node.value) != node.value:
@@ -282,7 +284,9 @@ class FakeKeys(KeyMethods):
     async def wait_for_news(self) -> None:
         """Wait until the store changes, or the next key is due to expire."""
         try:
-            async with asyncio.timeout_at(None if self._due_s == math.inf else self._due_s):
+            async with asyncio.timeout_at(
+                None if self._next_expiry_s == math.inf else self._next_expiry_s
+            ):
                 await self._changed.wait()
         except TimeoutError:
             pass

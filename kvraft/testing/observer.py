@@ -44,23 +44,24 @@ class Observer:
     @property
     def raft_term(self) -> int:
         """The latest term that the observer has seen."""
-        return status_of(self._running().state.replica).term
+        return status_of(self._running_server().state.replica).term
 
     @property
     def raft_index(self) -> int:
         """The index of the last log entry that the observer has applied."""
-        return self._running().state.replica.applied_index
+        return self._running_server().state.replica.applied_index
 
     @property
     def etcd_index(self) -> int:
-        return self._running().state.replica.store.index
+        return self._running_server().state.replica.store.index
 
     @property
     def source(self) -> str | None:
         """The name of the member that the observer follows; None while it is looking for one."""
-        url = self._running().follower.search.url
+        url = self._running_server().follower.search.url
         return next(
-            (node.name for node in self._reachable_members() if url and _url(node) == url), None
+            (node.name for node in self._reachable_members() if url and _observer_url(node) == url),
+            None,
         )
 
     async def start(self) -> None:
@@ -86,25 +87,25 @@ class Observer:
     def pause(self) -> None:
         """Stall: read nothing and send no responses."""
         self.paused = True
-        self._running().pause()
+        self._running_server().pause()
 
     async def resume(self) -> None:
         """Process what clients have sent meanwhile, and catch up with the source."""
         self.paused = False
-        await self._running().resume()
+        await self._running_server().resume()
 
     async def refresh_sources(self) -> None:
         """React to a change of the reachable members."""
-        await self._running().refresh_sources()
+        await self._running_server().refresh_sources()
 
     def _member_urls(self) -> MemberUrls:
         nodes = self._reachable_members()
         return MemberUrls(
-            peer_urls=tuple(url for node in nodes if (url := _url(node))),
+            peer_urls=tuple(url for node in nodes if (url := _observer_url(node))),
             client_urls=tuple(node.client_url for node in nodes if node.client_url),
         )
 
-    def _running(self) -> ObserverServer:
+    def _running_server(self) -> ObserverServer:
         assert self._server is not None, "it runs"
         return self._server
 
@@ -114,7 +115,7 @@ class Observer:
             self._server.abort()
 
 
-def _url(node: Node) -> str:
+def _observer_url(node: Node) -> str:
     """Return the URL at which observers follow a member; empty if the member is not running."""
     return node.running_member.observer_url if node.running else ""
 

@@ -47,7 +47,7 @@ def kvraft_server(pytestconfig: pytest.Config) -> Iterator[Server]:
     See `kvraft.testing.Server`: `.url`, `.host`, `.port`, `.client()`, `.async_client()`, and
     `.advance(seconds)` for keys with a TTL.
     """
-    with _imported(pytestconfig).Server() as server:
+    with _import_cluster_module(pytestconfig).Server() as server:
         yield server
 
 
@@ -58,7 +58,7 @@ def kvraft_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[..., Cluste
     See `kvraft.testing.Cluster` for the faults that can be injected. A test may create several
     clusters; they are closed after the test, in reverse order.
     """
-    cluster_class = _imported(pytestconfig).Cluster
+    cluster_class = _import_cluster_module(pytestconfig).Cluster
     with contextlib.ExitStack() as stack:
 
         def make(size: int = 3, **settings: Any) -> Cluster:
@@ -71,11 +71,11 @@ def kvraft_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[..., Cluste
 @pytest.fixture(scope="session")
 def kvraft_session_server(pytestconfig: pytest.Config) -> Iterator[Server]:
     """One server that all tests of a session share; each test should use its own keys."""
-    with _imported(pytestconfig).Server() as server:
+    with _import_cluster_module(pytestconfig).Server() as server:
         yield server
 
 
-_numbers = itertools.count(1)
+_directory_numbers = itertools.count(1)
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ def kvraft_directory(kvraft_session_server: Server) -> Iterator[str]:
     """A directory on `kvraft_session_server`, such as "/test-1"; deleted after the test."""
     from kvraft.client.errors import KeyNotFound
 
-    directory = f"/test-{next(_numbers)}"
+    directory = f"/test-{next(_directory_numbers)}"
     client = kvraft_session_server.shared_client
     client.make_dir(directory)
     yield directory
@@ -174,7 +174,7 @@ def pytest_configure_node(node: Any) -> None:
         requests.setcallback(lambda args: Thread(target=serve, args=args, daemon=True).start())
 
 
-def _imported(config: pytest.Config) -> Any:
+def _import_cluster_module(config: pytest.Config) -> Any:
     """Import `kvraft.testing.cluster`, bypassing pytest's assertion rewriting.
 
     Pytest rewrites every module that is distributed with a plugin, which here is a whole server:

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Final
 from kvraft.client.claim import Claim
 from kvraft.client.errors import ClientError, LockTimeout, OutcomeUnknown, Unauthorized
 from kvraft.client.lock import LOCKS
-from kvraft.client.lock_queue import queued
+from kvraft.client.lock_queue import queue_nodes
 from kvraft.client.operations import rewrite
-from kvraft.client.refresher import QUEUE_PAUSE_S
+from kvraft.client.refresher import RETRY_PAUSE_S
 from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 from kvraft.lib.program.supervisor import (
@@ -44,7 +44,7 @@ from kvraft_cli.extra_command import (
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
-    from kvraft.client.held_lock import Exclusive
+    from kvraft.client.held_lock import MutexBase
     from kvraft.client.operations import KeyOperations
     from kvraft_cli.context import Context
 
@@ -129,7 +129,7 @@ class _Job:
         self._supervisor = supervisor
         self._interrupted_by = 0
         self._changed = asyncio.Event()
-        self._lock: Exclusive = client.lock(settings.name, ttl=settings.ttl)
+        self._lock: MutexBase = client.lock(settings.name, ttl=settings.ttl)
         if settings.claim is not None:
             # A key with the same value may belong to another run of the same crontab line.
             self._lock = Claim(
@@ -223,7 +223,7 @@ class _Job:
     async def _holder(self) -> str:
         with contextlib.suppress(ClientError):
             node = (await self._client.get(self._lock.directory)).node
-            for holder in queued(node.nodes) if node.dir else [node]:
+            for holder in queue_nodes(node.nodes) if node.dir else [node]:
                 return holder.value or ""
         return "another process"
 
@@ -278,4 +278,4 @@ async def claim_period(keys: KeyOperations, key: str, mark: str, ttl: int) -> bo
             # Another machine's mark is not in the mapping, so it is left unchanged.
             return await rewrite(keys, key, {None: mark, mark: mark}.get, ttl=ttl) is not None
         except OutcomeUnknown:  # the next try finds our mark if it was made
-            await asyncio.sleep(QUEUE_PAUSE_S)
+            await asyncio.sleep(RETRY_PAUSE_S)

@@ -51,7 +51,7 @@ async def test_leaders_follow_in_the_order_of_their_candidacy() -> None:
 async def test_leader_that_vanishes_is_replaced_after_its_ttl() -> None:
     keys = FakeKeys()
     gone = await candidate(keys, "gone").campaign()
-    refresher = gone._place.refresher
+    refresher = gone._contender.refresher
     assert refresher is not None
     await refresher.stop()
     began_s = now()

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from kvraft.client.endpoints import (
     BACKOFF_MAX_S,
     Endpoints,
-    normal_url,
+    attempt_budget_s,
+    format_failures,
+    normalize_url,
     origin_of,
-    share_s,
-    summary,
 )
 from tests.client.conftest import InOrder
 
@@ -100,7 +100,7 @@ def test_another_list_keeps_what_is_known() -> None:
     ],
 )
 def test_urls_have_one_form(text: str, url: str) -> None:
-    assert normal_url(text) == url
+    assert normalize_url(text) == url
 
 
 @pytest.mark.parametrize(
@@ -108,12 +108,12 @@ def test_urls_have_one_form(text: str, url: str) -> None:
 )
 def test_bad_urls(text: str) -> None:
     with pytest.raises(ValueError, match="endpoint"):
-        normal_url(text)
+        normalize_url(text)
 
 
 def test_credentials_in_a_url_are_not_repeated() -> None:
     with pytest.raises(ValueError, match="credentials") as caught:
-        normal_url("http://root:secret@a:1")
+        normalize_url("http://root:secret@a:1")
     assert "secret" not in str(caught.value)
 
 
@@ -126,20 +126,20 @@ def test_origins() -> None:
     st.floats(0.01, 100), st.integers(1, 9), st.booleans(), st.one_of(st.none(), st.floats(0.1, 9))
 )
 def test_a_share_of_the_time(
-    remaining_s: float, untried: int, changes: bool, most_s: float | None
+    remaining_s: float, untried: int, changes: bool, attempt_timeout_s: float | None
 ) -> None:
-    share = share_s(remaining_s, untried, changes, most_s)
+    share = attempt_budget_s(remaining_s, untried, changes, attempt_timeout_s)
     assert 0 < share <= remaining_s
-    if most_s is None and (changes or untried == 1):
+    if attempt_timeout_s is None and (changes or untried == 1):
         assert share == remaining_s
 
 
 def test_a_read_leaves_time_for_the_others() -> None:
-    assert share_s(6.0, 3, False, None) == 2.0
-    assert share_s(6.0, 3, True, None) == 6.0
-    assert share_s(6.0, 3, False, 1.0) == 1.0
+    assert attempt_budget_s(6.0, 3, False, None) == 2.0
+    assert attempt_budget_s(6.0, 3, True, None) == 6.0
+    assert attempt_budget_s(6.0, 3, False, 1.0) == 1.0
 
 
 def test_failures_in_words() -> None:
-    assert summary([(A, "x"), (B, "y"), (A, "x")]) == f"{A}: x; {B}: y"
-    assert "before any" in summary([])
+    assert format_failures([(A, "x"), (B, "y"), (A, "x")]) == f"{A}: x; {B}: y"
+    assert "before any" in format_failures([])

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvraft.client.claim import Claim
 from kvraft.client.errors import LockLost, LockTimeout
-from kvraft.client.held_lock import Exclusive
+from kvraft.client.held_lock import MutexBase
 from kvraft.client.lock import Lock
 from kvraft.testing.fakekeys import CALLER_TIMEOUT_S, FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now, run
@@ -23,7 +23,7 @@ TTL = 3
 HOLD_S = 4.0  # longer than the TTL: without refreshes the key would be lost
 
 # Makes the lock or claim of one of several workers.
-KINDS: Final[dict[str, Callable[[FakeKeys, int], Exclusive]]] = {
+KINDS: Final[dict[str, Callable[[FakeKeys, int], MutexBase]]] = {
     "lock": lambda keys, _: Lock(keys, "x", ttl=TTL, clock=now),
     "claim": lambda keys, number: Claim(keys, "/boss", f"host {number}", ttl=TTL, clock=now),
 }
@@ -55,7 +55,7 @@ class Workers:
         except LockLost:
             self.losses += 1
 
-    def certain(self, place: Exclusive) -> None:
+    def certain(self, place: MutexBase) -> None:
         """A holder is certain no longer than the servers keep the key."""
         expires_s = self.keys.nodes[place.key].expires_s
         assert expires_s is not None
@@ -248,7 +248,7 @@ async def test_closing_interrupts_the_holder() -> None:
 
     holder = asyncio.create_task(work())
     await asyncio.sleep(1)
-    await keys._holdings.close()
+    await keys._key_owners.close()
     with pytest.raises(LockLost, match="the client was closed"):
         await holder
     assert keys.keys() == []

@@ -14,7 +14,7 @@ from kvraft.client.errors import (
     KeyNotFound,
     LeaseLost,
 )
-from kvraft.client.lease import LEASE_PARALLEL, Lease
+from kvraft.client.lease import MAX_CONCURRENT_REQUESTS, Lease
 from kvraft.client.model import KeyNode
 from kvraft.testing.fakekeys import FakeKeys, Fault, each_fault
 from kvraft.testing.virtual import now
@@ -151,7 +151,7 @@ async def test_revoke_tells_what_it_could_not_do() -> None:
 
 async def test_many_keys_take_turns() -> None:
     keys = FakeKeys()
-    count = 10 * LEASE_PARALLEL
+    count = 10 * MAX_CONCURRENT_REQUESTS
     async with lease_on(keys) as lease:
         for number in range(count):
             await lease.set(f"/s/{number}", "")

@@ -121,7 +121,7 @@ def test_closing_ends_what_runs() -> None:
     async def last() -> None:
         ended.append("last")
 
-    portal.at_end(last)
+    portal.on_close(last)
 
     async def forever() -> None:
         threading.Timer(0.05, portal.close).start()

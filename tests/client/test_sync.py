@@ -125,7 +125,7 @@ def test_an_interrupted_acquire_holds_nothing(url: str, root: str) -> None:
         index, handled = client.get("/").etcd_index, threading.Event()
 
         def interrupt_once_queued() -> None:
-            client.wait(lock._original.directory, recursive=True, after_index=index)
+            client.wait(lock._wrapped.directory, recursive=True, after_index=index)
             # Python misses a signal that arrives just before a thread blocks.
             while not handled.wait(0.01):
                 signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)

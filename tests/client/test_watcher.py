@@ -16,7 +16,7 @@ from kvraft import Client, KeyNode, Resync, WatchEvent
 from kvraft.client import watcher
 from kvraft.client.errors import EventIndexCleared, Unauthorized
 from kvraft.client.tree import EventFilter
-from kvraft.client.watcher import WATCH_QUIET_MAX_S, WATCH_SETTLED_S, Watch, quiet_interval_s
+from kvraft.client.watcher import IDLE_CHECK_MAX_S, POLL_IDLE_S, Watch, idle_check_interval_s
 from kvraft.embedded.cluster import Cluster
 from kvraft.embedded.node import Node
 from tests.client.conftest import InOrder
@@ -197,8 +197,8 @@ async def test_a_member_that_lags() -> None:
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Silences are short."""
-    monkeypatch.setattr(watcher, "WATCH_SETTLED_S", 0.05)
-    monkeypatch.setattr(watcher, "OUTAGE_S", 0.05)
+    monkeypatch.setattr(watcher, "POLL_IDLE_S", 0.05)
+    monkeypatch.setattr(watcher, "OUTAGE_LOG_DELAY_S", 0.05)
 
 
 @pytest.mark.usefixtures("hasty")
@@ -236,8 +236,8 @@ async def test_another_cluster_at_the_same_address() -> None:
 @pytest.mark.asyncio
 async def test_a_quiet_key_in_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> None:
     """Thousands of changes elsewhere; the member fails; the watch still has its place."""
-    monkeypatch.setattr(watcher, "WATCH_BEHIND", 20)
-    monkeypatch.setattr(watcher, "WATCH_TOO_FAR", 80)
+    monkeypatch.setattr(watcher, "RENEW_POLL_LAG", 20)
+    monkeypatch.setattr(watcher, "RENEW_POLL_MAX_LAG", 80)
 
     async with watched(history=100) as (cluster, _, events):
         waiting = asyncio.ensure_future(anext(events))
@@ -297,8 +297,8 @@ async def test_one_request_for_many_events() -> None:
 
 @given(st.floats(5, 60), st.integers(-5, 10**6))
 def test_how_often_a_quiet_watch_looks_up(last_s: float, behind: int) -> None:
-    interval_s = quiet_interval_s(last_s, behind)
-    assert WATCH_SETTLED_S <= interval_s <= WATCH_QUIET_MAX_S
+    interval_s = idle_check_interval_s(last_s, behind)
+    assert POLL_IDLE_S <= interval_s <= IDLE_CHECK_MAX_S
     assert interval_s <= 2 * last_s
 
 
@@ -426,7 +426,7 @@ async def test_an_outage_is_told_once_for_all_watches(caplog: pytest.LogCaptureF
 async def test_a_member_that_restarts_is_no_outage(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watcher, "OUTAGE_S", 1e6)
+    monkeypatch.setattr(watcher, "OUTAGE_LOG_DELAY_S", 1e6)
     async with FakeCluster() as cluster, Client(cluster.urls) as client:
         member, watch = cluster.members[0], client.watch(KEY, after_index=10)
         act, member.act = member.act, says(502, b"it restarts")
@@ -445,8 +445,8 @@ async def test_members_that_have_stopped_are_an_outage(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They keep their connections, and take new ones, but answer nothing."""
-    monkeypatch.setattr(watcher, "WATCH_HEAD_S", 0.05)
-    monkeypatch.setattr(watcher, "STREAM_HEAD_S", 0.05)
+    monkeypatch.setattr(watcher, "POLL_HEADER_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(watcher, "STREAM_HEADER_TIMEOUT_S", 0.05)
     async with watched(3, timeout_s=0.1) as (cluster, _, events):
         waiting = asyncio.ensure_future(value_of(events))
         await until(lambda: cluster.polls)

@@ -99,7 +99,7 @@ def test_a_start_that_fails_ends_the_thread() -> None:
 def test_a_lock_keeps_its_node_alive_and_is_released_by_close(tmp_path: Path) -> None:
     node = kvraft.SyncNode(tmp_path)
     node.start()
-    lock, close = node.lock("job"), node._finish
+    lock, close = node.lock("job"), node._close_action
     del node
     assert lock.acquire().held
     close()

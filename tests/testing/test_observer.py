@@ -58,7 +58,7 @@ async def test_its_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyP
 
 async def test_it_frees_removed_directories_and_old_entries() -> None:
     async with observed(1) as (cluster, members, _):
-        replica = cluster._observers["o1"]._running().state.replica
+        replica = cluster._observers["o1"]._running_server().state.replica
         nodes = replica.store.count_nodes()
         for number in range(36):
             await members.set(f"/large/{number}", "x" * 1_000_000)

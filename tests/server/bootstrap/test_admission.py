@@ -7,7 +7,7 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from kvraft.client.http import basic
+from kvraft.client.http import basic_authorization
 from kvraft.server.bootstrap import admission, limits
 from kvraft.server.bootstrap.admission import ADMISSION_ATTEMPTS, ADMISSION_TIMEOUT_S
 from kvraft.server.bootstrap.initial_state import open_member
@@ -192,7 +192,7 @@ async def test_a_cluster_of_etcd_is_left_alone():
 
 async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
     async with FakeCluster() as cluster:
-        root = basic("root", "secret")
+        root = basic_authorization("root", "secret")
 
         def authorize(_):
             given = cluster.seen[-1].headers.get("authorization")
