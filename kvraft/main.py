@@ -85,7 +85,7 @@ def _serve(words: list[str]) -> NoReturn:
 
 
 def _suggestion(words: list[str]) -> str:
-    """A hint with the closest existing command; empty if none resembles the first word."""
+    """Return a hint with the closest existing command; empty if none resembles the first word."""
     from difflib import get_close_matches
     from shlex import join
 

@@ -40,7 +40,7 @@ class Announcer:
         self._removal_logged = False
 
     def log_changes(self) -> bool:
-        """Log what has changed. Returns whether there is a new leader. Raises Downgrade."""
+        """Log changes since the last call. Returns whether the leader is new. Raises Downgrade."""
         status = status_of(self._replica)
         leader_changed = self._log_leadership(status)
         members = self._replica.members

@@ -165,7 +165,7 @@ def backup_directory(
 
 
 def retry_on_corruption(attempt: Callable[[], T]) -> T:
-    """Read files that a running member may be replacing: corruption must be seen twice."""
+    """Retry a read of files that a running member may be replacing, until an error repeats."""
     last = ""
     for number in range(_READ_ATTEMPTS):
         try:

@@ -42,7 +42,7 @@ def _wall_clock() -> datetime:
 
 
 def ahead_s(remote_time: datetime, began: datetime, ended: datetime, took_s: float) -> float | None:
-    """How far ahead a remote clock is that was read between `began` and `ended`.
+    """Return how far ahead a remote clock is that was read between `began` and `ended`.
 
     None if the response was slow: either process may have stalled before or after reading its
     clock, or a whole machine may have been suspended, which stops its monotonic clock.
@@ -62,7 +62,7 @@ class ClockProbe:
         members: Callable[[], list[int]],
         wall_clock: Callable[[], datetime] = _wall_clock,
     ) -> None:
-        """`members`: the ids of the other members at the moment."""
+        """Create an idle probe. `members` returns the current IDs of the other members."""
         self._hub = hub
         self._metrics = metrics
         self._members = members
@@ -111,7 +111,10 @@ class ClockProbe:
                 )
 
     async def _probe(self, url: str) -> Probe | None:
-        """None without a usable response. Unreachable members are logged elsewhere."""
+        """Probe one member; None without a usable response.
+
+        Unreachable members are logged elsewhere.
+        """
         try:
             began = self._wall_clock()
             began_s = self._metrics.now_s()

@@ -106,7 +106,10 @@ class CorruptionCheck:
         wake: Callable[[], None],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        """`connected`: the other members that can be reached; `wake`: the replica has work."""
+        """Register as the replica's check listener.
+
+        `connected` returns the reachable members; `wake` schedules the replica's work.
+        """
         self._replica = replica
         self._metrics = metrics
         self._version = version.encode()[:CHECK_DIGEST_BYTES]
@@ -122,7 +125,7 @@ class CorruptionCheck:
         replica.checks = self
 
     def start(self, interval_s: float) -> None:
-        """Compare at this interval whenever this member is the leader."""
+        """Compare the members' data at this interval whenever this member is the leader."""
         self._timer = asyncio.create_task(
             self._compare_regularly(interval_s), name="corruption-check"
         )

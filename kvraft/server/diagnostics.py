@@ -76,8 +76,8 @@ class MemberDiagnostics:
             loading = loop.run_in_executor(None, import_module, "kvraft.server.metric_families")
             loading.add_done_callback(partial(self._on_module_loaded, http, done))
             return
-        families = self._families_module.families(self._parts, http)
-        formatting = loop.run_in_executor(None, self._families_module.text, families)
+        families = self._families_module.collect_families(self._parts, http)
+        formatting = loop.run_in_executor(None, self._families_module.format_families, families)
         formatting.add_done_callback(partial(_deliver, done))
 
     def _on_module_loaded(
@@ -99,7 +99,7 @@ class MemberDiagnostics:
         }
 
     def raft_status(self) -> dict[str, object]:
-        """Consensus as this member sees it. (etcd-2.3.8.md, section 17.)"""
+        """Return this member's Raft status in etcd's format. (etcd-2.3.8.md, section 17.)"""
         status = status_of(self._parts.replica)
         progress: dict[str, object] = {}
         if status.is_leader:
@@ -143,7 +143,7 @@ def _deliver(done: Callable[[bytes], None], formatting: asyncio.Future[bytes]) -
 
 
 def _memory_stats() -> dict[str, object]:
-    """The fields of Go's `MemStats` that make sense here.
+    """Return the fields of Go's `MemStats` that apply to Python.
 
     The number of objects is omitted: counting them visits every one.
     """

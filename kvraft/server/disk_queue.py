@@ -33,7 +33,7 @@ class DiskQueue:
         raise NotImplementedError
 
     async def run(self, job: DiskJob) -> Any:
-        """As `submit`, to be awaited."""
+        """Submit `job`, and wait for its result."""
         return await self._submit_as_future(job)
 
     async def close(self) -> None:
@@ -56,7 +56,7 @@ class DiskQueue:
 
 
 MakeQueue = Callable[["asyncio.AbstractEventLoop", str], DiskQueue]
-"""Makes the queue of that name for a loop."""
+"""Creates a disk queue from an event loop and a thread name."""
 
 
 class ThreadQueue(DiskQueue):
@@ -80,7 +80,7 @@ class ThreadQueue(DiskQueue):
             last = self._submit_as_future(lambda: None)
             self._jobs.put(None)
             await last
-            self._worker.join()  # it has nothing more to do
+            self._worker.join()  # the thread has finished its last job
 
     def _work(self) -> None:
         while (item := self._jobs.get()) is not None:
@@ -155,5 +155,5 @@ class AdaptiveQueue(DiskQueue):
 def _run_job(job: DiskJob) -> tuple[Any, BaseException | None]:
     try:
         return job(), None
-    except BaseException as caught:  # reported on the loop, which decides
+    except BaseException as caught:  # reported to the job's callback on the event loop
         return None, caught

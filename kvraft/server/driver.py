@@ -48,7 +48,7 @@ _log = logger("etcdserver")
 def _fatal_on_error(
     step: Callable[Concatenate[Driver, P], None],
 ) -> Callable[Concatenate[Driver, P], None]:
-    """Makes a step of the driver stop the member if it raises.
+    """Decorate a step of the driver so that an exception stops the member.
 
     A replica raises only for a broken invariant or a lost disk: no further step may follow.
     """
@@ -107,7 +107,7 @@ class Driver:
         self._has_apply_backlog = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._sending_snapshots: set[int] = set()
-        self._snapshot_errors: dict[int, str] = {}  # why the last one did not arrive
+        self._snapshot_errors: dict[int, str] = {}  # why the last transfer failed, by member
         self._clock_differs = False
         self._skipped_command: tuple[int, str] | None = None
         self._tick_handle: asyncio.TimerHandle | None = None
@@ -160,7 +160,7 @@ class Driver:
 
     @property
     def is_running(self) -> bool:
-        """False while the replica is paused, and after a failure."""
+        """Whether the replica runs: False during a pause, and after a failure."""
         return not self._halted
 
     def pause(self) -> None:
@@ -198,7 +198,7 @@ class Driver:
             if not self._stopped and len(self._deferred) < MAX_PAUSED_BATCHES:
                 self._deferred.append(partial(self.receive_frames, frames))
             return
-        self._stats.received(frames)
+        self._stats.record_received(frames)
         receive = self._replica.receive
         for frame in frames:
             receive(frame)
@@ -206,7 +206,7 @@ class Driver:
 
     @_fatal_on_error
     def receive_snapshot(self, message: InstallSnapshot, store: Store) -> None:
-        """A snapshot from the leader has arrived whole and is on disk."""
+        """Pass the leader's snapshot, which is complete and on disk, to the replica."""
         if self._halted:
             if not self._stopped:
                 self._deferred.append(partial(self.receive_snapshot, message, store))
@@ -220,7 +220,7 @@ class Driver:
         return await self._snapshot_queue.run(job)
 
     def fail(self, error: BaseException) -> None:
-        """The data directory or the replica cannot be trusted any more: stop the member."""
+        """Stop the member because its data directory or its replica cannot be trusted any more."""
         if isinstance(error, DataLost):
             error = self._storage.with_advice(error)
         self._on_fatal(error)
@@ -326,7 +326,7 @@ class Driver:
         if ordinary:
             began_ns = self._stats.now_ns()
             self._hub.send(ordinary)
-            self._stats.sent(ordinary, began_ns)
+            self._stats.record_sent(ordinary, began_ns)
 
     def now_s(self) -> float:
         return monotonic()

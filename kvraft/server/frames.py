@@ -67,7 +67,7 @@ def frame_from_wire(number: object, fields: tuple[Any, ...]) -> Frame:
 
 
 def _build_frame(kind: type[Any], fields: tuple[Any, ...], name: str) -> Any:
-    """A frame of this kind. Members of the first release send some without their last fields."""
+    """Build a frame of this kind. Members of the first release omit the last fields of some."""
     if len(fields) not in (OLD_FIELD_COUNTS.get(kind), len(kind._fields)):
         raise MalformedFrame(f"{name}: wrong number of fields")
     return kind(*fields)

@@ -85,13 +85,15 @@ async def _start_proxy(settings: ServerSettings, shutdown: Shutdown) -> Server:
 class MemberServer(Server):
     """A `RunningMember` as a daemon, with certificate reloading and garbage collection."""
 
-    def __init__(self, running: RunningMember, certificates: Certificates, *, alone: bool) -> None:
-        """`alone`: see `start_member`."""
+    def __init__(
+        self, running: RunningMember, certificates: Certificates, *, owns_process: bool
+    ) -> None:
+        """`owns_process`: see `start_member`."""
         self.member = running.member
         self.certificates = certificates
         self.follow_up: asyncio.Task[None] | None = None
         self._running = running
-        self._collector = GarbageCollector(self.member.metrics.gc_pauses) if alone else None
+        self._collector = GarbageCollector(self.member.metrics.gc_pauses) if owns_process else None
 
     async def start(self) -> None:
         """Serve peers and clients. Raises OSError if another process listens there."""
@@ -140,12 +142,12 @@ async def start_member(
     on_fatal: Callable[[BaseException], None],
     *,
     on_removed: Callable[[], None],
-    alone: bool = True,
+    owns_process: bool = True,
 ) -> MemberServer:
     """Start a member and open its ports. Raises StartRefused, or ClusterFull of discovery.
 
     `on_removed` is called when the member has been removed from its cluster and may end now;
-    `alone`: nothing else runs in this process, so its garbage collection may be tuned.
+    `owns_process`: nothing else runs in this process, so its garbage collection may be tuned.
     """
     try:
         certificates = Certificates(settings)
@@ -159,7 +161,7 @@ async def start_member(
         opened = await open_member(settings, certificates.peer.client_context)
         config = _member_config(settings, certificates)
         running = RunningMember(config, opened, *bound, on_fatal=on_fatal, on_removed=on_removed)
-        server = MemberServer(running, certificates, alone=alone)
+        server = MemberServer(running, certificates, owns_process=owns_process)
         try:
             await server.start()
         except OSError as error:

@@ -191,11 +191,11 @@ class Member:
             self._peer_servers.append(await listen(loop, factory, sockets, context))
 
     def campaign_early(self, initial_member_ids: Sequence[int] = ()) -> None:
-        """Campaign before the election timeout where that disturbs no leader.
+        """Campaign before the election timeout, if that cannot disturb a leader.
 
-        In a cluster that has never had one, the `initial_member_ids` try one after the other, in the order of
-        their ids: an election begins only once a majority has agreed to it. In any other cluster
-        only its sole voter tries.
+        In a new cluster the initial members campaign one after the other, in the order of their
+        IDs: an election begins only after a successful pre-vote. In any other cluster only a sole
+        voter campaigns.
         """
         settings = self._replica.settings
         tick_s, ticks = settings.tick_ms / 1000, settings.election_ticks
@@ -280,7 +280,7 @@ class Member:
 
     @property
     def applied_term(self) -> int:
-        """The term of that entry."""
+        """The term of the last applied entry."""
         return self._replica.applied_term
 
     @property
@@ -330,7 +330,7 @@ class Member:
     def change_membership(
         self, change: MemberChange, done: ChangeDone, authorizer: Authorizer | None = None
     ) -> None:
-        """As in `Service`; also logs the reasons that are not sent to clients."""
+        """Propose a membership change, and log the failure reasons that clients do not get."""
 
         def log_outcome(outcome: ChangeOutcome) -> None:
             if isinstance(outcome, MemberChangeError):
@@ -346,7 +346,7 @@ class Member:
         self._driver.wake()
 
     def leader(self) -> MemberInfo | None:
-        """The leader as far as it is known here."""
+        """Return the leader that this member knows of, if any."""
         return self._replica.members.get(status_of(self._replica).leader)
 
     def health(self, done: Callable[[bool], None]) -> None:
@@ -371,7 +371,7 @@ class Member:
         return DISK_FULL if self._replica.disk_full else ""
 
     def self_stats(self) -> dict[str, object]:
-        """The document of `/v2/stats/self`."""
+        """Return the document of `/v2/stats/self`."""
         status = status_of(self._replica)
         own = self._replica.members.get(self.member_id)
         leader = status.leader
@@ -390,7 +390,7 @@ class Member:
         }
 
     def leader_stats(self) -> dict[str, object] | None:
-        """The document of `/v2/stats/leader`; None if this member does not lead."""
+        """Return the document of `/v2/stats/leader`; None if this member is not the leader."""
         if not status_of(self._replica).is_leader:
             return None
         followers = self._stats.followers_document(self._other_members())
@@ -470,7 +470,7 @@ class Member:
         return message, store
 
     def document(self, path: str) -> Document | None:
-        """The documents that joining members and proxies read from the peer port."""
+        """Return the peer port's document at this path, for joining members and proxies."""
         if path == "/members":
             members = go_json(membership.member_documents(self.members())) + b"\n"
             return Document("application/json", members, has_cluster_id_header=True)
@@ -497,7 +497,7 @@ class Member:
         if self._address_book.add_hint(hello.sender, hello.peer_urls):
             self._driver.follow_membership()
 
-    def feed(
+    def admit_observer(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
         from kvraft.server.observer.feeds import Feeds
@@ -540,7 +540,7 @@ class Member:
         self._announcer.log_removal()
 
     def _on_peer_unreachable(self, member: int) -> None:
-        self._stats.failed(member)
+        self._stats.record_failure(member)
         self._replica.core.report_unreachable(member)
 
     def _on_peer_state(self, member: int, connected: bool, reason: str) -> None:
@@ -556,6 +556,6 @@ async def _cancel(task: asyncio.Task[object]) -> None:
 
 
 def _format_timestamp(moment: datetime) -> str:
-    """RFC 3339 in UTC with the fraction's trailing zeros cut, as Go prints it."""
+    """Format a UTC time as RFC 3339 without the fraction's trailing zeros, as Go does."""
     text = moment.strftime("%Y-%m-%dT%H:%M:%S.%f").rstrip("0").rstrip(".")
     return text + "Z"

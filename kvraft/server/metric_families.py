@@ -4,9 +4,9 @@ The names of etcd 2.3 come first, so that its dashboards and alerts keep working
 section 18); ours begin with `kvraft_` and are described in docs/operations/monitoring.md. As with
 the original, families with labels appear only once they have been used.
 
-`families` reads the counters at one moment, in a millisecond or so; `text` turns them into bytes,
-which takes longer, and may run in a thread. Nothing here is shared between the members of one
-process.
+`collect_families` takes a consistent snapshot of the counters, in about a millisecond.
+`format_families` turns it into bytes, which takes longer, and may run in a thread. Nothing here is
+shared between the members of one process.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ _WRITE_ACTIONS: Final = (
 
 @cache
 def process_collectors() -> CollectorRegistry:
-    """Memory, CPU time, descriptors and garbage collection of this process."""
+    """Return the collectors of this process's memory, CPU time, descriptors and GC."""
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
     PlatformCollector(registry=registry)
@@ -90,8 +90,8 @@ def process_collectors() -> CollectorRegistry:
     return registry
 
 
-def text(families: Iterable[Metric]) -> bytes:
-    """The body of `/metrics`; takes some milliseconds and reads system files."""
+def format_families(families: Iterable[Metric]) -> bytes:
+    """Format the body of `/metrics`; takes some milliseconds and reads system files."""
     about = {"version": __version__, "build": BUILD}
     own = InfoMetricFamily("kvraft", "The version of this server, and how it was built.", about)
     written = generate_latest(_Families([*families, own, *process_collectors().collect()]))
@@ -113,8 +113,8 @@ class _Families(CollectorRegistry):
         return iter(self._families)
 
 
-def families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
-    """All metrics of a member at this moment; `http` are those of its client port."""
+def collect_families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
+    """Collect a consistent snapshot of a member's metrics; `http` are its client port's."""
     return [
         *_server_metrics(parts),
         *_http_metrics(http),
@@ -143,7 +143,7 @@ def _histogram(name: str, help_text: str, histogram: Histogram) -> Metric:
 
 
 def _buckets(histogram: Histogram) -> tuple[list[tuple[str, float]], float]:
-    """Cumulated counts by upper bound, as the format has them."""
+    """Return the cumulative counts by upper bound, and the sum, as Prometheus expects them."""
     count = 0
     buckets: list[tuple[str, float]] = []
     for bound, observed in zip((*histogram.bounds, float("inf")), histogram.counts, strict=True):
@@ -248,7 +248,7 @@ def _sent_message_metrics(parts: MemberParts) -> Iterator[Metric]:
 
 
 def message_name(kind: type[Any]) -> str:
-    """The label of a kind of frame."""
+    """Return the `msgType` label of a frame type."""
     return MESSAGE_NAMES.get(kind) or f"Msg{kind.__name__}"
 
 

@@ -80,7 +80,10 @@ class Delays:
     def main_cause(
         self, began_s: float, ended_s: float, local: bool
     ) -> tuple[DelayCause, float] | None:
-        """The cause that covers most of this time, and how much; None if none covers enough."""
+        """Return the cause that covers most of this interval, and its seconds.
+
+        Returns None if no cause covers enough. `local`: the request only read the local store.
+        """
         covered: dict[DelayCause, float] = {}
         running = [
             _Interval(cause, since_s, ended_s) for cause, since_s in self._active_since_s.items()
@@ -97,7 +100,7 @@ class Delays:
 
 
 DURATION_BOUNDS_S: Final = exponential_buckets(0.001, 14)
-"""Of proposals, syncs and snapshots: those of etcd 2.3."""
+"""Histogram buckets for proposals, syncs and snapshots, as in etcd 2.3."""
 LAG_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
 BATCH_BOUNDS: Final = exponential_buckets(1, 11)
 
@@ -107,7 +110,7 @@ class Probe(NamedTuple):
 
     round_trip_s: float
     ahead_s: float
-    """Its clock, compared with ours."""
+    """How far the member's clock is ahead of ours."""
 
 
 _log = logger("etcdserver")
@@ -149,7 +152,7 @@ class Metrics:
         self.check_index = 0
 
     def now_s(self) -> float:
-        """The clock of everything here."""
+        """Return the monotonic time in seconds; all times in this module use it."""
         return self._clock.monotonic_ns() / 1e9
 
     # --- events of the Ready loop --------------------------------------------------------

@@ -103,8 +103,8 @@ class PeerStats:
         self._send_rate = _Rate()
         self._followers: dict[int, _Follower] = {}
 
-    def received(self, frames: Sequence[Frame]) -> None:
-        """Frames have arrived from a peer."""
+    def record_received(self, frames: Sequence[Frame]) -> None:
+        """Count frames received from a peer, and time the replies among them."""
         now_ns = self._clock.monotonic_ns()
         for frame in frames:
             if isinstance(frame, Append):
@@ -115,11 +115,11 @@ class PeerStats:
                 self._on_heartbeat_reply(frame.sender, now_ns)
 
     def now_ns(self) -> int:
-        """The clock by which frames are timed."""
+        """Return the monotonic time by which frames are timed."""
         return self._clock.monotonic_ns()
 
-    def sent(self, frames: Sequence[Frame], began_ns: int) -> None:
-        """Count frames as sent, except to members reported as `failed` since `began_ns`."""
+    def record_sent(self, frames: Sequence[Frame], began_ns: int) -> None:
+        """Count frames as sent, except to members with a failure since `began_ns`."""
         now_ns = self._clock.monotonic_ns()
         took_s = (now_ns - began_ns) / 1e9
         for frame in frames:
@@ -140,15 +140,15 @@ class PeerStats:
                 follower.heartbeat_ns = began_ns
 
     def record_transfer(self, member: int, kind: type[Any], began_ns: int, ok: bool) -> None:
-        """A snapshot has been sent to a member, on a connection of its own."""
+        """Record the duration or the failure of a snapshot transfer to a member."""
         sent = self._follower(member).sent.setdefault(kind, SentFrames())
         if ok:
             sent.latency.observe((self._clock.monotonic_ns() - began_ns) / 1e9)
         else:
             sent.failed += 1
 
-    def failed(self, member: int) -> None:
-        """Frames to this member were lost."""
+    def record_failure(self, member: int) -> None:
+        """Record that frames to this member were lost."""
         follower = self._follower(member)
         follower.fail += 1
         follower.failed_ns = self._clock.monotonic_ns()
@@ -156,7 +156,7 @@ class PeerStats:
         follower.heartbeat_ns = None
 
     def self_document(self) -> dict[str, object]:
-        """The counters of `/v2/stats/self`; rates that are zero are left out."""
+        """Return the counters of `/v2/stats/self`; rates that are zero are omitted."""
         now_ns = self._clock.monotonic_ns()
         received, sent = self._receive_rate.per_second(now_ns), self._send_rate.per_second(now_ns)
         document: dict[str, object] = {"recvAppendRequestCnt": self._receive_rate.count}
@@ -168,19 +168,19 @@ class PeerStats:
         return document
 
     def followers_document(self, members: Iterable[int]) -> dict[str, object]:
-        """The followers of `/v2/stats/leader`, sorted by their ids as text."""
+        """Return the followers of `/v2/stats/leader`, sorted by their IDs as text."""
         documents: dict[str, object] = {}
         for hex_id, member in sorted((f"{member:x}", member) for member in members):
             documents[hex_id] = self._followers.get(member, _Follower()).document()
         return documents
 
     def traffic(self, member: int) -> Mapping[type[Any], SentFrames]:
-        """The frames that were sent to a member, by kind."""
+        """Return the statistics of the frames sent to a member, by frame type."""
         follower = self._followers.get(member)
         return {} if follower is None else follower.sent
 
     def round_trip_s(self, member: int) -> float:
-        """The round trip of the last heartbeat to a member; 0 if none was sent to it."""
+        """Return the round trip of the last heartbeat to a member; 0 if there was none."""
         follower = self._followers.get(member)
         return 0.0 if follower is None else follower.round_trip_s
 

@@ -81,7 +81,7 @@ class RunningMember:
             replica_builder.raft_settings(identity.member_id, config.replica.election_ticks),
             random.Random(),
             clock,
-            opened.start,
+            opened.incarnation,
             opened.recovered,
             opened.store,
             config.machine,

@@ -30,9 +30,9 @@ def requests(count: int) -> list[Request]:
     ]
 
 
-def log_of(founders: int, written: Sequence[Request], commit: int | None = None) -> Recovered:
+def log_of(member_count: int, written: Sequence[Request], commit: int | None = None) -> Recovered:
     """The log of member 1, which led in term 2."""
-    entries, _ = replica_builder.initial_entries(infos(founders))
+    entries, _ = replica_builder.initial_entries(infos(member_count))
     entries.append(Entry(2, len(entries) + 1, EntryKind.NORMAL, b""))
     for request in written:
         index = len(entries) + 1
@@ -44,7 +44,7 @@ def log_of(founders: int, written: Sequence[Request], commit: int | None = None)
 def make(
     path: Path,
     *,
-    founders: int = 1,
+    member_count: int = 1,
     keys: int = 20,
     commit: int | None = None,
     snapshots_at: Sequence[int] = (),
@@ -52,8 +52,8 @@ def make(
 ) -> Recovered:
     """Write such a directory; snapshots cover the log up to the given indices."""
     files = PosixFiles()
-    log = log_of(founders, requests(keys), commit)
-    first = founders + 1
+    log = log_of(member_count, requests(keys), commit)
+    first = member_count + 1
     state = log.hard_state._replace(commit=0)
     storage = Storage.create(
         files, str(path), log.identity, log.entries[:first], state, segment_bytes=segment_bytes

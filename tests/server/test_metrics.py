@@ -40,13 +40,13 @@ def test_the_cause_is_the_one_that_covers_most(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 10.0, 10.4)
     delays.record(DelayCause.LOOP, 10.4, 10.5)
     delays.record(DelayCause.DISK, 10.5, 10.9)
-    assert longest(delays, 10.0, 11.0, local=False) == (DelayCause.DISK, 0.8)
+    assert main_cause(delays, 10.0, 11.0, local=False) == (DelayCause.DISK, 0.8)
 
 
 def test_only_the_time_of_the_request_counts(delays: Delays) -> None:
     delays.record(DelayCause.DISK, 0.0, 10.3)
     delays.record(DelayCause.LEADER, 10.4, 99.0)
-    assert longest(delays, 10.0, 11.0, local=False) == (DelayCause.LEADER, 0.6)
+    assert main_cause(delays, 10.0, 11.0, local=False) == (DelayCause.LEADER, 0.6)
 
 
 def test_a_short_delay_explains_nothing(delays: Delays) -> None:
@@ -58,16 +58,16 @@ def test_a_short_delay_explains_nothing(delays: Delays) -> None:
 def test_other_members_do_not_delay_a_local_read(delays: Delays) -> None:
     delays.record(DelayCause.LEADER, 10.0, 11.0)
     delays.record(DelayCause.LOOP, 10.0, 10.6)
-    assert longest(delays, 10.0, 11.0, local=True) == (DelayCause.LOOP, 0.6)
+    assert main_cause(delays, 10.0, 11.0, local=True) == (DelayCause.LOOP, 0.6)
 
 
 def test_a_cause_that_still_lasts_counts(delays: Delays) -> None:
     delays.set(DelayCause.LEADER, True, 10.0)
     delays.set(DelayCause.LEADER, True, 10.5)
-    assert longest(delays, 9.0, 11.0, local=False) == (DelayCause.LEADER, 1.0)
+    assert main_cause(delays, 9.0, 11.0, local=False) == (DelayCause.LEADER, 1.0)
     delays.set(DelayCause.LEADER, False, 10.8)
     delays.set(DelayCause.LEADER, False, 99.0)
-    assert longest(delays, 9.0, 11.0, local=False) == (DelayCause.LEADER, 0.8)
+    assert main_cause(delays, 9.0, 11.0, local=False) == (DelayCause.LEADER, 0.8)
 
 
 def test_short_and_old_ones_are_forgotten(delays: Delays) -> None:
@@ -133,7 +133,7 @@ def test_a_slow_sync_is_counted_explained_and_warned_of_once_a_second(
         metrics.saved(NOTHING._replace(entries=entries), took_s)
     assert (metrics.wal_syncs.count, metrics.batch_entries.total) == (2, 4)
     assert metrics.wal_last_index == 10
-    assert longest(metrics.delays, 0.0, 1.5, local=False) == (DelayCause.DISK, 1.5)
+    assert main_cause(metrics.delays, 0.0, 1.5, local=False) == (DelayCause.DISK, 1.5)
     (record,) = caplog.records
     assert record.name == "kvraft.wal"
     assert record.getMessage() == "sync duration of 1.500s, expected less than 1s"
@@ -144,7 +144,7 @@ def test_a_sync_that_does_not_return_explains_what_waits_for_it(
 ) -> None:
     metrics.saving(NOTHING)
     clock.advance(7000 * MS)
-    assert longest(metrics.delays, 0.0, 7.0, local=False) == (DelayCause.DISK, 7)
+    assert main_cause(metrics.delays, 0.0, 7.0, local=False) == (DelayCause.DISK, 7)
 
 
 def test_a_leader_whose_heartbeats_are_late_says_so(
@@ -173,7 +173,7 @@ def test_leaders_are_counted_when_they_change(metrics: Metrics, clock: ManualClo
         metrics.record_leader(leader)
         clock.advance(1000 * MS)
     assert metrics.leader_changes == 2
-    assert longest(metrics.delays, 3.0, 4.0, local=False) == (DelayCause.LEADER, 1.0)
+    assert main_cause(metrics.delays, 3.0, 4.0, local=False) == (DelayCause.LEADER, 1.0)
 
 
 def test_the_start_a_full_disk_and_a_backlog_explain_delays(
@@ -189,7 +189,7 @@ def test_the_start_a_full_disk_and_a_backlog_explain_delays(
         tell(True)
         clock.advance(1000 * MS)
         tell(False)
-        assert longest(metrics.delays, moment, moment + 1.0, local=False) == (cause, 1)
+        assert main_cause(metrics.delays, moment, moment + 1.0, local=False) == (cause, 1)
 
 
 # --- how it is shown --------------------------------------------------------------------

@@ -49,12 +49,12 @@ def test_without_traffic_there_are_only_zeros(stats: PeerStats) -> None:
 def test_latency_is_measured_until_the_last_entry_is_there(
     stats: PeerStats, clock: ManualClock
 ) -> None:
-    stats.sent([append(5, count=3)], stats.now_ns())
+    stats.record_sent([append(5, count=3)], stats.now_ns())
     clock.advance(2 * MS)
-    stats.received([reply(6)])
+    stats.record_received([reply(6)])
     assert follower(stats)["counts"]["success"] == 0
     clock.advance(2 * MS)
-    stats.received([reply(7, ok=False), reply(7), reply(8)])
+    stats.record_received([reply(7, ok=False), reply(7), reply(8)])
     assert follower(stats)["counts"] == {"fail": 0, "success": 1}
     assert follower(stats)["latency"]["current"] == 4.0
 
@@ -62,9 +62,9 @@ def test_latency_is_measured_until_the_last_entry_is_there(
 def test_latency_is_that_of_the_whole_series(stats: PeerStats, clock: ManualClock) -> None:
     series = [3, 1, 8]
     for index, milliseconds in enumerate(series, 1):
-        stats.sent([append(index)], stats.now_ns())
+        stats.record_sent([append(index)], stats.now_ns())
         clock.advance(milliseconds * MS)
-        stats.received([reply(index)])
+        stats.record_received([reply(index)])
     latency = follower(stats)["latency"]
     assert (latency["current"], latency["minimum"], latency["maximum"]) == (8.0, 1.0, 8.0)
     assert latency["average"] == pytest.approx(4.0)
@@ -73,15 +73,15 @@ def test_latency_is_that_of_the_whole_series(stats: PeerStats, clock: ManualCloc
 
 def test_lost_frames_are_counted_and_not_measured(stats: PeerStats, clock: ManualClock) -> None:
     clock.advance(MS)
-    stats.failed(PEER)
+    stats.record_failure(PEER)
     clock.advance(MS)
-    stats.sent([append(1)], stats.now_ns())
+    stats.record_sent([append(1)], stats.now_ns())
     began_ns = stats.now_ns()
     clock.advance(MS)
-    stats.failed(PEER)
-    stats.sent([append(2), Heartbeat(PEER, SELF, 1, 0, 0, 9)], began_ns)
+    stats.record_failure(PEER)
+    stats.record_sent([append(2), Heartbeat(PEER, SELF, 1, 0, 0, 9)], began_ns)
     clock.advance(MS)
-    stats.received([reply(1)])
+    stats.record_received([reply(1)])
     assert follower(stats)["counts"] == {"fail": 2, "success": 0}
     sent = stats.traffic(PEER)
     assert (sent[Append].latency.count, sent[Append].failed) == (1, 1)
@@ -91,7 +91,7 @@ def test_lost_frames_are_counted_and_not_measured(stats: PeerStats, clock: Manua
 def test_frames_that_left_together_took_the_same_time(stats: PeerStats, clock: ManualClock) -> None:
     began_ns = stats.now_ns()
     clock.advance(2 * MS)
-    stats.sent([append(1), append(2), Heartbeat(PEER, SELF, 1, 0, 0, 9)], began_ns)
+    stats.record_sent([append(1), append(2), Heartbeat(PEER, SELF, 1, 0, 0, 9)], began_ns)
     sent = stats.traffic(PEER)
     assert sent[Append].latency.count == 2
     assert sent[Append].latency.total == pytest.approx(0.004)
@@ -103,16 +103,16 @@ def test_round_trip_is_that_of_the_last_heartbeat_reply(
     stats: PeerStats, clock: ManualClock
 ) -> None:
     assert stats.round_trip_s(PEER) == 0
-    stats.received([HeartbeatReply(SELF, PEER, 1, 0)])
+    stats.record_received([HeartbeatReply(SELF, PEER, 1, 0)])
     for milliseconds in (5, 3):
-        stats.sent([Heartbeat(PEER, SELF, 1, 0, 0, 9)], stats.now_ns())
+        stats.record_sent([Heartbeat(PEER, SELF, 1, 0, 0, 9)], stats.now_ns())
         clock.advance(milliseconds * MS)
-        stats.received([HeartbeatReply(SELF, PEER, 1, 0)])
+        stats.record_received([HeartbeatReply(SELF, PEER, 1, 0)])
         assert stats.round_trip_s(PEER) == pytest.approx(milliseconds / 1000)
-    stats.sent([Heartbeat(PEER, SELF, 1, 0, 0, 9)], stats.now_ns())
-    stats.failed(PEER)
+    stats.record_sent([Heartbeat(PEER, SELF, 1, 0, 0, 9)], stats.now_ns())
+    stats.record_failure(PEER)
     clock.advance(MS)
-    stats.received([HeartbeatReply(SELF, PEER, 1, 0)])
+    stats.record_received([HeartbeatReply(SELF, PEER, 1, 0)])
     assert stats.round_trip_s(PEER) == pytest.approx(0.003), "that one never left"
 
 
@@ -120,7 +120,7 @@ def test_rates_are_of_appends_only_and_end_when_nothing_comes(
     stats: PeerStats, clock: ManualClock
 ) -> None:
     for index in range(1, 11):
-        stats.received([append(index, size=100), Heartbeat(PEER, SELF, 1, 0, 0, 9)])
+        stats.record_received([append(index, size=100), Heartbeat(PEER, SELF, 1, 0, 0, 9)])
         clock.advance(100 * MS)
     document = stats.self_document()
     assert document["recvAppendRequestCnt"] == 10

@@ -47,7 +47,7 @@ class Certificates:
         self._reload_requested = asyncio.Event()
 
     def problems(self) -> list[str]:
-        """Reasons why others reject these certificates, or soon will."""
+        """List the reasons why others reject these certificates, or soon will."""
         now_s = time.time()
         return [*self.peer.problems(now_s), *self.client.problems(now_s)]
 
@@ -83,13 +83,13 @@ class Certificates:
 
 
 def proxy_peer_urls(settings: ServerSettings) -> tuple[str, ...]:
-    """The peer URLs at which a proxy listens: only an observer does, and only on request."""
+    """Return the peer URLs at which a proxy listens: only an observer does, and on request."""
     listens = settings.proxy == "observe" and "listen-peer-urls" in settings.given
     return settings.listen_peer_urls if listens else ()
 
 
 def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iterator[str]:
-    """Warnings about who else a peer port with TLS files admits: it identifies peers only by CA."""
+    """Yield warnings about non-members that the peer port admits: it knows peers only by CA."""
     plain = [url for url in settings.listen_peer_urls if url.startswith("http:")]
     if plain and settings.proxy == "observe" and settings.peer_tls.cert_file:
         yield f"Anyone who reaches {plain[0]} can copy all keys: use https in --listen-peer-urls."
@@ -116,7 +116,7 @@ def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iter
 
 
 def open_proxy_warning(settings: ServerSettings) -> str:
-    """A warning if unauthenticated clients can act with the proxy's certificate; else empty."""
+    """Return a warning if anonymous clients can act with the proxy's certificate; else ""."""
     certificate = settings.peer_tls.cert_file
     verifies = settings.client_tls.client_cert_auth
     open_to_all = [

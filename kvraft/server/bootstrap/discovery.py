@@ -46,7 +46,7 @@ class _NoFreeSlot(RequestFailed):
     """Other members hold all slots."""
 
     def __init__(self) -> None:
-        super().__init__(errors.FULL)
+        super().__init__(errors.CLUSTER_FULL)
 
 
 class Timing(NamedTuple):
@@ -93,7 +93,7 @@ async def join_cluster(
 
 
 async def get_cluster(url: str, proxy: str, *, timing: Timing | None = None) -> str:
-    """The cluster of a token for a proxy, which never registers; waits until it is complete.
+    """Wait until a token's cluster is complete, and return it; for a proxy, which never registers.
 
     Raises DiscoveryFailed.
     """
@@ -110,7 +110,7 @@ async def get_cluster(url: str, proxy: str, *, timing: Timing | None = None) -> 
 
 
 def proxy_url(proxy: str) -> str:
-    """A forward proxy as a URL; `http://` is understood where no scheme is given."""
+    """Normalize a forward proxy's address to a URL; the default scheme is `http://`."""
     if not proxy:
         return ""
     url = proxy if proxy.startswith(("http://", "https://")) else f"http://{proxy}"
@@ -141,7 +141,7 @@ class _Discovery:
         self._retries = 0
 
     async def join(self, value: str) -> tuple[Registration, ...]:
-        """Check, register, confirm, check again, wait."""
+        """Register this member if a slot is free, and wait for all members."""
         self._require_slot(await self._read_token())
         index = await self._client.register(self._own_id_hex, value)
         try:
@@ -217,7 +217,7 @@ class _Discovery:
         return members
 
     async def _next_event(self, index: int) -> Event | None:
-        """The first event at or after `index`; None if the directory has to be read again."""
+        """Wait for the first event at or after `index`; None: read the directory again."""
         while True:
             try:
                 event = await self._client.wait(index)
@@ -254,7 +254,7 @@ class _Discovery:
 
 
 def _parse_registrations(members: Sequence[Registration]) -> dict[str, tuple[str, ...]] | None:
-    """The members by name; None for a duplicate name. Raises RequestFailed for a bad value."""
+    """Parse the members by name; None for a duplicate name. Raises RequestFailed if invalid."""
     try:
         cluster = parse_cluster(",".join(member.value for member in members))
     except UrlError:

@@ -67,17 +67,17 @@ class SrvFailed(DiscoveryError):
 
 
 def failed_to_join(url: str, text: str) -> DiscoveryFailed:
-    """The usual error of a member's attempt: the reason, and the advice."""
+    """Build the usual error of a failed join, with the reason and the advice."""
     return DiscoveryFailed(text, join_failure_lines(url, text))
 
 
 def fatal(text: str) -> DiscoveryFailed:
-    """An error with a single line for the log."""
+    """Build an error with a single log line."""
     return DiscoveryFailed(text, (LogLine(logging.CRITICAL, "etcdmain", text),))
 
 
 def duplicate_name(url: str) -> DiscoveryFailed:
-    """Two of the registrations name the same member."""
+    """Build the error for two registrations with the same member name."""
     text = f"member with duplicated name has registered with discovery service token({url})."
     advice = "please do not reuse the discovery token and generate a new one to bootstrap the"
     return DiscoveryFailed(
@@ -91,7 +91,7 @@ def duplicate_name(url: str) -> DiscoveryFailed:
 
 
 def join_failure_lines(url: str, text: str) -> tuple[LogLine, ...]:
-    """The lines of a failed attempt to join by a token."""
+    """Return the log lines of a failed attempt to join by a token."""
     return (
         _error(f"failed to join discovery cluster ({text})"),
         _info(f"discovery token {url} was used, but failed to bootstrap the cluster."),

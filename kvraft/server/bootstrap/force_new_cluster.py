@@ -98,7 +98,7 @@ async def force_new_cluster(
 
 
 def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> Recovered:
-    """The log plus the entries that make its owner the only member, all committed.
+    """Return the log plus the entries that make its owner the only member, all committed.
 
     The entries get a new term, so that none is mistaken for an entry that another member wrote at
     the same index.
@@ -125,8 +125,9 @@ def forced_log(recovered: Recovered, store: Store, peer_urls: Sequence[str]) -> 
 def _membership_changes(
     before: Replica, own_id: int, peer_urls: Sequence[str]
 ) -> list[ConfChange | Request]:
-    """The membership changes in a valid order: the cluster never loses its last voter, and no two
-    members share an address.
+    """List the membership changes in a valid order.
+
+    The cluster never loses its last voter, and no two members share an address.
     """
     changes: list[ConfChange | Request] = []
     voters = before.core.membership.voters
@@ -147,7 +148,7 @@ def _membership_changes(
 async def probe_members(
     cluster_id: int, others: Sequence[MemberInfo], context: ContextSource
 ) -> list[ActiveMember]:
-    """The probe for members on the network; `context` is for those at https URLs."""
+    """Return the other members that respond and have a leader; `context` is for https URLs."""
     peers = [(info.id, url) for info in others for url in info.peer_urls]
     await asyncio.gather(*(DNS_CACHE.prepare(server_address(url).host) for _, url in peers))
     responses = await asyncio.gather(

@@ -60,7 +60,7 @@ class OpenedMember(NamedTuple):
     storage: Storage
     recovered: Recovered
     store: Store
-    start: int
+    incarnation: int  # grows with each start of this member
     initial_member_ids: tuple[int, ...]
     known_members: tuple[MemberInfo, ...]
     follow_up: FollowUp | None = None

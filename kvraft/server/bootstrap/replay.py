@@ -93,7 +93,7 @@ def last_index(recovered: Recovered) -> int:
 
 
 def committed_index(recovered: Recovered, store: Store) -> int:
-    """The index of the last entry that is known to be committed.
+    """Return the index of the last entry that is known to be committed.
 
     The commit index on disk lags behind. A sole voter needs no other vote, so every durable entry
     is committed, up to and including the first membership change.
@@ -132,7 +132,7 @@ def summarize(chunks: Iterable[bytes]) -> StoreSummary:
 
 
 def summarize_store(store: Store) -> StoreSummary:
-    """As `summarize`; the digest is the one that members with equal stores agree on."""
+    """Summarize a store; members with equal stores get the same digest."""
     return summarize(store.snapshot(comparable=True).chunks(SNAPSHOT_CHUNK_NODES))
 
 

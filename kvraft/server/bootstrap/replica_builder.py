@@ -64,7 +64,7 @@ def new_cluster(
 
 
 def initial_entries(members: Iterable[MemberInfo]) -> tuple[list[Entry], HardState]:
-    """The log that every initial member starts with."""
+    """Build the log and the hard state that every initial member starts with."""
     entries = []
     for index, member in enumerate(sorted(members), 1):
         context = membership.encode_context(ChangeContext(member.peer_urls, member.name))
@@ -75,7 +75,7 @@ def initial_entries(members: Iterable[MemberInfo]) -> tuple[list[Entry], HardSta
 
 
 def raft_settings(member_id: int, election_ticks: int) -> RaftSettings:
-    """The core's settings; a tick is one heartbeat."""
+    """Build the Raft core's settings; a tick is one heartbeat."""
     return RaftSettings(
         member_id=member_id,
         election_ticks=election_ticks,
@@ -102,7 +102,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
 
 
 def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:
-    """This member's records in the data directory, whether committed or not."""
+    """Return this member's records in the data directory, whether committed or not."""
     own_id = recovered.identity.member_id
     records = dict(store.records())
     for entry in recovered.entries:
@@ -116,7 +116,7 @@ def stored_records(recovered: Recovered, store: Store) -> dict[bytes, bytes]:
 
 
 def stored_peer_urls(recovered: Recovered, store: Store) -> tuple[str, ...]:
-    """The peer URLs of this member in its data directory."""
+    """Return this member's peer URLs as stored in its data directory."""
     members = membership.members_from_records(stored_records(recovered, store))
     own = members.get(recovered.identity.member_id)
     return own.peer_urls if own is not None else ()
@@ -133,7 +133,7 @@ def build_replica(
     machine: Machine | None = None,
     log_clock: Clock | None = None,
 ) -> Replica:
-    """A replica that resumes from the data directory; `store` is the content of its snapshot.
+    """Build a replica that resumes from the data directory; `store` is its snapshot's content.
 
     `log_clock`: see `Replica`. Raises as `Replica`.
     """

@@ -79,12 +79,12 @@ def _urls(name: str, default: tuple[str, ...], help_: str, allow_path: bool = Fa
 
 
 def _choice(name: str, *choices: str, help_: str) -> Flag:
-    """The first choice is the default."""
+    """Define a flag with fixed choices; the first is the default."""
     return Flag(name, flags.read_choice(*choices), choices[0], help=help_)
 
 
 def _tls(prefix: str, callers: str) -> tuple[Flag, ...]:
-    """The five flags of one port's certificates; `callers` is who connects there."""
+    """Define the five TLS flags of one port; `callers` names those who connect there."""
     return (
         _text(f"{prefix}cert-file", f"Certificate shown to {callers}, PEM; for https URLs."),
         _text(f"{prefix}key-file", "The key that belongs to it, PEM."),
@@ -317,7 +317,7 @@ def new_flag_set() -> FlagSet:
 
 
 def help_text() -> str:
-    """The text of `--help`: usage, an empty line, every flag, examples."""
+    """Build the text of `--help`: usage, an empty line, every flag, examples."""
     parts = [USAGE]
     for title, group in _GROUPS:
         parts.append(f"\n{title} flags:\n")

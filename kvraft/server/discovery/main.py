@@ -100,7 +100,10 @@ async def start(given: DiscoverySettings, shutdown: Shutdown) -> Server:
     member = None
     if given.embedded_dir:
         member = await lifecycle.start_member(
-            member_config(given), shutdown.fatal, on_removed=lambda: shutdown.begin(0), alone=False
+            member_config(given),
+            shutdown.fatal,
+            on_removed=lambda: shutdown.begin(0),
+            owns_process=False,
         )
     server = DiscoveryServer(given, member)
     try:

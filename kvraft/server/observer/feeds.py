@@ -74,7 +74,7 @@ class Feed:
         """`urls`: where the observer itself can be followed."""
         self.position = position
         self.urls = urls
-        self.paused = False  # it reads slowly
+        self.paused = False  # the observer reads slowly
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
         self.piece_scheduled = False  # the next piece of the snapshot is about to be sent
         self.branch = Branch()
@@ -100,7 +100,7 @@ class Feeds:
         self.proven = True  # False: the source may be stale, so an observer may be ahead of it
         self._replica = replica
         self._max_feeds = max_feeds
-        self._last_term_with_leader = 0  # the latest one whose leader was known during a call
+        self._last_term_with_leader = 0  # as seen by the calls of `_term`
         self._call_soon = soon
         self._encoder = FrameEncoder(FRAME_NUMBERS)
         self._now_ns = replica.clock.monotonic_ns
@@ -113,9 +113,10 @@ class Feeds:
     def admit(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> Feed | list[str]:
-        """The feed for an observer with the log up to this entry, or the URLs of other sources.
+        """Create the feed for an observer with the log up to this entry.
 
-        `verify`: its log checksum and its clock.
+        If there is no room, returns the URLs of other sources. `verify`: the observer's log
+        checksum and clock.
         """
         if len(self._feeds) >= self._max_feeds:
             return [url for feed in self._feeds for url in feed.urls]
@@ -128,7 +129,7 @@ class Feeds:
         return feed
 
     def begin(self, feed: Feed, link: Link) -> None:
-        """Feed one more observer, over this link."""
+        """Start feeding an admitted observer over this link."""
         feed.link = link
         self._feeds[feed] = None
         if feed.clock_offset_ns is None:
@@ -162,7 +163,7 @@ class Feeds:
             feed.clock_offset_ns = clock_ns - self._now_ns()
 
     def tree(self, now_s: float) -> Tree:
-        """All observers that follow, directly or through others."""
+        """Return the tree of all observers that follow this source, directly or through others."""
         applied = self._replica.applied_index
         return merge_trees(feed.branch.tree(applied, now_s) for feed in self._feeds)
 
@@ -184,7 +185,7 @@ class Feeds:
             self._call_soon(self.tick)
 
     def tick(self) -> None:
-        """The source is confirmed as current: verify new observers, and send heartbeats."""
+        """Verify new observers and send heartbeats; called once the source proves current."""
         replica = self._replica
         if not replica.core.leader or self._now_ns() - replica.up_to_date_ns > _STALE_NS:
             return
@@ -209,7 +210,7 @@ class Feeds:
                 feed.link.write(self._encode_notice(NoticeKind.CURRENT, up_to_date_ns) + data)
 
     def advance(self) -> None:
-        """Send what has been applied since; called after each step of the replica."""
+        """Send newly applied entries to the observers; called after each step of the replica."""
         self._disconnect_if_stale()
         applied = self._replica.applied_index
         encoded: dict[Position, tuple[Position, bytes]] = {}  # most share one
@@ -255,7 +256,7 @@ class Feeds:
         return self._encoder.encode([Notice(kind, value)])
 
     def _term(self) -> int:
-        """The latest term that had a leader, as far as the source knows.
+        """Return the latest term that had a leader, as far as the source knows.
 
         Observers leave sources that are behind this term. That of a candidate which is never
         elected would have them leave all other members.
@@ -274,7 +275,7 @@ class Feeds:
         return position.index > replica.applied_index and position.term < replica.applied_term
 
     def _encode_next_entries(self, position: Position) -> tuple[Position, bytes] | None:
-        """The entries after a position, as many as one frame takes; None if the log lacks them."""
+        """Encode one frame of the entries after a position; None if the log lacks them."""
         core, applied = self._replica.core, self._replica.applied_index
         index, term = position
         if core.log.term_at(index) != term or term == UNKNOWN_TERM:
@@ -312,7 +313,7 @@ class Feeds:
             view.close()
 
     def _send_piece_soon(self, feed: Feed) -> None:
-        """One piece per event loop iteration, since each blocks the loop briefly."""
+        """Schedule the next piece of a snapshot: one per iteration, since each blocks the loop."""
         if not feed.piece_scheduled:
             feed.piece_scheduled = True
             self._call_soon(partial(self._send_piece, feed))

@@ -153,7 +153,7 @@ class SourceFollower:
 
 
 def _suggested_sources(error: Exception) -> list[str]:
-    """The alternatives that a full source suggests."""
+    """Return the alternative sources that a full source suggests in its rejection."""
     if not isinstance(error, HandshakeError) or error.status != _STATUS_SOURCE_FULL:
         return []
     return [word for word in str(error).split() if word.startswith(("http://", "https://"))]

@@ -78,7 +78,7 @@ class ObserverPeers:
     def cluster_id(self) -> int:
         return self._follower.cluster_id
 
-    def feed(
+    def admit_observer(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
         if not self._follower.search.url:
@@ -86,7 +86,7 @@ class ObserverPeers:
         return admit(self.feeds, index, term, urls, verify)
 
     def document(self, path: str) -> Document | None:
-        """See `PeerPort.document`: the members."""
+        """Return the member list, which is the only document that an observer serves."""
         if path != "/members":
             return None
         documents = membership.member_documents(self._state.replica.members.values())
@@ -99,7 +99,7 @@ class ObserverPeers:
         raise NotImplementedError
 
     def count_received(self, member_id: int, size: int) -> None:
-        """See `PeerPort.count_received`."""
+        """Do nothing: members send no frames to an observer's peer port."""
 
     async def receive_snapshot(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -107,7 +107,7 @@ class ObserverPeers:
         raise NotImplementedError
 
     def on_peer_connected(self, hello: Hello) -> None:
-        """See `PeerPort.on_peer_connected`."""
+        """Do nothing: members never connect to an observer."""
 
     def is_removed(self, member_id: int) -> bool:
         return False

@@ -62,7 +62,7 @@ FRAME_NUMBERS: Final[dict[type[Frame], int]] = {
 
 
 def frame_from_wire(number: int, fields: tuple[Any, ...]) -> Frame:
-    """A checked notice or Raft frame. Raises MalformedMessage."""
+    """Build and validate a notice or a Raft frame. Raises MalformedMessage."""
     if number != _NOTICE_FRAME_NUMBER:
         return from_wire(number, fields)
     if len(fields) != 2 or not all(type(field) is int and 0 <= field <= MAX_ID for field in fields):
@@ -71,13 +71,13 @@ def frame_from_wire(number: int, fields: tuple[Any, ...]) -> Frame:
 
 
 def encode_clock(now_ns: int) -> bytes:
-    """A reading of the observer's clock, as it is sent to the source."""
+    """Encode a reading of the observer's clock as a record for the source."""
     body = _CLOCK_RECORD.pack(now_ns)
     return record_header(body) + body
 
 
 def decode_clock(body: bytes) -> int | None:
-    """The clock reading in a record from an observer; None for any other record."""
+    """Decode the clock reading in a record from an observer; None for any other record."""
     return (
         _CLOCK_RECORD.unpack(body)[0] if len(body) == _CLOCK_RECORD.size and not body[0] else None
     )
@@ -89,7 +89,7 @@ _CHECKSUM_BYTES: Final = 8
 
 
 def log_checksum(replica: Replica, index: int) -> int:
-    """The checksum of the log up to `index`; UNKNOWN if the necessary entries are not in memory."""
+    """Compute the log checksum up to `index`; UNKNOWN_CHECKSUM if entries are not in memory."""
     log = replica.core.log
     known = {0: _INITIAL_CHECKSUM, **replica.snapshot_checksums}
     tail: list[Entry] = []
@@ -109,8 +109,11 @@ def log_checksum(replica: Replica, index: int) -> int:
 
 
 def _is_unique(entry: Entry) -> bool:
-    """False for a leader's empty first entry, and for the kinds of entries that bootstrapping and
-    `--force-new-cluster` derive from their input alone."""
+    """Whether no other history can contain this entry.
+
+    False for a leader's empty first entry, and for the kinds of entries that bootstrapping and
+    `--force-new-cluster` derive from their input alone.
+    """
     return (
         entry.kind == EntryKind.NORMAL
         and bool(entry.data)

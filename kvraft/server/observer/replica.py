@@ -95,11 +95,11 @@ class ObserverState:
         self.replica = Replica(nameless, core, Store(), clock, 1, NullMachine())
         self._apply_waiters: dict[Callable[[], None], tuple[int, int]] = {}
         self.feeds: Feeds | None = None  # of observers that follow this one
-        self.confirmed = False  # it has been current at least once
+        self.confirmed = False  # the copy has been current at least once
         self.serves_unconfirmed = True  # False if the staleness of reads is limited
 
     def staleness_s(self) -> float:
-        """The time since this copy last had all committed entries; until then, since the start."""
+        """Return the seconds since this copy last had all committed entries, or since the start."""
         return (self.replica.clock.monotonic_ns() - self.replica.up_to_date_ns) / 1e9
 
     def accepting(self) -> bool:
@@ -112,7 +112,7 @@ class ObserverState:
         return self.accepting() and self.staleness_s() < SOURCE_SILENCE_S
 
     def confirm(self, up_to_date_ns: int, *, proven: bool = True) -> None:
-        """This copy has all that was committed at this time of its clock.
+        """Record that this copy has all entries committed by this time of its clock.
 
         `proven`: False if that is only assumed, because the source is of release 0.3.0.
         """
@@ -123,7 +123,7 @@ class ObserverState:
                 self.feeds.proven = proven
 
     def checksum_and_clock(self, *, last_resort: bool = False) -> tuple[int, int]:
-        """The log checksum and the clock, for the request to a source.
+        """Return the log checksum and a clock reading, for the request to a source.
 
         `last_resort`: no source was current so far, so an empty observer accepts a stale copy. It
         must not do so earlier, since that copy may be left over from a replaced history.
@@ -160,7 +160,7 @@ class ObserverState:
             )
 
     def install(self, message: InstallSnapshot, store: Store) -> None:
-        """Continue from a snapshot. Raises ClusterReplaced."""
+        """Replace the state with a snapshot from the source. Raises ClusterReplaced."""
         meta, replica = message.meta, self.replica
         went_back = store.index < replica.store.index or meta.term < replica.applied_term
         if meta.index >= replica.applied_index and (went_back or store.contradicts(replica.store)):
@@ -174,7 +174,7 @@ class ObserverState:
         self._work()
 
     def once_applied(self, index: int, call: Callable[[], None], *, key_index: int = 0) -> None:
-        """Call as soon as the entry at `index` is applied and the store has reached `key_index`."""
+        """Run `call` once the entry at `index` is applied and the store has reached `key_index`."""
         if self._has_applied(index, key_index):
             call()
         else:

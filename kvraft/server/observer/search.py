@@ -22,8 +22,8 @@ class SourceSearch:
         """`sources`: the peer URLs that may be followed now, the best ones first."""
         self.url = ""  # of the source that is followed
         self.own_urls: tuple[str, ...] = ()  # where this observer can be followed
-        self.followed = False  # some source, in this round
-        self.rounds = 0  # that have begun
+        self.followed = False  # whether any source was followed in this round
+        self.rounds = 0  # the number of rounds that have begun
         self._sources = sources
         self._untried: deque[str] = deque()
         self._tried: set[str] = set()
@@ -39,7 +39,7 @@ class SourceSearch:
         self._tried = set(self.own_urls)
 
     def next(self) -> str | None:
-        """The source to try now; None at the end of a round."""
+        """Return the next source to try; None at the end of a round."""
         while self._untried:
             url = self._untried.popleft()
             if url not in self._tried:
@@ -48,7 +48,7 @@ class SourceSearch:
         return None
 
     def record_cluster(self, url: str, *, same_cluster: bool) -> None:
-        """This source has reported its cluster id."""
+        """Record whether this source has reported the observer's own cluster ID."""
         if url in self._same_cluster:
             self._same_cluster[url] = same_cluster
 
@@ -62,16 +62,16 @@ class SourceSearch:
         return False in found and 2 * found.count(True) <= len(found)
 
     def accepted(self, url: str) -> None:
-        """This source feeds the observer."""
+        """Record that this source has accepted the observer."""
         self.url = self._last_url = url
         self.followed = True
 
     def lost(self, suggested: Sequence[str] = ()) -> None:
-        """The source failed or rejected this observer. `suggested`: its alternatives."""
+        """Record that the source failed or rejected this observer, and queue its alternatives."""
         self.url = ""
         self._untried.extend(suggested[:MAX_SUGGESTED])
 
     def pause_s(self) -> float:
-        """The time to wait before another round."""
+        """Update the backoff, and return the seconds to wait before the next round."""
         self._pause_s = RETRY_S if self.followed else min(2 * self._pause_s, MAX_RETRY_S)
         return self._pause_s

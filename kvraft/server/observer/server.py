@@ -132,7 +132,7 @@ class ObserverServer(ProxyServer):
             await asyncio.wait([self._follower_task])
 
     def _sources(self) -> list[str]:
-        """The peer ports of the members in any order, so that observers spread."""
+        """Return the members' peer URLs in random order, so that observers spread over them."""
         if self._members is None:
             urls = list({*self._peer_urls, *self._members_in_log().peer_urls})
         else:
@@ -140,17 +140,17 @@ class ObserverServer(ProxyServer):
         return random.sample(urls, len(urls))
 
     def _members_in_log(self) -> MemberUrls:
-        """The members in the applied log; none before that log has been current."""
+        """Return the members in the applied log; none before that log has been current."""
         return urls_of(self.state.replica.members.values() if self.state.confirmed else ())
 
     def _known_members(self) -> MemberUrls | None:
-        """See `ProxyServer._known_members`: those in the log, while it is current."""
+        """Return the members in the applied log while it is current; else None."""
         if self._follower_task is None or not self.state.is_healthy():
             return None
         return self._members_in_log()
 
     def _report(self, state: ObserverState) -> bytes:
-        """This observer's report to its source, on itself and its downstream observers."""
+        """Encode this observer's report on itself and its downstream observers."""
         settings, port = self._settings, self._port
         advertised = "advertise-client-urls" in settings.given
         own = own_entry(
@@ -163,7 +163,7 @@ class ObserverServer(ProxyServer):
         return encode_report(state.replica.applied_index, own, below)
 
     def ready(self) -> bool:
-        """See `ProxyServer.ready`: true once it has a copy to serve reads from."""
+        """Whether the observer has a copy to serve reads from."""
         return self.state.accepting()
 
     def status(self) -> str:

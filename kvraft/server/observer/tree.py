@@ -52,7 +52,7 @@ class Tree(NamedTuple):
     more: int  # further observers that are not listed
 
     def document(self) -> dict[str, object]:
-        """The body of `/v2/stats/observers`."""
+        """Return the body of `/v2/stats/observers`."""
         names = ("level", "name", "clientURLs", "behind", "watchers", "clients")
         observers = [dict(zip(names, observer, strict=True)) for observer in self.observers]
         return {"observers": observers, "more": self.more}
@@ -84,7 +84,7 @@ class Reporter:
         self._due_s = -math.inf
 
     def send_if_due(self, now_s: float) -> None:
-        """May be called often: `_report_interval_s` limits the rate."""
+        """Send the report if it is due and has changed; may be called often."""
         if now_s < self._due_s:
             return
         report = self._report()
@@ -95,19 +95,19 @@ class Reporter:
 
 
 def _report_interval_s(report: bytes) -> float:
-    """The time until the next report, as each costs the source something."""
+    """Return the seconds until the next report: longer reports cost the source more."""
     return REPORT_INTERVAL_S * max(1, len(report) / REPORT_BYTES_PER_S)
 
 
 def own_entry(name: str, client_urls: Iterable[str], watchers: int, clients: int) -> Observer:
-    """An observer as it describes itself, at level 0."""
+    """Build an observer's entry on itself, at level 0."""
     urls = [url for url in client_urls if len(url.encode()) <= MAX_TEXT_BYTES]
     short = name.encode("utf-8", "replace")[:MAX_TEXT_BYTES].decode("utf-8", "ignore")
     return Observer(0, short, urls[:MAX_URLS], 0, watchers, clients)
 
 
 def encode_report(applied: int, own: Observer, below: Tree) -> bytes:
-    """The report of an observer that has applied the log up to this entry."""
+    """Encode the report of an observer that has applied the log up to index `applied`."""
     tree = _truncate([own, *below.observers], below.more)
     return json.dumps({"applied": applied, **tree.document()}).encode()
 
@@ -139,7 +139,7 @@ class Branch:
         return clock_ns
 
     def tree(self, applied: int, now_s: float) -> Tree:
-        """The observer at level 1, and all below it."""
+        """Return the tree of this observer, at level 1, and its downstream observers."""
         # A busy log has grown since the report, and the observer has kept up, unless its next
         # report is overdue.
         above = self._source_applied if now_s < self._report_deadline_s else applied
@@ -152,7 +152,7 @@ class Branch:
 
 
 def _decode_report(body: bytes) -> tuple[int, Tree]:
-    """The last entry that the observer has applied, and its tree."""
+    """Decode a report into the observer's applied index and its tree."""
     try:
         found = json.loads(body)
         applied, more = _parse_count(found["applied"]), _parse_count(found["more"])
@@ -182,7 +182,7 @@ def _parse_count(found: object) -> int:
 
 
 def _parse_text(found: object) -> str:
-    """A string with any characters: whatever displays it must escape them."""
+    """Validate a string. It may contain any characters: whatever displays it must escape them."""
     if type(found) is not str or len(found.encode()) > MAX_TEXT_BYTES:
         raise ValueError("a text that is too long, or none")
     return found

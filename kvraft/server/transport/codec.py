@@ -49,7 +49,7 @@ class RecordDecoder:
         self._missing_bytes = 0  # bytes needed before decoding can continue
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The bodies completed by `data`. Raises MalformedFrame."""
+        """Yield the record bodies that `data` completes. Raises MalformedFrame."""
         self._parts.append(data)
         self._missing_bytes -= len(data)
         if self._missing_bytes > 0:
@@ -89,7 +89,7 @@ class FrameEncoder:
         self._pack = msgpack.Packer().pack
 
     def encode(self, frames: Iterable[Frame], *, whole: bool = True) -> bytes:
-        """The bytes of these frames, in order; if not whole, as earlier releases read them."""
+        """Encode frames in order; unless `whole`, omit the fields that earlier releases lack."""
         numbers, pack = self._numbers, self._pack
         parts: list[bytes] = []
         for frame in frames:
@@ -109,7 +109,7 @@ class FrameDecoder:
         self._records = RecordDecoder()
 
     def feed(self, data: bytes) -> Iterator[Frame]:
-        """The frames completed by `data`. Raises MalformedFrame."""
+        """Yield the frames that `data` completes. Raises MalformedFrame."""
         for body in self._records.feed(data):
             yield decode_frame(body, self._from_wire)
 

@@ -27,10 +27,10 @@ _MAX_URLS: Final = 64
 POSITION_HEADER: Final = "X-Raft-Position"
 """With `OBSERVE_PATH`: index and term of the last entry that the caller has, joined by a dash."""
 VERIFY_HEADER: Final = "X-Raft-Verify"
-"""Likewise: the checksum of the caller's log, and its clock. Release 0.3.0 does not send it."""
+"""With `OBSERVE_PATH`: the caller's log checksum and clock. Release 0.3.0 does not send it."""
 _match_pair: Final = re.compile(rb"(\d{1,20})-(\d{1,20})").fullmatch
 _WHOLE_FRAMES_HEADER: Final = b"X-Raft-Frames"
-"""In an acceptance: this member reads all fields. The first release does not send it."""
+"""In a 101 response: this member reads all fields. The first release does not send it."""
 
 
 class Hello(NamedTuple):
@@ -54,7 +54,7 @@ class HandshakeError(Exception):
 
 
 def upgrade_request(path: str, host: str, hello: Hello, *more: str) -> bytes:
-    """The request that opens a connection; `more` are additional header lines."""
+    """Build the request that opens a connection; `more` are additional header lines."""
     lines = [
         f"GET {path} HTTP/1.1",
         f"Host: {host}",
@@ -72,7 +72,7 @@ def upgrade_request(path: str, host: str, hello: Hello, *more: str) -> bytes:
 
 
 def hello_from_headers(headers: dict[bytes, bytes]) -> Hello | None:
-    """The `Hello` of a request; None if an ID is missing or malformed."""
+    """Parse the `Hello` of a request; None if an ID is missing or malformed."""
     try:
         numbers = [
             int(headers[name], 16)
@@ -85,7 +85,7 @@ def hello_from_headers(headers: dict[bytes, bytes]) -> Hello | None:
 
 
 def pair_from_headers(headers: dict[bytes, bytes], name: str) -> tuple[int, int] | None:
-    """The two numbers of `POSITION_HEADER` or `VERIFY_HEADER`; None if missing or malformed."""
+    """Parse `POSITION_HEADER` or `VERIFY_HEADER` into two numbers; None if missing or invalid."""
     pair = _match_pair(headers.get(name.lower().encode(), b""))
     return None if pair is None else (int(pair[1]), int(pair[2]))
 
@@ -99,7 +99,7 @@ UPGRADE_RESPONSE = (
 def rejection_of(
     hello: Hello, cluster_id: int, member_id: int, is_removed: Callable[[int], bool]
 ) -> tuple[int, str] | None:
-    """The status and reason with which to reject the sender; None to accept it."""
+    """Return the status and reason with which to reject the sender; None to accept it."""
     if hello.cluster_id != cluster_id:
         return 412, f"request cluster ID mismatch (got {hello.cluster_id:x} want {cluster_id:x})"
     if hello.to != member_id:
@@ -142,7 +142,7 @@ class HandshakeParser:
         return self._response.reads_whole_frames
 
     def feed(self, data: bytes) -> bytes | None:
-        """Bytes after an acceptance, None while incomplete. Raises HandshakeError."""
+        """Return the bytes after a 101 response; None while incomplete. Raises HandshakeError."""
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade as upgrade:

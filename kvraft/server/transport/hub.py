@@ -42,7 +42,7 @@ class PeerLinks(Protocol):
         """The members that frames can be sent to now."""
 
     def sent_bytes(self, member_id: int) -> int:
-        """The bytes sent to this member."""
+        """Return the number of bytes sent to this member."""
 
     async def close(self) -> None:
         """Close all connections."""
@@ -75,7 +75,7 @@ class PeerHub:
         self._closing: set[asyncio.Task[None]] = set()
 
     def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
-        """Dial these members (the own one excepted), and no others."""
+        """Connect to exactly these members, except this member itself."""
         own_urls = tuple(urls_by_member.get(self._member_id, ()))
         if own_urls != self._own_urls:
             self._own_urls = own_urls
@@ -101,12 +101,12 @@ class PeerHub:
         return Hello(self._cluster_id, self._member_id, member_id, self._own_urls)
 
     def last_working_url(self, member_id: int) -> str:
-        """The URL at which the member last responded, else its first; empty if it is unknown."""
+        """Return the member's URL that last worked, else its first; empty if it is unknown."""
         peer = self._peers.get(member_id)
         return "" if peer is None else peer.last_working_url or peer.urls[0]
 
     def sent_bytes(self, member_id: int) -> int:
-        """The bytes sent to this member at its present addresses."""
+        """Return the number of bytes sent to this member at its current addresses."""
         peer = self._peers.get(member_id)
         return peer.sent_bytes if peer is not None else 0
 

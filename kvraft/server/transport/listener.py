@@ -53,7 +53,7 @@ class Document(NamedTuple):
 
 
 def request_path(target: bytes) -> str | None:
-    """The decoded path of a request; None if its target is malformed."""
+    """Return the decoded path of a request; None if its target is malformed."""
     if target[:1] != b"/":
         _, scheme, rest = target.partition(b"://")
         target = b"/" + rest.partition(b"/")[2] if scheme else b""
@@ -84,16 +84,19 @@ class PeerPort(Protocol):
         """Receive a snapshot from the rest of this connection."""
 
     def document(self, path: str) -> Document | None:
-        """The document at this path."""
+        """Return the document at this path; None if there is none."""
 
     def on_peer_connected(self, hello: Hello) -> None:
-        """A member of the cluster has opened a stream."""
+        """Record that another member of the cluster has connected."""
 
-    def feed(
+    def admit_observer(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
-        """The feed for an observer that has the log up to this entry, and can be followed at these
-        URLs itself. If there is no room, the URLs of other sources. `verify`: see `VERIFY_HEADER`."""
+        """Admit an observer that has the log up to this entry, and can be followed at `urls`.
+
+        Returns the protocol that feeds it or, if there is no room, the URLs of other sources.
+        `verify`: see `VERIFY_HEADER`.
+        """
 
     def is_removed(self, member_id: int) -> bool:
         """Whether this member was permanently removed from the cluster, and may be notified."""
@@ -182,7 +185,7 @@ class PeerConnection(asyncio.Protocol):
         self._headers[name.lower()] = value
 
     def on_message_complete(self) -> None:
-        """Called by the parser: a whole request is here."""
+        """Respond to a complete request; called by the HTTP parser."""
         parser = self._parser
         assert parser is not None
         if parser.should_upgrade():
@@ -257,7 +260,7 @@ class PeerConnection(asyncio.Protocol):
         if hello is None or position is None or hello.cluster_id != self._port.cluster_id:
             self._reject(412, "an observer of another cluster, or without a position")
             return
-        feed = self._port.feed(
+        feed = self._port.admit_observer(
             *position, hello.peer_urls, pair_from_headers(self._headers, VERIFY_HEADER)
         )
         if not isinstance(feed, asyncio.Protocol):
@@ -347,5 +350,5 @@ class PeerConnection(asyncio.Protocol):
 def peer_protocol_factory(
     port: PeerPort, from_wire: FromWire, connections: set[PeerConnection]
 ) -> Callable[[], PeerConnection]:
-    """Makes the protocol of each accepted connection."""
+    """Return the factory that creates the protocol of each accepted connection."""
     return lambda: PeerConnection(port, from_wire, connections)

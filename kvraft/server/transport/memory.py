@@ -93,11 +93,11 @@ class MemoryNetwork:
         self._blocked.clear()
 
     def reachable_port(self, sender: int, to: int) -> MemoryPort | None:
-        """The recipient, if the sender can reach it."""
+        """Return the recipient's port; None if the sender cannot reach it."""
         return None if (sender, to) in self._blocked else self._ports.get(to)
 
     def reachable(self, sender: int) -> set[int]:
-        """The members that a sender can reach."""
+        """Return the members that a sender can reach."""
         return {to for to in self._ports if to != sender and (sender, to) not in self._blocked}
 
 
@@ -123,7 +123,7 @@ class MemoryLinks:
         self._closed = False
 
     def update(self, urls_by_member: Mapping[int, Sequence[str]]) -> None:
-        """Nothing to do: members that joined the network are reached by their ids."""
+        """Do nothing: members that joined the network are reached by their IDs."""
 
     def send(self, frames: Iterable[Frame]) -> None:
         by_member: dict[int, list[Frame]] = {}

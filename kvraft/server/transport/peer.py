@@ -180,7 +180,7 @@ class Peer:
 
 
 def context_for(url: str, source: ContextSource | None) -> ssl.SSLContext | None:
-    """The TLS context for this URL; None for http. Raises HandshakeError."""
+    """Return the TLS context for this URL; None for http. Raises HandshakeError."""
     if not url.startswith("https:"):
         return None
     if source is None:

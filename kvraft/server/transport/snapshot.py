@@ -78,7 +78,7 @@ def _require_open(writer: asyncio.StreamWriter) -> None:
 
 
 async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    """The sender's records: the frame, then all chunks.
+    """Yield the sender's records: the frame, then all chunks.
 
     Raises MalformedFrame, TimeoutError, or ConnectionError if the stream is truncated.
     """
@@ -97,7 +97,7 @@ async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
 async def read_snapshot_parts(
     reader: asyncio.StreamReader, member_id: int, from_wire: FromWire
 ) -> AsyncIterator[InstallSnapshot | bytes]:
-    """The message and the chunks of a snapshot for this member. Raises as `read_records` does."""
+    """Yield the message and the chunks of a snapshot for this member. Raises as `read_records`."""
     stream = read_records(reader)
     message = decode_frame(await anext(stream, b""), from_wire)
     if type(message) is not InstallSnapshot or message.to != member_id:
@@ -110,7 +110,7 @@ async def read_snapshot_parts(
 async def read_chunks(
     run: Callable[[Callable[[], Any]], Awaitable[Any]], chunks: Iterator[bytes]
 ) -> AsyncIterator[bytes]:
-    """The chunks of a stored snapshot. `run` reads each when the one before is on its way."""
+    """Yield the chunks of a stored snapshot; `run` reads each while the previous one is sent."""
     while (chunk := await run(lambda: next(chunks, None))) is not None:
         yield chunk
 

@@ -391,7 +391,8 @@ def _parse_validity(what: str, certificate: dict[str, Any]) -> list[Validity]:
 def _date_problems(dates: Sequence[Validity], now_s: float) -> Iterator[str]:
     for what, begin_s, end_s in dates:
         if now_s < begin_s:
-            yield f"{what} is not valid before {_format_date(begin_s)}: others will refuse it until then"
+            begin = _format_date(begin_s)
+            yield f"{what} is not valid before {begin}: others will refuse it until then"
         elif now_s >= end_s:
             yield f"{what} expired on {_format_date(end_s)}: others refuse it"
         elif now_s >= end_s - CERTIFICATE_NOTICE_S:

@@ -316,8 +316,8 @@ def _backup_directory(flags: argparse.Namespace) -> int:
 
 def _uncommitted_entries(found: DataDirState) -> str:
     return (
-        f"the last {found.uncertain_entries} of the log's entries, which this member alone cannot know to be"
-        " committed; a backup of the running cluster has them if they are"
+        f"the last {found.uncertain_entries} of the log's entries, which this member alone cannot"
+        " know to be committed; a backup of the running cluster has them if they are"
     )
 
 

@@ -40,7 +40,7 @@ async def replay_on_new_member(lines, directory):
     described = Member((), "default", Path(tempfile.mkdtemp(dir=directory)), tuple(ports))
     fatal = []
     server = await start_member(
-        settings.parse(described.arguments(), {}), fatal.append, on_removed=list, alone=False
+        settings.parse(described.arguments(), {}), fatal.append, on_removed=list, owns_process=False
     )
     try:
         member = server.member

@@ -45,7 +45,7 @@ async def test_a_founder_and_its_restart(tmp_path, caplog):
     again = await _open(_settings(tmp_path))
     assert again.initial_member_ids == ()
     assert again.recovered.identity == first.recovered.identity
-    assert again.start > first.start
+    assert again.incarnation > first.incarnation
     texts = caplog.messages
     assert any(text.startswith("restarting member") for text in texts)
     assert not any(text.startswith("initial cluster =") for text in texts)

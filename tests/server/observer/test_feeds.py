@@ -129,6 +129,6 @@ def test_an_observer_ends_when_its_cluster_was_set_back() -> None:
 async def test_an_observer_feeds_others_only_while_it_follows_a_source():
     follower = SimpleNamespace(search=SimpleNamespace(url=""))
     peers = ObserverPeers(observed(), follower, 1)
-    assert peers.feed(0, 0, []) == ()
+    assert peers.admit_observer(0, 0, []) == ()
     follower.search.url = "http://a:1"
-    assert isinstance(peers.feed(0, 0, []), ObserverConnection)
+    assert isinstance(peers.admit_observer(0, 0, []), ObserverConnection)

@@ -156,7 +156,7 @@ def test_verify_finds_every_kind_of_damage(run, tmp_path):
 
 
 def test_verify_reports_uncertain_entries(run, tmp_path):
-    directories.make(tmp_path / "d", founders=3, keys=10, commit=12)
+    directories.make(tmp_path / "d", member_count=3, keys=10, commit=12)
     shown = run("verify", tmp_path / "d")
     assert shown.code == 0
     assert "not counted are the last 6 of the log's entries" in shown.out
@@ -195,14 +195,14 @@ def test_a_backup_out_of_files_is_whole_and_nothing_else_changes(run, tmp_path):
 
 
 def test_uncertain_entries_are_left_out_of_a_backup(run, tmp_path):
-    directories.make(tmp_path / "d", founders=3, keys=10, commit=12)
+    directories.make(tmp_path / "d", member_count=3, keys=10, commit=12)
     saved = run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
     assert "left out the last 6" in saved.out
     assert new_cluster.verify_backup(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
 
 
 def test_a_backup_directory_has_other_ids_and_the_same_data(run, tmp_path):
-    log = directories.make(tmp_path / "d", founders=3, keys=30, snapshots_at=(12, 20))
+    log = directories.make(tmp_path / "d", member_count=3, keys=30, snapshots_at=(12, 20))
     directories.make(tmp_path / "small", keys=3)
     for name in ("d", "small"):
         words = ("--data-dir", tmp_path / name, "--backup-dir", tmp_path / f"{name}.copy")
@@ -231,7 +231,7 @@ def restore_words(file, name, data_dir, *more):
 
 @pytest.fixture
 def saved(run, tmp_path):
-    directories.make(tmp_path / "d", founders=3, keys=30, snapshots_at=(20,))
+    directories.make(tmp_path / "d", member_count=3, keys=30, snapshots_at=(20,))
     out = tmp_path / "x.backup"
     assert run("backup", "--data-dir", tmp_path / "d", "--out", out).code == 0
     return out
@@ -278,7 +278,7 @@ def test_keys_indices_and_ttls_are_kept(run, tmp_path, saved):
 def test_another_token_or_file_makes_another_cluster(run, tmp_path, saved):
     run(*restore_words(saved, "a", tmp_path / "a"))
     run(*restore_words(saved, "a", tmp_path / "b", "--initial-cluster-token", "other"))
-    directories.make(tmp_path / "d2", founders=3, keys=31)
+    directories.make(tmp_path / "d2", member_count=3, keys=31)
     other = tmp_path / "y.backup"
     run("backup", "--data-dir", tmp_path / "d2", "--out", other)
     run(*restore_words(other, "a", tmp_path / "c"))
@@ -287,7 +287,7 @@ def test_another_token_or_file_makes_another_cluster(run, tmp_path, saved):
 
 
 def test_a_snapshot_file_can_be_restored(run, tmp_path):
-    directories.make(tmp_path / "d", founders=3, keys=30, snapshots_at=(20,))
+    directories.make(tmp_path / "d", member_count=3, keys=30, snapshots_at=(20,))
     (snapshot,) = (tmp_path / "d" / "member" / "snap").glob("*.snap")
     moved = tmp_path / "elsewhere"
     moved.write_bytes(snapshot.read_bytes())
@@ -631,7 +631,7 @@ def test_a_script_sends_the_password(run, tmp_path, server, monkeypatch):
 
 
 def test_damage_counts_only_if_it_is_found_twice(monkeypatch):
-    monkeypatch.setattr(backup, "_PAUSE_S", 0.0)
+    monkeypatch.setattr(backup, "_RETRY_PAUSE_S", 0.0)
     outcomes = [Corrupt("/a", 1, "moved", ""), 7]
 
     def attempt():
