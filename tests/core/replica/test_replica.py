@@ -35,7 +35,7 @@ def requests(cluster: Cluster, number: int) -> list[Request]:
     return [decode_request(e.data)[1] for e in entries if e.kind == EntryKind.NORMAL and e.data]
 
 
-def record_writes(cluster: Cluster, number: int, path: bytes) -> int:
+def writes_of(cluster: Cluster, number: int, path: bytes) -> int:
     """The number of entries in a member's log that write this path."""
     return sum(request.path == path for request in requests(cluster, number))
 
@@ -140,7 +140,7 @@ def test_a_leader_with_a_full_disk_takes_nothing_from_others(cluster: Cluster) -
     completion = cluster.put(2, b"/a")
     cluster.tick(3)
     assert not completion.outcomes
-    assert record_writes(cluster, 1, b"/a") == 0
+    assert writes_of(cluster, 1, b"/a") == 0
     cluster[1].disk_full = False
     cluster.tick(3)
     assert isinstance(completion.outcome, Event)
@@ -164,7 +164,7 @@ def test_a_write_whose_frame_was_lost_is_repeated(cluster: Cluster) -> None:
     cluster.heal()
     cluster.tick(5)
     assert isinstance(completion.outcome, Event)
-    assert record_writes(cluster, 1, b"/a") == 1
+    assert writes_of(cluster, 1, b"/a") == 1
 
 
 def test_a_write_whose_acknowledgement_was_lost_is_appended_once(cluster: Cluster) -> None:
@@ -174,7 +174,7 @@ def test_a_write_whose_acknowledgement_was_lost_is_appended_once(cluster: Cluste
     cluster.heal()
     cluster.tick(10)
     assert isinstance(completion.outcome, Event)
-    assert record_writes(cluster, 1, b"/a") == 1
+    assert writes_of(cluster, 1, b"/a") == 1
 
 
 def test_a_leader_takes_nothing_that_was_meant_for_its_earlier_term(cluster: Cluster) -> None:
@@ -189,14 +189,14 @@ def test_a_leader_takes_nothing_that_was_meant_for_its_earlier_term(cluster: Clu
     cluster.tick(2)
     cluster[1].receive(late)
     cluster.settle()
-    assert record_writes(cluster, 1, b"/a") == 1
+    assert writes_of(cluster, 1, b"/a") == 1
 
 
 def test_writes_of_an_isolated_leader_are_proposed_again_under_the_next(cluster: Cluster) -> None:
     cluster.isolate(1)
     completion = [cluster.put(1, b"/own"), cluster.put(1, b"/ttl", ttl=100)]
     cluster.settle()
-    assert record_writes(cluster, 1, b"/own") == 1
+    assert writes_of(cluster, 1, b"/own") == 1
     cluster.tick(3 * ELECTION_TICKS)
     assert all(not answer.outcomes for answer in completion)
     assert cluster[2].core.leader in (2, 3)
@@ -205,7 +205,7 @@ def test_writes_of_an_isolated_leader_are_proposed_again_under_the_next(cluster:
     assert all(isinstance(answer.outcome, Event) for answer in completion)
     leader = cluster[1].core.leader
     assert leader in (2, 3)
-    assert record_writes(cluster, leader, b"/own") == record_writes(cluster, leader, b"/ttl") == 1
+    assert writes_of(cluster, leader, b"/own") == writes_of(cluster, leader, b"/ttl") == 1
 
 
 @pytest.mark.parametrize("writer", [1, 3])
@@ -237,7 +237,7 @@ def test_a_write_that_reached_the_next_leader_is_not_proposed_again(cluster: Clu
     cluster.heal()
     cluster.tick(5)
     assert isinstance(completion.outcome, Event)
-    assert record_writes(cluster, cluster[1].core.leader, b"/a") == 1
+    assert writes_of(cluster, cluster[1].core.leader, b"/a") == 1
 
 
 @pytest.mark.parametrize("seed", range(25))
@@ -263,7 +263,7 @@ def test_every_write_happens_at_most_once_and_as_it_was_acknowledged(seed: int) 
     assert cluster[1].store.digest() == cluster[2].store.digest() == cluster[3].store.digest()
     done = 0
     for path, answer in completion.items():
-        count = record_writes(cluster, 1, path)
+        count = writes_of(cluster, 1, path)
         assert count <= 1, path
         if isinstance(answer.outcome, Event):
             done += 1
@@ -527,7 +527,7 @@ def test_a_snapshot_leaves_sent_writes_uncertain_and_unsent_ones_waiting(cluster
     cluster.tick(3)
     assert sent.unavailable.definite is False, "it is in the snapshot, but with which outcome?"
     assert isinstance(unsent.outcome, Event)
-    assert record_writes(cluster, 1, b"/unsent") == 1
+    assert writes_of(cluster, 1, b"/unsent") == 1
 
 
 def test_a_read_that_waits_for_an_index_in_the_snapshot_is_released() -> None:
