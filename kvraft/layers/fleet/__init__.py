@@ -3,7 +3,7 @@
 Start with `daemon`, which assembles one machine; `main` is `kvraft-fleetd`, `ctl` is fleetctl.
 
 * `model`, `unit_file`, `names`, `requirements`: the values that all parts share
-* `records`, `registry`, `registry_view`, `live_fleet`: the keys in the store, written and watched
+* `records`, `registry`, `registry_view`, `registry_cache`: the store's keys, written and watched
 * `engine` assigns units to machines, as the pure `scheduler` and `constraints` decide
 * `agent` runs the assigned units, as the pure `reconciler` decides; `state_reporter` publishes them
 * `backend` is the interface for running units, `systemd` and `process` implement it

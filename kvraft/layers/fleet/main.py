@@ -50,7 +50,7 @@ def main(argv: list[str] | None = None) -> None:
         config.exit()
     logs.configure(_log_level(config), formatter=process.log_formatter("text", os.environ))
     process.prepare()
-    logs.emit(config.lines)
+    logs.emit(config.log_messages)
     result = process.event_loop_runner()(daemon.run(partial(start, args, config)))
     sys.exit(0 if isinstance(result, signal.Signals) else result)
 
@@ -176,7 +176,7 @@ class FleetServer(Server):
             _log.error("the settings stay as they were: %s", error)
             return
         logs.set_levels(_log_level(config))
-        logs.emit(line for line in config.lines if line.level > logging.INFO)
+        logs.emit(line for line in config.log_messages if line.level > logging.INFO)
         _log.info("the settings have been read again")
         self._stop_daemon.set()
 

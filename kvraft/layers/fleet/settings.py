@@ -92,7 +92,7 @@ class BackendKind(StrEnum):
 class FleetSettings(NamedTuple):
     """One field per flag; an empty `machine_id` or `public_ip` is detected automatically."""
 
-    lines: tuple[LogLine, ...]
+    log_messages: tuple[LogLine, ...]
     """Log lines about the settings."""
     config: str = ""
     version: bool = False
@@ -155,7 +155,7 @@ def parse(
         flags.read_environment(environ, ENV_PREFIX)
         _read_file(flags, load)
         lines = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
-        return _validate(FleetSettings(**flags.fields(FleetSettings._fields, lines=lines)))
+        return _validate(FleetSettings(**flags.fields(FleetSettings._fields, log_messages=lines)))
     except HelpRequested:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:

@@ -28,7 +28,7 @@ def rejection(*args, **more):
 
 
 def notes(found):
-    return [line.text for line in found.lines]
+    return [line.text for line in found.log_messages]
 
 
 def test_defaults_are_those_of_fleet():

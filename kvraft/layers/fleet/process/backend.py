@@ -216,8 +216,8 @@ class ProcessBackend:
             unit.write(RELATIONS, "")
             unit.write(PLAN, "")
             return str(error)
-        names_others = plan.decode_relations != Relations()
-        unit.write(RELATIONS, json.dumps(plan.decode_relations._asdict()) if names_others else "")
+        names_others = plan.relations != Relations()
+        unit.write(RELATIONS, json.dumps(plan.relations._asdict()) if names_others else "")
         unit.write(PLAN, plan.to_json())
         return ""
 

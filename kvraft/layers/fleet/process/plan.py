@@ -160,7 +160,7 @@ class Plan(NamedTuple):
     given: tuple[int, ...] = ()  # ambient capabilities
     no_new_privileges: bool = False
     limits: Mapping[str, tuple[int, int]] = {}  # of resources: soft, hard; -1 for none
-    decode_relations: Relations = Relations()
+    relations: Relations = Relations()
 
     def accepts(self, command: Command, code: int, number: int, *, main: bool) -> bool:
         """True if exiting with this code, or by this signal `number`, counts as success.

@@ -144,9 +144,9 @@ class Run:
     def start_triggered_units(self) -> None:
         """Start the units of OnFailure= or OnSuccess=."""
         status, plan = self._status, self._plan
-        names = plan.decode_relations.on_failure
+        names = plan.relations.on_failure
         if status.state is not State.FAILED:
-            names = plan.decode_relations.on_success
+            names = plan.relations.on_success
         if not names or not self._passed_start_checks:
             return
         process_exit = status.main.exit if status.main is not None else None

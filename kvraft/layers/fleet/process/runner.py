@@ -4,7 +4,7 @@
 
 The command returns as soon as the unit is starting; the runner stays in the background until the
 unit is at rest. Its state and its control pipe are in the unit's directory (see `unit_directory`).
-With `adopt` it adopts the running processes of a killed runner.
+With `found` it adopts the running processes of a killed runner.
 
 Invariants: when the control pipe closes, the status says how the unit ended. A runner imports
 nothing after its start, since an upgrade may replace the files while it runs.
