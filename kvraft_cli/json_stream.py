@@ -172,7 +172,7 @@ class Reader:
 
 
 def _parse_fields(text: str, offset: int, stop: re.Pattern[str]) -> tuple[_Fields, int]:
-    """Parse the complete fields from offset `offset` up to `stop`; return them and their end."""
+    """Parse the complete fields from `offset` up to `stop`; return them and their end."""
     fields: _Fields = {}
     while not stop.match(text, offset):
         if found := _SCALAR.match(text, offset):

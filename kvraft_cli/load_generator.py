@@ -176,7 +176,7 @@ async def run_load(servers: Sequence[Server], kind: str, workload: Workload) -> 
 
 
 async def request_version(server: Server, timeout_s: float) -> None:
-    """Request `/request_version`. Raises ConnectError or ConnectionLost."""
+    """Request `/version`. Raises ConnectError or ConnectionLost."""
     request = encode_get(server, "/version")
     await server.pool.exchange(
         server.url, request, timeout_s=timeout_s, max_bytes=MAX_RESPONSE_BYTES

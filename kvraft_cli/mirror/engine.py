@@ -1,6 +1,6 @@
 """A mirror keeps the keys of a target cluster equal to those of a source.
 
-    source --- watch ---> Model --- steps ---> Pending --- workers ---> target
+    source --- watch ---> Model --- steps ---> PendingSteps --- workers ---> target
                             ^                     ^
                             +------ checks -------+     both trees read and compared
 

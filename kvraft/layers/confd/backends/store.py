@@ -59,7 +59,7 @@ class _ClientThread:
 
         self.client = client
         self.portal = Portal("confd-client")
-        self.blocking = SyncClient.within(self.portal, client)
+        self.blocking = SyncClient.in_portal(self.portal, client)
 
 
 class _Tree(NamedTuple):
@@ -220,7 +220,7 @@ def get_once(url: str, target: str) -> ApiResponse | None:
 
 
 def outermost_keys(keys: Sequence[str]) -> list[str]:
-    """The keys to watch: without those that the watch of another one shows."""
+    """Drop the keys that a recursive watch of another key already covers."""
     return [
         key
         for key in dict.fromkeys(keys)
