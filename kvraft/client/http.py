@@ -204,7 +204,7 @@ def error_text(error: BaseException) -> str:
     if is_not_tls(cause):
         return "the server speaks no TLS; is it an http:// URL?"
     if isinstance(cause, ssl.SSLError):
-        return f"TLS: {cause.error_text or cause}"
+        return f"TLS: {cause.reason or cause}"
     if isinstance(cause, OSError) and cause.errno and cause.errno > 0:
         return os.strerror(cause.errno).lower()
     if isinstance(cause, TimeoutError):

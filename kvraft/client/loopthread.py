@@ -102,7 +102,7 @@ class Portal:
 
         The callbacks run in the portal's thread, and not at all if that thread never started.
         """
-        self._loop.on_close.append(function)
+        self._loop.close_callbacks.append(function)
 
     def close(self) -> None:
         """Run the close callbacks, cancel the pending calls, and stop the thread.
@@ -235,10 +235,10 @@ class PortalOwner:
     If `close` is never called, the portal closes when it is garbage collected, or at exit.
     """
 
-    _aclose: Callable[[], object]
+    _close_action: Callable[[], object]
 
     def _own_portal(self, portal: Portal) -> None:
-        self._aclose = portal.close
+        self._close_action = portal.close
 
     def __enter__(self) -> Self:
         return self
@@ -248,4 +248,4 @@ class PortalOwner:
 
     def close(self) -> None:
         """Release all resources and stop the thread. May be called repeatedly, from any thread."""
-        self._aclose()
+        self._close_action()

@@ -167,7 +167,7 @@ class SyncClient(SyncKeyOperations, PortalOwner):
         self._own_portal(portal)
 
     @classmethod
-    def in_portal(cls, portal: Portal, client: Client) -> Self:
+    def within(cls, portal: Portal, client: Client) -> Self:
         """Wrap a client that runs in an existing portal; closing it leaves the portal open."""
         self = cls.__new__(cls)
         self._attach(portal, client)

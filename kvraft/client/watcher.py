@@ -4,17 +4,17 @@ A watch is a chain of requests, each from the index after the last event: after 
 request resumes there, at another endpoint if necessary. Servers keep the last 1000 events; if those
 do not reach back far enough, the watch reads the current state and yields a Resync.
 
-**Indices.** `seen` is the index up to which everything has been yielded; an event at or below it is
-a duplicate, and is dropped. `resume` is where the next request starts. It runs ahead of `seen`
-while a watch is idle, so that 1000 changes to other keys do not push it out of the history. It
-advances when a poll has been idle for `POLL_IDLE_S` after its headers: an event from the
-history is returned at once or not at all, so there was none up to the index in those headers. That
-index is the responding member's own, so a lagging member does no harm.
+**Indices.** `_seen_index` is the index up to which everything has been yielded; an event at or
+below it is a duplicate, and is dropped. `_resume_index` is where the next request starts. It runs
+ahead of `_seen_index` while a watch is idle, so that 1000 changes to other keys do not push it out
+of the history. It advances when a poll has been idle for `POLL_IDLE_S` after its headers: an event
+from the history is returned at once or not at all, so there was none up to the index in those
+headers. That index is the responding member's own, so a lagging member does no harm.
 
 **Idle polls.** A poll from an index that a member has not reached blocks. So does a poll of a
 server that restarted with an empty store, is partitioned, or is paused. So the member of an idle
 poll periodically gets a linearizable read. If that fails, another member is tried; an index below
-`seen` shows that the store has been replaced.
+`_seen_index` shows that the store has been replaced.
 
 **Polls and streams.** etcd's streams skip the events between the history and the present, and are
 dropped silently if the reader is slow; so each poll of etcd returns one event. A kvraft member

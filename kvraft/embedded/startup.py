@@ -177,8 +177,8 @@ class NodeStarter:
     async def take_addresses(self, *, accept_early: bool = True) -> Sockets:
         """Bind the sockets for the next start, at the same addresses as before. Raises StartFailed.
 
-        `accept_early`: clients that connect before the start wait for it; otherwise they are refused, as
-        peers are.
+        `accept_early`: clients that connect before the start wait for it; otherwise they are
+        refused, as peers are.
         """
         client_urls, peer_urls = (() if url is None else (url,) for url in self._urls)
         backlog = listen_backlog() if accept_early else 0

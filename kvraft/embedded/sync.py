@@ -42,7 +42,7 @@ class SyncMember(SyncKeyOperations):
     self_stats = blocking(Node.self_stats)
 
     def client(self, **settings: Any) -> SyncClient:
-        return SyncClient.in_portal(self._portal, self._portal.call(self.node.client, **settings))
+        return SyncClient.within(self._portal, self._portal.call(self.node.client, **settings))
 
     # Any thread may read these single values.
 
@@ -184,9 +184,7 @@ class SyncCluster(SyncProxy[Cluster], _StartOnEnter):
         return self._member(leader)
 
     def client(self, **settings: Any) -> SyncClient:
-        return SyncClient.in_portal(
-            self._portal, self._portal.call(self.cluster.client, **settings)
-        )
+        return SyncClient.within(self._portal, self._portal.call(self.cluster.client, **settings))
 
     def add(self) -> SyncMember:
         return self._member(self._portal.call(self.cluster.add))

@@ -4,8 +4,8 @@ A watcher of the store collects events as they are applied. If its queue overflo
 and the watch reads the rest from the store's history. If the history has been cleared, the watch
 reads the current state and yields a `Resync`. So no event is lost silently.
 
-Invariants: `_seen_index` is the index up to which everything has been yielded; an event is taken from the
-watcher only when it is yielded.
+Invariants: `_seen_index` is the index up to which everything has been yielded; an event is taken
+from the watcher only when it is yielded.
 """
 
 from __future__ import annotations
