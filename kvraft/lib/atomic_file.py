@@ -116,7 +116,7 @@ class AtomicFile:
         except OSError as error:
             if error.errno != errno.EBUSY:
                 raise file_error("rename", f"{self.path} {self.dest}", error) from None
-            self._overwrite_in_place()  # the destination is a bind mount, as is common in containers
+            self._overwrite_in_place()  # the destination is a bind mount, as in containers
         else:
             self.replaced = True
 

@@ -54,6 +54,6 @@ def sanitized(stream: TextIO) -> TextIO:
 
 
 def raw_terminal(stream: TextIO) -> TextIO:
-    """Unwrap a `SanitizedTerminal`, as for a progress bar; the caller must apply `escape_controls`."""
+    """Unwrap a `SanitizedTerminal`, as for a progress bar; the caller applies `escape_controls`."""
     terminal: TextIO = getattr(stream, "terminal", stream)
     return terminal

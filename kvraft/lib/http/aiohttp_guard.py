@@ -49,7 +49,7 @@ class Connection(web.RequestHandler):
         self.is_unix = False
         self._slots = slots
         self._client_transport: asyncio.Transport | None = None
-        self._current_request: web.BaseRequest | None = None
+        self._request_being_served: web.BaseRequest | None = None
         self._request_started = True  # a request has begun; a new connection counts as one
         self._waiting_since_s = slots.loop.time()  # when this state began, or the client last read
         self._unsent_bytes = 0
@@ -75,11 +75,11 @@ class Connection(web.RequestHandler):
         respond: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
     ) -> web.StreamResponse:
         """Serve a request whose headers are complete."""
-        self._current_request = request
+        self._request_being_served = request
         try:
             return await respond(request)
         finally:
-            self._current_request = None
+            self._request_being_served = None
             self._request_started, self._waiting_since_s = False, self._slots.loop.time()
 
     # --- called by `ConnectionSlots` ----------------------------------------------------
@@ -93,8 +93,8 @@ class Connection(web.RequestHandler):
             self._unsent_bytes, self._waiting_since_s = unsent, now_s
         if unsent:
             timeout_s = timeouts.stall_s
-        elif self._current_request is not None:
-            if self._current_request.content.is_eof():
+        elif self._request_being_served is not None:
+            if self._request_being_served.content.is_eof():
                 return  # the delay is the server's
             timeout_s = timeouts.request_s
         else:
@@ -106,7 +106,7 @@ class Connection(web.RequestHandler):
 
     def is_evictable(self) -> bool:
         return not self._unsent_bytes and (
-            self._current_request is None or not self._current_request.content.is_eof()
+            self._request_being_served is None or not self._request_being_served.content.is_eof()
         )
 
     def abort(self) -> None:

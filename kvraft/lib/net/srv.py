@@ -53,7 +53,7 @@ class SrvLookupError(LookupError):
 def look_up(name: str) -> list[SrvRecord]:
     """Return the SRV records of `_service._tcp.domain`, ordered by priority and weight.
 
-    Blocks for half a minute while a name server is silent. Raises ServicesUnknown.
+    Blocks for half a minute while a name server is silent. Raises SrvLookupError.
     """
     try:
         resolver = dns.resolver.Resolver()

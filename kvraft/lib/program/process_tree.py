@@ -43,7 +43,7 @@ def set_title(title: bytes) -> None:
 
 
 def fork(child_main: Callable[[], NoReturn]) -> int:
-    """Call `child_main` in a new child, with all signals blocked; returns the child's process id."""
+    """Call `child_main` in a new child, with all signals blocked; return the child's pid."""
     # Block signals until the child has replaced the handlers that it inherits.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     pid = -1

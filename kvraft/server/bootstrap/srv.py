@@ -45,7 +45,7 @@ class Resolver(Protocol):
     async def services(self, name: str) -> list[SrvTarget]:
         """The SRV records of a name, in the order of the response. Raises LookupFailed."""
 
-    async def parse_address(self, host: str) -> str:
+    async def address(self, host: str) -> str:
         """The first address of a host, IPv4 preferred. Raises LookupFailed."""
 
 
@@ -55,11 +55,11 @@ class SystemResolver:
     async def services(self, name: str) -> list[SrvTarget]:
         try:
             found = await services.find(name)
-        except services.ServicesUnknown as error:
+        except services.SrvLookupError as error:
             raise LookupFailed(str(error)) from None
         return [SrvTarget(each.host, each.port) for each in found[:DNS_MAX_RECORDS]]
 
-    async def parse_address(self, host: str) -> str:
+    async def address(self, host: str) -> str:
         try:
             found = await DNS_CACHE.addresses(host, 0)
         except OSError:

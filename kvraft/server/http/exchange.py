@@ -249,8 +249,8 @@ class Exchange:
     ) -> None:
         """Send the other server's status code, reason and headers.
 
-        `has_length`: the headers state the length, or there is no body. Then `relay_body` sends what
-        follows `body`; otherwise `chunk` sends the whole body.
+        `has_length`: the headers state the length, or there is no body. Then `relay_body` sends
+        what follows `body`; otherwise `chunk` sends the whole body.
         """
         if self._http10 and not has_length:
             self._close = True

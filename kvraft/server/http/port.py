@@ -96,8 +96,8 @@ class Port(ConnectionSlots[HttpConnection]):
     def _describe_load(self) -> str:
         requests, responses = self.buffered_bytes >> 20, self.unsent_bytes >> 20
         return (
-            f"{super()._describe_load()}, {requests} MiB of unfinished requests and {responses} MiB of "
-            "answers that nobody takes"
+            f"{super()._describe_load()}, {requests} MiB of unfinished requests and "
+            f"{responses} MiB of answers that nobody takes"
         )
 
     # --- paused ------------------------------------------------------------------------

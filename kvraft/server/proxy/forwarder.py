@@ -123,7 +123,7 @@ class ForwardedRequest:
         "_begun",
         "_endpoints",
         "_exchange",
-        "_sized",
+        "_has_length",
         "_start_s",
         "_tried",
         "_wait",
@@ -140,7 +140,7 @@ class ForwardedRequest:
         self._tried = 0
         self._start_s = time.perf_counter()
         self._begun = False
-        self._sized = False
+        self._has_length = False
         self._wait: PendingResponse | None = None
 
     def start(self) -> None:
@@ -210,19 +210,19 @@ class ForwardedRequest:
             exchange.relay_end(has_length)
             return
         self._begun = True
-        self._sized = has_length
+        self._has_length = has_length
         exchange.body = b""  # a watch may last for days
         self._await_more()
 
     def on_body(self, data: bytes, complete: bool) -> None:
         self._end_wait()
         exchange = self._exchange
-        if data and self._sized:
+        if data and self._has_length:
             exchange.relay_body(data)
         elif data:
             exchange.chunk(data)
         if complete:
-            exchange.relay_end(self._sized)
+            exchange.relay_end(self._has_length)
         else:
             self._await_more()
 

@@ -167,7 +167,7 @@ def test_looking_up_services(monkeypatch, caplog):
             raise SrvLookupError("no such host", missing=True)
         if name not in ("_db._tcp.example.com", "plain.example.com"):
             raise SrvLookupError(f"lookup {name}: connection refused")
-        return [services.Service("host.example.com.", 80, 1, 2)]
+        return [services.SrvRecord("host.example.com.", 80, 1, 2)]
 
     monkeypatch.setattr(services, "look_up", look_up)
     found = [Service("host.example.com.", 80, 1, 2)]

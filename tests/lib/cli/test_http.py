@@ -168,7 +168,7 @@ def test_addresses_outlast_a_resolver_outage_but_not_their_name(transport, monke
     system, errors = socket.getaddrinfo, []
     with Stub(lambda _: answer(200, Connection="close")) as stub:
         monkeypatch.setattr(socket, "getaddrinfo", resolve)
-        monkeypatch.setattr(http, "NAME_FRESH_S", 0)
+        monkeypatch.setattr(http, "DNS_FRESH_S", 0)
         url = f"http://store.invalid:{stub.port}"
         assert get(transport, url).status == 200
         errors.append(socket.EAI_AGAIN)

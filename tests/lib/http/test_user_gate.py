@@ -49,7 +49,7 @@ def test_only_connections_of_the_user_are_admitted():
 def test_a_system_that_does_not_tell(monkeypatch):
     """All clients would be refused, with a wrong reason."""
     for number in (0, 99):  # another kind of netlink, which knows no connections, and none at all
-        monkeypatch.setattr(user_gate, "_SOCK_DIAG", number)
+        monkeypatch.setattr(user_gate, "NETLINK_SOCK_DIAG", number)
         with pytest.raises(user_gate.PeerUserUnavailable):
             open_netlink()
 

@@ -103,7 +103,7 @@ async def test_an_answer_that_comes_just_before_the_question_serves(names, resol
 async def test_an_old_answer_is_used_while_a_newer_one_does_not_come(names, resolver, time):
     resolver.answer("m0", "10.0.0.1")
     await found(names, "m0")
-    time.now_s += dns_cache.NAME_FRESH_S
+    time.now_s += dns_cache.DNS_FRESH_S
     assert await found(names, "m0") == "10.0.0.1"
     assert await found(names, "m0") == "10.0.0.1"
     assert resolver.asked == ["m0"] * 2, "the second question is still open"
@@ -151,7 +151,7 @@ async def test_a_removed_name_loses_its_addresses(names, resolver, time, monkeyp
     monkeypatch.setattr(dns_cache, "DNS_REFRESH_WAIT_S", 30)
     resolver.at_once["m0"] = "10.0.0.1"
     await found(names, "m0")
-    time.now_s += dns_cache.NAME_FRESH_S
+    time.now_s += dns_cache.DNS_FRESH_S
     for error in (socket.gaierror(code, "gone"), socket.gaierror(socket.EAI_AGAIN, "outage")):
         resolver.at_once["m0"] = error
         with pytest.raises(OSError, match=error.strerror):
