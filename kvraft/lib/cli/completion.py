@@ -53,7 +53,7 @@ def bash(
     name: str, globals_: tuple[CompletedFlag, ...], commands: Sequence[CompletedCommand]
 ) -> str:
     function = f"_{name.replace('-', '_')}"
-    taking_values = "|".join(flag.pattern for flag in globals_ if flag.takes_value)
+    value_flags = "|".join(flag.pattern for flag in globals_ if flag.takes_value)
     lines = [
         f"# bash completion for {name}; made by its command `completion bash`",
         f"{function}() {{",
@@ -62,7 +62,7 @@ def bash(
         "    COMPREPLY=()",
         "    while (( at < COMP_CWORD )); do",
         "        case ${COMP_WORDS[at]} in",
-        f"            {taking_values}) (( at += 1 )) ;;",
+        f"            {value_flags}) (( at += 1 )) ;;",
         "            -*|=) ;;",
         "            *) if [[ -z $command ]]; then command=${COMP_WORDS[at]}",
         "               elif [[ -z $sub ]]; then sub=${COMP_WORDS[at]}; fi ;;",
@@ -86,9 +86,9 @@ def bash(
 def _bash_case(pattern: str, command: CompletedCommand) -> Iterator[str]:
     """Yield a command's `case` branch: it completes a flag's value, a flag, a word or a file."""
     yield f"        {pattern})"
-    if taking_values := [flag for flag in command.flags if flag.takes_value]:
+    if value_flags := [flag for flag in command.flags if flag.takes_value]:
         yield '            case "$previous" in'
-        for flag in taking_values:
+        for flag in value_flags:
             if flag.files:
                 action = 'COMPREPLY=($(compgen -f -- "$word"))'
             elif flag.choices:
@@ -204,13 +204,13 @@ def _fish_command(command: CompletedCommand) -> str:
     return f"-a {command.name} -d {_fish_text(command.summary)}"
 
 
-def _fish_arguments(here: str, command: CompletedCommand) -> Iterator[str]:
+def _fish_arguments(condition: str, command: CompletedCommand) -> Iterator[str]:
     if command.choices:
-        yield f"-n {here} -a '{' '.join(command.choices)}'"
+        yield f"-n {condition} -a '{' '.join(command.choices)}'"
     if command.files:
-        yield f"-n {here} -F"
+        yield f"-n {condition} -F"
     for flag in command.flags:
-        yield f"-n {here} {_fish_flag(flag)}"
+        yield f"-n {condition} {_fish_flag(flag)}"
 
 
 def _fish_flag(flag: CompletedFlag) -> str:

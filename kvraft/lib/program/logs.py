@@ -165,10 +165,10 @@ class LineFormatter(logging.Formatter):
 
     def _line(self, created: float, level: int, package: str, text: str, trace: str) -> str:
         letter = _LETTERS.get(level) or logging.getLevelName(level)[:1]
-        line = f"{self._moment(created)} {letter} | {package}: {one_line(text)}"
-        return "\n".join([line, *_shown_lines(trace)])
+        line = f"{self._format_timestamp(created)} {letter} | {package}: {one_line(text)}"
+        return "\n".join([line, *_traceback_lines(trace)])
 
-    def _moment(self, created: float) -> str:
+    def _format_timestamp(self, created: float) -> str:
         second, fraction = divmod(int(created * 1_000_000), 1_000_000)
         if second != self._second:
             self._second = second
@@ -184,7 +184,7 @@ class JournalFormatter(LineFormatter):
 
     def _line(self, created: float, level: int, package: str, text: str, trace: str) -> str:
         priority = f"<{_PRIORITIES.get(level, 6)}>"
-        lines = [f"{package}: {one_line(text)}", *_shown_lines(trace)]
+        lines = [f"{package}: {one_line(text)}", *_traceback_lines(trace)]
         return "\n".join(priority + line for line in lines)
 
 
@@ -193,7 +193,7 @@ class JsonFormatter(LineFormatter):
 
     def _line(self, created: float, level: int, package: str, text: str, trace: str) -> str:
         fields = {
-            "ts": f"{self._moment(created)}Z",
+            "ts": f"{self._format_timestamp(created)}Z",
             "level": _LEVEL_WORDS.get(level, "info"),
             "package": package,
             "msg": text,
@@ -257,7 +257,7 @@ class RepeatFilter(logging.Filter):
         return due
 
 
-def _shown_lines(trace: str) -> list[str]:
+def _traceback_lines(trace: str) -> list[str]:
     return [one_line(line) for line in trace.split("\n")] if trace else []
 
 

@@ -47,11 +47,11 @@ class Template:
         try:
             return execution.run()
         except ExecutionError as error:
-            raise self._located(execution, str(error)) from error
+            raise self._error_with_position(execution, str(error)) from error
         except RecursionError as error:
-            raise self._located(execution, "a value is nested too deeply") from error
+            raise self._error_with_position(execution, "a value is nested too deeply") from error
 
-    def _located(self, execution: Execution, text: str) -> TemplateError:
+    def _error_with_position(self, execution: Execution, text: str) -> TemplateError:
         evaluation = execution.evaluation
         position = evaluation.at.position if evaluation.at else 0
         line = self.text.count("\n", 0, position) + 1

@@ -10,7 +10,7 @@ import re
 from typing import Final
 from urllib.parse import quote_plus
 
-from kvraft.lib.go.template.printf import fill, join, join_line
+from kvraft.lib.go.template.printf import join, sprintf, sprintln
 from kvraft.lib.go.template.signatures import Function, FunctionError, function
 from kvraft.lib.go.template.values import (
     MISSING,
@@ -95,9 +95,9 @@ def _check_comparable(first: object, second: object) -> None:
         isinstance(second, dict),
     ):
         types = (first, type_name(first), type_name(second), second)
-        raise FunctionError(fill("non-comparable types %s: %v, %s: %v", types))
+        raise FunctionError(sprintf("non-comparable types %s: %v, %s: %v", types))
     if isinstance(second, list | dict):
-        raise FunctionError(fill("non-comparable type %s: %v", (second, type_name(second))))
+        raise FunctionError(sprintf("non-comparable type %s: %v", (second, type_name(second))))
 
 
 def _is_less(first: object, second: object) -> bool:
@@ -212,20 +212,20 @@ def _call(value: object, *_: object) -> object:
 
 @function("(...interface {}) string")
 def _html(*values: object) -> str:
-    return _joined(values).translate(_HTML)
+    return _join_operands(values).translate(_HTML)
 
 
 @function("(...interface {}) string")
 def _js(*values: object) -> str:
-    return _JS_SPECIAL.sub(_escape_js, _joined(values))
+    return _JS_SPECIAL.sub(_escape_js, _join_operands(values))
 
 
 @function("(...interface {}) string")
 def _url_query(*values: object) -> str:
-    return quote_plus(to_bytes(_joined(values)))
+    return quote_plus(to_bytes(_join_operands(values)))
 
 
-def _joined(values: tuple[object, ...]) -> str:
+def _join_operands(values: tuple[object, ...]) -> str:
     return join(["<no value>" if value is None else value for value in values])
 
 
@@ -245,12 +245,12 @@ def _print(*values: object) -> str:
 
 @function("(...interface {}) string")
 def _println(*values: object) -> str:
-    return join_line(values)
+    return sprintln(values)
 
 
 @function("(string, ...interface {}) string")
 def _printf(template: str, *values: object) -> str:
-    return fill(template, values)
+    return sprintf(template, values)
 
 
 BUILTINS: Final[dict[str, Function]] = {

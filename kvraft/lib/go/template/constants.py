@@ -40,7 +40,7 @@ def string(source: str) -> str:
     if "\\" not in inside:
         return inside
     # several escaped bytes may form one character
-    return to_text(to_bytes(_ESCAPE.sub(lambda match: _escaped(match[0], '"'), inside)))
+    return to_text(to_bytes(_ESCAPE.sub(lambda match: _decode_escape(match[0], '"'), inside)))
 
 
 def character(source: str) -> Number:
@@ -51,7 +51,7 @@ def character(source: str) -> Number:
     escape = _ESCAPE.match(inside)
     if (escape.end() if escape else 1) != len(inside):
         raise ValueError(f"malformed character constant: {source}")
-    code = ord(_escaped(inside, "'") if escape else inside)
+    code = ord(_decode_escape(inside, "'") if escape else inside)
     if _LONE_BYTES <= code < _LONE_BYTES + _BYTE_END:
         code -= _LONE_BYTES
     return Number(code, code, float(code))
@@ -68,10 +68,10 @@ def number(source: str) -> Number:
         raise ValueError(f"integer overflow: {quote(source)}")
     if real is None:
         raise ValueError(f"illegal number syntax: {quote(source)}")
-    return Number(real, _whole(real), real)
+    return Number(real, _exact_int(real), real)
 
 
-def _escaped(escape: str, mark: str) -> str:
+def _decode_escape(escape: str, mark: str) -> str:
     kind = escape[1]
     if kind == mark:
         return mark
@@ -121,9 +121,9 @@ def _complex(source: str) -> Number:
         raise ValueError(f"illegal number syntax: {quote(source)}") from None
     if value.imag:
         return Number(value, None, None)
-    return Number(value, _whole(value.real), value.real)
+    return Number(value, _exact_int(value.real), value.real)
 
 
-def _whole(real: float) -> int | None:
+def _exact_int(real: float) -> int | None:
     """The int that a float is equal to, if there is one."""
     return int(real) if real.is_integer() and -_INT_END <= real < _INT_END else None

@@ -104,7 +104,7 @@ class Execution:
                 elif isinstance(statement, Action):
                     value = evaluation.pipeline(statement.pipeline)
                     if not statement.pipeline.variables:
-                        write(_printed(value))
+                        write(_format_result(value))
                 else:
                     self._enter(statement, frame)
                     break
@@ -167,7 +167,7 @@ class Execution:
         return self._frames[-1]
 
 
-def _printed(value: object) -> str:
+def _format_result(value: object) -> str:
     return MISSING.value if value is MISSING else text_of(value)
 
 

@@ -99,7 +99,7 @@ class PipelineParser:
     def string(self, context: str) -> tuple[int, str]:
         """Parse the quoted name of a template; return it and its position."""
         token = self._cursor.expect(Kind.STRING, context)
-        return token.position, self._meaning(constants.string, token)
+        return token.position, self._parse_literal(constants.string, token)
 
     def _variables(self, context: str) -> tuple[tuple[str, ...], bool]:
         """The variables before `:=` or `=`, and whether it is `=`."""
@@ -185,11 +185,11 @@ class PipelineParser:
         if token.kind is Kind.BOOL:
             return Constant(at, text, text == "true")
         if token.kind is Kind.STRING:
-            return Constant(at, text, self._meaning(constants.string, token))
+            return Constant(at, text, self._parse_literal(constants.string, token))
         read = constants.character if token.kind is Kind.CHARACTER else constants.number
-        return Constant(at, text, *self._meaning(read, token))
+        return Constant(at, text, *self._parse_literal(read, token))
 
-    def _meaning(self, read: Callable[[str], _T], token: Token) -> _T:
+    def _parse_literal(self, read: Callable[[str], _T], token: Token) -> _T:
         try:
             return read(token.text)
         except ValueError as error:

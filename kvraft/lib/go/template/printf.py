@@ -39,12 +39,12 @@ def join(operands: Sequence[object]) -> str:
     return "".join(pieces)
 
 
-def join_line(operands: Sequence[object]) -> str:
+def sprintln(operands: Sequence[object]) -> str:
     """Go's `Sprintln`: join the operands with spaces, and append a newline."""
     return " ".join(map(text_of, operands)) + "\n"
 
 
-def fill(template: str, operands: Sequence[object]) -> str:
+def sprintf(template: str, operands: Sequence[object]) -> str:
     """Go's `Sprintf`: replace the directives in `template`."""
     return _Printf(template, operands).result()
 
@@ -66,14 +66,14 @@ class _Printf:
         while (start := self._template.find("%", self._at)) >= 0:
             self._pieces.append(self._template[self._at : start])
             self._at = start + 1
-            self._directive()
+            self._expand_directive()
         self._pieces.append(self._template[self._at :])
         if not self._reordered and self._operand < len(self._operands):
-            extra = ", ".join(map(_with_type, self._operands[self._operand :]))
+            extra = ", ".join(map(_format_with_type, self._operands[self._operand :]))
             self._pieces.append(f"%!(EXTRA {extra})")
         return "".join(self._pieces)
 
-    def _directive(self) -> None:
+    def _expand_directive(self) -> None:
         self._index_is_valid = True
         match = _USUAL.match(self._template, self._at)
         if match is None:
@@ -81,36 +81,36 @@ class _Printf:
         else:
             self._at = match.end()
             flags, width, precision, verb = match.groups()
-            style = _style(
+            style = _make_style(
                 flags, verb, int(width or 0), None if precision is None else int(precision or 0)
             )
-        self._pieces.append(self._written(verb, style))
+        self._pieces.append(self._format_operand(verb, style))
 
     def _parse_directive(self) -> tuple[str, Style]:
         """Parse the verb and style of a directive that the fast path does not match."""
         flags = self._take(_FLAGS)
-        indexed = self._index()
+        indexed = self._parse_index()
         starred = self._next() == "*"
-        width = self._size("%!(BADWIDTH)")
+        width = self._parse_size("%!(BADWIDTH)")
         self._index_is_valid &= starred or not indexed or width is None
         indexed &= not starred
         precision = None
         if self._next() == "." and self._at + 1 < len(self._template):
             self._at += 1
             self._index_is_valid &= not indexed
-            indexed = self._index()
+            indexed = self._parse_index()
             if self._next() == "*":
                 indexed = False
-                precision = self._size("%!(BADPREC)", least=0)
+                precision = self._parse_size("%!(BADPREC)", least=0)
             else:
-                precision = self._size("") or 0
+                precision = self._parse_size("") or 0
         if not indexed:
-            self._index()
+            self._parse_index()
         verb = self._next()
         self._at += 1
-        return verb, _style(flags, verb, width or 0, precision)
+        return verb, _make_style(flags, verb, width or 0, precision)
 
-    def _written(self, verb: str, style: Style) -> str:
+    def _format_operand(self, verb: str, style: Style) -> str:
         if not verb:
             return "%!(NOVERB)"
         if verb == "%":
@@ -122,11 +122,11 @@ class _Printf:
         self._operand += 1
         return format_verb(self._operands[self._operand - 1], verb, style)
 
-    def _size(self, problem: str, least: int = -MAX_PRINTF_NUMBER) -> int | None:
+    def _parse_size(self, problem: str, least: int = -MAX_PRINTF_NUMBER) -> int | None:
         """Parse an optional width or precision: digits, or an operand of at least `least`."""
         if self._next() != "*":
             digits = self._take(_NUMBER)
-            size = _small(digits)
+            size = _parse_bounded_int(digits)
             if digits and size is None:
                 self._at = len(self._template)
             return size
@@ -140,7 +140,7 @@ class _Printf:
         self._pieces.append(problem)
         return None
 
-    def _index(self) -> bool:
+    def _parse_index(self) -> bool:
         """Read `[n]` if it comes next; it selects the n-th operand."""
         if self._next() != "[":
             return False
@@ -153,7 +153,7 @@ class _Printf:
             return False
         self._at = end + 1
         inside = self._template[start:end]
-        number = _small(inside) if _NUMBER.fullmatch(inside) else None
+        number = _parse_bounded_int(inside) if _NUMBER.fullmatch(inside) else None
         if number is not None and 0 < number <= len(self._operands):
             self._operand = number - 1
         else:
@@ -170,7 +170,7 @@ class _Printf:
         return match[0]
 
 
-def _small(digits: str) -> int | None:
+def _parse_bounded_int(digits: str) -> int | None:
     if not digits or len(digits.lstrip("0")) > len(str(MAX_PRINTF_NUMBER)):
         return None
     number = int(digits)
@@ -178,7 +178,7 @@ def _small(digits: str) -> int | None:
 
 
 @lru_cache(maxsize=256)
-def _style(flags: str, verb: str, width: int, precision: int | None) -> Style:
+def _make_style(flags: str, verb: str, width: int, precision: int | None) -> Style:
     left = "-" in flags or width < 0
     general = verb == "v"
     return Style(
@@ -194,7 +194,7 @@ def _style(flags: str, verb: str, width: int, precision: int | None) -> Style:
     )
 
 
-def _with_type(operand: object) -> str:
+def _format_with_type(operand: object) -> str:
     if operand is None or operand is MISSING:
         return "<nil>"
     return f"{type_name(operand)}={format_verb(operand, 'v', PLAIN)}"

@@ -71,38 +71,38 @@ def format_verb(value: object, verb: str, style: Style) -> str:
     if value is None or value is MISSING:
         return style.pad(_NIL) if verb in "vT" else f"%!{verb}({_NIL})"
     if verb == "T":
-        return _string(type_name(value), "s", style)
-    return _value(value, verb, style)
+        return _format_string(type_name(value), "s", style)
+    return _format_value(value, verb, style)
 
 
-def _value(value: object, verb: str, style: Style) -> str:
+def _format_value(value: object, verb: str, style: Style) -> str:
     match value:
         case str():
-            return _string(value, verb, style)
+            return _format_string(value, verb, style)
         case bool():
             if verb not in "tv":
-                return _bad(value, verb, style)
+                return _format_bad_verb(value, verb, style)
             return style.pad("true" if value else "false")
         case int():
-            return _integer(value, verb, style)
+            return _format_integer(value, verb, style)
         case float():
-            return _float(value, verb, style)
+            return _format_float(value, verb, style)
         case complex():
-            return _complex(value, verb, style)
+            return _format_complex(value, verb, style)
         case list():
-            return _list(value, verb, style)
+            return _format_list(value, verb, style)
         case dict():
-            return _map(value, verb, style)
+            return _format_map(value, verb, style)
         case Struct():
-            return _struct(value, verb, style)
+            return _format_struct(value, verb, style)
     raise TypeError(f"{value!r} is no value that a template can have")
 
 
-def _bad(value: object, verb: str, style: Style) -> str:
-    return f"%!{verb}({type_name(value)}={_value(value, 'v', style)})"
+def _format_bad_verb(value: object, verb: str, style: Style) -> str:
+    return f"%!{verb}({type_name(value)}={_format_value(value, 'v', style)})"
 
 
-def _string(value: str, verb: str, style: Style) -> str:
+def _format_string(value: str, verb: str, style: Style) -> str:
     if verb in "xX":
         data = to_bytes(value)[: style.precision]
         separator = (" 0x" if style.sharp else " ") if style.blank else ""
@@ -110,7 +110,7 @@ def _string(value: str, verb: str, style: Style) -> str:
         text = "0x" + text if style.sharp and data else text
         return style.pad(text.upper() if verb == "X" else text)
     if verb not in "vsq":
-        return _bad(value, verb, style)
+        return _format_bad_verb(value, verb, style)
     text = value[: style.precision]
     if verb == "q" or style.as_source:
         if style.sharp and is_raw(text):
@@ -120,13 +120,13 @@ def _string(value: str, verb: str, style: Style) -> str:
     return style.pad(text)
 
 
-def _integer(value: int, verb: str, style: Style) -> str:
+def _format_integer(value: int, verb: str, style: Style) -> str:
     if isinstance(value, Integer) and value.name and verb in "vsxXq" and not style.as_source:
-        return _string(value.name, verb, style)
+        return _format_string(value.name, verb, style)
     if verb in _BASES:
         if style.as_source and isinstance(value, Integer) and value.type_name.startswith("uint"):
-            return _digits(value, "x", replace(style, sharp=True))
-        return _digits(value, verb, style)
+            return _format_digits(value, "x", replace(style, sharp=True))
+        return _format_digits(value, verb, style)
     if verb == "c":
         return style.pad(character(value))
     if verb == "q":
@@ -138,10 +138,10 @@ def _integer(value: int, verb: str, style: Style) -> str:
         if style.sharp and ord(shown) == value and shown.isprintable():
             text += f" '{shown}'"
         return style.pad_blank(text)
-    return _bad(value, verb, style)
+    return _format_bad_verb(value, verb, style)
 
 
-def _digits(value: int, verb: str, style: Style) -> str:
+def _format_digits(value: int, verb: str, style: Style) -> str:
     if style.precision == 0 and value == 0:
         return " " * style.width
     sign = "-" if value < 0 else "+" if style.plus else " " if style.blank else ""
@@ -157,9 +157,9 @@ def _digits(value: int, verb: str, style: Style) -> str:
     return style.pad_blank(sign + prefix + digits)
 
 
-def _float(value: float, verb: str, style: Style) -> str:
+def _format_float(value: float, verb: str, style: Style) -> str:
     if verb not in "veEfFgG":
-        return _bad(value, verb, style)
+        return _format_bad_verb(value, verb, style)
     form = {"v": "g", "F": "f"}.get(verb, verb)
     text = float_text(value, form, style.precision)
     if text[-1] in "fN":
@@ -169,7 +169,7 @@ def _float(value: float, verb: str, style: Style) -> str:
         bare = text == "NaN" and not (style.plus or style.blank)
         return style.pad_blank(text if bare else signed)
     if style.sharp:
-        text = _with_point(text, style.precision, form)
+        text = _format_alternate_float(text, style.precision, form)
     if text[0] != "-":
         text = ("+" if style.plus else " " if style.blank else "") + text
     if style.zero and text[0] in "+- ":
@@ -177,7 +177,7 @@ def _float(value: float, verb: str, style: Style) -> str:
     return style.pad(text)
 
 
-def _with_point(text: str, precision: int | None, form: str) -> str:
+def _format_alternate_float(text: str, precision: int | None, form: str) -> str:
     """Format a float for the `#` flag: keep the point, and with `g` the trailing zeros."""
     mantissa, mark, exponent = text.partition("E" if form == "G" else "e")
     if "." not in mantissa:
@@ -189,51 +189,51 @@ def _with_point(text: str, precision: int | None, form: str) -> str:
     return mantissa + mark + exponent
 
 
-def _complex(value: complex, verb: str, style: Style) -> str:
+def _format_complex(value: complex, verb: str, style: Style) -> str:
     if verb not in "veEfFgG":
-        return _bad(value, verb, style)
-    imaginary = _float(value.imag, verb, replace(style, plus=True))
-    return f"({_float(value.real, verb, style)}{imaginary}i)"
+        return _format_bad_verb(value, verb, style)
+    imaginary = _format_float(value.imag, verb, replace(style, plus=True))
+    return f"({_format_float(value.real, verb, style)}{imaginary}i)"
 
 
-def _item(value: object, verb: str, style: Style) -> str:
+def _format_item(value: object, verb: str, style: Style) -> str:
     """Format an element of a list, map or struct; there nil is valid for every verb."""
     if value is None:
         return "interface {}(nil)" if style.as_source else _NIL
-    return _value(value, verb, style)
+    return _format_value(value, verb, style)
 
 
-def _list(value: list[object], verb: str, style: Style) -> str:
-    items = (_item(item, verb, style) for item in value)
+def _format_list(value: list[object], verb: str, style: Style) -> str:
+    items = (_format_item(item, verb, style) for item in value)
     if style.as_source:
-        return _as_source(value, items)
+        return _format_go_syntax(value, items)
     return f"[{' '.join(items)}]"
 
 
-def _map(value: dict[str, object], verb: str, style: Style) -> str:
+def _format_map(value: dict[str, object], verb: str, style: Style) -> str:
     items = (
-        f"{_string(key, verb, style)}:{_item(value[key], verb, style)}"
+        f"{_format_string(key, verb, style)}:{_format_item(value[key], verb, style)}"
         for key in sorted(value, key=to_bytes)
     )
     if style.as_source:
-        return _as_source(value, items)
+        return _format_go_syntax(value, items)
     return f"map[{' '.join(items)}]"
 
 
-def _struct(value: Struct, verb: str, style: Style) -> str:
+def _format_struct(value: Struct, verb: str, style: Style) -> str:
     if verb in "vsxXq" and not style.as_source and "String" in (methods := value.methods()):
         own = methods["String"]
         assert isinstance(own, Function)
-        return _string(str(own.call()), verb, style)
+        return _format_string(str(own.call()), verb, style)
     named = style.with_names or style.as_source
     items = (
-        (f"{name}:" if named else "") + _item(field, verb, style)
+        (f"{name}:" if named else "") + _format_item(field, verb, style)
         for name, field in value.fields().items()
     )
     if style.as_source:
-        return _as_source(value, items)
+        return _format_go_syntax(value, items)
     return f"{{{' '.join(items)}}}"
 
 
-def _as_source(value: object, items: Iterable[str]) -> str:
+def _format_go_syntax(value: object, items: Iterable[str]) -> str:
     return f"{type_name(value)}{{{', '.join(items)}}}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvraft.layers.confd.functions.host import Time, host_functions
-from kvraft.lib.go.template.printf import fill
+from kvraft.lib.go.template.printf import sprintf
 from kvraft.lib.go.template.verbs import text_of
 from tests.layers.confd.fakes import FakeHost
 
@@ -61,7 +61,7 @@ def test_parts_of_a_moment():
     assert method(NOW, "UnixNano") == NOW.time_ns
     assert method(EVENING, "UTC") == Time(EVENING.time_ns)
     month = method(NOW, "Month")
-    assert fill("%v %d %T %s", [month] * 4) == "November 11 time.Month November"
+    assert sprintf("%v %d %T %s", [month] * 4) == "November 11 time.Month November"
 
 
 def test_the_clock_is_read_at_each_call():

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.lib.go.template.printf import fill, join, join_line
+from kvraft.lib.go.template.printf import join, sprintf, sprintln
 from kvraft.lib.go.template.signatures import function
 from kvraft.lib.go.template.values import ANYTHING, MISSING, STRINGS, Integer, Slice, Struct
 from kvraft.lib.go.template.verbs import text_of
@@ -57,7 +57,7 @@ NESTED = {"b": Slice(ANYTHING, [1.0, "x", None, True, {"k": "v"}]), "a": {"z": 1
 )
 def test_values_in_text(value, text):
     assert text_of(value) == text
-    assert fill("%v", [value]) == text
+    assert sprintf("%v", [value]) == text
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_values_in_text(value, text):
     ],
 )
 def test_printf(template, operands, text):
-    assert fill(template, operands) == text
+    assert sprintf(template, operands) == text
 
 
 @pytest.mark.parametrize(
@@ -149,31 +149,32 @@ def test_printf(template, operands, text):
     ],
 )
 def test_errors_of_printf_stand_in_the_text(template, operands, text):
-    assert fill(template, operands) == text
+    assert sprintf(template, operands) == text
 
 
 def test_print_puts_blanks_between_what_are_no_strings():
     assert join([1, 2, "a", "b", 3, 4]) == "1 2ab3 4"
     assert join([True, None]) == "true <nil>"
     assert join([]) == ""
-    assert join_line(["x", 1]) == "x 1\n"
-    assert join_line([]) == "\n"
+    assert sprintln(["x", 1]) == "x 1\n"
+    assert sprintln([]) == "\n"
 
 
 @given(st.integers(-(1 << 63), (1 << 63) - 1), st.integers(0, 30), st.sampled_from(["", "-", "0"]))
 def test_integers_as_python_writes_them(number, width, flag):
     align = {"": ">", "-": "<", "0": "0="}[flag]
     for verb in "dxXob":
-        assert fill(f"%{flag}{width or ''}{verb}", [number]) == f"{number:{align}{width}{verb}}"
+        assert sprintf(f"%{flag}{width or ''}{verb}", [number]) == f"{number:{align}{width}{verb}}"
 
 
 @given(st.text(), st.integers(0, 20))
 def test_strings_as_python_writes_them(text, width):
     assert (
-        fill(f"%{width or ''}s|%-{width or ''}s", [text] * 2) == f"{text:>{width}}|{text:<{width}}"
+        sprintf(f"%{width or ''}s|%-{width or ''}s", [text] * 2)
+        == f"{text:>{width}}|{text:<{width}}"
     )
-    assert fill("%q", [text]) == quote(text)
-    assert fill("%x", [text]) == text.encode().hex()
+    assert sprintf("%q", [text]) == quote(text)
+    assert sprintf("%x", [text]) == text.encode().hex()
 
 
 @given(
@@ -181,5 +182,5 @@ def test_strings_as_python_writes_them(text, width):
     st.lists(st.sampled_from([1, "s", 2.5, None, WORDS])),
 )
 def test_any_format_gives_some_text(template, operands):
-    text = fill(template, operands)
+    text = sprintf(template, operands)
     assert "%" in template or text.startswith(template)
