@@ -12,7 +12,7 @@ import pytest
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells who started whom")
 
-PATIENCE_MS: Final = 60_000  # on a busy machine
+TIMEOUT_MS: Final = 60_000  # on a busy machine
 RUN: Final = '''
 import subprocess, sys, time
 from tests.support.leftovers import end_with_this_process
@@ -40,5 +40,5 @@ def test_what_a_killed_run_has_started_ends() -> None:
     for process in started:
         poll = select.poll()
         poll.register(process, select.POLLIN)
-        assert poll.poll(PATIENCE_MS), "it still runs"
+        assert poll.poll(TIMEOUT_MS), "it still runs"
         os.close(process)

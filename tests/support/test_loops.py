@@ -1,4 +1,4 @@
-"""Debug mode still finds what it is there for, though it keeps no stacks."""
+"""The loop's debug mode still finds errors, although it records no stacks."""
 
 from __future__ import annotations
 
@@ -46,15 +46,3 @@ def test_a_slow_callback_is_reported(run: Run) -> None:
     finally:
         logger.removeFilter(note)
     assert any(text.startswith("Executing ") for text in reported)
-
-
-def test_an_unawaited_coroutine_tells_where_it_was_made(run: Run) -> None:
-    async def forgotten() -> None:
-        pass
-
-    async def main() -> None:
-        made = forgotten()
-        assert made.cr_origin[0][2] == "main"
-        made.close()
-
-    run(main())

@@ -1,4 +1,4 @@
-"""Faults that are none: they break in a way that a test asks for."""
+"""Fake faults, which fail in the way that a test chooses."""
 
 from __future__ import annotations
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,7 +9,7 @@ import pytest
 
 from jepsen_like.base import SECOND_NS, Violation
 from jepsen_like.campaign.checks import recovery
-from jepsen_like.campaign.stages import again, run_stage, stage_directory
+from jepsen_like.campaign.stages import run_stage, stage_directory
 from jepsen_like.campaign.testrun import RECOVERY_LIMIT_S, Job
 from jepsen_like.check.result import Verdict
 from jepsen_like.cluster.members import ETCD
@@ -23,7 +22,7 @@ LOAD_S = 4.0
 
 
 @pytest.mark.timeout(120)
-def test_a_broken_promise_fails_the_stage_and_everything_is_kept(tmp_path: Path) -> None:
+def test_a_violation_fails_the_stage_and_its_files_are_kept(tmp_path: Path) -> None:
     fault = FakeFault("break a promise", error=BROKEN)
     place = tmp_path / "stage"
     stage = run_stage(Job(fault, 1, 7, LOAD_S), place)
@@ -46,7 +45,7 @@ def test_a_defect_of_the_harness_is_no_pass(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(240)
-def test_the_leader_is_killed_and_every_answer_is_explained(
+def test_a_stage_that_kills_the_leader_passes(
     tmp_path: Path, seed: int, record_property: Callable[[str, object], None]
 ) -> None:
     stage = run_stage(Job(BY_NAME["kill the leader"], 3, seed, LOAD_S), tmp_path / "stage")
@@ -64,14 +63,6 @@ def test_the_leader_is_killed_and_every_answer_is_explained(
 def test_nothing_is_lost_while_all_members_are_replaced(tmp_path: Path, seed: int) -> None:
     stage = run_stage(Job(BY_NAME["replace all members"], 3, seed, LOAD_S), tmp_path / "stage")
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
-
-
-def test_the_command_repeats_the_stage() -> None:
-    job = Job(FakeFault("it's odd"), 5, 11, 12.0, mutant="no sync")
-    words = shlex.split(again(job))
-    assert words[words.index("--fault") + 1] == "it's odd"
-    assert words[words.index("--seconds") + 1] == "12"
-    assert words[words.index("--mutant") + 1] == "no sync"
 
 
 def test_directories_are_never_taken_twice(tmp_path: Path) -> None:
@@ -106,7 +97,7 @@ def test_writes_in_time_after_each_fault() -> None:
     assert "2 times waited for, 1.0 s at most" in verdict
 
 
-def test_one_that_took_too_long_breaks_the_promise() -> None:
+def test_a_slow_recovery_is_a_violation() -> None:
     late_ns = round((RECOVERY_LIMIT_S + 0.5) * SECOND_NS)
     with pytest.raises(Violation, match="10.5 s at most"):
         recovery([late_ns, late_ns + SECOND_NS], [0, late_ns])

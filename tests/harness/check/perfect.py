@@ -1,8 +1,7 @@
-"""A history without a fault: clients, watchers and a store that does everything right.
+"""Generates a correct history: clients, watchers and a store without bugs.
 
-Time is virtual. Requests take effect at a moment between their beginning and their end, or after
-their client has given up, or never; members lag behind, watches break off and go on, keys
-expire.
+Time is virtual. A request takes effect between its invocation and its response, or after its client
+has timed out, or never. Members lag, watches disconnect and resume, and keys expire.
 """
 
 from __future__ import annotations
@@ -132,7 +131,7 @@ class PerfectRun:
             operation.previous = (result.previous.value, result.previous.modified)
 
     def look(self, operation: Operation) -> None:
-        """A read, of the present or of what a member knows."""
+        """A read of the current state, or of a member's local state."""
         model, path = self.model, operation.node_path
         index = model.index if operation.quorum else self.reached[operation.member]
         operation.index = index
@@ -159,7 +158,7 @@ class PerfectRun:
         del self.busy[operation.client]
 
     def give_up(self, operation: Operation) -> None:
-        """The client hears nothing; the request may still take effect, or was never sent."""
+        """The client times out; the request may still take effect, or was never sent."""
         operation.ended_ns = self.now_ns
         operation.outcome = Outcome.UNKNOWN
         del self.busy[operation.client]
@@ -173,7 +172,7 @@ class PerfectRun:
     # --- the end ------------------------------------------------------------------------
 
     def finish(self) -> Evidence:
-        """All clients hear the rest; a last write marks the end, and all look."""
+        """Complete all operations, make a last write, and read the final state at all members."""
         for operation in list(self.busy.values()):
             self.give_up(operation)
         for _ in range(50):
@@ -197,7 +196,7 @@ class PerfectRun:
         return self.evidence
 
     def sessions_of(self, member: int) -> list[Session]:
-        """Connections that break off now and then."""
+        """Sessions that disconnect now and then."""
         session = Session(member, 1, ROOT)
         found = [session]
         for change in self.model.changes:

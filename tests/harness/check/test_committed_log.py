@@ -1,4 +1,4 @@
-"""What clients were told, against the one log that simulated members agree on."""
+"""Checking responses against the committed log of simulated members."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.store.request import Op, Request, encode_request
 
 
-class Story:
-    """A log and what clients said about it, written step by step."""
+class ScriptedLog:
+    """A log and the clients' operations, built step by step."""
 
     def __init__(self) -> None:
         self.world = World(1)
@@ -31,7 +31,7 @@ class Story:
         self.agreed.observe(1, index - 1, [entry], term)
 
     def write(self, request: Request) -> Operation:
-        """A write that was applied and acknowledged rightly."""
+        """A write that was applied and acknowledged correctly."""
         operation = self.begin(request)
         self.apply(request)
         change = self.agreed.entries[-1].changes[0]
@@ -45,7 +45,7 @@ class Story:
         return operation
 
     def begin(self, request: Request | None) -> Operation:
-        """An operation without an answer."""
+        """An operation without a response."""
         operation = Operation(len(self.operations), 1, 1001, self.world.now_ns + 1)
         operation.request = request
         operation.tag = request.value if request is not None else b""
@@ -57,16 +57,16 @@ def _set(value: bytes, path: bytes = b"/a", ttl: int | None = None) -> Request:
     return Request(Op.SET, path, value, ttl_seconds=ttl)
 
 
-def _reported() -> Story:
-    story = Story()
-    story.write(_set(b"one"))
-    story.write(_set(b"two"))
-    return story
+def _reported() -> ScriptedLog:
+    log = ScriptedLog()
+    log.write(_set(b"one"))
+    log.write(_set(b"two"))
+    return log
 
 
-def _check_all(story: Story) -> None:
-    check_responses(story.operations, story.agreed)
-    check_ttls(story.operations, story.agreed)
+def _check_all(log: ScriptedLog) -> None:
+    check_responses(log.operations, log.agreed)
+    check_ttls(log.operations, log.agreed)
 
 
 def test_a_right_history_passes() -> None:
@@ -74,103 +74,103 @@ def test_a_right_history_passes() -> None:
 
 
 def test_an_acknowledged_write_that_is_in_no_log() -> None:
-    story = _reported()
-    story.operations[1].tag = b"nowhere"
+    log = _reported()
+    log.operations[1].tag = b"nowhere"
     with pytest.raises(Violation, match="in no log"):
-        _check_all(story)
+        _check_all(log)
 
 
 def test_a_write_applied_twice() -> None:
-    story = _reported()
-    story.apply(_set(b"two"))
+    log = _reported()
+    log.apply(_set(b"two"))
     with pytest.raises(Violation, match="applied 2 times"):
-        _check_all(story)
+        _check_all(log)
 
 
 def test_a_failed_write_that_took_effect() -> None:
-    story = _reported()
-    story.operations[1].outcome = Outcome.FAILED
+    log = _reported()
+    log.operations[1].outcome = Outcome.FAILED
     with pytest.raises(Violation, match="answered failed, yet applied"):
-        _check_all(story)
+        _check_all(log)
 
 
 def test_an_unknown_write_may_have_happened_or_not() -> None:
-    story = _reported()
-    story.operations[1].outcome = Outcome.UNKNOWN
-    story.begin(_set(b"lost")).outcome = Outcome.UNKNOWN
-    _check_all(story)
+    log = _reported()
+    log.operations[1].outcome = Outcome.UNKNOWN
+    log.begin(_set(b"lost")).outcome = Outcome.UNKNOWN
+    _check_all(log)
 
 
 @pytest.mark.parametrize("field", ["index", "action", "node_value", "previous"])
-def test_an_answer_that_the_model_does_not_give(field: str) -> None:
-    story = _reported()
+def test_a_response_that_differs_from_the_model(field: str) -> None:
+    log = _reported()
     wrong = {"index": 9, "action": "create", "node_value": b"x", "previous": (b"x", 1)}[field]
-    setattr(story.operations[1], field, wrong)
+    setattr(log.operations[1], field, wrong)
     with pytest.raises(Violation, match="the model says"):
-        check_responses(story.operations, story.agreed)
+        check_responses(log.operations, log.agreed)
 
 
 def test_members_that_apply_different_entries() -> None:
-    story = _reported()
+    log = _reported()
     other = Entry(1, 2, EntryKind.NORMAL, encode_request(2, _set(b"other")))
     with pytest.raises(Violation, match="was applied before"):
-        story.agreed.observe(2, 1, [other])
+        log.agreed.observe(2, 1, [other])
     with pytest.raises(Violation, match="after index 0"):
-        story.agreed.observe(2, 0, [other])
+        log.agreed.observe(2, 0, [other])
 
 
 def test_stores_that_differ() -> None:
-    story = _reported()
-    story.agreed.digest(1, 2, b"x")
+    log = _reported()
+    log.agreed.digest(1, 2, b"x")
     with pytest.raises(Violation, match="stores of members 1 and 2 differ"):
-        story.agreed.digest(2, 2, b"y")
+        log.agreed.digest(2, 2, b"y")
     with pytest.raises(Violation, match="store index"):
-        story.agreed.store_index(2, 2, 3)
+        log.agreed.store_index(2, 2, 3)
 
 
 def test_a_key_that_expires_early() -> None:
-    story = Story()
-    story.write(_set(b"v", ttl=4))
-    story.apply(Request(Op.SYNC, b"", time_ns=5 * SECOND_NS))
+    log = ScriptedLog()
+    log.write(_set(b"v", ttl=4))
+    log.apply(Request(Op.SYNC, b"", time_ns=5 * SECOND_NS))
     with pytest.raises(Violation, match="expired after"):
-        check_ttls(story.operations, story.agreed)
+        check_ttls(log.operations, log.agreed)
 
 
 def test_a_key_that_expires_late() -> None:
-    story = Story()
-    story.write(_set(b"v", ttl=1))
+    log = ScriptedLog()
+    log.write(_set(b"v", ttl=1))
     for _ in range(3):
-        story.world.run_until(story.world.now_ns + SECOND_NS)
-    story.apply(Request(Op.SYNC, b"", time_ns=5 * SECOND_NS))
-    check_ttls(story.operations, story.agreed)
+        log.world.run_until(log.world.now_ns + SECOND_NS)
+    log.apply(Request(Op.SYNC, b"", time_ns=5 * SECOND_NS))
+    check_ttls(log.operations, log.agreed)
     with pytest.raises(Violation, match="late"):
-        check_ttls(story.operations, story.agreed, 0, SECOND_NS)
+        check_ttls(log.operations, log.agreed, 0, SECOND_NS)
 
 
 def test_a_key_that_expires_late_since_its_end_had_to_wait_for_an_election() -> None:
-    story = Story()
-    story.write(_set(b"v", ttl=1))
-    story.world.run_until(story.world.now_ns + 3 * SECOND_NS)
-    story.apply(Request(Op.SYNC, b"", time_ns=5 * SECOND_NS), term=2)
-    check_ttls(story.operations, story.agreed, 0, SECOND_NS)
+    log = ScriptedLog()
+    log.write(_set(b"v", ttl=1))
+    log.world.run_until(log.world.now_ns + 3 * SECOND_NS)
+    log.apply(Request(Op.SYNC, b"", time_ns=5 * SECOND_NS), term=2)
+    check_ttls(log.operations, log.agreed, 0, SECOND_NS)
 
 
 def test_a_key_that_does_not_expire() -> None:
-    story = Story()
-    story.write(_set(b"v", ttl=4))
+    log = ScriptedLog()
+    log.write(_set(b"v", ttl=4))
     with pytest.raises(Violation, match="still there"):
-        check_expired(story.agreed, [b"/a"])
+        check_expired(log.agreed, [b"/a"])
 
 
 def test_a_watch_is_not_shown_hidden_keys() -> None:
-    story = Story()
+    log = ScriptedLog()
     for path in (b"/d/a", b"/d/_h"):
-        story.write(_set(b"v", path))
+        log.write(_set(b"v", path))
     watch = Watch(0, 1, b"/d")
     watch.recursive = watch.stream = True
     watch.first_index, watch.reached_index = 1, 2
     watch.events = [Delivered(1, "set", b"/d/a", None)]
-    check_watch(watch, story.agreed.model)
+    check_watch(watch, log.agreed.model)
     watch.events.append(Delivered(2, "set", b"/d/_h", None))
     with pytest.raises(Violation, match="owed is"):
-        check_watch(watch, story.agreed.model)
+        check_watch(watch, log.agreed.model)

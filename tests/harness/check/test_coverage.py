@@ -1,4 +1,4 @@
-"""What watchers of several directories have seen, put together."""
+"""Merging the sessions of watchers of several directories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The search: against trying all orders, and on histories that are right or wrong on purpose."""
+"""The search, compared with brute force, and on known correct and incorrect histories."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def fits(call: Call, state: bytes | None) -> bool:
 
 
 def by_trying_all(calls: list[Call]) -> bool:
-    """Every order of every choice among the unknown ones."""
+    """Try every order of every subset of the calls of unknown outcome."""
     certain = [call for call in calls if call.ended_ns is not None]
     unknown = [call for call in calls if call.ended_ns is None]
     for chosen in range(1 << len(unknown)):
@@ -160,7 +160,7 @@ def test_a_write_that_nobody_read_may_be_what_an_update_needs() -> None:
 
 
 def concurrent(ops: int, clients: int, unknown: float, seed: int) -> list[Call]:
-    """A right history of overlapping calls; each takes effect at a moment within."""
+    """A linearizable history of overlapping calls."""
     rng = random.Random(seed)
     free = [0] * clients
     planned = []

@@ -1,4 +1,4 @@
-"""The small model against answers written down by hand."""
+"""The model of the key space, compared with handwritten results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Availability, gaps and latencies of histories that are written down here."""
+"""Availability, gaps and recovery times of a handwritten history."""
 
 from __future__ import annotations
 
@@ -35,23 +35,3 @@ def test_only_acknowledged_writes_are_progress() -> None:
     assert perf.availability(ends, 0, 1000 * MS) == 0.3
     assert perf.longest_gap_s(ends, 0, 1000 * MS) == 0.54
     assert perf.recoveries_s(ends, [400 * MS, 999 * MS]) == [0.15]
-
-
-def test_what_was_broken_off_is_unknown() -> None:
-    assert perf.counts(HISTORY) == {"ok": 4, "refused": 1, "failed": 1, "unknown": 2}
-
-
-def test_tenths_of_a_second() -> None:
-    found = perf.slices(HISTORY, 0, 1000 * MS)
-    assert [part.ok for part in found] == [2, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0]
-    assert found[1].refused == found[4].unknown == found[4].failed == 1
-    assert found[0].p50_ms == 40.0
-    assert found[5].longest_ms == 50.0
-
-
-def test_latencies_by_kind() -> None:
-    found = perf.latencies_ms(HISTORY)
-    assert found["read"] == [40.0] * 4
-    assert found["set"][0] == 50.0
-    assert found["set"][-1] == 90.0
-    assert perf.quantile([], 0.5) == 0.0

@@ -1,4 +1,4 @@
-"""One lie of each kind, planted in a history that real members have left: who finds it?
+"""Plants one anomaly of each kind in a recorded history; the right checker must find it.
 
 The history is in `data/clean.jsonl`, recorded while leaders of a cluster of three were killed. The
 same changes are planted in it at the same places every time.
@@ -31,7 +31,7 @@ PLANTS: dict[str, tuple[Plant, str, str, str]] = {}
 
 
 def plant(checker: str, words: str, verdict: str = Verdict.FAILED) -> Callable[[Plant], Plant]:
-    """Has to be found by this checker, which says so in these words."""
+    """Register an anomaly that `checker` must report with `words` in its text."""
 
     def add(function: Plant) -> Plant:
         PLANTS[function.__name__] = function, checker, words, verdict
@@ -40,7 +40,7 @@ def plant(checker: str, words: str, verdict: str = Verdict.FAILED) -> Callable[[
     return add
 
 
-def test_nobody_objects_to_the_history_itself() -> None:
+def test_the_recorded_history_passes() -> None:
     found = check_history(records.load(CLEAN))
     assert [one for one in found if one.verdict != Verdict.PASSED] == []
     texts = {one.checker: one.text for one in found}

@@ -1,4 +1,4 @@
-"""Which keys are registers, and what the search is told of indexes."""
+"""Which keys are registers, and how conditions on indexes reach the search."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_condition_on_an_index_needs_a_key() -> None:
     assert [call.ended_ns for call in calls] == [None, 15]
 
 
-def test_the_previous_value_of_an_answer_is_believed() -> None:
+def test_the_previous_value_of_a_response_is_used() -> None:
     told = Told()
     told.write(Op.SET, b"/a", b"1")
     told.write(Op.SET, b"/a", b"2").previous = (b"something else", 1)

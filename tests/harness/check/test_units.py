@@ -1,4 +1,4 @@
-"""What a fleet may do to its units and what it must not, told in looks twice a second."""
+"""Fleet's guarantees about units, checked on two samples per second."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_what_a_fleet_must_not_do(says: str, story: list[tuple[float, FleetSampl
     assert any(says in problem for problem in problems), problems
 
 
-def test_each_promise_is_told_once_for_a_unit() -> None:
+def test_each_violation_is_reported_once_per_unit() -> None:
     story = [(5, seen(HERE)), (5, seen(HERE | THERE)), (5, seen(HERE)), (5, seen(HERE | THERE))]
     problems = check_units(list(samples(*story)), GRACE_S).problems
     assert len([problem for problem in problems if "none of which" in problem]) == 1

@@ -1,4 +1,4 @@
-"""Clocks of their own: the wall clock jumps while a process runs, nothing else does."""
+"""Fake clocks: a running process sees its wall clock jump, but not its monotonic clock."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def shown(tmp_path: Path) -> Iterator[Clocks]:
 
 
 class Watcher:
-    """A program that tells its clocks."""
+    """A process that prints its clocks."""
 
     def __init__(self, environment: dict[str, str]) -> None:
         self.process = subprocess.Popen(
@@ -43,7 +43,7 @@ class Watcher:
         )
 
     def ahead_s(self) -> float:
-        """Of this process's clock. The other one must be the same."""
+        """The offset of its wall clock from ours. Its monotonic clock must agree with ours."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         wall, before = time.time(), time.monotonic()

@@ -1,4 +1,4 @@
-"""Daemons beside the members: struck, brought back, and missed when they end by themselves."""
+"""Daemons are restored after faults, and an unexpected exit is a violation."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def daemon(tmp_path: Path) -> Iterator[Daemon]:
     made.kill()
 
 
-def test_a_struck_daemon_is_brought_back(daemon: Daemon, tmp_path: Path) -> None:
+def test_a_daemon_is_restored_after_a_fault(daemon: Daemon, tmp_path: Path) -> None:
     with ProcessCluster(1, tmp_path, kind=SLEEPER) as cluster:
         cluster.daemons.append(daemon)
         daemon.active = True
@@ -42,20 +42,20 @@ def test_a_struck_daemon_is_brought_back(daemon: Daemon, tmp_path: Path) -> None
         restore(cluster)
         assert (daemon.running, daemon.paused) == (True, False)
         daemon.kill()
-        cluster.check_alive()  # that was no end of its own
+        cluster.check_alive()  # a kill is not an unexpected exit
         restore(cluster)
         assert daemon.running
         assert daemon.fault_count == 2
     assert not daemon.running
 
 
-def test_an_end_of_its_own_is_a_finding(daemon: Daemon) -> None:
+def test_an_unexpected_exit_is_a_violation(daemon: Daemon) -> None:
     os.kill(daemon.pid, signal.SIGUSR1)
     with pytest.raises(Violation, match="d1 ended by itself, status -10"):
         wait_until("it ends", daemon.check_alive)
 
 
-def test_who_is_asked_to_end_has_to_end_in_order(tmp_path: Path) -> None:
+def test_a_daemon_must_exit_cleanly_on_sigterm(tmp_path: Path) -> None:
     stop(tmp_path, ORDERLY)
     with pytest.raises(Violation, match="d2 ended with -9 on SIGTERM"):
         stop(tmp_path, ORDERLY.replace("sys.exit(0)", "os.kill(os.getpid(), signal.SIGKILL)"))

@@ -1,4 +1,4 @@
-"""Frames on their way: untouched ones arrive as they are, each rule does what it says."""
+"""Each rule has its effect on frames, and other frames arrive unchanged."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def decoded(data: bytes) -> list[Any]:
     return list(FrameDecoder(frame_from_wire).feed(data))
 
 
-class Way:
-    """A carrier, what came out of it, and a clock of its own."""
+class Link:
+    """A faulty link with its output and a fake clock."""
 
     def __init__(self, seed: int = 1, *, snapshot: bool = False) -> None:
         self.counts: Counter[str] = Counter()
@@ -40,7 +40,7 @@ class Way:
             self.faulty_link.take(encoded(frame), rule, self.now_s)
 
     def wait(self, seconds: float = 1000.0) -> list[Any]:
-        """What has arrived after so long, with the end of the connection noted."""
+        """The frames that arrive within `seconds`; also notes if the connection breaks."""
         self.now_s += seconds
         due: Due = self.faulty_link.due(self.now_s)
         self.broken |= due.breaks
@@ -49,90 +49,90 @@ class Way:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_untouched_frames_arrive_whatever_the_cut_of_the_stream(seed: int) -> None:
-    way, rng = Way(), random.Random(seed)
+    link, rng = Link(), random.Random(seed)
     rest = encoded(*FRAMES)
     while rest:
         size = rng.randint(1, 100)
-        way.faulty_link.take(rest[:size], NOTHING, way.now_s)
+        link.faulty_link.take(rest[:size], NOTHING, link.now_s)
         rest = rest[size:]
-    assert way.wait(0) == FRAMES
-    assert way.faulty_link.held_bytes == 0
-    assert not way.counts
+    assert link.wait(0) == FRAMES
+    assert link.faulty_link.held_bytes == 0
+    assert not link.counts
 
 
 def test_loss_takes_whole_frames_and_leaves_the_stream_intact() -> None:
-    way = Way()
-    way.send(Rule(loss=0.3))
-    left = way.wait()
-    assert len(left) + way.counts["loss"] == len(FRAMES)
-    assert 60 < way.counts["loss"] < 180
+    link = Link()
+    link.send(Rule(loss=0.3))
+    left = link.wait()
+    assert len(left) + link.counts["loss"] == len(FRAMES)
+    assert 60 < link.counts["loss"] < 180
     assert left == [frame for frame in FRAMES if frame in left]
 
 
 def test_replayed_frames_were_sent_before_and_may_come_late() -> None:
-    way = Way()
-    way.send(Rule(replay=0.5))
-    arrived = way.wait()
-    assert len(arrived) == len(FRAMES) + way.counts["replay"]
+    link = Link()
+    link.send(Rule(replay=0.5))
+    arrived = link.wait()
+    assert len(arrived) == len(FRAMES) + link.counts["replay"]
     assert set(arrived) == set(FRAMES)
-    assert 120 < way.counts["replay"] < 280
+    assert 120 < link.counts["replay"] < 280
 
 
 def test_overtaken_frames_arrive_later_than_others() -> None:
-    way = Way()
-    way.send(Rule(reorder=0.2))
-    arrived = way.wait()
+    link = Link()
+    link.send(Rule(reorder=0.2))
+    arrived = link.wait()
     assert arrived != FRAMES
     assert sorted(arrived) == FRAMES
 
 
 def test_a_delay_keeps_the_order_and_its_bounds() -> None:
-    way = Way()
-    way.send(Rule(delay_ms=75, jitter_ms=50))
-    assert way.wait(0.0249) == []
-    some = way.wait(0.02)
+    link = Link()
+    link.send(Rule(delay_ms=75, jitter_ms=50))
+    assert link.wait(0.0249) == []
+    some = link.wait(0.02)
     assert some == FRAMES[: len(some)]
-    assert some + way.wait(0.0802) == FRAMES
+    assert some + link.wait(0.0802) == FRAMES
 
 
 def test_a_clogged_link_lets_everything_go_in_a_burst() -> None:
-    way = Way()
-    way.send(Rule(clogged=True, loss=0.0))
-    assert way.wait() == []
-    assert way.faulty_link.held_bytes == len(encoded(*FRAMES))
-    assert way.faulty_link.next_s() is None
-    way.faulty_link.changed(Rule(clogged=True), way.now_s)
-    assert way.wait() == []
-    way.faulty_link.changed(NOTHING, way.now_s)
-    assert way.wait(0) == FRAMES
-    assert way.faulty_link.held_bytes == 0
+    link = Link()
+    link.send(Rule(clogged=True, loss=0.0))
+    assert link.wait() == []
+    assert link.faulty_link.held_bytes == len(encoded(*FRAMES))
+    assert link.faulty_link.next_s() is None
+    link.faulty_link.changed(Rule(clogged=True), link.now_s)
+    assert link.wait() == []
+    link.faulty_link.changed(NOTHING, link.now_s)
+    assert link.wait(0) == FRAMES
+    assert link.faulty_link.held_bytes == 0
 
 
 def test_once_healed_what_is_late_arrives_at_once_and_in_order() -> None:
-    way = Way()
-    way.send(Rule(delay_ms=5000, jitter_ms=500), FRAMES[:200])
-    way.faulty_link.changed(NOTHING, way.now_s)
-    way.send(NOTHING, FRAMES[200:])
-    assert way.wait(0) == FRAMES
+    link = Link()
+    link.send(Rule(delay_ms=5000, jitter_ms=500), FRAMES[:200])
+    link.faulty_link.changed(NOTHING, link.now_s)
+    link.send(NOTHING, FRAMES[200:])
+    assert link.wait(0) == FRAMES
 
 
 def test_the_end_comes_after_everything_else() -> None:
-    way = Way()
-    way.send(Rule(delay_ms=1000))
-    way.faulty_link.end(way.now_s)
-    way.faulty_link.end(way.now_s)
-    assert way.wait(0.999) == []
-    assert not way.broken
-    assert way.wait(0.002) == FRAMES
-    assert way.broken
+    link = Link()
+    link.send(Rule(delay_ms=1000))
+    link.faulty_link.end(link.now_s)
+    link.faulty_link.end(link.now_s)
+    assert link.wait(0.999) == []
+    assert not link.broken
+    assert link.wait(0.002) == FRAMES
+    assert link.broken
 
 
 def test_a_truncated_frame_ends_the_connection_and_is_none() -> None:
-    way = Way()
-    way.send(Rule(truncate=0.01))
-    arrived = way.wait()
-    assert way.broken
-    assert way.counts["truncate"] == 1
+    link = Link()
+    link.send(Rule(truncate=0.01))
+    arrived = link.wait()
+    assert link.broken
+    assert link.counts["truncate"] == 1
     assert arrived == FRAMES[: len(arrived)]
     assert len(arrived) < len(FRAMES)
 
@@ -149,41 +149,41 @@ def test_garbage_is_refused_and_nothing_of_it_acted_on(seed: int, make: Any) -> 
 
 @pytest.mark.parametrize("rule", [Rule(flip=1.0), Rule(garbage=1.0), Rule(oversize=1.0)])
 def test_damage_takes_the_place_of_a_frame(rule: Rule) -> None:
-    way = Way()
-    way.send(rule, FRAMES[:1])
+    link = Link()
+    link.send(rule, FRAMES[:1])
     with pytest.raises(MalformedFrame):
-        way.wait()
-    assert way.counts.total() == 1
+        link.wait()
+    assert link.counts.total() == 1
 
 
-def test_silence_swallows_and_says_so() -> None:
-    way = Way()
-    way.send(NOTHING, FRAMES[:10])
-    assert not way.faulty_link.swallowed
-    way.send(Rule(silent=True), FRAMES[10:])
-    assert way.faulty_link.swallowed
-    assert way.wait() == FRAMES[:10]
-    assert not way.broken
+def test_a_silent_link_drops_frames_and_records_that() -> None:
+    link = Link()
+    link.send(NOTHING, FRAMES[:10])
+    assert not link.faulty_link.swallowed
+    link.send(Rule(silent=True), FRAMES[10:])
+    assert link.faulty_link.swallowed
+    assert link.wait() == FRAMES[:10]
+    assert not link.broken
 
 
 PIECES = [encoded(FRAMES[0]), sealed(bytes(100)), sealed(b"")]
 
 
-def test_a_snapshot_is_only_delayed_by_what_befalls_frames() -> None:
-    way = Way(snapshot=True)
+def test_frame_faults_only_delay_a_snapshot() -> None:
+    link = Link(snapshot=True)
     for piece in PIECES:
         rule = Rule(loss=1, replay=1, reorder=1, garbage=1, truncate=1, delay_ms=10)
-        way.faulty_link.take(piece, rule, way.now_s)
-    assert way.faulty_link.due(way.now_s) == Due(b"", breaks=False)
-    assert way.faulty_link.due(way.now_s + 1) == Due(b"".join(PIECES), breaks=False)
+        link.faulty_link.take(piece, rule, link.now_s)
+    assert link.faulty_link.due(link.now_s) == Due(b"", breaks=False)
+    assert link.faulty_link.due(link.now_s + 1) == Due(b"".join(PIECES), breaks=False)
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_a_snapshot_can_be_cut(seed: int) -> None:
-    way = Way(seed, snapshot=True)
+    link = Link(seed, snapshot=True)
     for piece in PIECES:
-        way.faulty_link.take(piece, Rule(snapshot_cut=1.0), way.now_s)
-    due = way.faulty_link.due(way.now_s)
+        link.faulty_link.take(piece, Rule(snapshot_cut=1.0), link.now_s)
+    due = link.faulty_link.due(link.now_s)
     assert due.breaks
     assert b"".join(PIECES).startswith(due.data)
     assert len(due.data) < len(b"".join(PIECES))
@@ -191,10 +191,10 @@ def test_a_snapshot_can_be_cut(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_a_bit_of_a_snapshot_can_be_flipped(seed: int) -> None:
-    way = Way(seed, snapshot=True)
+    link = Link(seed, snapshot=True)
     for piece in PIECES:
-        way.faulty_link.take(piece, Rule(snapshot_flip=1.0), way.now_s)
-    arrived, whole = way.faulty_link.due(way.now_s).data, b"".join(PIECES)
+        link.faulty_link.take(piece, Rule(snapshot_flip=1.0), link.now_s)
+    arrived, whole = link.faulty_link.due(link.now_s).data, b"".join(PIECES)
     different = [a ^ b for a, b in zip(arrived, whole, strict=True) if a != b]
     assert len(different) == 1
     assert different[0].bit_count() == 1

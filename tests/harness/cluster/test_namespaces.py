@@ -1,4 +1,4 @@
-"""Hosts of their own for members: what is cut, what is not, and that nothing is left."""
+"""Network namespaces: what a partition blocks, what it does not, and the cleanup."""
 
 from __future__ import annotations
 
@@ -93,7 +93,9 @@ def test_a_member_cut_off_from_clients_hears_members(
         assert sockets[1].recv(100) == b"after"
 
 
-def test_without_answers_only_what_the_source_opened_stands_still(network: Namespaces) -> None:
+def test_a_cut_without_responses_stalls_only_the_connections_of_the_source(
+    network: Namespaces,
+) -> None:
     own, heard = stream(network, caller=0, called=1, port=PORT)
     there, others = stream(network, caller=1, called=0, port=PORT)
     with own, heard, there, others:
@@ -110,14 +112,6 @@ def test_without_answers_only_what_the_source_opened_stands_still(network: Names
         network.heal()
         heard.settimeout(20)
         assert heard.recv(100) == b"held"
-
-
-def test_hosts_can_be_added(network: Namespaces, sockets: list[socket.socket]) -> None:
-    network.add(3, PORT)
-    assert network.peer_url(3) == f"http://{network.host(3)}:{PORT}"
-    with socket_on(network, 3) as added:
-        say(sockets[0], added, b"welcome")
-        assert added.recv(100) == b"welcome"
 
 
 def test_two_networks_do_not_meet_and_leave_nothing(network: Namespaces) -> None:

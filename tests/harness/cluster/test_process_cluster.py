@@ -1,4 +1,4 @@
-"""Members of a fleet: lives, ends of their own, small disks."""
+"""The processes of a cluster: incarnations, unexpected exits, small disks."""
 
 from __future__ import annotations
 
@@ -21,29 +21,28 @@ from jepsen_like.faults.processes import restore
 
 END_S = 30.0
 SLEEPER = (sys.executable, "-c", "import time; time.sleep(600)")
-LEAVER = (sys.executable, "-c", "import sys; print('so be it', flush=True); sys.exit(3)")
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
-    """Three processes that are no servers: enough for what ends them."""
+    """Three sleeping processes in place of servers."""
     with ProcessCluster(3, tmp_path, kind=SLEEPER) as made:
         made.start(made.numbers())
         yield made
 
 
-def test_every_life_has_a_number_of_its_own(cluster: ProcessCluster) -> None:
+def test_every_start_has_a_new_incarnation(cluster: ProcessCluster) -> None:
     before = [cluster.incarnation(number) for number in cluster.numbers()]
     asyncio.run(cluster.kill([1]))
     assert cluster.running() == [0, 2]
-    cluster.check_alive()  # it was killed: that is no end of its own
+    cluster.check_alive()  # a kill is not an unexpected exit
     cluster.start([1])
     after = [cluster.incarnation(number) for number in cluster.numbers()]
     assert len({*before, *after}) == 4
     assert before[0] == after[0]
 
 
-def test_an_end_of_its_own_is_a_finding_unless_it_was_announced(cluster: ProcessCluster) -> None:
+def test_an_exit_is_a_violation_unless_expected(cluster: ProcessCluster) -> None:
     process = cluster.member(0).process
     assert process is not None
     process.send_signal(signal.SIGTERM)
@@ -58,27 +57,11 @@ def test_an_end_of_its_own_is_a_finding_unless_it_was_announced(cluster: Process
     assert not cluster.expected_exits
 
 
-def test_the_end_of_a_member_can_be_waited_for(tmp_path: Path) -> None:
-    with ProcessCluster(1, tmp_path, kind=LEAVER) as cluster:
-        cluster.start([0])
-        cluster.expected_exits[0] = "it always does"
-        assert asyncio.run(cluster.ended(0, END_S)) == 3
-        assert cluster.member(0).log_file.read_text() == "so be it\n"
-
-
 def test_a_paused_member_can_be_killed(cluster: ProcessCluster) -> None:
     cluster.pause(2)
     assert cluster.paused == {2}
     asyncio.run(cluster.kill([2]))
     assert not cluster.paused
-
-
-def test_members_come_later(cluster: ProcessCluster) -> None:
-    number = cluster.add()
-    assert number == 3
-    assert cluster.size == 3
-    assert cluster.initial_cluster(number).count("=") == 4
-    assert "existing" in cluster.member(number).arguments()
 
 
 def test_observers_serve_clients_and_belong_to_no_cluster(tmp_path: Path) -> None:

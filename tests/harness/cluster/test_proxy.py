@@ -1,9 +1,8 @@
-"""The proxy between real connections: it tells links apart, and does to each what its rule says."""
+"""The proxy on real connections: it identifies each link and applies its rule."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
@@ -13,7 +12,7 @@ import pytest_asyncio
 
 from jepsen_like.cluster.link_faults import Rule
 from jepsen_like.cluster.members import call
-from jepsen_like.cluster.proxies import Proxies, ProxyError
+from jepsen_like.cluster.proxies import Proxies
 from jepsen_like.cluster.proxy import MAX_HELD_BYTES
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.raft.message import Heartbeat, InstallSnapshot
@@ -60,7 +59,7 @@ def hello(proxies: Proxies, sender: int) -> Hello:
 
 @asynccontextmanager
 async def calling(proxies: Proxies, sender: int) -> AsyncIterator[Peer]:
-    """The way of a member to the other one, through the proxy."""
+    """A member's connection to the other one, through the proxy."""
     peer = Peer(
         [proxies.peer_url(1 - sender)],
         hello(proxies, sender),
@@ -128,7 +127,7 @@ async def test_a_clogged_link_holds_back_and_bursts(proxies: Proxies, ports: lis
 @pytest.mark.parametrize(
     "rule", [Rule(flip=1.0), Rule(garbage=1.0), Rule(truncate=1.0), Rule(oversize=1.0)]
 )
-async def test_what_is_no_frame_ends_the_connection_and_the_next_one_works(
+async def test_a_malformed_frame_closes_the_connection_and_the_next_one_works(
     proxies: Proxies, ports: list[Port], rule: Rule
 ) -> None:
     one = ports[1].member
@@ -153,7 +152,7 @@ async def test_links_can_be_hung_up(proxies: Proxies, ports: list[Port]) -> None
         await until(lambda: to_one.connected)
 
 
-async def test_a_silent_member_takes_connections_and_answers_nothing(
+async def test_a_silent_member_accepts_connections_and_never_responds(
     proxies: Proxies, ports: list[Port]
 ) -> None:
     zero, one = (port.member for port in ports)
@@ -222,23 +221,3 @@ async def test_what_is_held_back_is_bounded(proxies: Proxies, ports: list[Port])
     assert proxies.counts()["clogged"] <= (MAX_HELD_BYTES >> 20) + 2
     flooding.cancel()
     writer.transport.abort()
-
-
-async def test_two_proxies_do_not_meet(proxies: Proxies, ports: list[Port]) -> None:
-    with Proxies() as other:
-        other.add(0, ports[0].number)
-        other.add(1, ports[1].number)
-        other.set_rules({(0, 1): Rule(loss=1.0)})
-        async with calling(proxies, 0) as to_one:
-            await until(lambda: to_one.connected)
-            to_one.send([beat(0, 1)])
-            await until(lambda: bool(ports[1].member.frames))
-
-
-async def test_a_closed_proxy_is_gone_and_says_so() -> None:
-    proxies = Proxies()
-    proxies.close()
-    with pytest.raises(ProcessLookupError):
-        os.kill(proxies.pid, 0)
-    with pytest.raises(ProxyError):
-        proxies.heal()

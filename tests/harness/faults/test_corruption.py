@@ -1,4 +1,4 @@
-"""What is called damage to the log hits a record, not the room behind the last one."""
+"""Corrupting the log always hits a record, not the unused space after the last one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls that must not be taken: what the harness says, and what it makes of the answers."""
+"""The harness's connections as a foreign peer, and how it reads the responses."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.loops import until
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(20)]
 
 
-async def test_a_call_from_another_cluster_is_refused_unheard() -> None:
+async def test_a_peer_of_another_cluster_is_rejected() -> None:
     member = FakeMember()
     async with listening(member) as port:
         assert await call_as_peer(port.url, Hello(CLUSTER + 1, PEER, SELF)) == MISMATCH
@@ -20,7 +20,7 @@ async def test_a_call_from_another_cluster_is_refused_unheard() -> None:
     assert member.frames == []
 
 
-async def test_a_call_of_a_removed_member_is_refused_unheard() -> None:
+async def test_a_removed_peer_is_rejected() -> None:
     member = FakeMember()
     member.removed.add(PEER)
     async with listening(member) as port:
@@ -28,14 +28,14 @@ async def test_a_call_of_a_removed_member_is_refused_unheard() -> None:
     assert member.frames == []
 
 
-async def test_a_call_that_is_taken_would_do_harm() -> None:
+async def test_an_accepted_peer_delivers_its_frames() -> None:
     member = FakeMember()
     async with listening(member) as port:
         assert await call_as_peer(port.url, HELLO) == 101
         await until(lambda: len(member.frames) == 2)
 
 
-async def test_nobody_there_is_no_refusal() -> None:
+async def test_a_closed_port_is_not_a_rejection() -> None:
     async with listening(FakeMember()) as port:
         url = port.url
     assert await call_as_peer(url, HELLO) == NO_RESPONSE

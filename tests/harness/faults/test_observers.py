@@ -1,4 +1,4 @@
-"""Whom the faults of observers strike."""
+"""Which processes the observer faults choose."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def test_some_observers_or_some_of_all(cluster: ProcessCluster) -> None:
     assert set().union(*mixed) == MEMBERS | OBSERVERS
 
 
-async def test_who_is_alone_hears_only_the_others_that_are(cluster: ProcessCluster) -> None:
+async def test_isolated_servers_reach_only_each_other(cluster: ProcessCluster) -> None:
     async def two(_: Any) -> list[int]:
         return [0, 3]
 
@@ -54,7 +54,7 @@ async def test_who_is_alone_hears_only_the_others_that_are(cluster: ProcessClust
     }
 
 
-async def test_an_observer_tells_its_source(cluster: ProcessCluster) -> None:
+async def test_the_source_of_an_observer_is_read_from_its_metrics(cluster: ProcessCluster) -> None:
     followed = cluster.member(5).peer_url
     metric = f'kvraft_observer_following{{source="{followed}"}} 1.0\n'
     async with server(lambda _: answer(200, b"# HELP something\n" + metric.encode())) as one:

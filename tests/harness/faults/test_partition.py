@@ -1,4 +1,4 @@
-"""Which pairs each shape of a partition cuts."""
+"""Which links each partition topology cuts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SIZES = (3, 5)
 
 
 class FakeCluster:
-    """Members of whom the first one leads."""
+    """A cluster whose first member is the leader."""
 
     def __init__(self, size: int) -> None:
         self.size = size

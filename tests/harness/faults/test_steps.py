@@ -1,4 +1,4 @@
-"""Before a strike all members vote, and after it nothing of it is left."""
+"""All members vote before an injection, and everything is healed after it."""
 
 from __future__ import annotations
 
@@ -17,14 +17,16 @@ from jepsen_like.faults.steps import heal, wait_until_all_vote
 from tests.support.scripted import Act, Scripted, answer, sends
 
 
-async def injected_after(told: dict[int, deque[str]], joining: set[int]) -> dict[int, deque[str]]:
-    """What members still had to tell when the harness would strike again."""
+async def injected_after(
+    metrics: dict[int, deque[str]], joining: set[int]
+) -> dict[int, deque[str]]:
+    """The responses that the members had left when the harness was ready for the next injection."""
 
-    def tells(texts: deque[str]) -> Act:
+    def serves(texts: deque[str]) -> Act:
         return sends(lambda _: answer(200, texts.popleft() if len(texts) > 1 else texts[0]))
 
     async with AsyncExitStack() as stack:
-        members = [Scripted(tells(texts)) for texts in told.values()]
+        members = [Scripted(serves(texts)) for texts in metrics.values()]
         ports = [(await stack.enter_async_context(member)).port for member in members]
         cluster = SimpleNamespace(
             joining=joining,
@@ -36,34 +38,34 @@ async def injected_after(told: dict[int, deque[str]], joining: set[int]) -> dict
         cluster.get_all = partial(ProcessCluster.get_all, cluster)
         await wait_until_all_vote(cluster)
         assert not cluster.joining
-    return told
+    return metrics
 
 
 @pytest.mark.asyncio
-async def test_nobody_is_struck_before_all_members_vote() -> None:
-    told = {
+async def test_no_fault_is_injected_before_all_members_vote() -> None:
+    metrics = {
         0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n")),
         1: deque(("kvraft_voters 1\n", "kvraft_voters 1\n", "kvraft_voters 2\n")),
     }
-    assert await injected_after(told, {1}) == {
+    assert await injected_after(metrics, {1}) == {
         0: deque(["kvraft_voters 2\n"]),
         1: deque(["kvraft_voters 2\n"]),
     }
 
 
 @pytest.mark.asyncio
-async def test_nobody_is_asked_while_nobody_joins() -> None:
-    told = {0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n"))}
-    assert len((await injected_after(told, set()))[0]) == 2
+async def test_no_request_is_sent_unless_a_member_is_joining() -> None:
+    metrics = {0: deque(("kvraft_voters 1\n", "kvraft_voters 2\n"))}
+    assert len((await injected_after(metrics, set()))[0]) == 2
 
 
 @pytest.mark.asyncio
-async def test_a_program_without_this_figure_is_believed() -> None:
+async def test_a_server_without_the_metric_counts_as_voting() -> None:
     await injected_after({0: deque(["kvraft_term 7\n"])}, {0})
 
 
 @pytest.mark.asyncio
-async def test_whatever_a_cluster_lets_faults_break_is_healed() -> None:
+async def test_network_clocks_disks_and_failpoints_are_healed() -> None:
     control = AsyncMock()
     cluster = Mock(config=HARNESSED, running=lambda: [0], control=lambda number: control)
     context: Any = SimpleNamespace(cluster=cluster)

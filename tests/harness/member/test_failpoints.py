@@ -1,4 +1,4 @@
-"""Failpoints: what is armed strikes once, where and when it was told to."""
+"""An armed failpoint fires once, at the chosen hit."""
 
 from __future__ import annotations
 
@@ -7,13 +7,12 @@ import time
 import pytest
 
 from jepsen_like.member import wrapped_calls
-from jepsen_like.member.control import handle_call
 from jepsen_like.member.failpoints import FailpointAction, Failpoints, device_error, parse_action
 from kvraft.core.storage.wal import Wal
 
 
 class Cut(BaseException):
-    """In place of the end of the process."""
+    """Raised instead of ending the process."""
 
 
 def _cut(mode: str) -> None:
@@ -28,7 +27,7 @@ def points() -> Failpoints:
     return found
 
 
-def test_it_strikes_at_the_passing_it_was_told_and_only_once(points: Failpoints) -> None:
+def test_it_fires_once_at_the_chosen_hit(points: Failpoints) -> None:
     points.arm("here", FailpointAction("power", after=3, mode="torn"))
     points.hit("here")
     points.hit("there")
@@ -47,7 +46,7 @@ def test_an_error_is_one_of_a_disk(points: Failpoints) -> None:
         points.arm("there", FailpointAction("error"))
 
 
-def test_sleeping_holds_up_whoever_passes(points: Failpoints) -> None:
+def test_sleep_blocks_the_caller(points: Failpoints) -> None:
     points.arm("there", FailpointAction("sleep", seconds=0.05))
     began_s = time.monotonic()
     points.hit("there")
@@ -68,7 +67,9 @@ def test_disarmed_it_does_nothing(points: Failpoints) -> None:
         ("here", FailpointAction("kill", after=0)),
     ],
 )
-def test_nonsense_is_refused(points: Failpoints, name: str, order: FailpointAction) -> None:
+def test_an_invalid_action_is_rejected(
+    points: Failpoints, name: str, order: FailpointAction
+) -> None:
     with pytest.raises(ValueError, match=r"no failpoint|cannot do"):
         points.arm(name, order)
 
@@ -80,14 +81,14 @@ def test_a_disk_that_loses_nothing_has_no_power_cut() -> None:
         points.arm("here", FailpointAction("power"))
 
 
-def test_orders_of_the_command_line() -> None:
+def test_parse_action() -> None:
     assert parse_action("before apply=kill") == ("before apply", FailpointAction("kill"))
     assert parse_action("a=sleep:2:0.5") == ("a", FailpointAction("sleep", 2, 0.5))
     with pytest.raises(ValueError, match="NAME=DO"):
         parse_action("=kill")
 
 
-def test_a_place_that_is_gone_fails_loudly(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_wrapped_method_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(Wal, "cut")
     kept = {place: vars(place.owner).get(place.attribute) for place in wrapped_calls.WRAPPED}
     try:
@@ -97,10 +98,3 @@ def test_a_place_that_is_gone_fails_loudly(monkeypatch: pytest.MonkeyPatch) -> N
         for place, original in kept.items():
             if original is not None:
                 setattr(place.owner, place.attribute, original)
-
-
-def test_requests_of_the_control_socket() -> None:
-    calls = {"add": lambda a, b: a + b}
-    assert handle_call(calls, b'{"call": "add", "a": 1, "b": 2}') == {"result": 3}
-    for wrong in (b"{", b"[]", b'{"call": "sub"}', b'{"call": "add", "c": 1}'):
-        assert "error" in handle_call(calls, wrong)

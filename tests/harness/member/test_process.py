@@ -1,4 +1,4 @@
-"""A real member under the harness: what it loses, where it dies, what it answers meanwhile."""
+"""A real member under the harness: power cuts, failpoints and the control socket."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_it_dies_at_points_of_its_recovery_and_recovers_all_the_same(held: Held)
     assert held.keys() == 1
 
 
-def test_the_harness_answers_while_the_loop_stands_still(held: Held) -> None:
+def test_the_control_socket_responds_while_the_loop_is_blocked(held: Held) -> None:
     async def look() -> None:
         read = asyncio.to_thread(held.member.call, "GET", "/v2/keys/")
         await held.control.block(1.0)
@@ -132,7 +132,7 @@ def test_a_failed_sync_ends_it_with_a_message(held: Held) -> None:
     assert held.keys() == 1
 
 
-def test_wrong_orders_are_refused_before_anything_starts(held: Held) -> None:
+def test_invalid_failpoints_are_rejected_before_the_start(held: Held) -> None:
     held.start("--arm", "nowhere=kill")
     assert held.ended() == 1
     assert "no failpoint 'nowhere'" in held.member.log_tail()

@@ -1,4 +1,4 @@
-"""A server that answers as it is told, and the fleet of this one member."""
+"""A scripted server, and a cluster with it as the only member."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Responder = Callable[[str], bytes | None]
 
 
 class OneMember:
-    """The part of a fleet that clients use."""
+    """The part of a cluster that clients use."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -42,7 +42,7 @@ class OneMember:
 
 
 def answer(status: int, document: object, index: int = 9) -> bytes:
-    """A whole answer with a JSON document, or with these bytes."""
+    """A complete response with a JSON document, or with these bytes."""
     return scripted.answer(status, document, X_Etcd_Index=index)
 
 

@@ -1,4 +1,4 @@
-"""The workloads' own checks, on operations that are made up."""
+"""The workloads' own checks, on handwritten operations."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_holders_side_by_side_are_counted() -> None:
     assert overlaps([grant(1, 1), grant(2, 3, 4), grant(3, 5, 6)]) == 2
 
 
-def test_states_of_the_resource_come_from_answers_of_every_kind() -> None:
+def test_states_of_the_resource_come_from_all_kinds_of_responses() -> None:
     journal = LockJournal(b"/c/lock", 0)
     swap = Request(Op.COMPARE_AND_SWAP, journal.resource, b"10 c1-1", prev_index=9)
     journal.note(done(swap, at=0, index=12, previous=(b"7 c0-1", 9)))

@@ -70,7 +70,7 @@ async def test_refused_by_the_key_space(code: int) -> None:
     ],
     ids=["raft error", "election", "no right", "not JSON", "cut off", "silence", "reset"],
 )
-async def test_whatever_else_is_told_leaves_it_open(text: bytes | None) -> None:
+async def test_any_other_response_is_an_unknown_outcome(text: bytes | None) -> None:
     operation = await told(lambda _: text, timeout_s=0.3)
     assert operation.outcome is Outcome.UNKNOWN
 
@@ -84,7 +84,7 @@ async def test_nobody_listens() -> None:
     assert operation.outcome is Outcome.FAILED
 
 
-async def test_a_member_that_was_restarted_while_connecting_is_not_asked() -> None:
+async def test_no_request_goes_to_a_member_that_restarted_while_connecting() -> None:
     asked: list[str] = []
 
     def responder(line: str) -> bytes | None:
@@ -118,7 +118,7 @@ async def test_a_member_that_was_restarted_while_connecting_is_not_asked() -> No
         ),
     ],
 )
-async def test_how_changes_are_asked_for(request_: Request, line: str) -> None:
+async def test_how_writes_are_encoded(request_: Request, line: str) -> None:
     lines: list[str] = []
 
     def responder(first: str) -> bytes:
@@ -169,7 +169,7 @@ async def test_the_last_writes_are_repeated_with_new_values(
             await client_of(member).last_read(KEY)
 
 
-async def test_whoever_gets_no_answer_waits_longer_for_the_next(
+async def test_a_client_without_a_response_waits_longer_for_the_next(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     waits_s: list[float] = []

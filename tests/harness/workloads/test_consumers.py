@@ -1,4 +1,4 @@
-"""What consumers of watches may be told, and what they must not."""
+"""The check of the events that the client library's watches deliver."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ def test_a_file_that_is_replaced_may_be_read_on(tmp_path: Path) -> None:
     file.close()
 
 
-def test_a_file_that_is_written_in_place_is_told(tmp_path: Path) -> None:
+def test_a_file_that_is_written_in_place_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text(WHOLE)
     file = ReadFile(path)
@@ -90,7 +90,7 @@ def sockets() -> Iterator[dict[str, socket.socket]]:
 
 
 @pytest.mark.asyncio
-async def test_answered_questions_are_not_lost(sockets: dict[str, socket.socket]) -> None:
+async def test_packets_with_a_reply_are_not_lost(sockets: dict[str, socket.socket]) -> None:
     traffic = Traffic(sockets)
     traffic.listen()
     traffic.ping()
@@ -101,7 +101,7 @@ async def test_answered_questions_are_not_lost(sockets: dict[str, socket.socket]
 
 
 @pytest.mark.asyncio
-async def test_a_question_without_an_answer_is_lost_after_a_while(
+async def test_a_packet_without_a_reply_is_lost_after_a_while(
     sockets: dict[str, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     traffic = Traffic(sockets)  # no socket listens

@@ -1,4 +1,4 @@
-"""What clients and daemons do in a stage."""
+"""Which workloads a stage runs."""
 
 from __future__ import annotations
 

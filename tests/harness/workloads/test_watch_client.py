@@ -1,4 +1,4 @@
-"""Watchers that resume, are refused, begin in the future, and note what they asked for."""
+"""The recording watch client: resuming, cleared history, and future indexes."""
 
 from __future__ import annotations
 
@@ -60,8 +60,8 @@ async def test_single_events_are_chained() -> None:
     assert not any(watch.stream for watch in watcher.watches)
 
 
-async def test_a_received_snapshot_may_tell_more_than_a_live_watch_is_owed() -> None:
-    """Whether the key was in the directory that went is not in the history."""
+async def test_a_watch_may_get_more_events_after_a_snapshot_than_live() -> None:
+    """The event history does not record whether a deleted directory held the key."""
     model = Model()
     model.set(b"/c/watch/other", b"x", None, refresh=False)
     model.delete(b"/c/watch", directory=True, recursive=True)
@@ -95,7 +95,7 @@ async def test_a_stream_that_ends_is_resumed_behind_its_last_event() -> None:
     assert (first.ended, first.reached_index) == ("closed", 23)
 
 
-async def test_who_is_too_late_reads_and_goes_on_behind_that() -> None:
+async def test_after_cleared_history_a_watcher_reads_and_resumes() -> None:
     cleared = {"errorCode": 401, "message": "x", "cause": "cleared [900/22]", "index": 1900}
 
     def responder(line: str) -> bytes:
@@ -126,7 +126,7 @@ async def test_a_broken_watch_is_noted_as_such() -> None:
     assert watcher.watches[1].first_index == 22
 
 
-async def test_a_watch_of_the_future_asks_for_it() -> None:
+async def test_a_watch_can_begin_at_a_future_index() -> None:
     lines: list[str] = []
 
     def responder(line: str) -> bytes:

@@ -1,1 +1,1 @@
-"""Tests of `jepsen_like.workloads.fanout`: does the verdict notice what it is there for?"""
+"""Tests of `jepsen_like.workloads.fanout`."""

@@ -1,4 +1,4 @@
-"""A watcher that is told something else than the others is found, however the bytes are cut."""
+"""A watcher that receives other events than the rest is found, however the stream is split."""
 
 from __future__ import annotations
 

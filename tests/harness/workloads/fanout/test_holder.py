@@ -1,4 +1,4 @@
-"""Watchers of a crowd: they continue by `waitIndex`, and note what is wrong."""
+"""The fanout's watchers resume with `waitIndex`, and record anomalies."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ async def test_a_silent_server_is_given_up(monkeypatch: pytest.MonkeyPatch) -> N
     assert findings.events == WATCHERS * len(CHANGES)
 
 
-async def test_a_server_that_cannot_answer_now_is_asked_again() -> None:
+async def test_an_unavailable_server_is_retried() -> None:
     refusals = iter([answer(503, {"message": "later"})] * WATCHERS)
     findings = await watched(lambda request: next(refusals, None) or one_by_one(request))
     assert findings.problems == []

@@ -35,7 +35,7 @@ def test_the_longest_time_behind_counts_from_the_first_sight() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_everybody_is_told_everything(capsys: pytest.CaptureFixture[str], seed: int) -> None:
+def test_all_watchers_receive_all_events(capsys: pytest.CaptureFixture[str], seed: int) -> None:
     if reason := observers.FAULTS[0].missing():
         pytest.skip(reason)
     words = ["--minutes=0.2", "--watchers=400", "--observers=4", f"--seed={seed}"]

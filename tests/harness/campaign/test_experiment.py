@@ -1,16 +1,20 @@
-"""The control: its table and objections, and a real run on both servers."""
+"""The verdicts and exit statuses of the commands that run experiments."""
 
 from __future__ import annotations
 
+import argparse
 import json
+import tempfile
 from pathlib import Path
 
 import pytest
 
 from jepsen_like.__main__ import main
+from jepsen_like.campaign import experiment
 from jepsen_like.campaign.control import command
 from jepsen_like.campaign.control.command import STALE_KEYS
 from jepsen_like.campaign.experiment import Result
+from jepsen_like.campaign.idle_cost import ProcessUsage, growth
 from jepsen_like.check.result import Verdict
 
 
@@ -30,6 +34,25 @@ def test_a_pass_needs_stale_reads_on_both_servers(
     theirs = Result("etcd", "kill all", {"order": (verdict, "")}, {STALE_KEYS: stale_keys})
     assert command.status([ours, theirs]) == status
     assert command.status([]) == 3, "nothing that ran is no pass"
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "descriptors", "status"), [(50, 30, 0), (51, 20, 1), (40, 31, 1)]
+)
+def test_a_daemon_that_grows_fails_the_run_and_its_files_are_kept(
+    megabytes: int, descriptors: int, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run(directory: Path) -> Result:
+        directory.mkdir()
+        before, after = ProcessUsage(40, 20, 1.0), ProcessUsage(megabytes, descriptors, 9.0)
+        result = Result("kvraft", "none")
+        result.add_check("growth", growth({"d": before}, {"d": after}))
+        return result
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    results = experiment.run_all([run], argparse.Namespace(seed=1, keep=False, json=None))
+    assert experiment.status(results) == status
+    assert any(tmp_path.iterdir()) == bool(status)
 
 
 @pytest.mark.slow
