@@ -302,7 +302,7 @@ def _closed_cleanly(tls: ssl.SSLObject | None) -> bool:
     asyncio reports both kinds of end alike. (RFC 9112, section 9.8.)
     """
     try:
-        return tls is None or not tls.read_pem_file(1)
+        return tls is None or not tls.read(1)
     except ssl.SSLError as error:
         return isinstance(error, ssl.SSLZeroReturnError)
 
