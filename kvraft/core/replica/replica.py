@@ -195,9 +195,7 @@ class Replica:
 
         self.snapshot_index = core.applied  # the last entry of the newest snapshot
         self._snapshot_running = False  # a local snapshot is being written
-        self._incoming_snapshots: dict[
-            SnapshotMeta, Store
-        ] = {}  # snapshots received but not installed
+        self._incoming_snapshots: dict[SnapshotMeta, Store] = {}  # received, not installed yet
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
         self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time
 
