@@ -141,7 +141,7 @@ def _rejecting_password_callback(path: str) -> Callable[[], str]:
 
 
 def _describe_key_pair_error(error: OSError, cert_file: str, key_file: str) -> str:
-    code = getattr(error, "openssl_error_text", None)
+    code = getattr(error, "reason", None)
     if code == "KEY_VALUES_MISMATCH":
         return "tls: private key does not match public key"
     if code in ("KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
@@ -234,14 +234,14 @@ def is_certificate_rejected(error: BaseException) -> bool:
 
 def is_not_tls(error: BaseException) -> bool:
     """Whether a handshake failed because the other side responded in another protocol."""
-    return getattr(error, "openssl_error_text", None) in _NOT_TLS_REASONS
+    return getattr(error, "reason", None) in _NOT_TLS_REASONS
 
 
 def openssl_error_text(error: OSError) -> str:
     """Return the human-readable part of an OpenSSL error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
-    code = getattr(error, "openssl_error_text", None)
+    code = getattr(error, "reason", None)
     return code.replace("_", " ").lower() if code else str(error.strerror or error)
 
 
