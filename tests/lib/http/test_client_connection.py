@@ -55,7 +55,7 @@ async def test_the_default_port_is_not_added_to_the_host_header(monkeypatch):
         loop = asyncio.get_running_loop()
         return (await loop.create_connection(factory, "127.0.0.1", server.port))[1]
 
-    monkeypatch.setattr(Client, "_dial", lambda _: dial)
+    monkeypatch.setattr(Client, "_custom_dialer", lambda _: dial)
     async with Scripted() as server, Client("http://store.invalid") as client:
         await client.get("/a")
     assert server.seen[-1].headers["host"] == "store.invalid"
