@@ -24,7 +24,7 @@ class AddressBook:
     """The URLs of each member: its record in the log, then hints."""
 
     def __init__(self, own_id: int = 0) -> None:
-        """The hint for `own_id` is where this process listens, so the log never replaces it."""
+        """Create an empty book. The log never replaces the hint for `own_id`: our own URLs."""
         self._own_id = own_id
         self._hints: dict[int, tuple[str, ...]] = {}
         self._records: dict[int, tuple[str, ...]] = {}
@@ -46,7 +46,7 @@ class AddressBook:
     def addresses(
         self, members: Mapping[int, MemberInfo], is_removed: Callable[[int], bool]
     ) -> dict[int, tuple[str, ...]]:
-        """The URLs of each member, those in the log first. Forgets removed members."""
+        """Return the URLs of each member, those in the log first. Drops obsolete hints."""
         records = {member.id: member.peer_urls for member in members.values()}
         for member in self._hints.keys() - {self._own_id}:
             before = self._records.get(member)

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.server.bootstrap.settings import ServerSettings
 
-GC_THRESHOLD_OBJECTS = 20_000  # collected at once: about 2 ms
+GC_THRESHOLD_OBJECTS = 20_000  # young objects that trigger a collection: about 2 ms
 GC_CHECK_INTERVAL_S = 0.05
 
 _log = logs.logger("etcdserver")
@@ -88,7 +88,7 @@ class MemberServer(Server):
     def __init__(
         self, running: RunningMember, certificates: Certificates, *, owns_process: bool
     ) -> None:
-        """`owns_process`: see `start_member`."""
+        """Wrap a member that has not been started yet. `owns_process`: see `start_member`."""
         self.member = running.member
         self.certificates = certificates
         self.follow_up: asyncio.Task[None] | None = None
@@ -232,7 +232,7 @@ class GarbageCollector:
     """
 
     def __init__(self, pauses: Histogram | None = None) -> None:
-        """`pauses` records the duration of each collection, in seconds."""
+        """Create an inactive collector. `pauses` records the seconds that each collection takes."""
         self._pauses = pauses
         self._handle: asyncio.TimerHandle | None = None
 

@@ -61,7 +61,7 @@ class _BindAddress(NamedTuple):
         return self.host == _WILDCARDS[self.family]
 
     def error(self, number: int | None) -> OSError:
-        """The error if it cannot be bound."""
+        """Build the error for a failure to bind this address."""
         zone = f"%{socket.if_indextoname(self.zone)}" if self.zone else ""
         return bind_error(number, self.host + zone, self.port)
 

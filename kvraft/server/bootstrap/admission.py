@@ -79,7 +79,7 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
 
 
 async def check_admission(settings: ServerSettings, context: ContextSource) -> str:
-    """What `admit` would wait for, if anything; changes nothing. Raises JoinError as it does."""
+    """Return what `admit` would wait for, or ""; changes nothing. Raises JoinError as `admit`."""
     try:
         async with _connect(settings, context) as client:
             await _inspect_cluster(client, settings, context)
@@ -92,7 +92,7 @@ async def check_admission(settings: ServerSettings, context: ContextSource) -> s
 
 
 async def peer_urls(settings: ServerSettings, context: ContextSource) -> dict[str, tuple[str, ...]]:
-    """The peer URLs of each member by its id; empty if no member responds."""
+    """Fetch the peer URLs of each member by its ID; empty if no member responds."""
     try:
         async with _connect(settings, context) as client:
             return {member.id: member.peer_urls for member in await client.members()}
@@ -124,7 +124,7 @@ def _join_error(settings: ServerSettings, cause: object) -> JoinError:
 
 @asynccontextmanager
 async def _connect(settings: ServerSettings, context: ContextSource) -> AsyncIterator[Client]:
-    """A client that has reached a member. Raises JoinError where waiting would not help."""
+    """Yield a client that has reached a member. Raises JoinError if a retry would not help."""
     own = {
         parse_address(url)[1:]
         for url in (*settings.advertise_client_urls, *settings.listen_client_urls)
@@ -183,7 +183,7 @@ async def _reject_peer_urls(urls: list[str], context: ContextSource) -> None:
 async def _inspect_cluster(
     client: Client, settings: ServerSettings, context: ContextSource
 ) -> tuple[RemoteCluster, list[MemberInfo]]:
-    """The cluster, and the stopped members that this one replaces. Raises KvraftError."""
+    """Fetch the cluster, and the stopped members that this one replaces. Raises KvraftError."""
     urls, probe_s = settings.initial_advertise_peer_urls, limits.BOOTSTRAP_PROBE_S
     leader = await client.leader()
     if leader is None:
@@ -232,7 +232,7 @@ def _describe_member(member: MemberInfo) -> str:
 
 
 def _reservation(settings: ServerSettings) -> tuple[str, str]:
-    """The key that reserves this member's name, and its value."""
+    """Return the key that reserves this member's name, and its value."""
     name = settings.name.encode(errors="replace").hex()
     return f"/_kvraft-joining-{name}", ",".join(settings.initial_advertise_peer_urls)
 
@@ -252,7 +252,7 @@ async def _reserve_name(client: Client, settings: ServerSettings) -> None:
 
 
 async def _retry_change(change: Callable[[], Awaitable[T]]) -> T:
-    """Make a change that is safe to repeat.
+    """Make an idempotent change, and retry while its outcome is unknown.
 
     A round-robin load balancer could otherwise send it to the same dead backend in every round.
     """

@@ -91,10 +91,10 @@ class Registration(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """The registrations under a token, in the order in which they came.
+    """The registrations under a token, oldest first.
 
-    `store_index` is the store's at that moment; `directory` is the token's key in the store, which
-    a service's URL does not show.
+    `store_index` is the store's index at the time of the listing; `directory` is the token's key in
+    the store, which a service's URL does not show.
     """
 
     store_index: int
@@ -147,7 +147,7 @@ class DiscoveryClient:
     # --- the requests ------------------------------------------------------------------
 
     async def size(self) -> int:
-        """The size of the cluster."""
+        """Fetch the cluster size of the token."""
         text = (await self._request("GET", "/_config/size", read_query())).node.value
         if not _match_go_int(text) or int(text) < 1:
             raise RequestFailed("discovery: size key is bad")
@@ -166,12 +166,12 @@ class DiscoveryClient:
         return Listing(index, node.key, tuple(found))
 
     async def register(self, id_hex: str, value: str) -> int:
-        """Take a place; the index of that change. Raises RequestRejected if the id has one."""
+        """Register a member; returns the index. Raises RequestRejected if the ID is registered."""
         body = urlencode(write_form(value))
         try:
             result = await self._request("PUT", f"/{id_hex}", [("prevExist", "false")], body)
         except ServiceUnreachable:
-            # The place may be taken, and a second try would find it taken by this member.
+            # The registration may exist by now, and a retry would conflict with it.
             raise RequestFailed(UNAVAILABLE) from None
         return _validate_node(result.node).created_index
 
@@ -180,7 +180,7 @@ class DiscoveryClient:
         await self._request("GET", f"/{id_hex}", wait_query(index, recursive=False))
 
     async def wait(self, index: int) -> Event | None:
-        """The first event at or after `index`; None if the service ended the wait without one."""
+        """Wait for the first event at or after `index`; None if the wait ended without one."""
         query = wait_query(index, recursive=True)
         try:
             status, _, body = await self._send("GET", "", query, None, limits.DISCOVERY_WAIT_S)
@@ -214,7 +214,10 @@ class DiscoveryClient:
     async def _send(
         self, method: str, path: str, query: Pairs, body: str | None, timeout_s: float
     ) -> tuple[int, str, bytes]:
-        """Status, index and body of a response that is not a 5xx. Raises TimeoutError."""
+        """Send a request; returns the response's status, index and body.
+
+        Raises TimeoutError, or ServiceUnreachable for a 5xx status.
+        """
         prefix = escape(self._prefix, safe="/%~:@!$&()*+,;=")
         url = f"{self.base}{prefix}{path}?{urlencode(query)}"
         await DNS_CACHE.prepare(server_address(self._proxy or self.base).host)
@@ -237,7 +240,7 @@ class DiscoveryClient:
     async def _exchange(
         self, method: str, url: str, body: str | None, timeout_s: float
     ) -> Response:
-        """Never repeats a PUT: it would find its own key, and take it for another member's."""
+        """Send one HTTP request. A PUT is never retried: it would conflict with its own key."""
         assert self._pool is not None, "used outside of its context"
         parts = urlsplit(url)
         endpoint = f"{parts.scheme}://{parts.netloc}"
@@ -319,7 +322,7 @@ class _ConnectResponse(asyncio.Protocol):
 
 
 def _auth_headers(url: str, header: str = "Authorization") -> Pairs:
-    """The header for name and password of a URL, if it has any."""
+    """Build the Basic auth header for the credentials in a URL, if it has any."""
     user, at, _ = urlsplit(url).netloc.rpartition("@")
     return [(header, basic_auth(unquote(user)))] if at else []
 
@@ -335,7 +338,7 @@ def _decompress_body(response: Response) -> bytes:
 
 
 def _describe_failure(error: ConnectError | ConnectionLost, endpoint: str) -> str:
-    """A failed connection in the words of a Go program."""
+    """Describe a connection failure in the wording of Go's HTTP client."""
     address, cause = server_address(endpoint), error.__cause__
     if isinstance(cause, socket.gaierror):
         return f"dial tcp: lookup {address.host}: no such host"

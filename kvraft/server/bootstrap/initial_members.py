@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 async def with_initial_members(settings: ServerSettings) -> ServerSettings:
-    """The settings with `initial_cluster` filled in. Raises StartRefused or ClusterFull.
+    """Return the settings with `initial_cluster` set. Raises StartRefused or ClusterFull.
 
     With discovery, this registers the member and waits indefinitely for all others.
     """
@@ -52,7 +52,7 @@ async def with_initial_members(settings: ServerSettings) -> ServerSettings:
 
 
 async def initial_peer_urls(settings: ServerSettings) -> tuple[str, ...]:
-    """The peer URLs at which a proxy looks for the members first. Raises StartRefused."""
+    """Return the peer URLs at which a proxy looks for the members first. Raises StartRefused."""
     cluster: Mapping[str, tuple[str, ...]] = settings.initial_cluster
     if settings.discovery:
         from kvraft.server.bootstrap.discovery import get_cluster

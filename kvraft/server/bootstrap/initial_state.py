@@ -170,7 +170,7 @@ async def _reopen(files: Files, settings: ServerSettings) -> _OpenedStorage:
 async def _open_storage_with_retry(
     files: Files, settings: ServerSettings
 ) -> tuple[Storage, Recovered]:
-    """Wait while the disk is full: a start first copies the end of the log."""
+    """Open the storage, retrying while the disk is full: a start copies the end of the log."""
     waiting = False
     while True:
         try:
@@ -233,7 +233,7 @@ async def _force_new_cluster(
 
 
 def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, store: Store) -> str:
-    """A warning if the flags describe another cluster than the data directory; else empty.
+    """Return a warning if the flags describe another cluster than the data directory; else "".
 
     The flags may have changed, or the cluster was bootstrapped by discovery or DNS. A member that
     was added or moved later cannot be checked: its ID is not derived from its addresses.
@@ -308,7 +308,7 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
 
 
 async def _joining_settings(settings: ServerSettings) -> ServerSettings:
-    """The validated settings of a member that was added before it was started."""
+    """Complete and validate the settings of a member that was added before it was started."""
     if settings.discovery:
         raise start_refused("discovery URL should not be set when joining existing initial cluster")
     settings = await with_initial_members(settings)

@@ -71,7 +71,7 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
 
 
 def read_members(body: bytes) -> tuple[MemberInfo, ...]:
-    """The members in the document of the peer port, by id. Raises ValueError."""
+    """Parse the `/members` document into members sorted by ID. Raises ValueError."""
     try:
         document = json.loads(body)
     except RecursionError:

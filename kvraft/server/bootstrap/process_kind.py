@@ -35,7 +35,7 @@ class ProcessKind(Enum):
 
 
 def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]]:
-    """The kind of process, and lines to log about it. Raises StartRefused."""
+    """Return the kind of process, and the lines to log about it. Raises StartRefused."""
     try:
         names = sorted(files.list_dir(data_dir)) if files.exists(data_dir) else []
     except OSError:
@@ -64,7 +64,7 @@ def detect_kind(files: Files, data_dir: str) -> tuple[ProcessKind, list[LogLine]
 
 
 def name_warning(directory: str) -> str:
-    """A warning about a suspicious directory name, which is still used literally; else empty.
+    """Return a warning about a suspicious directory name, which is used literally; else "".
 
     A shell would have removed quotes and expanded `~`. Environment files of containers and services
     are read without a shell, and may have Windows line endings.
@@ -110,7 +110,7 @@ def check_writable(files: Files, data_dir: str, wal_dir: str | None) -> None:
 
 
 def find_held_lock(files: Files, data_dir: str, wal_dir: str | None) -> str:
-    """The path of another process's lock on these directories; empty if there is none."""
+    """Return the path of another process's lock on these directories; empty if there is none."""
     paths = Paths.of(data_dir, wal_dir)
     for path in (paths.lock, f"{paths.wal}/lock"):
         try:
@@ -124,7 +124,7 @@ def find_held_lock(files: Files, data_dir: str, wal_dir: str | None) -> str:
 
 
 def in_use_error(detail: str) -> StartRefused:
-    """The error for directories that another process has locked."""
+    """Build the error for directories that another process has locked."""
     return StartRefused(
         # The first line is etcd's; the second has the path.
         LogLine(logging.CRITICAL, "etcdserver", "open wal error: file already locked"),

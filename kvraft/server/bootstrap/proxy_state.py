@@ -27,7 +27,7 @@ def cluster_file(data_dir: str) -> str:
 
 
 def load(data_dir: str, files: Files | None = None) -> tuple[str, ...] | None:
-    """The peer URLs that were saved; None if there is no file.
+    """Load the saved peer URLs; None if there is no file.
 
     Raises Corrupt for a file that does not name any, DiskFailed for one that cannot be read.
     """
@@ -50,7 +50,7 @@ def load(data_dir: str, files: Files | None = None) -> tuple[str, ...] | None:
 
 
 def save(data_dir: str, urls: Sequence[str], files: Files | None = None) -> None:
-    """Replace the file; durable on return.
+    """Save the peer URLs atomically; durable on return.
 
     Raises DiskFull or DiskFailed, with the old file intact.
     """
@@ -58,7 +58,7 @@ def save(data_dir: str, urls: Sequence[str], files: Files | None = None) -> None
 
 
 def prepare(data_dir: str, files: Files | None = None) -> None:
-    """Make the data directory that of a proxy. Raises DiskFull or DiskFailed."""
+    """Create the `proxy` directory, which marks a proxy's data. Raises DiskFull or DiskFailed."""
     files = files or PosixFiles()
     path = posixpath.join(data_dir, DIRECTORY)
     missing = []

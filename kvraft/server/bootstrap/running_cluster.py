@@ -80,11 +80,11 @@ class RemoteCluster(NamedTuple):
         return own is not None and (bool(own.client_urls) or member_id in (self.callers or ()))
 
     def client_urls(self, without: int = 0) -> list[str]:
-        """The client URLs of all members, except the one with this id."""
+        """Return the client URLs of all members, except the one with the ID `without`."""
         return [url for one in self.members if one.id != without for url in one.client_urls]
 
     def data_lost(self, member_id: int) -> JoinError:
-        """The error for a member that has run before, but has no data."""
+        """Build the error for a member that has run before, but has no data."""
         own, urls = format_id(member_id), ",".join(self.client_urls(member_id)) or "CLIENT-URL"
         return JoinError(
             f"member {own} has already been bootstrapped, but its data directory is empty; correct"
@@ -110,7 +110,7 @@ async def fetch_members(
 async def already_bootstrapped(
     own_id: int, urls: Iterable[str], timeout_s: float, context: ContextSource | None
 ) -> RemoteCluster | None:
-    """The response of a peer that has seen a member with this ID take part, if there is one.
+    """Return the response of a peer that has seen a member with this ID take part, if any.
 
     Any peer may lag, so one peer's evidence suffices. All are queried concurrently: a peer that is
     down refuses the connection immediately, and only an unresponsive one takes the whole timeout.
@@ -161,7 +161,7 @@ def require_compatible(remote: RemoteCluster) -> None:
 async def _find_own_member(
     initial_cluster: Mapping[str, Sequence[str]], own_name: str, context: ContextSource | None
 ) -> tuple[RemoteCluster, MemberInfo]:
-    """The view of a peer that lists this member, and this member's record. Raises JoinError.
+    """Find a peer that lists this member; returns its view and that record. Raises JoinError.
 
     A restarted or slow peer may not list this member yet, so after a mismatch the next is queried.
     """
@@ -191,7 +191,7 @@ async def members_to_dial(
     cluster_id: int,
     context: ContextSource | None,
 ) -> tuple[MemberInfo, ...]:
-    """The members to dial for a member that stopped before it received any log entry.
+    """Return the members to dial for a member that stopped before it received any log entry.
 
     The others dial only current members, so a removed member must dial them to learn of its
     removal. Empty if no member of this cluster responds.
@@ -210,7 +210,7 @@ def _match_own_member(
     remote: RemoteCluster,
     resolve: Callable[[str], str],
 ) -> MemberInfo:
-    """This member's record; each member must have the URLs that the flags name."""
+    """Return this member's record. Raises JoinError unless all URLs match the flags."""
 
     def rejection(why: str) -> JoinError:
         return JoinError(f"error validating peerURLs {_format_go_syntax(remote)}: {why}")
@@ -245,7 +245,7 @@ def _format_go_syntax(remote: RemoteCluster) -> str:
 async def query_peer(
     url: str, timeout_s: float, context: ContextSource | None
 ) -> RemoteCluster | None:
-    """This peer's view of its cluster; None if it is unreachable or its response is invalid."""
+    """Fetch a peer's view of its cluster; None if it is unreachable or responds invalidly."""
     try:
         if not await _is_listening(url, timeout_s):
             return None
@@ -267,7 +267,7 @@ async def _is_listening(url: str, timeout_s: float) -> bool:
 
 
 async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteCluster:
-    """Raises the errors of `fetch`, and ValueError for malformed documents."""
+    """Fetch a peer's members, version and callers. Raises as `fetch`, or ValueError."""
     listed = await fetch(url, "/members", context, limits.MAX_MEMBERS_BYTES)
     version = await fetch(url, "/version", context, limits.MAX_MEMBERS_BYTES)
     try:
@@ -280,7 +280,7 @@ async def _fetch_documents(url: str, context: ContextSource | None) -> RemoteClu
 
 
 def read_callers(body: bytes) -> frozenset[int]:
-    """The members in that document. Raises ValueError or IdError."""
+    """Parse the member IDs in the `CALLERS_PATH` document. Raises ValueError or IdError."""
     document = json.loads(body)
     callers = document.get("callers") if isinstance(document, dict) else None
     if not isinstance(callers, list) or not all(isinstance(one, str) for one in callers):
@@ -289,7 +289,7 @@ def read_callers(body: bytes) -> frozenset[int]:
 
 
 def read_version(body: bytes) -> str | None:
-    """The cluster's version in the document of `/version`. Raises ValueError."""
+    """Parse the cluster version in the `/version` document. Raises ValueError."""
     document = json.loads(body)
     if not isinstance(document, dict):
         raise ValueError("no version")

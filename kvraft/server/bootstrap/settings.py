@@ -173,7 +173,7 @@ def check_joining(settings: ServerSettings) -> None:
 
 
 def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
-    """The settings that matter most, for the log of a start."""
+    """Return the log lines that show the most important settings at a start."""
     texts = [
         f"name = {settings.name}",
         f"data dir = {settings.data_dir}",
@@ -203,7 +203,7 @@ def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
 
 
 def parse_cluster(text: str) -> dict[str, tuple[str, ...]]:
-    """`name=url,name=url,...`; a name may come several times. Raises `UrlError`."""
+    """Parse `name=url,name=url,...`; a name may occur several times. Raises `UrlError`."""
     urls: dict[str, list[str]] = {}
     for part in filter(None, text.split(",")):
         name, _equals, url = part.partition("=")
@@ -212,7 +212,7 @@ def parse_cluster(text: str) -> dict[str, tuple[str, ...]]:
 
 
 def format_cluster(cluster: Mapping[str, Iterable[str]]) -> str:
-    """The inverse of `parse_cluster`, sorted."""
+    """Format a cluster as sorted `name=url,...`; the inverse of `parse_cluster`."""
     return ",".join(sorted(f"{name}={url}" for name, urls in cluster.items() for url in urls))
 
 
@@ -286,7 +286,7 @@ def _has_tls(flags: FlagSet, prefix: str) -> bool:
 
 
 def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
-    """One side's TLS files; the deprecated CA flag also requires client certificates."""
+    """Return one side's TLS files; the deprecated CA flag also requires client certificates."""
     old, trusted = flags.text(f"{prefix}ca-file"), flags.text(f"{prefix}trusted-ca-file")
     if old and trusted and old != trusted:
         raise _flag_error(f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file.")
@@ -301,7 +301,7 @@ def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
 
 
 def _urls(flags: FlagSet, name: str, old_name: str, tls: bool) -> tuple[str, ...]:
-    """The URLs of a flag, or the URL of its predecessor in etcd 0.4."""
+    """Return the URLs of a flag, or the URL of its predecessor in etcd 0.4."""
     if old_name not in flags.given:
         return flags.items(name)
     if name in flags.given:
@@ -310,7 +310,7 @@ def _urls(flags: FlagSet, name: str, old_name: str, tls: bool) -> tuple[str, ...
 
 
 def _check_advertised(flags: FlagSet) -> None:
-    """Clients cannot find a member that listens at other URLs than it advertises."""
+    """Require advertised client URLs with explicit listen URLs, or clients cannot find us."""
     may_fall_back = "discovery" in flags.given and flags.text("discovery-fallback") == "proxy"
     if flags.text("proxy") != "off" or may_fall_back:
         return
@@ -373,7 +373,7 @@ def _snapshot_count(flags: FlagSet) -> int:
 
 
 def _package_levels(flags: FlagSet) -> tuple[tuple[str, int], ...]:
-    """The log level per package. If the flag is invalid, it is ignored with a warning."""
+    """Parse the log level per package. An invalid flag is ignored with a warning."""
     levels: list[tuple[str, int]] = []
     for part in filter(None, flags.text("log-package-levels").split(",")):
         package, equals, word = part.strip().partition("=")
@@ -401,7 +401,7 @@ def _check_own_name(settings: ServerSettings) -> None:
 
 
 def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> None:
-    """The advertised peer URLs must be those in `initial_cluster`, which the others read."""
+    """Check that the advertised peer URLs are those in `initial_cluster`, which others read."""
     advertised = settings.initial_advertise_peer_urls
     if same_urls(advertised, settings.initial_cluster[settings.name], resolve):
         return

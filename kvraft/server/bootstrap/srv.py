@@ -43,10 +43,10 @@ class Resolver(Protocol):
     """The two kinds of DNS query that discovery needs."""
 
     async def services(self, name: str) -> list[SrvTarget]:
-        """The SRV records of a name, in the order of the response. Raises LookupFailed."""
+        """Look up the SRV records of a name, in response order. Raises LookupFailed."""
 
     async def address(self, host: str) -> str:
-        """The first address of a host, IPv4 preferred. Raises LookupFailed."""
+        """Look up the first address of a host, IPv4 preferred. Raises LookupFailed."""
 
 
 class SystemResolver:
@@ -75,7 +75,7 @@ async def srv_cluster(
     *,
     proxy: bool = False,
 ) -> str:
-    """The initial cluster `name=url,...` of a domain. Raises SrvFailed.
+    """Look up the initial cluster of a domain, as `name=url,...`. Raises SrvFailed.
 
     A proxy need not be among the members; any member has to.
     """
@@ -114,7 +114,7 @@ async def srv_cluster(
 
 
 async def _own_addresses(urls: Sequence[str], resolver: Resolver) -> set[tuple[str, int]]:
-    """The addresses and ports that this member advertises."""
+    """Resolve the addresses and ports that this member advertises."""
     found = set()
     for url in urls:
         _, host, port = parse_address(url)
@@ -127,7 +127,7 @@ async def _own_addresses(urls: Sequence[str], resolver: Resolver) -> set[tuple[s
 
 
 async def _resolve_target(target: SrvTarget, resolver: Resolver) -> tuple[str, int] | None:
-    """The address and port of a record; None if the host has none."""
+    """Resolve a record to an address and a port; None if its host has no address."""
     try:
         return await resolver.address(target.host), target.port
     except LookupFailed:

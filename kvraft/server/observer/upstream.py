@@ -146,8 +146,10 @@ class _ReadYourWritesForwarding(ForwardedRequest):
             self._index_query = loop.create_task(self._query_commit_index(connection.endpoint))
 
     def _timeout_s(self) -> float:
-        """How long the response may wait: the write has succeeded even if it is not applied here,
-        so the client must not time out."""
+        """Return how long the response may be held.
+
+        The write has succeeded even if it is not applied here, so the client must not time out.
+        """
         if not self._follower.search.url:
             return OWN_WRITE_MIN_TIMEOUT_S
         elapsed_s = max(time.perf_counter() - self._start_s, self._state.staleness_s())

@@ -161,7 +161,7 @@ class Tls:
     """The current TLS contexts of the client side or the peer side of a member."""
 
     def __init__(self, files: TlsFiles, *, peer: bool) -> None:
-        """Reads no files; see `load`."""
+        """Create the state without reading any file; see `load`."""
         self.files = files
         self.side = "peer" if peer else "client"
         self._fingerprints: object = None  # of the loaded files, to detect changes
@@ -177,18 +177,18 @@ class Tls:
         return tls
 
     def server_context(self) -> ssl.SSLContext | None:
-        """For a connection accepted now; None if there is no certificate to show."""
+        """Return the context for a newly accepted connection; None without a certificate."""
         return None if self._loaded is None else self._loaded.server
 
     def client_context(self) -> ssl.SSLContext:
-        """The context for a new outgoing connection, with our certificate if there is one."""
+        """Return the context for a new outgoing connection, with our certificate if any."""
         if self._loaded is None:
             # Reading the system's roots takes 20 ms, and few members without files need them.
             self._loaded = _load(self.files, self.side == "peer")
         return self._loaded.client
 
     def listener(self, url: str) -> ContextSource | None:
-        """The source of contexts for a listening URL; None for http. Raises TlsError."""
+        """Return the source of contexts for a listen URL; None for http. Raises TlsError."""
         if not url.startswith("https:"):
             return None
         if self.server_context() is None:
@@ -199,7 +199,7 @@ class Tls:
         return self._current_server_context
 
     def reload_if_changed(self) -> None:
-        """Read the files again if one has changed. Bad ones are logged, and the old ones stay.
+        """Reload the files if one has changed. If they are invalid, log that and keep the old.
 
         Blocks: not for the event loop's thread. One call at a time.
         """
@@ -235,8 +235,7 @@ class Tls:
         return frozenset(self._loaded.client.get_ca_certs(binary_form=True))
 
     def hostname_error(self, host: str) -> str:
-        """Why a client that trusts our certificate rejects it for this host name; empty if it does
-        not.
+        """Return why a client that trusts our certificate rejects it for this host; else "".
 
         Takes a few milliseconds.
         """
@@ -249,7 +248,7 @@ class Tls:
         return ""
 
     def problems(self, now_s: float) -> list[str]:
-        """Reasons why others reject the certificates at this Unix time, or soon will."""
+        """List the reasons why others reject the certificates at this Unix time, or soon will."""
         if self._loaded is None:
             return []
         return [*self._loaded.remarks, *_date_problems(self._loaded.dates, now_s)]
@@ -264,7 +263,7 @@ class Tls:
 
 
 def prepare(files: TlsFiles, urls: Sequence[str], *, peer: bool) -> tuple[Tls, list[str]]:
-    """The TLS state for a side that listens on these URLs, and warnings. Raises TlsError.
+    """Load the TLS state of a side that listens on these URLs, with warnings. Raises TlsError.
 
     Client-side files are not read without an https URL. Peer-side files always are, because a
     member also needs them to dial its peers.
