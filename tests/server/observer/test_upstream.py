@@ -21,7 +21,7 @@ async def observed():
     """An observer of one member, and its client URL."""
     async with AsyncCluster(1) as cluster:
         name = await cluster.add_observer()
-        yield cluster._observers[name]._running(), cluster.url(name)
+        yield cluster._observers[name]._running_server(), cluster.url(name)
 
 
 async def assert_denied_after(observer, change, client):
