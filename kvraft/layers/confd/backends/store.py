@@ -59,7 +59,7 @@ class _ClientThread:
 
         self.client = client
         self.portal = Portal("confd-client")
-        self.blocking = SyncClient.in_portal(self.portal, client)
+        self.blocking = SyncClient.within(self.portal, client)
 
 
 class _Tree(NamedTuple):
