@@ -224,6 +224,7 @@ class SyncMapping(MutableMapping[str, Any]):
         return dict(self._mapping.items()).values()
 
     def setdefault(self, name: str, default: Any = None) -> Any:
+        """Return the value, first writing `default` if there is none; atomic across clients."""
         return self._portal.call(self._mapping.setdefault, name, default)
 
     def clear(self) -> None:

@@ -205,6 +205,7 @@ class Server(PortalOwner):
         self.cluster.pause("m1")
 
     def resume(self) -> None:
+        """Let the server continue after `pause`."""
         self.cluster.resume("m1")
 
     def kill(self) -> None:

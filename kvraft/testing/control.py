@@ -203,6 +203,7 @@ class AsyncCluster:
         return None if node is None else node.name
 
     def status(self, name: str) -> MemberStatus:
+        """Return the current status of a member or observer."""
         node = self._node(name)
         url = self.url(name)
         if self._is_removed(node):

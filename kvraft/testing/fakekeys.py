@@ -129,6 +129,7 @@ class FakeKeys(KeyMethods):
     # --- the store ------------------------------------------------------------------------------
 
     def expire(self) -> None:
+        """Remove the keys whose TTL has run out."""
         now_s = now()
         if now_s < self._next_expiry_s:
             return
@@ -148,10 +149,12 @@ class FakeKeys(KeyMethods):
         return end_s
 
     def keys(self, directory: str = "/") -> list[str]:
+        """Return the sorted keys of all files below a directory."""
         self.expire()
         return sorted(key for key in self.nodes if key.startswith(directory.rstrip("/") + "/"))
 
     def put(self, action: str, key: str, value: Value, ttl: int | None, created: int = 0) -> Result:
+        """Write a file at once, bypassing faults and latency, and record the event."""
         text = value if isinstance(value, str) else value.decode()
         previous = self._find(key)
         self.index += 1
@@ -274,6 +277,7 @@ class FakeKeys(KeyMethods):
         return FakeWatch(self, key, recursive, after_index, initial)
 
     def next_event(self, key: str, recursive: bool, after: int) -> WatchEvent | None:
+        """Return the first event above index `after` that matches a watch on `key`, or None."""
         self.expire()
         first = bisect_right(self.events, after, key=lambda event: event.index)
         for event in islice(self.events, first, None):
@@ -323,6 +327,7 @@ class FakeWatch:
             await self._keys.wait_for_news()
 
     def resync(self, reason: str) -> Resync:
+        """Skip the pending events, and return the current state instead."""
         self._keys.expire()
         self._after = self._keys.index
         try:

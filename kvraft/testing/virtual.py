@@ -44,4 +44,5 @@ def run(main: Coroutine[Any, Any, T], *, debug: bool = True) -> T:
 
 
 def now() -> float:
+    """Return the running loop's time; pass this function wherever a `clock` is expected."""
     return asyncio.get_running_loop().time()
