@@ -21,7 +21,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 _STRING: Final = r'"([^"\\]*+(?:\\.[^"\\]*+)*+)"'
 _NODE: Final = re.compile(
-    rf',?\{{(?:"key":{_STRING},?)?(?:"value":{_STRING},?)?("dir":true,?)?(?:"expiration":{_STRING},?)?'
+    rf',?\{{(?:"key":{_STRING},?)?(?:"value":{_STRING},?)?("dir":true,?)?'
+    rf'(?:"expiration":{_STRING},?)?'
     r'(?:"ttl":(-?\d++),?)?(?:("nodes":\[)|'
     r'(?:"modifiedIndex":(\d++),?)?(?:"createdIndex":(\d++))?\})'
 )

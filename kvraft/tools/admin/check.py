@@ -437,7 +437,7 @@ _SYNCS: Final = 50
 _BLOCK: Final = b"\xa5" * 4096
 _FINE_MS: Final = 10.0
 """The 99th percentile of sync latency that etcd's manual recommends."""
-_PROBE: Final = ".kvraft-tmp"
+_PROBE: Final = ".kvraft-check.tmp"
 _GROUP_AND_OTHERS: Final = 0o077
 _MOUNTS: Final = "/proc/self/mountinfo"
 _IN_MEMORY: Final = frozenset(("tmpfs", "ramfs"))
