@@ -95,7 +95,7 @@ _WIDTH = max(len(severity.value) for severity in Severity)
 
 
 def write_findings(findings: Iterable[Finding], out: TextIO, colour: bool) -> dict[Severity, int]:
-    """Print each as soon as it is known; returns their number by severity."""
+    """Print each finding as soon as it is known; return their number by severity."""
     counts = dict.fromkeys(Severity, 0)
     for severity, text in findings:
         counts[severity] += 1
@@ -119,7 +119,7 @@ def run(settings: ServerSettings, out: TextIO) -> int:
 
 
 def examine(settings: ServerSettings) -> Iterator[Finding]:
-    """All findings, each as soon as it is known; takes some seconds."""
+    """Yield all findings, each as soon as it is known; takes some seconds."""
     process.raise_descriptor_limit()
     kind = yield from _process_kind(settings)
     for line in settings.lines:
@@ -251,7 +251,7 @@ def _is_local(host: str) -> bool:
 def _certificates(
     settings: ServerSettings, kind: ProcessKind
 ) -> Generator[Finding, None, Tls | None]:
-    """Check both sides; returns the TLS for connections to peers."""
+    """Check client and peer TLS; return the TLS for connections to peers."""
     client = yield from _check_tls(
         settings.client_tls, settings.listen_client_urls, settings.advertise_client_urls
     )
@@ -431,7 +431,7 @@ def _descriptors() -> Iterator[Finding]:
 
 DISK_TOO_FULL_BYTES: Final = 128 << 20  # two segments of the log: the present one and the next
 DISK_NEARLY_FULL_BYTES: Final = 2 << 30  # two snapshots of a million keys, and the log between
-CLOCK_BACKWARD_S: Final = 60  # a file may be that much younger than now: file servers' clocks
+CLOCK_BACKWARD_S: Final = 60  # tolerance for modification times: file servers' clocks differ
 
 _SYNCS: Final = 50
 _BLOCK: Final = b"\xa5" * 4096
@@ -451,7 +451,7 @@ def check_disk(
     own_uid: int,
     timer: Callable[[], float] = time.perf_counter,
 ) -> Iterator[Finding]:
-    """All findings about the data and WAL directories."""
+    """Check the data and WAL directories."""
     files = PosixFiles()
     paths = Paths.of(settings.data_dir, settings.wal_dir)
     for given in (settings.data_dir, settings.wal_dir or ""):
@@ -495,7 +495,7 @@ def check_disk(
 
 
 def _existing(files: PosixFiles, path: str) -> str:
-    """The directory itself, or the nearest one above that exists."""
+    """Return the path if it exists, else its nearest ancestor that does."""
     while not files.exists(path):
         path = parent(path)
     return path
@@ -595,7 +595,7 @@ def _file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
 
 
 def _kind_of_file_system(files: PosixFiles, path: str) -> str:
-    """The file system type of a path; empty if the system does not report it."""
+    """Return the file system type of a path; empty if the system does not report it."""
     try:
         lines = files.read(_MOUNTS).decode("utf-8", "replace").splitlines()
     except OSError:

@@ -205,7 +205,7 @@ def _duration(text: str) -> float:
 
 
 def _endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list[str]:
-    """The validated URLs of the members. Raises DownloadFailed if DNS discovery fails."""
+    """Return the validated URLs of the members. Raises DownloadFailed if DNS discovery fails."""
     try:
         # Unlike in etcdctl, no variable overrides the flag: that would save the wrong cluster.
         origin, given = options.endpoints(flag, {} if flag("endpoints") else os.environ)
@@ -234,7 +234,7 @@ def _password(user: str) -> str:
 
 
 def _output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
-    """The destination of a backup, and a function that prints messages outside of it."""
+    """Return the backup's destination, and a function that prints messages to another stream."""
     output = OutputFile(name, sys.stdout)
     if output.is_stdout and sys.stdout.isatty():
         raise OutputError("cannot write a backup to a terminal: redirect it, or give --out FILE")

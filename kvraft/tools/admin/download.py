@@ -52,7 +52,7 @@ class BackupSource(NamedTuple):
     deadline_s: float = math.inf  # for everything, on the monotonic clock
 
     def limited(self, timeout_s: float) -> float:
-        """The timeout, shortened to meet the deadline. Raises DownloadFailed after it."""
+        """Shorten a timeout to meet the deadline. Raises DownloadFailed once that has passed."""
         if (left_s := self.deadline_s - time.monotonic()) <= 0:
             raise DownloadFailed("--total-timeout exceeded")
         return min(timeout_s, left_s)
@@ -127,7 +127,7 @@ class _Copier:
         return bytes(self._buffer[:size])
 
     def close(self, handle: int) -> None:
-        """The caller closes the connection."""
+        """Do nothing: the caller closes the connection."""
 
 
 def _explain(status: int, body: bytes, user: str) -> str:

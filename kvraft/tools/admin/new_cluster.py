@@ -111,7 +111,7 @@ def _rewritten(state: SavedState, cluster: NewCluster) -> Iterator[bytes]:
 
 
 def _records(cluster: NewCluster) -> dict[bytes, bytes]:
-    """The members as records; marked, since their IDs do not follow from the flags alone."""
+    """Encode the members as records, marked as changed: the flags alone do not give their IDs."""
     return {
         membership.raft_attributes_record(member.id): json.dumps(
             {"peerURLs": list(member.peer_urls), "name": member.name, "changed": True}

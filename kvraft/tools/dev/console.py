@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 Notify = Callable[[str], Awaitable[None]]
 TIMEOUT_S: Final = 5.0
-"""For an operation, and for starting a watch: the next command has to wait."""
+"""The timeout of an operation and of starting a watch; short, as the next command has to wait."""
 SEEN_KEYS: Final = 1000
 """Keys that are remembered for completion; more would be hard to choose from."""
 
@@ -57,11 +57,11 @@ class KeyCommands:
         return self._describe_key(result)
 
     async def set(self, key: str, value: str, ttl: int | None) -> CommandResult:
-        """Set a key; with a TTL, for so many seconds."""
+        """Set a key; `ttl` is in seconds."""
         return self._describe_key(await self._client().set(key, value, ttl=ttl))
 
     async def ls(self, key: str) -> CommandResult:
-        """All keys below one, in order; directories end with a slash."""
+        """List all keys below `key`, in order; directories end with a slash."""
         top = (await self._client().get(key, recursive=True, sorted=True)).node
         keys = [node.key + "/" * node.dir for node in top.walk() if node is not top or not node.dir]
         self._remember(*keys)
@@ -209,7 +209,7 @@ async def _status(console: Console, arguments: Sequence[str]) -> CommandResult:
 
 
 def status(cluster: AsyncCluster) -> CommandResult:
-    """The status of all members and observers; the text has a line for each."""
+    """Return the status of all members and observers; the text has a line for each."""
     members = [_status_fields(cluster, name) for name in cluster.members]
     observers = [
         {**_status_fields(cluster, name), "source": cluster.source(name)}

@@ -23,7 +23,7 @@ LINE_MAX_BYTES: Final = 1 << 20  # of a command from a pipe; larger values can b
 POLL_S: Final = 0.1
 """The delay until a new leader is reported."""
 PROGRESS_NOTE_S: Final = 2.0
-"""Between the notes that explain a long wait."""
+"""The interval between the notes that explain a long wait."""
 _STDIN: Final = 0
 
 
@@ -110,7 +110,7 @@ class TerminalFrontend:
             self._screen.line(text)
 
     async def _report_changes(self) -> None:
-        """Poll, since members publish no such events; ten times a second costs nothing."""
+        """Poll for failures and changes of leader or source; members publish no such events."""
         cluster = self._cluster
         leader = cluster.leader
         names = (*cluster.members, *cluster.observers)

@@ -77,7 +77,7 @@ async def _start(
 
 
 async def start_cluster(settings: DevSettings) -> AsyncCluster:
-    """Start at the chosen ports. Raises KvraftError or OSError."""
+    """Start the cluster at the configured ports. Raises KvraftError or OSError."""
     count = _member_count(settings)
     ports = default_ports(settings.client_port, count + settings.observers)
     for port in filter(None, ports):
@@ -100,9 +100,9 @@ async def start_cluster(settings: DevSettings) -> AsyncCluster:
 
 
 def _member_count(settings: DevSettings) -> int:
-    """The number of members: that of the data directory, if it has any.
+    """Return the number of members: that of the data directory, if it has any.
 
-    Raises KvraftError if the user wants another number.
+    Raises KvraftError if `--nodes` gives another number.
     """
     found = 0
     if settings.data_dir is not None:

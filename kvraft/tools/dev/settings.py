@@ -98,7 +98,7 @@ def parse(argv: Sequence[str]) -> DevSettings:
 
 
 def _number_from(least: int, most: int) -> Callable[[str], int]:
-    """An argparse type for an integer in this range."""
+    """Return an argparse type for an integer in this range."""
 
     def read(text: str) -> int:
         try:
@@ -118,9 +118,9 @@ _LISTENING: Final = "0A"  # the state of a socket in /proc/net/tcp
 
 
 def default_ports(first: int, count: int) -> list[int]:
-    """The first port, and those that add 20000, 30000, ... to it.
+    """Return `count` client ports: `first`, then `first` plus 20000, 30000, ...
 
-    0 stands for any free one: for all if the first is 0, and beyond the last port there is.
+    0 means any free port. It is used for all if `first` is 0, and for ports above the maximum.
     """
     if first == 0:
         return [0] * count
@@ -144,7 +144,7 @@ def port_is_free(port: int) -> bool:
 
 
 def listener_at(port: int) -> str:
-    """Name and pid of the process that listens on the port, if the system reveals them."""
+    """Return the name and pid of the process that listens on the port, if they are visible."""
     sockets = {f"socket:[{inode}]" for inode in _listening(port)}
     for process in Path("/proc").glob("[0-9]*"):
         try:
@@ -156,7 +156,7 @@ def listener_at(port: int) -> str:
 
 
 def _listening(port: int) -> Iterator[str]:
-    """The inodes of the sockets that listen on a port."""
+    """Yield the inodes of the sockets that listen on a port."""
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         try:
             lines = Path(table).read_text().splitlines()[1:]

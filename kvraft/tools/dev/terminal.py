@@ -46,7 +46,7 @@ class Editor:
         self._on_end = on_end
         self._unread = ""
         self._history: list[str] = []
-        self._history_index = 0  # its length for the new line
+        self._history_index = 0  # the length of the history while a new line is edited
         self._draft = ""
 
     def feed(self, typed: str) -> None:
@@ -182,7 +182,7 @@ _ACTIONS: Final[dict[str, Callable[[Editor], None]]] = {
 
 
 def window(text: str, cursor: int, width: int) -> tuple[str, int]:
-    """The part of a line that fits, with the cursor in it; and how far that is from its end."""
+    """Return the part of a line that fits around the cursor, and its length after the cursor."""
     room = max(0, width - 1)  # the cursor may be after the text
     start = max(0, cursor - room)
     shown = text[start : start + room]
@@ -232,7 +232,7 @@ class Screen:
             self._write(_CLEAR_LINE + self._input())
 
     def entered(self, line: str) -> None:
-        """Keep a typed command above its result; without an editor the terminal does so."""
+        """Print an entered command above its result; without an editor the terminal echoes it."""
         if self.terminal:
             self._write((_CLEAR_LINE if self._prompted else "") + _PROMPT + line + "\n")
         self._prompted = False
@@ -277,7 +277,7 @@ class Screen:
 
 FOREGROUND_POLL_S: Final = 0.5
 _READ_BYTES: Final = 4096
-_LOCAL_MODES: Final = 3  # where `tcgetattr` has them
+_LOCAL_MODES: Final = 3  # the index of lflag in the result of `tcgetattr`
 
 
 class Keyboard:
@@ -298,9 +298,9 @@ class Keyboard:
         on_end: Callable[[], None],
         on_keys: Callable[[str], None] | None = None,
     ) -> None:
-        """`on_ready`: the terminal is ours, from the start or again.
+        """`on_ready` is called whenever this process becomes the foreground job.
 
-        `on_keys`: takes the keys as they are typed, in place of lines and their end.
+        `on_keys`, if given, receives keys as they are typed, in place of `on_line` and `on_end`.
         """
         self._loop = asyncio.get_running_loop()
         self._stdin = stdin
@@ -313,10 +313,10 @@ class Keyboard:
         self._partial_line = b""
         self._on_keys = on_keys
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        self._modes: list[Any] | None = None  # of the terminal, as they were
+        self._modes: list[Any] | None = None  # the terminal's original modes
 
     def start(self) -> None:
-        """Begin to listen, if there is a terminal."""
+        """Start reading, if standard input is a terminal."""
         try:
             if self._stdin is None or not self._stdin.isatty():
                 return
@@ -355,7 +355,7 @@ class Keyboard:
         """Have the terminal deliver every key at once, if there is an `on_keys`."""
         if self._on_keys is None:
             return
-        with contextlib.suppress(termios.error):  # it is gone
+        with contextlib.suppress(termios.error):  # the terminal is gone
             modes = termios.tcgetattr(self._fd)
             if self._modes is None:
                 self._modes = [*modes]

@@ -65,7 +65,7 @@ def _id(host: Host) -> str:
 
 
 def environment_of(host: Host) -> dict[str, str]:
-    """The variables of programs that share the real machine's disk and network."""
+    """Return the environment for the programs of a host without namespaces."""
     store = f"http://{host.address}:{CLIENT_PORT}"
     return {
         programs.ROOT_VARIABLE: ROOT,

@@ -63,14 +63,14 @@ def end(name: str) -> None:
     """Stop a lab, and wait until all its processes have exited. Raises NoLab."""
     supervisor = request(name, "status")["supervisor"]
     with open(f"/proc/{supervisor}/stat", encoding="utf-8") as file:
-        parent = file.read().rpartition(")")[2].split()[1]  # which ends last
+        parent = file.read().rpartition(")")[2].split()[1]  # the parent exits last
     request(name, DOWN)
     while any(os.path.exists(f"/proc/{pid}") for pid in (supervisor, parent)):
         time.sleep(POLL_S / 4)
 
 
 def peer(connection: socket.socket) -> tuple[int, int]:
-    """The ids of the process and the user at the other end."""
+    """Return the pid and uid of the process at the other end."""
     packed = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
     pid, uid, _ = _PEER.unpack(packed)
     return pid, uid

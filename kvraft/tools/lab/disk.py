@@ -57,7 +57,7 @@ def _add_lab(directory: str, supervisor: str) -> None:
 
 
 def _program_mounts() -> list[str]:
-    """The other file systems with parts of this program, as a layer shows one file system only."""
+    """Return the mounts besides / that hold kvraft or Python; an overlay spans one file system."""
     found = set()
     for path in (sys.prefix, sys.base_prefix, kvraft.__file__):
         mount = os.path.realpath(path)
@@ -68,7 +68,7 @@ def _program_mounts() -> list[str]:
 
 
 def _cover(source: str, host_dir: str, option: str = "") -> None:
-    """Mount a directory with a layer above it; without one where the file system allows none."""
+    """Mount an overlay of a directory, or a bind mount if its file system allows no overlay."""
     root = f"{host_dir}/root{source}"
     layer = f"{host_dir}/layers/{quote(source, safe='')}"
     upper, work = f"{layer}/upper", f"{layer}/work"
@@ -85,7 +85,7 @@ def _cover(source: str, host_dir: str, option: str = "") -> None:
 
 
 def _cover_each(directory: str, host_dir: str, mounts: list[str]) -> None:
-    """Cover the entries of a directory one by one, as far as this user may read them."""
+    """Overlay each subdirectory that this user may read, and copy the symlinks."""
     for entry in os.scandir(directory):
         shown = f"{host_dir}/root{entry.path}"
         if entry.is_symlink():
@@ -102,7 +102,7 @@ def _cover_each(directory: str, host_dir: str, mounts: list[str]) -> None:
 
 
 def _make_writable(upper: str, source: str) -> None:
-    """Make the directories of a layer to which hosts write."""
+    """Create the directories to which hosts write in an overlay's upper layer."""
     for top in _WRITTEN:
         if os.path.commonpath((top, source)) in (top, source):
             inner = max(top, source, key=len)

@@ -67,16 +67,16 @@ class Container(NamedTuple):
     created_s: float
     address: str = ""
     pid: int = 0
-    ports: tuple[tuple[int, int], ...] = ()  # of the host, of the container
+    ports: tuple[tuple[int, int], ...] = ()  # (host port, container port)
     exit_code: int | None = None
 
     def is_running(self) -> bool:
-        """Also looks at the process, as its `docker run` may have been killed."""
+        """Check the process as well as the exit code, since `docker run` may have been killed."""
         return self.exit_code is None and os.path.exists(f"/proc/{self.pid}")
 
 
 def list_containers() -> list[Container]:
-    """All containers, the newest first."""
+    """Return all containers, the newest first."""
     found = []
     if os.path.isdir(STATE_DIR):
         for name in os.listdir(STATE_DIR):
@@ -87,7 +87,7 @@ def list_containers() -> list[Container]:
 
 
 def find_container(word: str) -> Container | None:
-    """The container with this name or beginning of an id."""
+    """Return the container with this name or ID prefix, if any."""
     return next(
         (each for each in list_containers() if each.name == word or each.id.startswith(word)), None
     )
@@ -108,7 +108,7 @@ def remove_container(container: Container) -> None:
 
 
 def connect_container(container: Container) -> Container:
-    """Give it a network, with the next free address of the host. Raises CallerError."""
+    """Give a container a network, with the host's next free address. Raises CallerError."""
     with _locked():
         if find_container(container.name) is not None:
             raise CallerError(f"the name {container.name} is in use by another container")
@@ -139,7 +139,7 @@ def make_bridge() -> None:
 
 
 def _bridge() -> tuple[Bridge, IPv4Network]:
-    """The host's bridge and its network, which flannel may have changed."""
+    """Return the host's bridge and its network, after applying flannel's subnet if there is one."""
     own, mtu = _DEFAULT_ADDRESS, _DEFAULT_MTU
     if found := read_subnet_file(_SUBNET_FILE):
         own = IPv4Interface((found.subnet.network_address + 1, found.subnet.prefixlen))
@@ -149,7 +149,7 @@ def _bridge() -> tuple[Bridge, IPv4Network]:
 
 
 def run(argv: Sequence[str]) -> int:
-    """`docker run`: returns when the container has ended, or with `-d` at once."""
+    """Run a container; return when it has exited, or with `-d` at once."""
     parser = argparse.ArgumentParser(prog="docker run", add_help=False, allow_abbrev=False)
     parser.add_argument("--name", default="")
     parser.add_argument("-p", "--publish", action="append", default=[])
@@ -245,7 +245,7 @@ def _quoted(command: Sequence[str]) -> str:
 
 
 def _named(argv: Sequence[str], verb: str) -> list[Container]:
-    """The containers that are named. Raises CallerError."""
+    """Look up containers by name or ID. Raises CallerError, prefixed with `verb`."""
     found = []
     for word in argv:
         container = find_container(word)

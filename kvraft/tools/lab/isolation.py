@@ -38,7 +38,7 @@ class Bridge(NamedTuple):
     mtu: int = 1500
 
     def make(self) -> None:
-        """Raises IpCommandError."""
+        """Create the bridge and bring it up. Raises IpCommandError."""
         ip(
             f"link add {self.name} type bridge",
             f"addr add {self.address}/{self.prefix_bits} dev {self.name}",
@@ -63,7 +63,7 @@ class Bridge(NamedTuple):
 
 
 def inside(namespace: str) -> list[str]:
-    """The argv prefix that runs a command in a namespace."""
+    """Return the argv prefix that runs a command in a network namespace."""
     return ["nsenter", f"--net=/run/netns/{namespace}"]
 
 
@@ -86,7 +86,7 @@ class Isolation(ABC):
 
     @abstractmethod
     def prepare(self) -> None:
-        """Called once, by the supervisor."""
+        """Set up what all hosts share; the supervisor calls this once."""
 
     @abstractmethod
     def connect(self, host: Host) -> list[str]:
@@ -137,7 +137,7 @@ class Loopback(Isolation):
         self.network = network
 
     def prepare(self) -> None:
-        """The directory exists already."""
+        """Do nothing: the directory exists already."""
 
     def connect(self, host: Host) -> list[str]:
         return []
@@ -150,7 +150,7 @@ class Loopback(Isolation):
 
 
 def supervisor_command() -> list[str]:
-    """The argv prefix that starts the supervisor in new namespaces; [] if those are not allowed."""
+    """Return the argv prefix that puts the supervisor in new namespaces; [] if not allowed."""
     argv = [*_SUPERVISOR, *(_AS_ROOT if os.geteuid() else ())]
     try:
         tried = subprocess.run((*argv, "ip", "link"), capture_output=True, check=False)
@@ -160,7 +160,7 @@ def supervisor_command() -> list[str]:
 
 
 def free_network() -> str:
-    """A network of loopback addresses that no other lab uses. Raises CallerError."""
+    """Return a loopback network that no other lab uses. Raises CallerError."""
     for number in range(MAX_SHARED_LABS):
         network = f"127.17.{number}"
         with suppress(OSError), socket.create_server((f"{network}.1", DISCOVERY_PORT)):

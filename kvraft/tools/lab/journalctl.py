@@ -36,7 +36,7 @@ class Journals:
         ]
 
     def lines(self, read: Callable[[JournalReader], list[JournalEntry]]) -> list[str]:
-        """The entries that `read` gives for each journal, in the order of their times."""
+        """Format the entries that `read` returns for each journal, in chronological order."""
         found = [(entry, write) for reader, write in self._journals for entry in read(reader)]
         found.sort(key=lambda each: each[0].time_us)
         return [write(entry) for entry, write in found]

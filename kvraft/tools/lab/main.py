@@ -187,7 +187,7 @@ def _new_directory(name: str) -> str:
 
 
 def _last_line(lines: Iterable[bytes]) -> dict[str, Any] | None:
-    """The last line of the supervisor; the empty ones before only show that it runs."""
+    """Return the supervisor's first non-empty JSON object; empty ones only show that it runs."""
     for line in lines:
         output: dict[str, Any] = json.loads(line)
         if output:
@@ -196,7 +196,7 @@ def _last_line(lines: Iterable[bytes]) -> dict[str, Any] | None:
 
 
 def _read(path: str | None) -> str:
-    """Read a document and print its warnings; "" for none. Raises CallerError for errors."""
+    """Read a cloud-config ("" without a path) and print its warnings. Raises CallerError."""
     if path is None:
         return ""
     try:
@@ -221,7 +221,7 @@ def show_log(name: str) -> NoReturn:
 
 
 def _to_supervisor(response: Mapping[str, Any]) -> list[str]:
-    """The argv prefix that runs a command in the namespaces of the supervisor."""
+    """Return the argv prefix that runs a command in the namespaces of the supervisor."""
     if response["shared"]:
         return []
     user = ("--user", "--preserve-credentials") if os.geteuid() else ()
@@ -237,7 +237,7 @@ def _to_supervisor(response: Mapping[str, Any]) -> list[str]:
 
 
 def enter(args: argparse.Namespace) -> NoReturn:
-    """Become a process of a host. Raises CallerError."""
+    """Replace this process by a shell or a command on a host. Raises CallerError."""
     response = control.request(args.name, "enter", args.host)
     if not response["init"]:
         raise CallerError(f"{args.host} is off")

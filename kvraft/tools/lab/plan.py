@@ -60,9 +60,9 @@ class Host(NamedTuple):
 def hosts(
     network: str, central: int, workers: int, document: str = "", for_workers: str = ""
 ) -> list[Host]:
-    """All hosts, the central ones first, with the user's documents or those of the guides.
+    """Return all hosts, the central ones first, with the user's cloud-configs or the defaults.
 
-    `network` is the beginning of their addresses.
+    `network` is the prefix of their addresses.
     """
     names = [f"central{number + 1}" for number in range(central)]
     names += [f"worker{number + 1}" for number in range(workers)]

@@ -40,7 +40,7 @@ class ExternalAccess(NamedTuple):
 async def forward(
     listening: socket.socket, host: str, ports: Sequence[int], outside: ExternalAccess | None = None
 ) -> asyncio.Server:
-    """Begin to forward, to the first of the host's ports that is open."""
+    """Start forwarding connections to the first of the host's ports that is open."""
     return await asyncio.start_server(partial(_serve, host, ports, outside), sock=listening)
 
 

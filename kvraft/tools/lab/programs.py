@@ -85,7 +85,7 @@ def write(path: str, text: str) -> None:
 
 
 def python(module: str) -> list[str]:
-    """The argv prefix that runs a module of this kvraft, from any directory."""
+    """Return the argv prefix that runs a module of this kvraft, from any directory."""
     directory = os.path.dirname(os.path.dirname(os.path.abspath(kvraft.__file__)))
     return ["env", f"PYTHONPATH={directory}", sys.executable, "-P", "-m", module]
 
@@ -101,9 +101,9 @@ def install(root: str, environ: Mapping[str, str]) -> None:
 
 
 def nsenter_command(init: int, root: str) -> list[str]:
-    """The argv prefix that runs a command in the namespaces of a host's first process.
+    """Return the argv prefix that runs a command in the namespaces of a host's init process.
 
-    `root` is that of a host without a disk of its own, which has no namespaces either.
+    `root` is set only for a host without its own disk, which has no namespaces either.
     """
     spaces = "--mount --uts --ipc --pid --net --".split()
     return [] if root else ["nsenter", f"--target={init}", *spaces]

@@ -25,7 +25,7 @@ _STREAMS: Final = (0, 1, 2)
 
 
 def parse(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """The host and the command; the options of ssh(1) are ignored."""
+    """Return the host and the command; the options of ssh(1) are ignored."""
     _, named = getopt.getopt(argv, _OPTIONS)
     if not named:
         raise getopt.GetoptError("usage: ssh [user@]host [command]")
@@ -34,7 +34,7 @@ def parse(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 
 def run(host: str, command: Sequence[str]) -> int:
-    """Returns the command's exit status. Raises OSError if the host cannot be reached."""
+    """Run a command on a host; return its exit status. Raises OSError if it is unreachable."""
     with suppress(ConnectionRefusedError):  # the refusal comes from the host, so there is a route
         socket.create_connection((host, _PORT), SSH_S).close()
     with socket.socket(socket.AF_UNIX) as supervisor:

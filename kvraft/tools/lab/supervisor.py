@@ -45,7 +45,7 @@ _HOSTS_DIR: Final = "hosts"  # in the lab's directory, with their disks
 
 
 class RunningHost(NamedTuple):
-    """A host that is on: its name, its first process, and its root as in `nsenter_command`."""
+    """A running host: its name, its init process, and its root as in `nsenter_command`."""
 
     name: str
     init: int
@@ -56,7 +56,7 @@ class SshServer:
     """Runs the commands of `ssh` on hosts; listens on a unix socket that only the hosts see."""
 
     def __init__(self, path: str, find: Callable[[str], RunningHost | None]) -> None:
-        """`find` gives the host with an address or a name, if it is on."""
+        """`find` looks up a running host by address or name."""
         self._find = find
         self._listening = socket.socket(socket.AF_UNIX)
         self._listening.bind(path)
@@ -71,7 +71,7 @@ class SshServer:
                 group.create_task(self._serve(connection))
 
     async def _serve(self, connection: socket.socket) -> None:
-        """Run one command; it ends with its caller."""
+        """Run one command; send it SIGHUP if the client disconnects."""
         with connection, suppress(OSError, ValueError, TypeError):  # the request may be malformed
             connection.settimeout(SSH_S)
             data, streams, _, _ = await asyncio.to_thread(
@@ -134,11 +134,11 @@ class HostProcess:
 
     @property
     def state(self) -> str:
-        """As `kvraft lab status` shows it: how far the boot has come, or that it is cut off."""
+        """The state in `kvraft lab status`: the boot state, or "cut off" while the link is down."""
         return "cut off" if self._is_cut else self._boot
 
     def init(self) -> int:
-        """Its first process; 0 if it is off."""
+        """Return the pid of the host's init process; 0 if the host is off."""
         process = self._process
         if process is None or process.returncode is not None:
             return 0
@@ -170,7 +170,7 @@ class HostProcess:
         return problem and f"{self.host.name}: {problem}"
 
     def warnings(self) -> list[str]:
-        """Lines about units that do not run."""
+        """Return a warning for each unit that should run and does not."""
         log = f"kvraft lab enter {self.host.name} journalctl -u"
         return [f"{self.host.name}: {name} does not run; see {log} {name}" for name in self.broken]
 
@@ -246,7 +246,7 @@ class Supervisor:
         return {"hosts": self.host_rows(), "log": _log_path(self._isolation), "shared": shared}
 
     def find(self, name: str) -> RunningHost | None:
-        """The host with this name or address, if it is on."""
+        """Return the running host with this name or address, if any."""
         for machine in self._machines.values():
             if name in machine.host[:2] and (init := machine.init()):
                 return RunningHost(machine.host.name, init, machine.root)
@@ -259,7 +259,7 @@ class Supervisor:
         return [[*each.host[:2], each.state, each.url] for each in self._machines.values()]
 
     async def _wait_for_members(self, count: int, starting: Sequence[asyncio.Task[str]]) -> None:
-        """Wait until so many members have registered, or a host has finished its boot."""
+        """Wait until `count` members have registered, or a host has finished its boot."""
         while not any(task.done() for task in starting):
             known = json.loads(await asyncio.to_thread(_get, self._token))["node"]
             if len(known.get("nodes", ())) >= count:
@@ -268,13 +268,13 @@ class Supervisor:
 
 
 class ProgressPrinter:
-    """Prints lines for the process that starts the lab, and ends the lab without that process."""
+    """Prints progress for the process that starts the lab; exits if that process has gone."""
 
     def __init__(self) -> None:
         self._task = asyncio.create_task(self._repeat())
 
     def report(self, **what: object) -> None:
-        """Print a line; without a reader the lab ends."""
+        """Print a line of JSON; exit if the pipe has no reader."""
         try:
             print(json.dumps(what), flush=True)
         except BrokenPipeError:

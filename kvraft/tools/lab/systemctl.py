@@ -38,7 +38,7 @@ _INACTIVE: Final = 3
 _UNKNOWN: Final = 5
 
 UNIT_DIRS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in ("etc", "run"))
-"""Of two files with one name the first counts."""
+"""In order of precedence, for unit files with the same name."""
 WANTED: Final = f"{UNIT_DIRS[0]}/multi-user.target.wants"
 _MASKED: Final = "/dev/null"
 _RESTART: Final = "Restart=always\nRestartSec=3\n"
@@ -74,13 +74,13 @@ class SystemctlError(CallerError):
 
 
 def open_backend(directory: str = UNITS) -> ProcessBackend:
-    """The backend of the host's own units, or of the fleet's."""
+    """Open the backend of the host's own units, or of fleet's."""
     with open(f"{ROOT}/etc/machine-id", encoding="ascii") as file:
         return ProcessBackend(directory, file.read().strip())
 
 
 def directory_of(unit: str) -> str:
-    """The directory with the state of a unit."""
+    """Return the directory with the state of a unit."""
     return FLEET_UNITS if UnitDirectory(FLEET_UNITS, unit).is_loaded() else UNITS
 
 
@@ -112,7 +112,7 @@ class Manager:
                 await self._load(name)
 
     async def start(self, name: str) -> int:
-        """Returns when the unit runs, or has failed."""
+        """Start a unit, and wait until it runs or has failed."""
         if not name.endswith(_SERVICE):  # guides have other units, but nothing in a lab needs them
             self._text(name)
             print(f"{name}: has no effect: a lab runs services only", file=sys.stderr)
@@ -127,7 +127,7 @@ class Manager:
         return 0
 
     async def stop(self, name: str) -> int:
-        """Returns when the unit has ended, with all units that need it."""
+        """Stop a unit, and wait until it and all units that require it have exited."""
         concerned = self._stopped_with(name)
         await self._backend.stop(name)
         for each in concerned:
@@ -135,7 +135,7 @@ class Manager:
         return 0
 
     async def restart(self, name: str) -> int:
-        """Also starts a unit that does not run, and again the units that were stopped with it."""
+        """Stop a unit if it runs, then start it and the units that were stopped with it."""
         others = [each for each in self._stopped_with(name) if each != name]
         await self.stop(name)
         code = await self.start(name)
@@ -144,7 +144,7 @@ class Manager:
         return code
 
     def _stopped_with(self, name: str) -> list[str]:
-        """The unit, and the running units that stop with it."""
+        """Return the unit, and the running units that stop with it."""
         stopped = Dependencies(relations(self._directory)).stopped_with(name)
         return [
             each
@@ -256,7 +256,7 @@ def known_units() -> set[str]:
 
 
 def unit_text(name: str) -> str | None:
-    """The joined text of all files of a unit; None if there is none, "" if it is masked.
+    """Return the joined text of a unit's files; None if there is none, "" if it is masked.
 
     Raises OSError.
     """
@@ -274,7 +274,7 @@ def unit_text(name: str) -> str | None:
 
 
 def find_unit(name: str) -> UnitFile | None:
-    """A unit with its drop-ins; None if it does not exist or is masked.
+    """Parse a unit with its drop-ins; None if it does not exist or is masked.
 
     Raises UnitFileError or OSError.
     """
@@ -291,7 +291,7 @@ def _placed(text: str) -> str:
 
 
 def _drop_ins(name: str) -> list[str]:
-    """The texts of all drop-ins, in the order of their names."""
+    """Read a unit's drop-ins, in the order of their names."""
     found: dict[str, str] = {}
     for unit_dir in reversed(UNIT_DIRS):
         directory = f"{unit_dir}/{name}.d"
@@ -306,7 +306,7 @@ def _read(path: str) -> str:
 
 
 def main() -> None:
-    """The command; ends the process. Options are ignored, as scripts give some."""
+    """Run the command and exit. Options, which scripts often pass, are ignored."""
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
     try:
         sys.exit(asyncio.run(run([word for word in sys.argv[1:] if not word.startswith("-")])))
