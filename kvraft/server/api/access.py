@@ -74,7 +74,7 @@ def parse_basic(header: bytes) -> Credentials | None:
 
 
 def authorization(exchange: MemberConnection) -> bytes:
-    """The Authorization header of a request; empty if there is none."""
+    """Return the Authorization header of a request; empty if there is none."""
     return (exchange.field(b"authorization") or b"").strip(b" \t")
 
 
@@ -103,7 +103,7 @@ class _MessageErrorHandler:
         self._exchange = exchange
 
     def on_error(self, _code: ErrorCode, _cause: bytes, _index: int) -> None:
-        """The member has not caught up in time."""
+        """Respond with 500: the member has not caught up in time."""
         self._exchange.respond_message(500, "Internal Server Error")
 
 
@@ -125,7 +125,7 @@ class AccessControl:
     # --- keys ---------------------------------------------------------------------------
 
     def permission_for(self, request: Request, recursive: bool) -> NeededPermission:
-        """The permission that a change needs; `recursive`: see `admit_change`."""
+        """Return the permission that a change needs; `recursive`: see `admit_change`."""
         return NeededPermission(request.path, True, recursive, self._removes_subtree(request))
 
     def allows_guest_write(self, request: Request) -> bool:
@@ -225,7 +225,7 @@ class AccessControl:
         self.admit(exchange, needed, run)
 
     def _names_directory(self, request: Request) -> bool:
-        """Whether a trailing slash means a directory, as in `admit_read`: a file is none."""
+        """Whether a trailing slash means a directory, as in `admit_read`; never for a file."""
         if request.op == Op.CREATE_IN_ORDER:
             return True  # it touches nothing but what is below
         kind = self._kind_of(request.path)
@@ -392,7 +392,7 @@ class AccessControl:
             if matches is None:
                 rejections.busy()
             elif (None if present is None else present.password) != expected:
-                # Changed while it was checked.
+                # The password was changed during the check.
                 self._authenticate(exchange, header, accepted, rejections)
             elif present is None:
                 _log.warning("auth: no such user: %s.", excerpt(name))
@@ -411,7 +411,7 @@ class AccessControl:
 
 
 def _of_directory(exchange: MemberConnection, path: bytes) -> bytes:
-    """The path of a directory, with the trailing slash if the request has one."""
+    """Return the path of a directory, with the trailing slash if the request has one."""
     return path + b"/" if exchange.path[-1:] == b"/" and path != b"/" else path
 
 

@@ -50,9 +50,9 @@ class AuthRoutes:
     # --- the order of checks ------------------------------------------------------------
 
     def when_capable(self, serve: Serve, exchange: MemberConnection) -> None:
-        """Serve if the cluster has agreed on a version: each of them can do auth.
+        """Call `serve` if the cluster has agreed on a version; every version supports auth.
 
-        A member that has just been started may not know yet that it has.
+        A member that has just started may not know the cluster version yet.
         """
 
         def known() -> None:

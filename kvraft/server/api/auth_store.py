@@ -107,7 +107,7 @@ class AuthStore:
         return role
 
     def rules(self, name: str) -> Rules | None:
-        """The permissions of a role, or None if there is none of that name."""
+        """Return the permissions of a role, or None if the role does not exist."""
         rules = self._rules.get(name)
         if rules is None:
             role = self.role(name)
@@ -116,14 +116,14 @@ class AuthStore:
         return rules
 
     def records(self) -> dict[bytes, bytes]:
-        """A copy of all records, for documents that list them."""
+        """Return a copy of all auth records, for the lists of users and roles."""
         return self._service.store.records()
 
     def _record(self, name: bytes) -> bytes | None:
         return self._service.store.get_record(name)
 
     def _forget(self, name: bytes | None) -> None:
-        """Drop all that was derived from this record, or from all of them with None."""
+        """Invalidate what is cached from the named record, or from all records if None."""
         if name is None:
             self._users.clear()
             self._roles.clear()
@@ -150,7 +150,7 @@ class AuthStore:
     ) -> None:
         """Create or change a user; `done` gets the user and whether it is new.
 
-        With `new_only` a user that exists is left as it is, and that is the problem.
+        With `new_only`, an existing user is left unchanged and `done` gets an error.
         """
         name = request.name
         result: list[tuple[User, bool]] = []
@@ -241,7 +241,7 @@ class AuthStore:
         self._delete(model.role_record(name), missing, f"deleted role {name}", done, authorizer)
 
     def enable(self, done: Done, authorizer: ChangeAuthorizer | None = None) -> None:
-        """Switch auth on; a role guest that may do everything is created where there is none."""
+        """Enable auth; if the guest role is missing, create it with full access."""
 
         def derive(record: bytes | None) -> bytes:
             if record == _ON:
@@ -312,7 +312,7 @@ class AuthStore:
         done: Done,
         authorizer: ChangeAuthorizer | None,
     ) -> None:
-        """Delete a record, which may turn out to be missing only after the first ones exist."""
+        """Delete a record; its absence is reported only after the initial records are created."""
 
         def derive(record: bytes | None) -> None:
             if record is None:

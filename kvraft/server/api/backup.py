@@ -135,7 +135,7 @@ class BackupRoute:
             self._check_passwords(exchange)
 
     def _check_passwords(self, exchange: MemberConnection) -> None:
-        """Find out whether the hashes of passwords may be in it, if there are any."""
+        """Start the backup; password hashes, if there are any, are included only for root."""
         if any(name.startswith(USERS) for name in self._service.store.records()):
             access = exchange.member.access
             access.identify_root(exchange, lambda is_root: self._begin(exchange, is_root))

@@ -98,7 +98,7 @@ class ClientPort(Port):
         self.service.diagnostics.metrics(metrics, lambda text: exchange.respond(200, METRICS, text))
 
     def success_headers(self, index: int) -> bytes:
-        """The headers of a successful response about keys."""
+        """Build the headers of a successful response about keys."""
         service = self.service
         return b"%b%bX-Etcd-Index: %d\r\nX-Raft-Index: %d\r\nX-Raft-Term: %d\r\n" % (
             JSON,

@@ -40,7 +40,7 @@ class ErrorHandler(Protocol):
     """Receives the rejection of a request."""
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
-        """The request was not executed."""
+        """Receive the error of a request that was not executed."""
 
 
 class StartupQueue:
@@ -101,22 +101,22 @@ class ResultHandler(Protocol):
         """The authorizer that allowed the operation; None if no permission was needed."""
 
     def on_read(self, index: int, body: bytes) -> None:
-        """A read: the document and the store index it belongs to."""
+        """Receive the JSON body of a read, and the store index at which it was read."""
 
     def on_listing(self, index: int, view: DirectoryView) -> None:
-        """A read whose document is too long to be built at once."""
+        """Receive the view of a read whose body is too long to be built at once."""
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
-        """A write: its event, or why there is none."""
+        """Receive the event of a write, or its error."""
 
     def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
         """As `on_write`, with `noValueOnSuccess`."""
 
     def on_watch(self, index: int, watcher: Watcher) -> None:
-        """A watch: the handler becomes responsible for the watcher."""
+        """Receive the watcher of a watch, and become responsible for it."""
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
-        """The request was not executed."""
+        """Receive the error of a request that was not executed."""
 
 
 class Keys:
@@ -154,7 +154,7 @@ class Keys:
         self._read(path, params, handler)
 
     def get_plain(self, path: bytes, handler: ResultHandler) -> None:
-        """Read locally without any parameters: what most requests are."""
+        """Read a key locally without parameters, the most common request."""
         service = self._service
         if not service.accepting():
             self._startup.hold(lambda: self.get_plain(path, handler), handler)
@@ -176,7 +176,7 @@ class Keys:
         self._propose(put_request(path, params), params.no_value, handler)
 
     def set_plain(self, path: bytes, value: bytes, handler: ResultHandler) -> None:
-        """Set a value without any other parameter: what most writes are."""
+        """Set a value without other parameters, the most common write."""
         service = self._service
         if not service.accepting():
             self._startup.hold(lambda: self.set_plain(path, value, handler), handler)
@@ -189,7 +189,7 @@ class Keys:
         )
 
     def post(self, path: bytes, params: Params, handler: ResultHandler) -> None:
-        """Create a key with a name in order below a directory."""
+        """Create an in-order key below a directory."""
         self._propose(post_request(path, params), params.no_value, handler)
 
     def delete(self, path: bytes, params: Params, handler: ResultHandler) -> None:
@@ -250,7 +250,7 @@ class Keys:
 
 
 def put_request(path: bytes, params: Params) -> Request:
-    """The operation that a PUT with these parameters stands for."""
+    """Build the store request for a PUT with these parameters."""
     exist = params.prev_exist
     if exist is not False and (params.prev_value or params.prev_index):
         op = Op.COMPARE_AND_SWAP

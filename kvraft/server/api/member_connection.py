@@ -71,7 +71,7 @@ COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"
 
 
 def wants_complete_stream(fields: list[tuple[bytes, bytes]]) -> bool:
-    """Whether a client requests that header; not through a proxy, which may hold events back."""
+    """Whether a client requests `COMPLETE_STREAM`, and not via a proxy, which may buffer events."""
     names = {name.lower() for name, _ in fields}
     return b"x-kvraft-stream" in names and b"x-forwarded-for" not in names
 

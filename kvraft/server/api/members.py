@@ -58,9 +58,9 @@ def parse_member_id(text: str) -> int | None:
 
 
 def peer_urls_of(body: bytes) -> tuple[str, ...]:
-    """The URLs in the body of a request, unchecked. Raises BadBody.
+    """Parse the peer URLs in a request body, without validating them. Raises BadBody.
 
-    As Go reads it: keys in any case, the last one counts, others are ignored, null is nothing.
+    As in Go, keys match in any case, the last one wins, others are ignored, and null is empty.
     """
     from kvraft.lib.go import gojson  # rarely needed: members seldom change
 

@@ -141,7 +141,7 @@ def is_plain(form: bytes) -> bool:
 
 
 def _collect(text: bytes, fields: dict[bytes, bytes]) -> Generator[None, None, None]:
-    """Add what is known among the pairs of a form; the first value of a name counts."""
+    """Add the known parameters of a form to `fields`; the first value of a name wins."""
     if _SEMICOLON in text:
         raise BadParameters(INVALID_FORM, _HAS_SEMICOLON)
     pairs = text.split(b"&", MAX_PARAMETERS)
@@ -206,7 +206,7 @@ def validate(fields: dict[bytes, bytes], method: bytes) -> Params:
     prev_value = take(b"prevValue")
     if prev_value == b"":
         raise BadParameters(PREV_VALUE_REQUIRED, b'"prevValue" cannot be empty')
-    # Unknown to 2.3, so it must not disturb where it has no effect.
+    # etcd 2.3 does not know `noValueOnSuccess`, so it is validated only where it has an effect.
     changes = method in (b"PUT", b"POST")
     no_value = changes and _boolean(take(b"noValueOnSuccess"), b'"noValueOnSuccess"')
     ttl_seconds = _ttl(take(b"ttl"))
@@ -290,7 +290,7 @@ _PARAMETER = re.compile(
 
 
 def read_content_type(content_type: bytes) -> tuple[bool, bytes | None]:
-    """Whether the body is a form; and what is wrong with the Content-Type, if anything."""
+    """Return whether the body is a form, and the error in the Content-Type, if any."""
     if content_type == FORM:
         return True, None
     if not content_type:

@@ -24,7 +24,7 @@ SHOWN_TEXT_BYTES: Final = 200  # of a path or a name in a log line; it may have 
 
 
 def excerpt(text: bytes | str) -> str:
-    """A path or name shortened for the log, with `...` if it was cut."""
+    """Shorten a path or name for the log, with `...` if it was cut."""
     if isinstance(text, str):
         text = text.encode("utf-8", "surrogateescape")
     if len(text) > SHOWN_TEXT_BYTES:

@@ -40,13 +40,13 @@ class Diagnostics(Protocol):
     """What a member reports to its operators."""
 
     def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
-        """The reason why a request took so long, between two moments of `time.monotonic`.
+        """Explain why a request was slow between two times of `time.monotonic`.
 
-        `local` tells that it needed nothing but this member's own store.
+        `local` means that the request needed only this member's store.
         """
 
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
-        """The text of `/metrics`, those of the client port included."""
+        """Pass the text of `/metrics`, including the client port's metrics, to `done`."""
 
     def variables(self) -> dict[str, object]:
         """The values of `/debug/vars`, by name."""
@@ -126,7 +126,7 @@ class Service(Protocol):
         """The current leader as far as it is known."""
 
     def health(self, done: Callable[[bool], None]) -> None:
-        """Find out whether the cluster makes progress, and this member takes writes."""
+        """Report to `done` whether the cluster makes progress and this member accepts writes."""
 
     @property
     def write_rejection_reason(self) -> str:

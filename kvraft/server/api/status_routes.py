@@ -87,7 +87,7 @@ class StatusRoutes:
 
 
 def _level_in(body: bytes) -> str:
-    """The member "Level" of the first JSON value, read as Go does: in any case, the last counts."""
+    """Parse "Level" from the first JSON value; as in Go, in any case, and the last one wins."""
     try:
         text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
         document, _ = json.JSONDecoder(object_pairs_hook=list).raw_decode(text)

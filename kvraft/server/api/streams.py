@@ -37,7 +37,7 @@ class WatchResponse:
         self._watcher = watcher
 
     def watch_ready(self, watcher: Watcher) -> None:
-        """The watcher has got events, or has been dropped."""
+        """Schedule delivery: the watcher has new events, or has been dropped."""
         budget = self._exchange.port.budget
         if budget.full:
             budget.later(self._wake)
@@ -50,11 +50,11 @@ class WatchResponse:
             self._write(SHARED_WRITE_BYTES)
 
     def resume(self) -> None:
-        """Write the events that wait, one by one: the client has been slow."""
+        """Write the queued events one by one, since the client has been slow."""
         self._write(0)
 
     def _write(self, together_bytes: int) -> None:
-        """Write the events that wait, as far as the client takes them."""
+        """Write the queued events in batches, until the client stops reading."""
         exchange = self._exchange
         watcher = self._watcher
         events = watcher.events
@@ -125,7 +125,7 @@ class Listing:
             self._loop.call_soon(self._step)
 
     def shut_down(self) -> None:
-        """A truncated document is useless, so it is written to the end."""
+        """Keep writing to the end, since a truncated document is useless."""
 
     def abandon(self) -> None:
         """Release the view."""

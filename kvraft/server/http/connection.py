@@ -104,7 +104,7 @@ class ParsedRequest(NamedTuple):
 
 
 def _size(request: ParsedRequest | bytes) -> int:
-    """The approximate size of a queued request; unusually large headers are rare."""
+    """Estimate the size of a queued request; unusually large headers are rare."""
     if isinstance(request, bytes):
         return 0
     return len(request.body) + len(request.target) + REQUEST_OVERHEAD_BYTES
@@ -236,7 +236,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         return self.transport.can_write_eof()
 
     def pause_writing(self) -> None:
-        """The client reads its responses too slowly."""
+        """Pause responses and count the unsent bytes: the client reads too slowly."""
         self.paused = True
         self._last_s = self.port.now_s
         self._count_unsent(self.transport.get_write_buffer_size())
@@ -482,7 +482,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._body_rest = None
 
     def on_url(self, part: bytes) -> None:
-        """A piece of the request target."""
+        """Append a piece of the request target."""
         self._target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
@@ -721,7 +721,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.port.serve(self)
 
     def _protocol_error(self, request: ParsedRequest) -> bytes | None:
-        """The error that Go's server would send for this request, if any."""
+        """Return the error response that Go's server would send for this request, if any."""
         if request.version[:2] != "1.":
             # The parser takes a line without a version for HTTP/0.9.
             return BAD_REQUEST if request.version == "0.9" else HTTP_VERSION

@@ -42,7 +42,7 @@ class Stream(Protocol):
         """Whether it may never end. Other streams are completed after the client half-closes."""
 
     def resume(self) -> None:
-        """The client has read what was written; more may follow."""
+        """Continue writing: the client has read the earlier output."""
 
     def shut_down(self) -> None:
         """The server is stopping: write the rest, or abort so that the client notices."""
@@ -106,7 +106,7 @@ class Exchange:
         self._stream: Stream | None = None
 
     def field(self, name: bytes) -> bytes | None:
-        """The value of the first header with this lowercase name."""
+        """Return the value of the first header with this lowercase name."""
         for spelling, value in self.fields:
             if spelling.lower() == name:
                 return value

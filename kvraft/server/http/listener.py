@@ -124,7 +124,7 @@ async def close_between_calls(listeners: Sequence[Listener]) -> None:
 
 
 def bind_error(number: int | None, host: str, port: int) -> OSError:
-    """The error for an address that cannot be bound, worded as in Go."""
+    """Build the error for an address that cannot be bound, worded as in Go."""
     reason = os.strerror(number or 0).lower()
     return OSError(number, f"listen tcp {join_host_port(host, port)}: bind: {reason}")
 
@@ -140,7 +140,7 @@ class PlainListener:
         self._waiting: tuple[socket.socket, ...] = ()  # while paused
 
     async def open(self, sockets: Sequence[socket.socket]) -> None:
-        """Accept connections at these. Raises OSError."""
+        """Accept connections on the sockets. Raises OSError."""
         for sock in sockets:
             server = await self._loop.create_server(self._factory, sock=sock, backlog=self._backlog)
             self._servers.append(server)
@@ -426,7 +426,7 @@ class _FailureLog:
         self._last = ("", "")
 
     def add(self, address: Any, reason: str) -> None:
-        """Log it now, or count it."""
+        """Log a failed connection, or only count it if another was logged recently."""
         client = join_host_port(*address[:2])
         if self._timer is not None:
             self._more += 1
@@ -436,11 +436,11 @@ class _FailureLog:
         self._timer = self._loop.call_later(HANDSHAKE_LOG_S, self._flush)
 
     def accept_failed(self, error: OSError) -> None:
-        """There is no descriptor or no memory for another connection; tried once a second."""
+        """Log that `accept` lacked a descriptor or memory; it is retried once a second."""
         _log.error("cannot accept connections for now: %s", error.strerror or error)
 
     def close(self) -> None:
-        """Log what was only counted so far."""
+        """Log the failures that have only been counted so far."""
         if self._timer is not None:
             self._timer.cancel()
             self._flush()

@@ -29,7 +29,7 @@ def status_line(status: int, http10: bool) -> bytes:
 
 
 def raw_error(status: int, detail: bytes = b"", body: bytes | None = None) -> bytes:
-    """Go's response to a request that it cannot parse; the connection is closed after it."""
+    """Format Go's response to a request that it cannot parse; the connection then closes."""
     reason = STATUS_TEXT[status] + (b": " + detail if detail else b"")
     return (
         b"HTTP/1.1 %d %b\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n%b"
@@ -46,5 +46,5 @@ OVERLOADED: Final = raw_error(503, b"too many connections or unfinished requests
 
 
 def message(text: str) -> bytes:
-    """The body of an error without an error code."""
+    """Format the JSON body of an error without an error code."""
     return b'{"message":"%b"}' % escape(text.encode("utf-8", "surrogateescape"))

@@ -131,7 +131,7 @@ def clean_path(path: bytes) -> bytes:
 
 
 def location(path: bytes, query: bytes) -> bytes | None:
-    """The Location of a redirect to a clean path, with the original query; None if too long."""
+    """Build the Location of a redirect from a clean path and the query; None if too long."""
     if len(path) + len(query) > MAX_REDIRECT_BYTES:
         return None
     escaped = b"".join(map(_IN_PATH.__getitem__, path))
@@ -139,7 +139,7 @@ def location(path: bytes, query: bytes) -> bytes | None:
 
 
 def redirect_page(target: bytes) -> bytes:
-    """The body that Go sends with a redirect."""
+    """Build the body that Go sends with a redirect."""
     return b'<a href="%b">Moved Permanently</a>.\n\n' % (
         target.decode("latin-1").translate(_HTML).encode("latin-1")
     )

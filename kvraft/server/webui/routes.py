@@ -121,7 +121,7 @@ class WebUiRoutes:
 
 def _wanted(query: bytes) -> NameQuery:
     """Parse the query of a request for names. Raises ValueError."""
-    from urllib.parse import parse_qs  # only where there is a page
+    from urllib.parse import parse_qs  # imported late: only the web UI needs it
 
     given = {name: values[0] for name, values in parse_qs(query, max_num_fields=MAX_FIELDS).items()}
     limit = int(given.get(b"limit", MAX_NAMES))
@@ -141,7 +141,7 @@ def _wanted(query: bytes) -> NameQuery:
 
 @cache
 def _files() -> dict[str, bytes]:
-    """All files of the page; they are few and small."""
-    from importlib.resources import files  # a start need not wait for it
+    """Load all files of the web UI; they are few and small."""
+    from importlib.resources import files  # imported late, for a quick start
 
     return {entry.name: entry.read_bytes() for entry in (files(__package__) / "files").iterdir()}
