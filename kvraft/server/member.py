@@ -49,7 +49,7 @@ from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
 from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.driver import Driver
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
-from kvraft.server.http.listener import Listener, close_between_calls, listen
+from kvraft.server.http.listener import Listener, close_after_pending_accepts, listen
 from kvraft.server.metrics import Metrics
 from kvraft.server.peer_stats import PeerStats
 from kvraft.server.status import status_of
@@ -239,7 +239,7 @@ class Member:
         """Leave the network and close the data directory."""
         for campaign in self._campaign_timers:
             campaign.cancel()
-        await close_between_calls(self._peer_servers)
+        await close_after_pending_accepts(self._peer_servers)
         for connection in list(self._peer_connections):
             connection.abort()
         if self._driver.feeds is not None:

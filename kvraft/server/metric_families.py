@@ -34,7 +34,7 @@ from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.lib.versions import BUILD
-from kvraft.server.api.request_metrics import COUNTED
+from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.status import status_of
 
 if TYPE_CHECKING:
@@ -211,7 +211,7 @@ def _http_metrics(http: HttpMetrics) -> Iterator[Metric]:
         "Seconds that a successful request on keys took, watches left out, by method.",
         labels=("method",),
     )
-    for kind, method in enumerate(COUNTED):
+    for kind, method in enumerate(METHOD_LABELS):
         if http.received[kind]:
             received.add_metric((method,), http.received[kind])
         if http.durations[kind].count:
@@ -222,7 +222,7 @@ def _http_metrics(http: HttpMetrics) -> Iterator[Metric]:
         labels=("method", "code"),
     )
     for (kind, status), count in sorted(http.failed.items()):
-        failed.add_metric((COUNTED[kind], str(status)), count)
+        failed.add_metric((METHOD_LABELS[kind], str(status)), count)
     yield from _with_samples(received, durations, failed)
 
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 GUEST_LOG_INTERVAL_S: Final = 1  # one log line for thousands of anonymous requests
 
-INSUFFICIENT: Final = "Insufficient credentials"
+INSUFFICIENT_CREDENTIALS: Final = "Insufficient credentials"
 BUSY: Final = "too many passwords are being checked or changed; try again"
 # As strict as Go: the library's own strictness differs between its versions.
 _BASE64: Final = re.compile(
@@ -144,8 +144,8 @@ class AccessControl:
         verdict = decide_guest(self.auth.rules(GUEST), path, write)
         if not verdict.allowed:
             return False
-        self._note_guest()
-        self._count(verdict)
+        self._log_guest_access()
+        self._count_role_lookups(verdict)
         return True
 
     def authorize_cached_user(self, header: bytes, needed: NeededPermission) -> int:
@@ -166,7 +166,7 @@ class AccessControl:
         if not verdict.allowed:
             return 0
         self._service.store.stats.gets_success += 1
-        self._count(verdict)
+        self._count_role_lookups(verdict)
         return user_bits(user)
 
     def admit(
@@ -195,7 +195,7 @@ class AccessControl:
         def authorize(user: User) -> None:
             roles = user.roles or ()
             verdict = decide_user(roles, self.auth.rules, *needed[:3])
-            self._count(verdict)
+            self._count_role_lookups(verdict)
             if verdict.allowed and needed.tree:
                 verdict = decide_user(roles, self.auth.rules, below(needed.path), True, True)
             if verdict.allowed:
@@ -221,14 +221,14 @@ class AccessControl:
         """
         needed = self.permission_for(request, recursive)
         if exchange.path[-1:] == b"/" and self._names_directory(request):
-            needed = needed._replace(path=_of_directory(exchange, request.path))
+            needed = needed._replace(path=_directory_path(exchange, request.path))
         self.admit(exchange, needed, run)
 
     def _names_directory(self, request: Request) -> bool:
         """Whether a trailing slash means a directory, as in `admit_read`; never for a file."""
         if request.op == Op.CREATE_IN_ORDER:
             return True  # it touches nothing but what is below
-        kind = self._kind_of(request.path)
+        kind = self._node_type(request.path)
         if request.op == Op.UPDATE:
             return kind is Directory
         return (request.directory or request.recursive) and kind is not File
@@ -240,7 +240,7 @@ class AccessControl:
         if request.ttl_seconds is None:
             return False
         return request.directory or (
-            request.op == Op.UPDATE and self._kind_of(request.path) is Directory
+            request.op == Op.UPDATE and self._node_type(request.path) is Directory
         )
 
     def admit_read(
@@ -252,12 +252,12 @@ class AccessControl:
         not a directory however it is spelled, nor is a missing key that a watch waits for.
         """
         if exchange.path[-1:] == b"/":
-            kind = self._kind_of(path)
+            kind = self._node_type(path)
             if kind is Directory or (kind is None and not params.wait):
-                path = _of_directory(exchange, path)
+                path = _directory_path(exchange, path)
         self.admit(exchange, NeededPermission(path, False, params.recursive), run)
 
-    def _kind_of(self, path: bytes) -> type[Node] | None:
+    def _node_type(self, path: bytes) -> type[Node] | None:
         try:
             return type(self._service.store.get(path))
         except StoreError:
@@ -274,10 +274,10 @@ class AccessControl:
     def _admit_guest(
         self, exchange: MemberConnection, needed: NeededPermission, run: Callable[[], None]
     ) -> None:
-        self._note_guest()
+        self._log_guest_access()
         rules = self.auth.rules(GUEST)
         verdict = decide_guest(rules, needed.path, needed.write)
-        self._count(verdict)
+        self._count_role_lookups(verdict)
         if verdict.allowed and needed.tree:
             verdict = decide_guest(rules, below(needed.path), True, tree=True)
         if verdict.allowed:
@@ -288,14 +288,14 @@ class AccessControl:
             _log.warning("auth: invalid access for unauthenticated user on resource %s.", shown)
             _reject(exchange)
 
-    def _note_guest(self) -> None:
+    def _log_guest_access(self) -> None:
         """Log that there are requests without credentials, at most once a second."""
         now_s = self._loop.time()
         if now_s - self._guest_logged_s >= GUEST_LOG_INTERVAL_S:
             self._guest_logged_s = now_s
             _log.warning("auth: no authorization provided, checking guest access")
 
-    def _count(self, verdict: PermissionVerdict) -> None:
+    def _count_role_lookups(self, verdict: PermissionVerdict) -> None:
         """Count the role lookups in the store statistics, as etcd does."""
         stats = self._service.store.stats
         stats.gets_success += verdict.found
@@ -341,8 +341,8 @@ class AccessControl:
             run()
             return
 
-        def insufficient() -> None:
-            exchange.respond_message(401, INSUFFICIENT)
+        def reject_unauthorized() -> None:
+            exchange.respond_message(401, INSUFFICIENT_CREDENTIALS)
 
         def authorize(user: User) -> None:
             if ROOT in (user.roles or ()):
@@ -354,13 +354,13 @@ class AccessControl:
                     excerpt(user.name),
                     excerpt(exchange.path),
                 )
-                insufficient()
+                reject_unauthorized()
 
         header = authorization(exchange)
         if not header:
-            insufficient()
+            reject_unauthorized()
             return
-        rejections = _Rejections(insufficient, lambda: exchange.respond_message(503, BUSY))
+        rejections = _Rejections(reject_unauthorized, lambda: exchange.respond_message(503, BUSY))
         self._authenticate(exchange, header, authorize, rejections)
 
     # --- credentials --------------------------------------------------------------------
@@ -387,38 +387,40 @@ class AccessControl:
             expected = user.password
             stats.gets_success += 1
 
-        def known(matches: bool | None) -> None:
-            present = self.auth.user(name) if name else None
+        def on_password_checked(matches: bool | None) -> None:
+            current_user = self.auth.user(name) if name else None
             if matches is None:
                 rejections.busy()
-            elif (None if present is None else present.password) != expected:
+            elif (None if current_user is None else current_user.password) != expected:
                 # The password was changed during the check.
                 self._authenticate(exchange, header, accepted, rejections)
-            elif present is None:
+            elif current_user is None:
                 _log.warning("auth: no such user: %s.", excerpt(name))
                 rejections.credentials()
             elif not matches:
                 _log.warning("auth: incorrect password for user: %s.", excerpt(name))
                 rejections.credentials()
             else:
-                accepted(present)
+                accepted(current_user)
 
         matches = self.passwords.cached_result(name, expected, password)
         if matches is None:
-            self.passwords.check(name, expected, password, _address(exchange), known)
+            self.passwords.check(
+                name, expected, password, _client_address(exchange), on_password_checked
+            )
         else:
-            known(matches)
+            on_password_checked(matches)
 
 
-def _of_directory(exchange: MemberConnection, path: bytes) -> bytes:
+def _directory_path(exchange: MemberConnection, path: bytes) -> bytes:
     """Return the path of a directory, with the trailing slash if the request has one."""
     return path + b"/" if exchange.path[-1:] == b"/" and path != b"/" else path
 
 
-def _address(exchange: MemberConnection) -> str:
+def _client_address(exchange: MemberConnection) -> str:
     peer = exchange.transport.get_extra_info("peername")
     return str(peer[0]) if peer else ""
 
 
 def _reject(exchange: MemberConnection) -> None:
-    exchange.on_error(UNAUTHORIZED, INSUFFICIENT.encode(), 0)
+    exchange.on_error(UNAUTHORIZED, INSUFFICIENT_CREDENTIALS.encode(), 0)

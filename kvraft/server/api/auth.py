@@ -55,14 +55,14 @@ class AuthRoutes:
         A member that has just started may not know the cluster version yet.
         """
 
-        def known() -> None:
+        def serve_if_capable() -> None:
             if self._service.cluster_version is None:
                 exchange.respond_message(500, NOT_CAPABLE)
             else:
                 serve(exchange)
 
         if self._service.cluster_version is None:
-            self._access.when_ready(exchange, known)
+            self._access.when_ready(exchange, serve_if_capable)
         else:
             serve(exchange)
 
@@ -75,7 +75,7 @@ class AuthRoutes:
             self._access.when_ready(exchange, lambda: self._show_enabled(exchange))
         else:
             change = self._auth.enable if method == b"PUT" else self._auth.disable
-            done = partial(self._changed, exchange)
+            done = partial(self._respond_to_change, exchange)
             self._access.require_root(exchange, lambda: change(done, exchange))
 
     def users(self, exchange: MemberConnection) -> None:
@@ -134,8 +134,10 @@ class AuthRoutes:
         if len(records) <= AUTH_INLINE_RECORDS:
             self._respond(exchange, 200, document(records) + b"\n")
             return
-        made = self._loop.run_in_executor(None, document, records)
-        made.add_done_callback(lambda made: self._respond(exchange, 200, made.result() + b"\n"))
+        future = self._loop.run_in_executor(None, document, records)
+        future.add_done_callback(
+            lambda future: self._respond(exchange, 200, future.result() + b"\n")
+        )
 
     def _get_user(self, exchange: MemberConnection, name: str) -> None:
         user = self._auth.user(name)
@@ -168,16 +170,16 @@ class AuthRoutes:
     def _put_user(self, exchange: MemberConnection, name: str) -> None:
         def put(problem: Problem, user: User | None, created: bool) -> None:
             if user is None:
-                self._failed(exchange, problem)
+                self._respond_with_error(exchange, problem)
                 return
             # As in etcd, a new user created with roles gets 200, not 201.
             status = 201 if created and not request.roles else 200
             self._respond(exchange, status, model.changed_user_json(user) + b"\n")
 
         try:
-            request = model.requested_user(_body(exchange), name)
+            request = model.requested_user(_limited_body(exchange), name)
         except AuthError as error:
-            self._failed(exchange, error)
+            self._respond_with_error(exchange, error)
         else:
             creates_only = _creates_only(exchange)
             self._auth.put_user(request, put, exchange, new_only=creates_only)
@@ -185,32 +187,32 @@ class AuthRoutes:
     def _put_role(self, exchange: MemberConnection, name: str) -> None:
         def put(problem: Problem, role: Role | None, created: bool) -> None:
             if role is None:
-                self._failed(exchange, problem)
+                self._respond_with_error(exchange, problem)
             else:
                 self._respond(exchange, 201 if created else 200, model.role_json(role) + b"\n")
 
         try:
-            request = model.requested_role(_body(exchange), name)
+            request = model.requested_role(_limited_body(exchange), name)
         except AuthError as error:
-            self._failed(exchange, error)
+            self._respond_with_error(exchange, error)
         else:
             self._auth.put_role(request, put, exchange)
 
     def _delete_user(self, exchange: MemberConnection, name: str) -> None:
-        self._auth.delete_user(name, partial(self._changed, exchange), exchange)
+        self._auth.delete_user(name, partial(self._respond_to_change, exchange), exchange)
 
     def _delete_role(self, exchange: MemberConnection, name: str) -> None:
-        self._auth.delete_role(name, partial(self._changed, exchange), exchange)
+        self._auth.delete_role(name, partial(self._respond_to_change, exchange), exchange)
 
     # --- responses ----------------------------------------------------------------------
 
-    def _changed(self, exchange: MemberConnection, problem: Problem) -> None:
+    def _respond_to_change(self, exchange: MemberConnection, problem: Problem) -> None:
         if problem is None:
             self._respond(exchange, 200, b"")
         else:
-            self._failed(exchange, problem)
+            self._respond_with_error(exchange, problem)
 
-    def _failed(self, exchange: MemberConnection, problem: Problem) -> None:
+    def _respond_with_error(self, exchange: MemberConnection, problem: Problem) -> None:
         if isinstance(problem, AuthError):
             self._reject(exchange, problem.status, problem.text)
         elif isinstance(problem, Busy):
@@ -238,7 +240,7 @@ def _creates_only(exchange: MemberConnection) -> bool:
     )
 
 
-def _body(exchange: MemberConnection) -> bytes:
+def _limited_body(exchange: MemberConnection) -> bytes:
     if exchange.body_too_large or len(exchange.body) > MAX_AUTH_BODY_BYTES:
         raise AuthError(413, f"The request body has more than {MAX_AUTH_BODY_BYTES} bytes")
     return exchange.body

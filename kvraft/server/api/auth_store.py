@@ -73,20 +73,20 @@ class AuthStore:
     def __init__(self, service: Records, passwords: Passwords) -> None:
         self._service = service
         self._passwords = passwords
-        self._known = False
+        self._enabled_is_cached = False
         self._users: dict[str, User] = {}
         self._roles: dict[str, Role] = {}
         self._rules: dict[str, Rules] = {}
         self.guarded = True
-        service.store.on_record_change(self._forget)
+        service.store.on_record_change(self._invalidate_cache)
 
     # --- reading ------------------------------------------------------------------------
 
     @property
     def enabled(self) -> bool:
         """Whether auth is on in the local store; valid only once that has caught up."""
-        if not self._known:
-            self._known = True
+        if not self._enabled_is_cached:
+            self._enabled_is_cached = True
             self.guarded = self._record(model.SWITCH) == _ON
         return self.guarded
 
@@ -122,7 +122,7 @@ class AuthStore:
     def _record(self, name: bytes) -> bytes | None:
         return self._service.store.get_record(name)
 
-    def _forget(self, name: bytes | None) -> None:
+    def _invalidate_cache(self, name: bytes | None) -> None:
         """Invalidate what is cached from the named record, or from all records if None."""
         if name is None:
             self._users.clear()
@@ -135,7 +135,7 @@ class AuthStore:
             self._roles.pop(role, None)
             self._rules.pop(role, None)
         if name is None or name == model.SWITCH:
-            self._known = False
+            self._enabled_is_cached = False
             self.guarded = True
 
     # --- changing -----------------------------------------------------------------------
@@ -161,7 +161,7 @@ class AuthStore:
                 raise model.user_exists_error(name)
             new = model.put_user(old, request, password_hash)
             if old is None:
-                self._check_room()
+                self._check_record_limit()
             result[:] = [(new, old is None)]
             return model.user_record_json(new)
 
@@ -173,7 +173,7 @@ class AuthStore:
             _log.log(_NOTICE, "created user %s" if new else "updated user %s", name)
             done(None, user, new)
 
-        def hashed(password_hash: str | None) -> None:
+        def on_hashed(password_hash: str | None) -> None:
             if password_hash is None:
                 finished(Busy())
             else:
@@ -188,9 +188,9 @@ class AuthStore:
             finished(error)
             return
         if request.password:
-            self._passwords.hash(request.password.encode(), hashed)
+            self._passwords.hash(request.password.encode(), on_hashed)
         else:
-            hashed("")
+            on_hashed("")
 
     def delete_user(
         self, name: str, done: Done, authorizer: ChangeAuthorizer | None = None
@@ -215,7 +215,7 @@ class AuthStore:
             old = model.stored_role(name, record)
             new = model.put_role(old, request)
             if old is None:
-                self._check_room()
+                self._check_record_limit()
             result[:] = [(new, old is None)]
             return model.role_json(new)
 
@@ -250,7 +250,7 @@ class AuthStore:
                 raise AuthError(409, "auth: No root user available, please create one")
             return _ON
 
-        def guest_put(problem: Problem) -> None:
+        def on_guest_role_put(problem: Problem) -> None:
             # Another member may have created it meanwhile.
             if self.role(model.GUEST) is None:
                 done(problem)
@@ -269,9 +269,11 @@ class AuthStore:
             return
         if self.role(model.GUEST) is None:
             _log.info("no guest role access found, creating default")
-            self.put_role(model.GUEST_ROLE, lambda problem, *_: guest_put(problem), authorizer)
+            self.put_role(
+                model.GUEST_ROLE, lambda problem, *_: on_guest_role_put(problem), authorizer
+            )
         else:
-            guest_put(None)
+            on_guest_role_put(None)
 
     def disable(self, done: Done, authorizer: ChangeAuthorizer | None = None) -> None:
         """Switch auth off."""
@@ -288,7 +290,7 @@ class AuthStore:
 
         self._change(model.SWITCH, derive, finished, authorizer)
 
-    def _check_room(self) -> None:
+    def _check_record_limit(self) -> None:
         records = self._service.store.records()
         if len(records) >= MAX_AUTH_RECORDS:
             raise AuthError(403, "auth: There are too many users and roles.")
@@ -302,7 +304,9 @@ class AuthStore:
         except AuthError as error:
             done(error)
         else:
-            self._with_first_records(_Change(self._service, name, derive, done, authorizer).attempt)
+            self._ensure_initial_records(
+                _Change(self._service, name, derive, done, authorizer).attempt
+            )
 
     def _delete(
         self,
@@ -323,9 +327,11 @@ class AuthStore:
                 _log.log(_NOTICE, "%s", line)
             done(problem)
 
-        self._with_first_records(_Change(self._service, name, derive, finished, authorizer).attempt)
+        self._ensure_initial_records(
+            _Change(self._service, name, derive, finished, authorizer).attempt
+        )
 
-    def _with_first_records(self, then: Done) -> None:
+    def _ensure_initial_records(self, then: Done) -> None:
         """Create the initial auth records if they are missing, then call `then`.
 
         These need no permission: where they are missing, auth has never been on.
@@ -392,9 +398,9 @@ class _Change:
             request = Request.put_record(name, new, new=True)
         else:
             request = Request.put_record(name, new, old=old)
-        self._service.propose(request, self._applied, self._authorizer)
+        self._service.propose(request, self._on_applied, self._authorizer)
 
-    def _applied(self, outcome: object) -> None:
+    def _on_applied(self, outcome: object) -> None:
         if isinstance(outcome, Event):
             self._done(None)
         elif isinstance(outcome, StoreError):

@@ -39,7 +39,7 @@ _BINARY: Final = b"Content-Type: application/octet-stream\r\n"
 class BackupResponse:
     """Sends one backup; at most one part of it is being made or waits for the client."""
 
-    __slots__ = ("_backup", "_ended", "_exchange", "_loop", "_parts", "_working")
+    __slots__ = ("_backup", "_on_end", "_exchange", "_loop", "_parts", "_working")
     is_open_ended = False
 
     def __init__(
@@ -53,7 +53,7 @@ class BackupResponse:
         self._backup: Backup | None = backup
         self._parts: Iterator[Callable[[], bytes]] = backup.parts()
         self._loop = loop
-        self._ended = ended
+        self._on_end = ended
         self._working = False
 
     def resume(self) -> None:
@@ -70,7 +70,7 @@ class BackupResponse:
         backup, self._backup = self._backup, None
         if backup is not None:
             backup.close()
-            self._ended()
+            self._on_end()
 
     def _step(self) -> None:
         if self._backup is None or self._exchange.paused:
@@ -86,9 +86,9 @@ class BackupResponse:
             self.abandon()
             self._exchange.end_stream()
         else:
-            self._loop.run_in_executor(None, part).add_done_callback(self._made)
+            self._loop.run_in_executor(None, part).add_done_callback(self._on_part_encoded)
 
-    def _made(self, part: Any) -> None:
+    def _on_part_encoded(self, part: Any) -> None:
         self._working = False
         if self._backup is None:
             return
@@ -121,28 +121,28 @@ class BackupRoute:
             exchange.on_error(bad.code, bad.cause, 0)
             return
 
-        def fresh(outcome: Unavailable | None) -> None:
+        def on_read_barrier(outcome: Unavailable | None) -> None:
             if outcome is not None:
                 self._reject(exchange, outcome.cause)
             else:  # authorize again, against the newest state
                 exchange.member.access.require_root(
-                    exchange, lambda: self._check_passwords(exchange)
+                    exchange, lambda: self._authorize_password_hashes(exchange)
                 )
 
         if params.quorum:
-            self._service.read_barrier(fresh)
+            self._service.read_barrier(on_read_barrier)
         else:
-            self._check_passwords(exchange)
+            self._authorize_password_hashes(exchange)
 
-    def _check_passwords(self, exchange: MemberConnection) -> None:
+    def _authorize_password_hashes(self, exchange: MemberConnection) -> None:
         """Start the backup; password hashes, if there are any, are included only for root."""
         if any(name.startswith(USERS) for name in self._service.store.records()):
             access = exchange.member.access
-            access.identify_root(exchange, lambda is_root: self._begin(exchange, is_root))
+            access.identify_root(exchange, lambda is_root: self._start_backup(exchange, is_root))
         else:
-            self._begin(exchange, True)
+            self._start_backup(exchange, True)
 
-    def _begin(self, exchange: MemberConnection, passwords: bool) -> None:
+    def _start_backup(self, exchange: MemberConnection, passwords: bool) -> None:
         if self._running >= MAX_BACKUPS:
             self._reject(exchange, _BUSY)
             return
@@ -166,10 +166,10 @@ class BackupRoute:
         if not passwords:
             headers += _WITHOUT_PASSWORDS
         exchange.respond_with_stream(
-            headers, BackupResponse(exchange, backup, self._loop, self._end)
+            headers, BackupResponse(exchange, backup, self._loop, self._on_backup_end)
         )
 
-    def _end(self) -> None:
+    def _on_backup_end(self) -> None:
         self._running -= 1
 
     def _reject(self, exchange: MemberConnection, reason: str) -> None:

@@ -138,7 +138,7 @@ class Keys:
             return
         service.store.count_auth_lookup()
         if params.quorum:
-            self._read_fresh(path, params, handler)
+            self._read_linearizable(path, params, handler)
         elif params.wait:
             self._watch(path, params, handler)
         else:
@@ -221,15 +221,15 @@ class Keys:
         else:
             handler.on_listing(store.index, body)
 
-    def _read_fresh(self, path: bytes, params: Params, handler: ResultHandler) -> None:
+    def _read_linearizable(self, path: bytes, params: Params, handler: ResultHandler) -> None:
         # Not a closure that refers to itself: that would be a reference cycle for each read.
-        self._service.read_barrier(partial(self._read_now_fresh, path, params, handler))
+        self._service.read_barrier(partial(self._read_after_barrier, path, params, handler))
 
-    def _read_now_fresh(
+    def _read_after_barrier(
         self, path: bytes, params: Params, handler: ResultHandler, problem: Unavailable | None
     ) -> None:
         if self._budget.full:  # one round of heartbeats releases many reads at once
-            self._budget.later(partial(self._read_now_fresh, path, params, handler, problem))
+            self._budget.later(partial(self._read_after_barrier, path, params, handler, problem))
         elif problem is not None:
             handler.on_error(RAFT_INTERNAL, problem.cause.encode(), 0)
         elif handler.authorizer is None:

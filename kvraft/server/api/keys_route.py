@@ -69,7 +69,7 @@ class KeysRoute:
             return
 
         def run() -> None:
-            exchange.counts_as(kind)
+            exchange.count_request(kind)
             operation(path, params, exchange)
 
         if not self._auth.guarded:

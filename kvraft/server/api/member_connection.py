@@ -26,15 +26,15 @@ from kvraft.core.store.view import DirectoryView, NameListing
 from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
 from kvraft.server.api.keys import put_request
-from kvraft.server.api.params import FORM, BadParameters, is_plain, known_get_params, parse_params
+from kvraft.server.api.params import FORM, BadParameters, cached_get_params, is_plain, parse_params
 from kvraft.server.api.request_metrics import (
-    BOUNDS_S,
-    COUNTED,
+    DURATION_BUCKETS_S,
+    FIRST_BUCKET_S,
     GET,
     HEAD,
+    METHOD_LABELS,
     OTHER,
     PUT,
-    QUICK_S,
     WATCH,
     kind_of_get,
 )
@@ -57,13 +57,15 @@ MAX_CACHED_HEADER_BYTES: Final = 1024  # per set: what clients send is shorter
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-_ABOUT_BODY: Final = frozenset((b"expect", b"transfer-encoding"))  # the body may follow later
-_FORWARDED: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the fast path
+_DEFERRED_BODY_HEADERS: Final = frozenset(
+    (b"expect", b"transfer-encoding")
+)  # the body may follow later
+_FORWARDED_METHODS: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the fast path
 _SLASH: Final = ord("/")
-_READ: Final = b"GET "
-_WRITE: Final = b"PUT "
+_GET_PREFIX: Final = b"GET "
+_PUT_PREFIX: Final = b"PUT "
 _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # what a target may consist of
-_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep, and takes the general path
+_MAX_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep, and takes the general path
 HEALTH: Final = b"/health"  # apart from keys, the only read that involves other members
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
 # end when they cannot continue (etcd-2.3.8.md, section 15).
@@ -93,24 +95,24 @@ class ForwardingConnection(HttpConnection):
             or PERCENT in path
             or not looks_clean(path)
             or path[-1] == _SLASH
-            or len(path) > _PLAIN_PATH_BYTES
+            or len(path) > _MAX_PLAIN_PATH_BYTES
         ) and self._start_plain(method, path, query)
 
     def _forward_plain(self, method: bytes, forward: Callable[[Exchange], None]) -> bool:
         """Forward a request to a member; False if it needs the general path."""
         if (
-            method not in _FORWARDED
+            method not in _FORWARDED_METHODS
             or self._body_bytes > self.port.max_body_bytes
             or self._credentials is not None
             or not self._fields  # it was not parsed
         ):
             return False
-        rest = self._body_rest
+        rest = self._body_buffer
         self._active = self._plain = True
         self.method = method
         self.target = self._target
         self.fields = self._fields
-        self.body = self._in_body if rest is None else bytes(rest)
+        self.body = self._request_body if rest is None else bytes(rest)
         self.body_too_large = False
         forward(self)
         return True
@@ -134,7 +136,7 @@ class MemberConnection(ForwardingConnection):
         "_header_cache",
         "_keys",
         "_kind",
-        "_received",
+        "_received_counts",
         "_service",
         "auth_records",
         "member",
@@ -148,7 +150,7 @@ class MemberConnection(ForwardingConnection):
         self._auth = member.auth
         self._access = member.access
         self._header_cache = member.header_cache
-        self._received = member.metrics.received
+        self._received_counts = member.metrics.received
         self._durations = member.metrics.durations
         # The current request.
         self.auth_records = SWITCH_BIT  # the auth records that allowed it
@@ -172,9 +174,9 @@ class MemberConnection(ForwardingConnection):
         if len(data) > SMALL_INPUT_BYTES:
             return False
         target_end = data.find(b" ", 4)
-        if method == _READ:
+        if method == _GET_PREFIX:
             body_at = len(data)
-        elif method == _WRITE:
+        elif method == _PUT_PREFIX:
             body_at = data.find(b"\r\n\r\n") + 4
             if not 0 < target_end < body_at:
                 return False  # compiled code fails on a slice that ends before it starts
@@ -183,8 +185,8 @@ class MemberConnection(ForwardingConnection):
         size = self._header_cache.get(data[target_end:body_at], -1)
         if (
             size != len(data) - body_at
-            or (not size and method == _WRITE)  # these headers were cached for a read
-            or self._open
+            or (not size and method == _PUT_PREFIX)  # these headers were cached for a read
+            or self._receiving_request
             or self._partial_start
             or self._unparsed
             or self._active
@@ -194,7 +196,11 @@ class MemberConnection(ForwardingConnection):
         ):
             return False
         target = data[4:target_end]
-        self._in_type, self._in_body, self._body_bytes = FORM, data[body_at:], size
+        self._request_content_type, self._request_body, self._body_bytes = (
+            FORM,
+            data[body_at:],
+            size,
+        )
         try:
             return not target.translate(None, _TARGET_BYTES) and self._try_plain(method[:3], target)
         except Exception:
@@ -202,7 +208,7 @@ class MemberConnection(ForwardingConnection):
             self.abort()
             return True
         finally:
-            self._in_type, self._in_body = None, b""
+            self._request_content_type, self._request_body = None, b""
 
     def _cache_headers(self, method: bytes) -> None:
         """Let later requests with exactly these headers skip the parser."""
@@ -211,7 +217,7 @@ class MemberConnection(ForwardingConnection):
             return
         if self._forward is not None and (body_bytes or not self.member.serves_reads):
             return
-        if any(name.lower() in _ABOUT_BODY for name, _ in self._fields):
+        if any(name.lower() in _DEFERRED_BODY_HEADERS for name, _ in self._fields):
             return
         lines = [b"%b: %b\r\n" % field for field in self._fields]
         head = b" HTTP/1.1\r\n%b\r\n" % b"".join(lines)
@@ -236,11 +242,11 @@ class MemberConnection(ForwardingConnection):
                 self._active = self._plain = True
                 self.path = path
                 self._kind = GET
-                self._received[GET] += 1
+                self._received_counts[GET] += 1
                 self._began_s = now()
                 self._keys.get_plain(path[8:], self)
                 return True
-            params = known_get_params(query)
+            params = cached_get_params(query)
             if params is None or params.stream:  # a stream depends on the headers
                 return False
             if params.quorum and self._forward is not None:
@@ -250,11 +256,11 @@ class MemberConnection(ForwardingConnection):
             self._active = self._plain = True
             self.path = path
             self._began_s = now()
-            self.counts_as(kind_of_get(params))
+            self.count_request(kind_of_get(params))
             self._keys.get(path[8:], params, self)
             return True
-        body = self._in_body
-        if method != b"PUT" or self._in_type != FORM or len(body) != self._body_bytes:
+        body = self._request_body
+        if method != b"PUT" or self._request_content_type != FORM or len(body) != self._body_bytes:
             return False
         self.auth_records = GUEST_BITS if guarded else SWITCH_BIT
         if not query and body[:6] == b"value=" and is_plain(body):
@@ -263,7 +269,7 @@ class MemberConnection(ForwardingConnection):
             self._active = self._plain = True
             self.path = path
             self._kind = PUT
-            self._received[PUT] += 1
+            self._received_counts[PUT] += 1
             self._began_s = now()
             self._keys.set_plain(path[8:], body[6:], self)
             return True
@@ -278,7 +284,7 @@ class MemberConnection(ForwardingConnection):
         self._active = self._plain = True
         self.path = path
         self._began_s = now()
-        self.counts_as(PUT)
+        self.count_request(PUT)
         self._keys.put(path[8:], params, self)
         return True
 
@@ -324,7 +330,7 @@ class MemberConnection(ForwardingConnection):
                 % (index, service.applied_index, service.applied_term, len(body), body),
             )
             took_s = now() - self._began_s
-            if took_s <= QUICK_S:
+            if took_s <= FIRST_BUCKET_S:
                 histogram = self._durations[self._kind]
                 histogram.counts[0] += 1
                 histogram.total += took_s
@@ -337,18 +343,18 @@ class MemberConnection(ForwardingConnection):
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
         """Respond to a write."""
         if type(result) is Event:
-            self._changed(result, result.body())
+            self._respond_with_event(result, result.body())
         else:
-            self._failed(result)
+            self._respond_with_failure(result)
 
     def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
         """Respond to a write with `noValueOnSuccess`."""
         if type(result) is Event:
-            self._changed(result, result.no_value_body())
+            self._respond_with_event(result, result.no_value_body())
         else:
-            self._failed(result)
+            self._respond_with_failure(result)
 
-    def _changed(self, event: Event, body: bytes) -> None:
+    def _respond_with_event(self, event: Event, body: bytes) -> None:
         if self._plain and len(body) <= SMALL_RESPONSE_BYTES and self._stage is not GONE:
             service = self._service
             port = self.member
@@ -359,16 +365,16 @@ class MemberConnection(ForwardingConnection):
             # As `_count_duration`, without its calls.
             took_s = now() - self._began_s
             histogram = self._durations[self._kind]
-            histogram.counts[bisect_left(BOUNDS_S, took_s)] += 1
+            histogram.counts[bisect_left(DURATION_BUCKETS_S, took_s)] += 1
             histogram.total += took_s
             if took_s > port.slow.limit_s:
-                self._note_slow(took_s, 0.0)
+                self._record_slow_request(took_s, 0.0)
             self._finish()
         else:
             status = 201 if event.created else 200
             self.respond(status, self.member.success_headers(event.index), body)
 
-    def _failed(self, result: object) -> None:
+    def _respond_with_failure(self, result: object) -> None:
         if isinstance(result, StoreError):
             self.on_error(STORE_ERRORS[result.kind], result.cause, result.index)
         else:
@@ -403,11 +409,11 @@ class MemberConnection(ForwardingConnection):
         headers = more_headers + self.member.success_headers(index)
         if self._stage is GONE or self._head_only:
             view.close()
-            self._begin(200, headers)
+            self._write_stream_headers(200, headers)
             self._count_response(200)
             self._finish()
             return
-        self._begin(200, headers)
+        self._write_stream_headers(200, headers)
         self._stream = stream = Listing(self, view, self.port.loop)
         stream.resume()
 
@@ -422,7 +428,7 @@ class MemberConnection(ForwardingConnection):
         if watcher.stream and wants_complete_stream(self.fields):
             headers += COMPLETE_STREAM
         self._forget_request()  # it may take days until there is an event
-        self._begin(200, headers)
+        self._write_stream_headers(200, headers)
         self._stream = stream
         stream.resume()
         if (self._input_ended or self.port.draining) and self._is_streaming(stream):
@@ -434,10 +440,10 @@ class MemberConnection(ForwardingConnection):
 
     # --- metrics -----------------------------------------------------------------------
 
-    def counts_as(self, kind: int) -> None:
+    def count_request(self, kind: int) -> None:
         """Count the request as one of this kind (see `request_metrics`)."""
         self._kind = kind
-        self._received[kind] += 1
+        self._received_counts[kind] += 1
 
     def _count_response(self, status: int, client_s: float = 0.0) -> None:
         kind = self._kind
@@ -446,20 +452,20 @@ class MemberConnection(ForwardingConnection):
         else:
             self.member.metrics.fail(kind, status)
             if now() - self._began_s > self.member.slow.limit_s:
-                self._note_slow(now() - self._began_s, client_s)
+                self._record_slow_request(now() - self._began_s, client_s)
 
     def _count_duration(self, took_s: float, client_s: float = 0.0) -> None:
         """Count a successful response by its duration."""
         histogram = self._durations[self._kind]
-        histogram.counts[bisect_left(BOUNDS_S, took_s)] += 1
+        histogram.counts[bisect_left(DURATION_BUCKETS_S, took_s)] += 1
         histogram.total += took_s
         if took_s > self.member.slow.limit_s:
-            self._note_slow(took_s, client_s)
+            self._record_slow_request(took_s, client_s)
 
-    def _note_slow(self, took_s: float, client_s: float) -> None:
+    def _record_slow_request(self, took_s: float, client_s: float) -> None:
         kind = self._kind
         if kind != WATCH:
-            method = self.method.decode() if kind == OTHER else COUNTED[kind]
+            method = self.method.decode() if kind == OTHER else METHOD_LABELS[kind]
             reads = kind == OTHER and self.method == b"GET" and self.path != HEALTH
             local = reads or kind in (GET, HEAD)
             self.member.metrics.slow += 1

@@ -24,12 +24,12 @@ from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.service import Service
 from kvraft.server.http.response import JSON, PLAIN_ERROR, message
-from kvraft.server.http.router import METHOD_NOT_ALLOWED, Router, plain_text
+from kvraft.server.http.router import METHOD_NOT_ALLOWED, Router, respond_plain_text
 
 PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")
-_TYPE: Final = b"application/json"
-_FIELD: Final = "peerurls"
+_JSON_CONTENT_TYPE: Final = b"application/json"
+_PEER_URLS_FIELD: Final = "peerurls"
 _MAX_ID_DIGITS: Final = 1000  # leading zeros are allowed; more than that is no id
 _HEX_DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 
@@ -57,7 +57,7 @@ def parse_member_id(text: str) -> int | None:
     return None if number >> 64 else number
 
 
-def peer_urls_of(body: bytes) -> tuple[str, ...]:
+def parse_peer_urls(body: bytes) -> tuple[str, ...]:
     """Parse the peer URLs in a request body, without validating them. Raises BadBody.
 
     As in Go, keys match in any case, the last one wins, others are ignored, and null is empty.
@@ -76,7 +76,7 @@ def peer_urls_of(body: bytes) -> tuple[str, ...]:
         raise BadBody(f"json: cannot unmarshal {gojson.kind(document)} into a member")
     urls: list[str] = []
     for name, value in document.items():
-        if name.lower() != _FIELD:
+        if name.lower() != _PEER_URLS_FIELD:
             continue
         if value is not None and not isinstance(value, list):
             raise BadBody(f"json: cannot unmarshal {gojson.kind(value)} into peerURLs of a member")
@@ -84,11 +84,11 @@ def peer_urls_of(body: bytes) -> tuple[str, ...]:
         for url in value or ():
             if url is not None and not isinstance(url, str):
                 raise BadBody(f"json: cannot unmarshal {gojson.kind(url)} into a peer URL")
-            urls.append(_whole_characters(url or ""))
+            urls.append(_replace_lone_surrogates(url or ""))
     return tuple(urls)
 
 
-def _whole_characters(text: str) -> str:
+def _replace_lone_surrogates(text: str) -> str:
     """Replace lone surrogates, which JSON can spell but a response cannot carry, by U+FFFD."""
     return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
@@ -108,21 +108,21 @@ class MembersRoute:
         elif exchange.path in (PATH, PATH + b"/"):
             self._list(exchange)
         elif exchange.path == PATH + b"/leader":
-            self._leader(exchange)
+            self._show_leader(exchange)
         else:
             self._respond(exchange, 404, message("Not found"))
 
     def machines(self, exchange: MemberConnection) -> None:
         """Serve `/v2/machines`: all client URLs."""
         urls = sorted(url for member in self._service.members() for url in member.client_urls)
-        plain_text(exchange, ", ".join(urls).encode())
+        respond_plain_text(exchange, ", ".join(urls).encode())
 
     def _list(self, exchange: MemberConnection) -> None:
         members = sorted(self._service.members())
         body = b'{"members":[%b]}\n' % b",".join(member_json(member) for member in members)
         self._respond(exchange, 200, body)
 
-    def _leader(self, exchange: MemberConnection) -> None:
+    def _show_leader(self, exchange: MemberConnection) -> None:
         leader = self._service.leader()
         if leader is None:
             self._respond(exchange, 503, message("During election"))
@@ -151,14 +151,16 @@ class MembersRoute:
             self._submit(exchange, MemberChange(ChangeKind.REMOVE, member_id))
             return
         given = (exchange.content_type or b"").rstrip(b" \t")  # the parser leaves blanks at the end
-        if given != _TYPE:
-            reason = f"Bad Content-Type {given.decode('latin-1')}, accept {_TYPE.decode()}"
+        if given != _JSON_CONTENT_TYPE:
+            reason = (
+                f"Bad Content-Type {given.decode('latin-1')}, accept {_JSON_CONTENT_TYPE.decode()}"
+            )
             self._respond(exchange, 415, message(reason))
             return
         try:
             if exchange.body_too_large:
                 raise BadBody("http: request body too large")
-            urls = peer_urls_of(exchange.body)
+            urls = parse_peer_urls(exchange.body)
         except BadBody as error:
             self._respond(exchange, 400, message(str(error)))
             return
@@ -166,14 +168,14 @@ class MembersRoute:
         self._submit(exchange, MemberChange(kind, member_id, urls))
 
     def _submit(self, exchange: MemberConnection, change: MemberChange) -> None:
-        done = partial(self._changed, exchange, change)
+        done = partial(self._respond_to_change, exchange, change)
         self._service.change_membership(change, done, exchange)
 
-    def _changed(
+    def _respond_to_change(
         self, exchange: MemberConnection, change: MemberChange, outcome: ChangeOutcome
     ) -> None:
         if isinstance(outcome, MemberChangeError):
-            self._respond(exchange, *_rejection(change, outcome))
+            self._respond(exchange, *_rejection_response(change, outcome))
         elif isinstance(outcome, Unavailable):
             self._respond(exchange, 500, message(failure_text(outcome)))
         elif change.kind is ChangeKind.ADD and outcome is not None:
@@ -182,10 +184,10 @@ class MembersRoute:
             exchange.respond(204, exchange.member.cluster_header, b"")
 
 
-_INTERNAL: Final = (500, message("Internal Server Error"))
+_INTERNAL_ERROR: Final = (500, message("Internal Server Error"))
 
 
-def _rejection(change: MemberChange, error: MemberChangeError) -> tuple[int, bytes]:
+def _rejection_response(change: MemberChange, error: MemberChangeError) -> tuple[int, bytes]:
     reason = error.reason
     if reason is ChangeRejection.BAD_URLS:
         return 400, message(error.text)
@@ -197,7 +199,7 @@ def _rejection(change: MemberChange, error: MemberChangeError) -> tuple[int, byt
         return 404, message(f"No such member: {change.member_id:x}")
     if reason is ChangeRejection.REMOVED_MEMBER:
         return 410, message(f"Member permanently removed: {change.member_id:x}")
-    return _INTERNAL
+    return _INTERNAL_ERROR
 
 
 def add_member_routes(router: Router[MemberConnection], service: Service) -> None:

@@ -26,7 +26,7 @@ from kvraft.server.api.errors import (
     ErrorCode,
 )
 from kvraft.server.http.limits import PARSE_SLICE_BYTES
-from kvraft.server.http.target import PERCENT, decode, is_well_escaped
+from kvraft.server.http.target import PERCENT, is_well_escaped, percent_decode
 
 MAX_PARAMETERS: Final = 1000  # pairs of a query or form: 15 are known; a thousand take 1 ms
 MAX_CONTENT_TYPE_BYTES: Final = 4096  # a type and its parameters: 100 bytes are usual
@@ -42,7 +42,7 @@ _DIGITS = re.compile(rb"[0-9]{1,2000}").fullmatch
 _MAX_UINT64: Final = (1 << 64) - 1
 _BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL).search
 _HAS_SEMICOLON: Final = b"invalid semicolon separator in query"
-_TOO_MANY: Final = b"more than %d parameters" % MAX_PARAMETERS
+_TOO_MANY_PARAMETERS: Final = b"more than %d parameters" % MAX_PARAMETERS
 
 
 class BadParameters(Exception):
@@ -54,7 +54,7 @@ class BadParameters(Exception):
         self.cause = cause
 
 
-_KNOWN: Final = frozenset(
+_KNOWN_PARAMETERS: Final = frozenset(
     (
         b"value",
         b"ttl",
@@ -95,7 +95,7 @@ class Params(NamedTuple):
 
 NO_PARAMS: Final = Params()
 _get_queries: dict[bytes, Params] = {}
-known_get_params: Final = _get_queries.get
+cached_get_params: Final = _get_queries.get
 """The cached parameters of a recent GET with this query, or None."""
 
 
@@ -131,7 +131,7 @@ def read_params(query: bytes, form: bytes, method: bytes) -> Generator[None, Non
     fields: dict[bytes, bytes] = {}
     for text in (form, query):
         if text:
-            yield from _collect(text, fields)
+            yield from _collect_fields(text, fields)
     return validate(fields, method)
 
 
@@ -140,13 +140,13 @@ def is_plain(form: bytes) -> bool:
     return not (_AMPERSAND in form or PERCENT in form or _PLUS in form or _SEMICOLON in form)
 
 
-def _collect(text: bytes, fields: dict[bytes, bytes]) -> Generator[None, None, None]:
+def _collect_fields(text: bytes, fields: dict[bytes, bytes]) -> Generator[None, None, None]:
     """Add the known parameters of a form to `fields`; the first value of a name wins."""
     if _SEMICOLON in text:
         raise BadParameters(INVALID_FORM, _HAS_SEMICOLON)
     pairs = text.split(b"&", MAX_PARAMETERS)
     if len(pairs) > MAX_PARAMETERS:
-        raise BadParameters(INVALID_FORM, _TOO_MANY)
+        raise BadParameters(INVALID_FORM, _TOO_MANY_PARAMETERS)
     escaped = PERCENT in text or _PLUS in text
     decoded_bytes = 0  # since the last pause
     for pair in pairs:
@@ -159,7 +159,7 @@ def _collect(text: bytes, fields: dict[bytes, bytes]) -> Generator[None, None, N
                 value = yield from _decode_long(value)
             else:
                 name, value = _decode(name), _decode(value)
-        if name in _KNOWN and name not in fields:
+        if name in _KNOWN_PARAMETERS and name not in fields:
             fields[name] = value
 
 
@@ -169,11 +169,11 @@ def _decode(text: bytes) -> bytes:
     if escaped and not is_well_escaped(text):
         wrong = _BAD_ESCAPE(text)
         assert wrong is not None
-        cause = f"invalid URL escape {quote(wrong[0].decode('utf-8', 'surrogateescape'))}"
+        cause = f"invalid URL escape {quote(wrong[0].percent_decode('utf-8', 'surrogateescape'))}"
         raise BadParameters(INVALID_FORM, cause.encode())
     if _PLUS in text:
         text = text.replace(b"+", b" ")
-    return decode(text) if escaped else text
+    return percent_decode(text) if escaped else text
 
 
 def _decode_long(text: bytes) -> Generator[None, None, bytes]:
@@ -192,28 +192,28 @@ def _decode_long(text: bytes) -> Generator[None, None, bytes]:
 
 def validate(fields: dict[bytes, bytes], method: bytes) -> Params:
     """Check the fields in the fixed order; the first failure is raised."""
-    take = fields.get
-    prev_index = _index(take(b"prevIndex"), b"prevIndex")
-    wait_index = _index(take(b"waitIndex"), b"waitIndex")
-    recursive = _boolean(take(b"recursive"), b'"recursive"')
-    in_order = _boolean(take(b"sorted"), b'"sorted"')
-    wait = _boolean(take(b"wait"), b'"wait"')
-    directory = _boolean(take(b"dir"), b'"dir"')
-    quorum = _boolean(take(b"quorum"), b'"quorum"')
-    stream = _boolean(take(b"stream"), b'"stream"')
+    get_field = fields.get
+    prev_index = _parse_index(get_field(b"prevIndex"), b"prevIndex")
+    wait_index = _parse_index(get_field(b"waitIndex"), b"waitIndex")
+    recursive = _parse_bool(get_field(b"recursive"), b'"recursive"')
+    in_order = _parse_bool(get_field(b"sorted"), b'"sorted"')
+    wait = _parse_bool(get_field(b"wait"), b'"wait"')
+    directory = _parse_bool(get_field(b"dir"), b'"dir"')
+    quorum = _parse_bool(get_field(b"quorum"), b'"quorum"')
+    stream = _parse_bool(get_field(b"stream"), b'"stream"')
     if wait and method != b"GET":
         raise BadParameters(INVALID_FIELD, b'"wait" can only be used with GET requests')
-    prev_value = take(b"prevValue")
+    prev_value = get_field(b"prevValue")
     if prev_value == b"":
         raise BadParameters(PREV_VALUE_REQUIRED, b'"prevValue" cannot be empty')
     # etcd 2.3 does not know `noValueOnSuccess`, so it is validated only where it has an effect.
     changes = method in (b"PUT", b"POST")
-    no_value = changes and _boolean(take(b"noValueOnSuccess"), b'"noValueOnSuccess"')
-    ttl_seconds = _ttl(take(b"ttl"))
-    exist = take(b"prevExist")
-    prev_exist = None if exist is None else _boolean(exist, b"prevExist")
-    refresh = _boolean(take(b"refresh"), b"refresh")
-    value = take(b"value", b"")
+    no_value = changes and _parse_bool(get_field(b"noValueOnSuccess"), b'"noValueOnSuccess"')
+    ttl_seconds = _parse_ttl(get_field(b"ttl"))
+    exist = get_field(b"prevExist")
+    prev_exist = None if exist is None else _parse_bool(exist, b"prevExist")
+    refresh = _parse_bool(get_field(b"refresh"), b"refresh")
+    value = get_field(b"value", b"")
     if refresh:
         if value:
             raise BadParameters(REFRESH_VALUE, b"A value was provided on a refresh")
@@ -237,7 +237,7 @@ def validate(fields: dict[bytes, bytes], method: bytes) -> Params:
     )
 
 
-def _boolean(text: bytes | None, name: bytes) -> bool:
+def _parse_bool(text: bytes | None, name: bytes) -> bool:
     if text is None or text in _FALSE:
         return False
     if text in _TRUE:
@@ -245,7 +245,7 @@ def _boolean(text: bytes | None, name: bytes) -> bool:
     raise BadParameters(INVALID_FIELD, b"invalid value for " + name)
 
 
-def _unsigned(text: bytes) -> int | None:
+def _parse_uint64(text: bytes) -> int | None:
     """Parse an unsigned 64-bit decimal number; None if it is malformed."""
     if _DIGITS(text) is None:
         return None
@@ -253,19 +253,19 @@ def _unsigned(text: bytes) -> int | None:
     return number if number <= _MAX_UINT64 else None
 
 
-def _index(text: bytes | None, name: bytes) -> int:
+def _parse_index(text: bytes | None, name: bytes) -> int:
     if text is None:
         return 0
-    number = _unsigned(text)
+    number = _parse_uint64(text)
     if number is None:
         raise BadParameters(INDEX_NOT_A_NUMBER, b'invalid value for "%b"' % name)
     return number
 
 
-def _ttl(text: bytes | None) -> int | None:
+def _parse_ttl(text: bytes | None) -> int | None:
     if not text:
         return None
-    number = _unsigned(text)
+    number = _parse_uint64(text)
     if number is None:
         raise BadParameters(TTL_NOT_A_NUMBER, b'invalid value for "ttl"')
     return number
@@ -299,11 +299,11 @@ def read_content_type(content_type: bytes) -> tuple[bool, bytes | None]:
         return False, INVALID_PARAMETER  # etcd has no limit, and so no message for it
     base, _, _ = content_type.partition(b";")
     media_type = base.strip(_SPACE).lower()
-    problem = _type_problem(media_type) or _parameter_problem(content_type[len(base) :])
+    problem = _media_type_error(media_type) or _media_parameter_error(content_type[len(base) :])
     return media_type == FORM, problem
 
 
-def _type_problem(media_type: bytes) -> bytes | None:
+def _media_type_error(media_type: bytes) -> bytes | None:
     first = _TOKEN(media_type)
     if first is None:
         return NO_MEDIA_TYPE
@@ -318,7 +318,7 @@ def _type_problem(media_type: bytes) -> bytes | None:
     return UNEXPECTED_CONTENT if second.end() < len(rest) else None
 
 
-def _parameter_problem(parameters: bytes) -> bytes | None:
+def _media_parameter_error(parameters: bytes) -> bytes | None:
     known: dict[bytes, bytes] = {}
     position = 0
     while match := _PARAMETER(parameters, position):

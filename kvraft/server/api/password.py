@@ -29,7 +29,7 @@ MAX_PASSWORD_JOBS_PER_OWNER: Final = 32  # of one user name or address: leaves r
 MAX_REMEMBERED_PASSWORDS: Final = 4096  # results of checks, right and wrong each: under 1 MB
 
 
-COST: Final = 10  # that of etcd, whose hashes are interchangeable with ours
+BCRYPT_COST: Final = 10  # that of etcd, whose hashes are interchangeable with ours
 MAX_PASSWORD_BYTES: Final = 72  # bcrypt ignores the rest; it is cut off, as in Go
 # Checked for unknown users.
 _DUMMY_HASH: Final = b"$2a$10$abcdefghijklmnopqrstuuQ1DyIXVOnBVMHMHb1PyHVDrwMi2i9C2"
@@ -80,7 +80,7 @@ class Passwords:
         self._verified = _DigestCache()
         self._rejected = _DigestCache()  # separate, so that guesses evict no verified password
         self._queue: deque[_Job] = deque()
-        self._jobs_of: Counter[tuple[str, str]] = Counter()
+        self._jobs_by_owner: Counter[tuple[str, str]] = Counter()
         self._checks: dict[bytes, list[Checked]] = {}
         self._running = 0
 
@@ -112,7 +112,7 @@ class Passwords:
         secret = password[:MAX_PASSWORD_BYTES]
         hashed = _DUMMY_HASH if password_hash is None else password_hash.encode(errors="replace")
 
-        def known(result: object) -> None:
+        def on_result(result: object) -> None:
             matches = None if result is None else result is True and password_hash is not None
             if matches is not None:
                 (self._verified if matches else self._rejected).add(digest)
@@ -120,16 +120,16 @@ class Passwords:
                 waiter(matches)
 
         owners = (("user", name), ("address", address))
-        self._submit(_Job(owners, lambda: _matches(secret, hashed), known))
+        self._submit(_Job(owners, lambda: _matches(secret, hashed), on_result))
 
     def hash(self, password: bytes, done: Hashed) -> None:
         """Hash a new password; the callback gets None if the queue is full."""
         secret = password[:MAX_PASSWORD_BYTES]
 
-        def known(result: object) -> None:
+        def on_result(result: object) -> None:
             done(result if isinstance(result, str) else None)
 
-        self._submit(_Job((), lambda: _hash(secret), known))
+        self._submit(_Job((), lambda: _hash(secret), on_result))
 
     def close(self) -> None:
         """Start no more work, and complete all queued jobs with None."""
@@ -148,11 +148,11 @@ class Passwords:
 
     def _submit(self, job: _Job) -> None:
         if self.jobs >= MAX_PASSWORD_JOBS or any(
-            self._jobs_of[owner] >= MAX_PASSWORD_JOBS_PER_OWNER for owner in job.owners
+            self._jobs_by_owner[owner] >= MAX_PASSWORD_JOBS_PER_OWNER for owner in job.owners
         ):
             job.done(None)
             return
-        self._jobs_of.update(job.owners)
+        self._jobs_by_owner.update(job.owners)
         self._queue.append(job)
         self._start()
 
@@ -162,23 +162,23 @@ class Passwords:
             try:
                 future = self._loop.run_in_executor(self._threads, job.work)
             except RuntimeError:  # closed meanwhile
-                self._forget(job)
+                self._release_owner_slots(job)
                 job.done(None)
                 continue
             self._running += 1
-            future.add_done_callback(partial(self._ended, job))
+            future.add_done_callback(partial(self._on_job_done, job))
 
-    def _ended(self, job: _Job, future: asyncio.Future[object]) -> None:
+    def _on_job_done(self, job: _Job, future: asyncio.Future[object]) -> None:
         self._running -= 1
-        self._forget(job)
+        self._release_owner_slots(job)
         self._start()
         job.done(None if future.cancelled() else future.result())
 
-    def _forget(self, job: _Job) -> None:
+    def _release_owner_slots(self, job: _Job) -> None:
         for owner in job.owners:
-            self._jobs_of[owner] -= 1
-            if not self._jobs_of[owner]:
-                del self._jobs_of[owner]
+            self._jobs_by_owner[owner] -= 1
+            if not self._jobs_by_owner[owner]:
+                del self._jobs_by_owner[owner]
 
 
 def _matches(password: bytes, password_hash: bytes) -> bool:
@@ -193,4 +193,4 @@ def _matches(password: bytes, password_hash: bytes) -> bool:
 def _hash(password: bytes) -> str:
     import bcrypt
 
-    return bcrypt.hashpw(password, bcrypt.gensalt(COST, prefix=b"2a")).decode("ascii")
+    return bcrypt.hashpw(password, bcrypt.gensalt(BCRYPT_COST, prefix=b"2a")).decode("ascii")

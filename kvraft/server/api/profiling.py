@@ -23,7 +23,7 @@ from typing import Final
 
 from kvraft.lib.quoting import without_credentials
 from kvraft.server.api.member_connection import MemberConnection
-from kvraft.server.http.router import Router, plain_text
+from kvraft.server.http.router import Router, respond_plain_text
 
 PROFILED_TASKS: Final = 200  # whose stacks are shown: a millisecond for ten of them
 PROFILED_OBJECTS: Final = 200_000  # counted by type; a server has far fewer that are not settled
@@ -118,11 +118,11 @@ class HeapPage:
             f"{number:>9}  {kind.__module__}.{kind.__qualname__}"
             for kind, number in types.most_common(_SHOWN_TYPES)
         ]
-        plain_text(exchange, "\n".join([*lines, ""]).encode())
+        respond_plain_text(exchange, "\n".join([*lines, ""]).encode())
 
 
 def _serve(page: Callable[[], str]) -> Callable[[MemberConnection], None]:
-    return lambda exchange: plain_text(exchange, page().encode("utf-8", "replace"))
+    return lambda exchange: respond_plain_text(exchange, page().encode("utf-8", "replace"))
 
 
 def add_profiling_routes(router: Router[MemberConnection]) -> None:

@@ -20,15 +20,15 @@ if TYPE_CHECKING:
     from kvraft.server.api.service import Service
 
 SLOW_LINES_PER_SECOND: Final = 10  # slow requests logged; when all are slow, some are enough
-SHOWN_TEXT_BYTES: Final = 200  # of a path or a name in a log line; it may have a megabyte
+MAX_EXCERPT_BYTES: Final = 200  # of a path or a name in a log line; it may have a megabyte
 
 
 def excerpt(text: bytes | str) -> str:
     """Shorten a path or name for the log, with `...` if it was cut."""
     if isinstance(text, str):
         text = text.encode("utf-8", "surrogateescape")
-    if len(text) > SHOWN_TEXT_BYTES:
-        text = text[:SHOWN_TEXT_BYTES] + b"..."
+    if len(text) > MAX_EXCERPT_BYTES:
+        text = text[:MAX_EXCERPT_BYTES] + b"..."
     return text.decode("utf-8", "backslashreplace")
 
 
@@ -42,10 +42,10 @@ HEAD: Final = 5
 OTHER: Final = 6  # everything that is not about keys
 WATCH: Final = 7
 
-COUNTED: Final = ("GET", "QGET", "PUT", "POST", "DELETE", "HEAD")
-KINDS: Final = {name.encode(): kind for kind, name in enumerate(COUNTED)}
-BOUNDS_S: Final = exponential_buckets(0.0005, 13)
-QUICK_S: Final = BOUNDS_S[0]
+METHOD_LABELS: Final = ("GET", "QGET", "PUT", "POST", "DELETE", "HEAD")
+KINDS: Final = {name.encode(): kind for kind, name in enumerate(METHOD_LABELS)}
+DURATION_BUCKETS_S: Final = exponential_buckets(0.0005, 13)
+FIRST_BUCKET_S: Final = DURATION_BUCKETS_S[0]
 
 
 def kind_of_get(params: Params) -> int:
@@ -62,7 +62,7 @@ class HttpMetrics:
     def __init__(self) -> None:
         self.received = [0] * (WATCH + 1)
         # Also of kinds that are not shown: that saves a check for each request.
-        self.durations = [Histogram(BOUNDS_S) for _ in self.received]
+        self.durations = [Histogram(DURATION_BUCKETS_S) for _ in self.received]
         self.failed: dict[tuple[int, int], int] = {}  # by kind and status
         self.slow = 0  # requests beyond the limit, whether they were logged or not
         # Brought up to date by `/metrics`.
@@ -86,13 +86,13 @@ _CLIENT_SHARE: Final = 0.5  # of the time; then it was the client
 class SlowRequests:
     """Logs the requests of one port that were too slow."""
 
-    __slots__ = ("_second", "_service", "_suppressed", "_written", "limit_s")
+    __slots__ = ("_second", "_service", "_suppressed", "_lines_this_second", "limit_s")
 
     def __init__(self, service: Service) -> None:
         self.limit_s = float("inf")  # until the operator sets a limit
         self._service = service
         self._second = 0
-        self._written = 0
+        self._lines_this_second = 0
         self._suppressed = 0
 
     def note(
@@ -106,11 +106,11 @@ class SlowRequests:
         second = int(began_s + took_s)
         if second != self._second:
             self._second = second
-            self._written = 0
-        if self._written >= SLOW_LINES_PER_SECOND:
+            self._lines_this_second = 0
+        if self._lines_this_second >= SLOW_LINES_PER_SECOND:
             self._suppressed += 1
             return
-        self._written += 1
+        self._lines_this_second += 1
         if client_s >= _CLIENT_SHARE * took_s:
             reason = f"the client did not read for {client_s:.3f}s"
         else:

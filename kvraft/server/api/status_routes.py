@@ -11,7 +11,7 @@ from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.member_connection import HEALTH, MemberConnection
 from kvraft.server.api.service import Service
 from kvraft.server.http.response import JSON, PLAIN_ERROR
-from kvraft.server.http.router import Router, plain_text
+from kvraft.server.http.router import Router, respond_plain_text
 
 _GET: Final = (b"GET",)
 _JSON_UTF8: Final = b"Content-Type: application/json; charset=utf-8\r\n"
@@ -38,15 +38,15 @@ class StatusRoutes:
 
     def health(self, exchange: MemberConnection) -> None:
 
-        def known(healthy: bool) -> None:
+        def on_health(healthy: bool) -> None:
             if healthy:
-                plain_text(exchange, b'{"health": "true"}')
+                respond_plain_text(exchange, b'{"health": "true"}')
                 return
             rejection = self._service.write_rejection_reason
             reason = b', "reason": %b' % go_json(rejection) if rejection else b""
             exchange.respond(503, PLAIN_ERROR, b'{"health": "false"%b}\n' % reason)
 
-        self._service.health(known)
+        self._service.health(on_health)
 
     def self_stats(self, exchange: MemberConnection) -> None:
         """Serve `/v2/stats/self`."""
@@ -76,7 +76,7 @@ class StatusRoutes:
         try:
             if exchange.body_too_large or len(exchange.body) > MAX_CHANGE_BYTES:
                 raise _InvalidBody
-            level = _level_in(exchange.body)
+            level = _parse_log_level(exchange.body)
         except _InvalidBody:
             exchange.respond_message(400, "Invalid json body")
             return
@@ -86,7 +86,7 @@ class StatusRoutes:
             exchange.respond_message(400, f"Invalid log level {level}")
 
 
-def _level_in(body: bytes) -> str:
+def _parse_log_level(body: bytes) -> str:
     """Parse "Level" from the first JSON value; as in Go, in any case, and the last one wins."""
     try:
         text = body.decode("utf-8", "replace").lstrip(" \t\r\n")

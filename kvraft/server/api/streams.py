@@ -53,7 +53,7 @@ class WatchResponse:
         """Write the queued events one by one, since the client has been slow."""
         self._write(0)
 
-    def _write(self, together_bytes: int) -> None:
+    def _write(self, batch_bytes: int) -> None:
         """Write the queued events in batches, until the client stops reading."""
         exchange = self._exchange
         watcher = self._watcher
@@ -63,7 +63,7 @@ class WatchResponse:
                 exchange.chunk(events.popleft().body())
                 self._complete()
                 return
-            exchange.chunks(_bodies_of_some(events, together_bytes))
+            exchange.chunks(_pop_batch(events, batch_bytes))
             if exchange.paused:
                 return
         if watcher.overflowed:
@@ -88,11 +88,11 @@ class WatchResponse:
         self._service.store.unwatch(self._watcher)
 
 
-def _bodies_of_some(events: deque[Event], together_bytes: int) -> list[bytes]:
+def _pop_batch(events: deque[Event], batch_bytes: int) -> list[bytes]:
     """Take the events for one write, since a write costs more than a small event."""
     bodies = [events.popleft().body()]
     size = len(bodies[0])
-    while events and size < together_bytes:
+    while events and size < batch_bytes:
         bodies.append(events.popleft().body())
         size += len(bodies[-1])
     return bodies
@@ -101,7 +101,15 @@ def _bodies_of_some(events: deque[Event], together_bytes: int) -> list[bytes]:
 class Listing:
     """Writes a frozen view of the tree, one slice per loop iteration."""
 
-    __slots__ = ("_chunks", "_client_s", "_exchange", "_loop", "_scheduled", "_stopped_s", "_view")
+    __slots__ = (
+        "_chunks",
+        "_client_s",
+        "_exchange",
+        "_loop",
+        "_scheduled",
+        "_paused_since_s",
+        "_view",
+    )
     is_open_ended = False
 
     def __init__(
@@ -112,14 +120,14 @@ class Listing:
         self._loop = loop
         self._chunks = view.json_chunks(VIEW_SLICE_NODES)
         self._scheduled = False
-        self._stopped_s = 0.0  # when the client stopped to read; 0: it reads
+        self._paused_since_s = 0.0  # when the client stopped to read; 0: it reads
         self._client_s = 0.0  # how long it has not read
 
     def resume(self) -> None:
         """Continue in the next loop iteration."""
-        if self._stopped_s:
-            self._client_s += now() - self._stopped_s
-            self._stopped_s = 0.0
+        if self._paused_since_s:
+            self._client_s += now() - self._paused_since_s
+            self._paused_since_s = 0.0
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._step)
@@ -152,6 +160,6 @@ class Listing:
         if data:
             self._exchange.chunk(data)
         if self._exchange.paused:
-            self._stopped_s = now()
+            self._paused_since_s = now()
         else:
             self.resume()

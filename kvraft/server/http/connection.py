@@ -31,12 +31,12 @@ from kvraft.server.http.response import (
     BAD_REQUEST,
     CONTINUE,
     HEAD_TOO_LARGE,
-    HTTP_VERSION,
     MALFORMED_HOST,
     MISSING_HOST,
     OVERLOADED,
     PLAIN_ERROR,
-    TRANSFER_ENCODING,
+    UNSUPPORTED_HTTP_VERSION,
+    UNSUPPORTED_TRANSFER_ENCODING,
 )
 from kvraft.server.http.target import (
     decode_path,
@@ -61,25 +61,27 @@ MAX_REJECTED_CONNECTIONS: Final = 64  # get a 503; further ones are aborted
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-_USUAL_STARTS: Final = frozenset((b"GET ", b"PUT ", b"POST", b"HEAD", b"DELE", b"OPTI", b"PATC"))
-_HOST: Final = 0
-_UNUSUAL: Final = 1
-_TYPE: Final = 2
-_EXPECT: Final = 3
-_ENCODING: Final = 4
-_IGNORED: Final = 5
-_CREDENTIALS: Final = 6
+_COMMON_METHOD_PREFIXES: Final = frozenset(
+    (b"GET ", b"PUT ", b"POST", b"HEAD", b"DELE", b"OPTI", b"PATC")
+)
+_HEADER_HOST: Final = 0
+_HEADER_NEEDS_GENERAL_PATH: Final = 1
+_HEADER_CONTENT_TYPE: Final = 2
+_HEADER_EXPECT: Final = 3
+_HEADER_TRANSFER_ENCODING: Final = 4
+_HEADER_IGNORED: Final = 5
+_HEADER_AUTHORIZATION: Final = 6
 # The kind (see above) of each known header, in the spellings that clients use.
-_KNOWN: Final = {
+_HEADER_KINDS: Final = {
     spelling: kind
     for names, kind in (
-        ((b"host",), _HOST),
-        ((b"connection", b"origin", b"upgrade"), _UNUSUAL),
-        ((b"authorization",), _CREDENTIALS),
-        ((b"content-type",), _TYPE),
-        ((b"expect",), _EXPECT),
-        ((b"transfer-encoding",), _ENCODING),
-        ((b"user-agent", b"accept", b"accept-encoding", b"content-length"), _IGNORED),
+        ((b"host",), _HEADER_HOST),
+        ((b"connection", b"origin", b"upgrade"), _HEADER_NEEDS_GENERAL_PATH),
+        ((b"authorization",), _HEADER_AUTHORIZATION),
+        ((b"content-type",), _HEADER_CONTENT_TYPE),
+        ((b"expect",), _HEADER_EXPECT),
+        ((b"transfer-encoding",), _HEADER_TRANSFER_ENCODING),
+        ((b"user-agent", b"accept", b"accept-encoding", b"content-length"), _HEADER_IGNORED),
     )
     for name in names
     for spelling in (name, b"-".join(part.capitalize() for part in name.split(b"-")))
@@ -103,7 +105,7 @@ class ParsedRequest(NamedTuple):
     version: str
 
 
-def _size(request: ParsedRequest | bytes) -> int:
+def _queued_size(request: ParsedRequest | bytes) -> int:
     """Estimate the size of a queued request; unusually large headers are rare."""
     if isinstance(request, bytes):
         return 0
@@ -115,39 +117,39 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     __slots__ = (
         "_active",
-        "_arriving",
+        "_request_bytes",
         "_body_bytes",
-        "_body_rest",
-        "_charged",
+        "_body_buffer",
+        "_buffered_bytes",
         "_credentials",
         "_input_pending",
-        "_expects",
+        "_expects_continue",
         "_fields",
         "_framing_bytes",
-        "_head_done",
+        "_headers_complete",
         "_partial_start",
         "_host",
-        "_in_body",
-        "_in_type",
-        "_keep",
+        "_request_body",
+        "_request_content_type",
+        "_should_keep_alive",
         "_known_hosts",
-        "_last_s",
-        "_method_of",
+        "_last_activity_s",
+        "_get_method",
         "_needs_general_path",
-        "_open",
-        "_open_s",
+        "_receiving_request",
+        "_request_started_s",
         "_owes_continue",
         "_parse",
         "_parsed_bytes",
         "_parser",
         "_serving_queued",
-        "_deferred",
+        "_parsing_deferred",
         "_reading_paused",
         "_rejection",
         "_target",
         "_budget",
         "_unparsed",
-        "_unsent",
+        "_unsent_bytes",
         "_waiting",
         "_waiting_bytes",
     )
@@ -156,30 +158,30 @@ class HttpConnection(Exchange, asyncio.Protocol):
         super().__init__(port)
         self._budget = port.budget
         self._known_hosts = port.guards.known_hosts
-        self._take_parser(HttpRequestParser(self))
+        self._set_parser(HttpRequestParser(self))
         # The request being received.
-        self._open = False  # a request has begun and is not complete
-        self._open_s = self._last_s = port.now_s
-        self._head_done = False
+        self._receiving_request = False  # a request has begun and is not complete
+        self._request_started_s = self._last_activity_s = port.now_s
+        self._headers_complete = False
         self._target = b""
         self._fields: list[tuple[bytes, bytes]] = []
         self._host: bytes | None = None
-        self._in_type: bytes | None = None
+        self._request_content_type: bytes | None = None
         self._credentials: bytes | None = None
-        self._in_body = b""
-        self._body_rest: bytearray | None = None  # the whole body, if it arrives in pieces
+        self._request_body = b""
+        self._body_buffer: bytearray | None = None  # the whole body, if it arrives in pieces
         self._body_bytes = 0
         self._needs_general_path = False  # it has an unusual header
-        self._expects = False  # its client waits for `100 Continue`
+        self._expects_continue = False  # its client waits for `100 Continue`
         self._owes_continue = False  # `100 Continue` is due after the earlier responses
         self._rejection: bytes | None = None  # the error to send once its headers are complete
         self._framing_bytes = 0  # received since the last data of its body
-        self._charged = 0  # its part of `port.buffered_bytes`
-        self._arriving = 0  # its bytes received so far
+        self._buffered_bytes = 0  # its part of `port.buffered_bytes`
+        self._request_bytes = 0  # its bytes received so far
         self._partial_start = b""  # input that `_normalize_start` cannot rewrite yet
         self._unparsed: list[bytes] = []  # input that is parsed in slices
         self._parsed_bytes = 0  # of `_unparsed[0]`
-        self._deferred = False  # parsing resumes in a later loop iteration
+        self._parsing_deferred = False  # parsing resumes in a later loop iteration
         # The request being served, and the queue.
         self._active = False  # a request is being served
         self._waiting: deque[ParsedRequest | bytes] = deque()
@@ -187,13 +189,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._serving_queued = False  # `_serve_queued` is running
         self._reading_paused = False
         self._input_pending = False  # the client may still be sending
-        self._unsent = 0  # response bytes that the client has not read
+        self._unsent_bytes = 0  # response bytes that the client has not read
 
-    def _take_parser(self, parser: HttpRequestParser) -> None:
+    def _set_parser(self, parser: HttpRequestParser) -> None:
         self._parser = parser
         self._parse = parser.feed_data
-        self._method_of = parser.get_method
-        self._keep = parser.should_keep_alive
+        self._get_method = parser.get_method
+        self._should_keep_alive = parser.should_keep_alive
 
     # --- the transport -----------------------------------------------------------------
 
@@ -201,7 +203,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Start serving, unless there are too many connections."""
         self.transport = cast(asyncio.Transport, transport)
         port = self.port
-        self._last_s = port.now_s
+        self._last_activity_s = port.now_s
         port.connections.add(self)
         excess = len(port.connections) - port.max_connections
         if port.draining or (excess > 0 and not port.make_room()):
@@ -215,9 +217,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._stage = Stage.GONE
         # The parser refers to this connection: without this, only the garbage collector could
         # free them, and the server's does not look at what has lived for long.
-        self._take_parser(_NO_PARSER)
+        self._set_parser(_NO_PARSER)
         self._forget_waiting()
-        self._release()
+        self._release_buffered_bytes()
         self._count_unsent(0)
         self.port.gone(self)
         stream = self._stream
@@ -238,7 +240,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def pause_writing(self) -> None:
         """Pause responses and count the unsent bytes: the client reads too slowly."""
         self.paused = True
-        self._last_s = self.port.now_s
+        self._last_activity_s = self.port.now_s
         self._count_unsent(self.transport.get_write_buffer_size())
         if self.port.unsent_bytes > MAX_UNSENT_BYTES:
             self.abort()
@@ -252,8 +254,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._serve_queued()
 
     def _count_unsent(self, size: int) -> None:
-        self.port.unsent_bytes += size - self._unsent
-        self._unsent = size
+        self.port.unsent_bytes += size - self._unsent_bytes
+        self._unsent_bytes = size
 
     def abort(self) -> None:
         """Close immediately, without completing responses."""
@@ -280,10 +282,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def drain(self) -> None:
         """Complete the pending requests, then close; the server is stopping."""
         if self._stream is not None:
-            self._close = True
+            self._close_after_response = True
             self._stream.shut_down()
         elif self._active or self._waiting:
-            self._close = True
+            self._close_after_response = True
             self._stage = Stage.DRAINING
             self._plain = False
         elif self._stage < Stage.LINGERING:
@@ -296,24 +298,28 @@ class HttpConnection(Exchange, asyncio.Protocol):
         timeouts = self.port.timeouts
         responded = self._stage >= Stage.LINGERING
         if responded and not self.transport.get_write_buffer_size():
-            expired = now_s - self._last_s > LINGER_TIMEOUT_S
+            expired = now_s - self._last_activity_s > LINGER_TIMEOUT_S
         elif responded or self.paused:
-            expired = now_s - self._last_s > timeouts.stall_s
+            expired = now_s - self._last_activity_s > timeouts.stall_s
             self._count_unsent(self.transport.get_write_buffer_size())
         elif self._active or self._waiting:
             return
-        elif self._open or self._partial_start:
-            limit_s = timeouts.request_s if self._head_done and self._open else timeouts.head_s
-            expired = now_s - self._open_s > limit_s
+        elif self._receiving_request or self._partial_start:
+            limit_s = (
+                timeouts.request_s
+                if self._headers_complete and self._receiving_request
+                else timeouts.head_s
+            )
+            expired = now_s - self._request_started_s > limit_s
         else:
-            expired = now_s - self._last_s > timeouts.idle_s
+            expired = now_s - self._last_activity_s > timeouts.idle_s
         if not expired:
             if timeouts.evicts_idle and self.is_evictable():
                 self.port.evictable.append(self)
         elif self._stage == Stage.LINGERING and not self.transport.can_write_eof():
             # TLS has no half-close: only now does the client see the end of the output.
             self._stage = Stage.CLOSING
-            self._last_s = now_s
+            self._last_activity_s = now_s
             self.transport.close()
         else:
             self.abort()
@@ -328,9 +334,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._unparsed.append(data)
             self._feed_slices()
             return
-        if not self._open and (
+        if not self._receiving_request and (
             self._partial_start
-            or data[:4] not in _USUAL_STARTS
+            or data[:4] not in _COMMON_METHOD_PREFIXES
             or not data.isascii()
             or data[data.find(b"\n") - 1] != _CARRIAGE_RETURN  # incomplete line, or a lone LF
         ):
@@ -358,20 +364,20 @@ class HttpConnection(Exchange, asyncio.Protocol):
             except HttpParserError:
                 self._reject_and_close(BAD_REQUEST if self._rejection is None else self._rejection)
                 return
-        if self._open:
-            self._incomplete(size)
+        if self._receiving_request:
+            self._check_partial_request(size)
 
     def _feed_slices(self) -> None:
         """Parse large input in slices, and only as fast as responses are sent."""
         budget = self._budget
         while self._unparsed and not self._stage:
-            if not self._has_room():
+            if not self._queue_has_room():
                 self._pause_reading()
                 return
             if budget.full:
                 self._pause_reading()
-                if not self._deferred:
-                    self._deferred = True
+                if not self._parsing_deferred:
+                    self._parsing_deferred = True
                     budget.later(self._resume_deferred)
                 return
             arrived = self._unparsed[0]
@@ -385,12 +391,12 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 budget.spend(len(data) + REQUEST_COST_BYTES * data.count(b" HTTP/1."))
             self._feed(data)
 
-    def _has_room(self) -> bool:
+    def _queue_has_room(self) -> bool:
         """Whether the queue has room for more requests."""
         return len(self._waiting) < MAX_PIPELINED and self._waiting_bytes <= MAX_PIPELINED_BYTES
 
     def _resume_deferred(self) -> None:
-        self._deferred = False
+        self._parsing_deferred = False
         self._resume_reading()
 
     def _resume_reading(self) -> None:
@@ -398,36 +404,36 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._stage >= Stage.LINGERING:
             return
         self._feed_slices()
-        if self._reading_paused and not self._unparsed and self._has_room():
+        if self._reading_paused and not self._unparsed and self._queue_has_room():
             self._reading_paused = False
             self.transport.resume_reading()
 
     def _normalize_start(self, data: bytes) -> bytes:
         """Wait for a complete request line, and rewrite what the parser is too strict about."""
         if not self._partial_start:
-            self._open_s = self.port.now_s
+            self._request_started_s = self.port.now_s
         data = (self._partial_start + data).lstrip(b"\r\n")
         normalized = normalize_start(data, PARSE_SLICE_BYTES, normalize_request_line)
         self._partial_start = data if normalized is None else b""
         return normalized or b""
 
-    def _incomplete(self, received: int) -> None:
+    def _check_partial_request(self, received: int) -> None:
         """Check the limits after input that ends in the middle of a request."""
         port = self.port
-        if not self._arriving:
-            self._open_s = port.now_s
-        self._arriving += received
-        self._charged += received
+        if not self._request_bytes:
+            self._request_started_s = port.now_s
+        self._request_bytes += received
+        self._buffered_bytes += received
         port.buffered_bytes += received
         if port.buffered_bytes > MAX_BUFFERED_BODY_BYTES:
             self._reject_and_close(OVERLOADED)
             return
-        if not self._head_done:
-            if self._arriving > MAX_HEAD_BYTES or len(self._fields) > MAX_HEADER_FIELDS:
+        if not self._headers_complete:
+            if self._request_bytes > MAX_HEAD_BYTES or len(self._fields) > MAX_HEADER_FIELDS:
                 self._reject_and_close(HEAD_TOO_LARGE)
             return
-        if self._expects:
-            self._expects = False
+        if self._expects_continue:
+            self._expects_continue = False
             if self._active or self._waiting:
                 self._owes_continue = True
             else:
@@ -436,11 +442,11 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._framing_bytes > MAX_SILENT_FRAMING_BYTES:
             self._reject_and_close(BAD_REQUEST)
 
-    def _release(self) -> None:
+    def _release_buffered_bytes(self) -> None:
         """Remove the completed or dropped request from `port.buffered_bytes`."""
-        if self._charged:
-            self.port.buffered_bytes -= self._charged
-            self._charged = 0
+        if self._buffered_bytes:
+            self.port.buffered_bytes -= self._buffered_bytes
+            self._buffered_bytes = 0
 
     def _count_waiting(self, change: int) -> None:
         """Adjust the byte counts of the queue."""
@@ -453,7 +459,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         The parser takes what follows such headers for the other protocol, so it is fed this version
         first, and then the rest.
         """
-        method = self._method_of()
+        method = self._get_method()
         if method == b"CONNECT":
             return b""  # it has been served as it is
         head = [b"%b %b HTTP/1.1\r\n" % (method, self._target)]
@@ -466,53 +472,53 @@ class HttpConnection(Exchange, asyncio.Protocol):
     # --- parser callbacks --------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        self._open = True
-        self._head_done = self._needs_general_path = self._expects = False
+        self._receiving_request = True
+        self._headers_complete = self._needs_general_path = self._expects_continue = False
         self._body_bytes = 0
-        self._arriving = 0
+        self._request_bytes = 0
 
     def _forget_received(self) -> None:
         """Reset the received request, so that an idle connection holds no memory for it."""
         self._target = b""
         self._fields = []
         self._host = None
-        self._in_type = None
+        self._request_content_type = None
         self._credentials = None
-        self._in_body = b""
-        self._body_rest = None
+        self._request_body = b""
+        self._body_buffer = None
 
     def on_url(self, part: bytes) -> None:
         """Append a piece of the request target."""
         self._target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        kind = _KNOWN.get(name)
+        kind = _HEADER_KINDS.get(name)
         if kind is None:
-            kind = _KNOWN.get(name.lower(), _IGNORED)
-        if self._head_done:
+            kind = _HEADER_KINDS.get(name.lower(), _HEADER_IGNORED)
+        if self._headers_complete:
             return
         self._fields.append((name, value))
-        if kind == _HOST:
+        if kind == _HEADER_HOST:
             if self._host is not None:
                 self._reject_after_headers(BAD_REQUEST)
             self._host = value
-        elif kind == _IGNORED:
+        elif kind == _HEADER_IGNORED:
             return
-        elif kind == _TYPE:
-            if self._in_type is None:
-                self._in_type = value
-        elif kind == _CREDENTIALS:
+        elif kind == _HEADER_CONTENT_TYPE:
+            if self._request_content_type is None:
+                self._request_content_type = value
+        elif kind == _HEADER_AUTHORIZATION:
             # The fast path keeps only one Authorization header.
             self._needs_general_path |= self._credentials is not None
             self._credentials = value.strip(b" \t")
-        elif kind == _UNUSUAL:
+        elif kind == _HEADER_NEEDS_GENERAL_PATH:
             self._needs_general_path = True
         else:
-            self._special_header(kind, value)
+            self._check_expect_or_encoding(kind, value)
 
-    def _special_header(self, kind: int, value: bytes) -> None:
-        if kind == _EXPECT:
-            self._expects = True
+    def _check_expect_or_encoding(self, kind: int, value: bytes) -> None:
+        if kind == _HEADER_EXPECT:
+            self._expects_continue = True
             if value.lower() != b"100-continue":
                 self._reject_after_headers(
                     b"HTTP/1.1 417 Expectation Failed\r\nConnection: close\r\n"
@@ -521,16 +527,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
         elif value.lower() != b"chunked" or any(
             name.lower() == b"transfer-encoding" for name, _ in self._fields[:-1]
         ):
-            self._reject_after_headers(TRANSFER_ENCODING)
+            self._reject_after_headers(UNSUPPORTED_TRANSFER_ENCODING)
 
     def on_headers_complete(self) -> None:
-        self._head_done = True
+        self._headers_complete = True
         self._framing_bytes = 0
-        if self._expects and self._parser.get_http_version() == "1.0":
-            self._expects = False  # HTTP/1.0 has no `100 Continue`
+        if self._expects_continue and self._parser.get_http_version() == "1.0":
+            self._expects_continue = False  # HTTP/1.0 has no `100 Continue`
         if self._rejection is not None:
             self._reject_and_close(self._rejection)
-        elif self._arriving > MAX_HEAD_BYTES - PARSE_SLICE_BYTES:
+        elif self._request_bytes > MAX_HEAD_BYTES - PARSE_SLICE_BYTES:
             size = sum(len(name) + len(value) + 4 for name, value in self._fields)
             if size + len(self._target) > MAX_HEAD_BYTES:
                 self._reject_and_close(HEAD_TOO_LARGE)
@@ -539,28 +545,28 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._framing_bytes = -len(data)
         size = self._body_bytes + len(data)
         self._body_bytes = size
-        if not self._in_body:
-            self._in_body = data
+        if not self._request_body:
+            self._request_body = data
         elif size <= self.port.max_body_bytes:
-            if self._body_rest is None:
-                self._body_rest = bytearray(self._in_body)
-            self._body_rest += data
+            if self._body_buffer is None:
+                self._body_buffer = bytearray(self._request_body)
+            self._body_buffer += data
         else:
-            self._body_rest = None
+            self._body_buffer = None
             if size > self.port.max_body_bytes + MAX_DISCARD_BYTES and not self._stage:
                 # Reading the rest is pointless: respond, then close the connection.
                 self._input_pending = True
-                self._complete(False)
+                self._complete_request(False)
 
     def on_message_complete(self) -> None:
-        self._open = False
+        self._receiving_request = False
         if self._stage:
             return
-        if self._charged:
-            self._release()
+        if self._buffered_bytes:
+            self._release_buffered_bytes()
         if self._needs_general_path and self._parser.should_upgrade():
             return
-        keep_alive = self._keep()
+        keep_alive = self._should_keep_alive()
         if (
             self._active
             or self._waiting
@@ -569,14 +575,14 @@ class HttpConnection(Exchange, asyncio.Protocol):
             or not keep_alive
             or self._host not in self._known_hosts
         ):
-            self._complete(keep_alive)
+            self._complete_request(keep_alive)
             return
-        method = self._method_of()
+        method = self._get_method()
         if self._try_plain(method, self._target):
             self._cache_headers(method)
             self._forget_received()
         else:
-            self._complete(True)
+            self._complete_request(True)
 
     # --- hooks for a fast path ---------------------------------------------------------
 
@@ -596,17 +602,17 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     # --- requests in order -------------------------------------------------------------
 
-    def _complete(self, keep_alive: bool) -> None:
+    def _complete_request(self, keep_alive: bool) -> None:
         """Queue or serve the request that has just been received."""
-        self._release()
+        self._release_buffered_bytes()
         size = self._body_bytes
-        rest = self._body_rest
+        rest = self._body_buffer
         request = ParsedRequest(
-            self._method_of(),
+            self._get_method(),
             self._target,
-            self._in_type,
+            self._request_content_type,
             self._fields,
-            self._in_body if rest is None else bytes(rest),
+            self._request_body if rest is None else bytes(rest),
             size > self.port.max_body_bytes,
             self._host,
             keep_alive,
@@ -623,34 +629,34 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def _enqueue(self, request: ParsedRequest | bytes) -> None:
         if self._active or self._waiting or self.paused:
             self._waiting.append(request)
-            self._count_waiting(_size(request))
-            if not self._has_room():
+            self._count_waiting(_queued_size(request))
+            if not self._queue_has_room():
                 self._pause_reading()
         else:
             self._serve(request)
 
     def _finish(self) -> None:
         self._active = False
-        self._last_s = self.port.now_s
+        self._last_activity_s = self.port.now_s
         if self.fields:
             self._forget_request()
         if not self._plain:
             # The next request may take the fast path, which does not set these.
             self._head_only = self._http10 = False
             self.cors = b""
-        if self._waiting or self._stage or self._close or self._owes_continue:
-            self._continue()
+        if self._waiting or self._stage or self._close_after_response or self._owes_continue:
+            self._continue_after_response()
 
-    def _continue(self) -> None:
+    def _continue_after_response(self) -> None:
         """After a response: close, serve the queue, or send a pending `100 Continue`."""
-        if self._close or (self._stage and not self._waiting):
-            self._end()
+        if self._close_after_response or (self._stage and not self._waiting):
+            self._close_gracefully()
         elif self._waiting:
             if not self._serving_queued:
                 self._serve_queued()
         elif self._owes_continue:
             self._owes_continue = False
-            if self._open:
+            if self._receiving_request:
                 self._write(CONTINUE)
 
     def _serve_queued(self) -> None:
@@ -660,7 +666,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         try:
             while waiting and not self._active and not self.paused:
                 request = waiting.popleft()
-                self._count_waiting(-_size(request))
+                self._count_waiting(-_queued_size(request))
                 self._serve(request)
         except Exception:
             # A failure of the next request must not reach the code that completed the previous one.
@@ -669,7 +675,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return
         finally:
             self._serving_queued = False
-        if self._reading_paused and self._has_room():
+        if self._reading_paused and self._queue_has_room():
             self._resume_reading()
 
     def _forget_waiting(self) -> None:
@@ -685,25 +691,25 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Validate and dispatch the next request, or send its raw error response."""
         if isinstance(request, bytes):
             self._write(request)
-            self._end()
+            self._close_gracefully()
             return
         self._active = True
         self._http10 = request.version == "1.0"
-        self._close = not request.keep_alive or self.port.draining
+        self._close_after_response = not request.keep_alive or self.port.draining
         self._head_only = request.method == b"HEAD"
         self.cors = b""
-        self._plain = not (self._close or self._http10 or self._head_only)
+        self._plain = not (self._close_after_response or self._http10 or self._head_only)
         rejection = self._protocol_error(request)
         if rejection is not None:
             self._write(rejection)
-            self._end()
+            self._close_gracefully()
             return
         target = origin_form(request.target) or b""
         raw_path, _, query = target.partition(b"?")
         path = decode_path(raw_path)
         if path is None:
             self._write(BAD_REQUEST)
-            self._end()
+            self._close_gracefully()
             return
         self.method = request.method
         self.target = target
@@ -724,7 +730,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Return the error response that Go's server would send for this request, if any."""
         if request.version[:2] != "1.":
             # The parser takes a line without a version for HTTP/0.9.
-            return BAD_REQUEST if request.version == "0.9" else HTTP_VERSION
+            return BAD_REQUEST if request.version == "0.9" else UNSUPPORTED_HTTP_VERSION
         host = request.host
         if host is None:
             return MISSING_HOST if request.version != "1.0" else None
@@ -769,16 +775,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return
         self._stage = Stage.DRAINING
         self._input_pending = True
-        self._open = False
-        self._release()
+        self._receiving_request = False
+        self._release_buffered_bytes()
         self._forget_received()
         self._enqueue(response)
 
     def abort_response(self) -> None:
         self._stream = None
-        self._end()
+        self._close_gracefully()
 
-    def _end(self) -> None:
+    def _close_gracefully(self) -> None:
         """Close once everything has been sent.
 
         A client that may still be sending gets time to read the response first: closing with unread
@@ -790,7 +796,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._active = False
         self._stage = Stage.LINGERING
         self._forget_waiting()
-        self._last_s = self.port.now_s
+        self._last_activity_s = self.port.now_s
         if self._reading_paused:
             self._reading_paused = False
             self.transport.resume_reading()

@@ -55,7 +55,7 @@ class Exchange:
     """The current request of a connection, and the methods that respond to it."""
 
     __slots__ = (
-        "_close",
+        "_close_after_response",
         "_head_only",
         "_http10",
         "_input_ended",
@@ -97,7 +97,7 @@ class Exchange:
         self._plain = True
         self._http10 = False
         self._head_only = False
-        self._close = False
+        self._close_after_response = False
         self.cors = b""  # CORS headers of the response
         # The connection.
         self.paused = False
@@ -140,7 +140,7 @@ class Exchange:
         if self._stage is GONE:
             stream.abandon()
             return
-        self._begin(200, headers)
+        self._write_stream_headers(200, headers)
         if self._head_only:
             stream.abandon()
             self._count_response(200)
@@ -151,10 +151,10 @@ class Exchange:
 
     # --- complete responses ------------------------------------------------------------
 
-    def respond(self, status: int, headers: bytes, body: bytes, guessed: bytes = b"") -> None:
+    def respond(self, status: int, headers: bytes, body: bytes, sniffed_type: bytes = b"") -> None:
         """Respond with a complete body.
 
-        `headers` are lines sorted by name; `guessed` is a Content-Type that Go would have derived
+        `headers` are lines sorted by name; `sniffed_type` is a Content-Type that Go would have derived
         from the body, and therefore puts after Content-Length.
         """
         if self._stage is GONE:
@@ -166,13 +166,13 @@ class Exchange:
         length_known = small and status != 204 and not (self._head_only and not body)
         if length_known:
             lines.append(b"Content-Length: %d\r\n" % len(body))
-        if guessed and body:
-            lines.append(b"Content-Type: %b\r\n" % guessed)
+        if sniffed_type and body:
+            lines.append(b"Content-Type: %b\r\n" % sniffed_type)
         if not small:
             self.port.budget.spend(len(body))
         chunked = not (small or bodiless or self._http10)
         if self._http10 and not (length_known or bodiless):
-            self._close = True
+            self._close_after_response = True
         lines.append(self._connection_line())
         lines.append(b"Transfer-Encoding: chunked\r\n\r\n" if chunked else b"\r\n")
         if bodiless:
@@ -192,16 +192,16 @@ class Exchange:
 
     def _connection_line(self) -> bytes:
         if self._http10:
-            return b"" if self._close else b"Connection: keep-alive\r\n"
-        return b"Connection: close\r\n" if self._close else b""
+            return b"" if self._close_after_response else b"Connection: keep-alive\r\n"
+        return b"Connection: close\r\n" if self._close_after_response else b""
 
     # --- streams -----------------------------------------------------------------------
 
-    def _begin(self, status: int, headers: bytes) -> None:
+    def _write_stream_headers(self, status: int, headers: bytes) -> None:
         if self._stage is GONE:
             return
         if self._http10:
-            self._close = True
+            self._close_after_response = True
         chunked = b"" if self._http10 or self._head_only else b"Transfer-Encoding: chunked\r\n"
         self._write(
             b"%b%b%b%b%b%b\r\n"
@@ -253,7 +253,7 @@ class Exchange:
         what follows `body`; otherwise `chunk` sends the whole body.
         """
         if self._http10 and not has_length:
-            self._close = True
+            self._close_after_response = True
         self._write(
             b"".join(
                 (

@@ -50,15 +50,15 @@ ACCEPT_RETRY_S: Final = 1  # pause after an accept for which there was no descri
 HANDSHAKE_LOG_S: Final = 1  # failed handshakes within it share one line
 
 _log = logging.getLogger("kvraft.tls")
-_HANDSHAKE: Final = 22  # content type of a TLS record
-_HEADER_BYTES: Final = 5
-_SPEAKS_HTTP: Final = (
+_TLS_HANDSHAKE_RECORD: Final = 22  # content type of a TLS record
+_TLS_RECORD_HEADER_BYTES: Final = 5
+_PLAINTEXT_REJECTION: Final = (
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 )
-_ENDED: Final = (
+_HANDSHAKE_ABORTED_TEXT: Final = (
     "the other side ended the handshake without saying why; it may not trust our certificate"
 )
-_EXHAUSTED: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
+_RESOURCE_ERRNOS: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _TURNS_TO_ACCEPT: Final = 3  # of the loop: a task, the transport, the protocol
 _FIRST_PEEK_DELAY_S: Final = 0.02
 _MAX_PEEK_DELAY_S: Final = 0.5
@@ -108,7 +108,7 @@ async def listen(
     return TlsListener(loop, factory, tuple(sockets), source)
 
 
-async def close_between_calls(listeners: Sequence[Listener]) -> None:
+async def close_after_pending_accepts(listeners: Sequence[Listener]) -> None:
     """Close the listeners once each accepted connection has its protocol.
 
     asyncio never closes a connection that it accepts in the same loop iteration as `close`.
@@ -170,15 +170,23 @@ class PlainListener:
 class _PendingConnection:
     """A connection whose handshake has not begun."""
 
-    __slots__ = ("address", "begun", "deadline_s", "peek_delay_s", "sock", "timer", "watched")
+    __slots__ = (
+        "address",
+        "handshake_started",
+        "deadline_s",
+        "peek_delay_s",
+        "sock",
+        "timer",
+        "has_reader",
+    )
 
     def __init__(self, sock: socket.socket, address: Any, deadline_s: float) -> None:
         self.sock = sock
         self.address = address
         self.deadline_s = deadline_s
         self.peek_delay_s = _FIRST_PEEK_DELAY_S
-        self.watched = False  # registered with `add_reader`
-        self.begun = False  # the loop owns the socket from here on
+        self.has_reader = False  # registered with `add_reader`
+        self.handshake_started = False  # the loop owns the socket from here on
         self.timer: asyncio.TimerHandle | None = None
 
 
@@ -200,7 +208,7 @@ class TlsListener:
         self._waiting: dict[_PendingConnection, None] = {}  # in order of arrival
         self._ready: deque[_PendingConnection] = deque()
         self._handshakes: dict[asyncio.Task[None], float] = {}  # since when, oldest first
-        self._pumping = False
+        self._handshakes_scheduled = False
         self._sweeper: asyncio.TimerHandle | None = None
         self._closed = False
         self.sockets = sockets
@@ -242,7 +250,7 @@ class TlsListener:
             except BlockingIOError:
                 return
             except OSError as error:
-                if error.errno not in _EXHAUSTED:
+                if error.errno not in _RESOURCE_ERRNOS:
                     continue  # an error of that one connection: the next may succeed
                 # Trying again at once would fail again, and keep the loop busy.
                 self._failures.accept_failed(error)
@@ -269,8 +277,8 @@ class TlsListener:
         try:
             data = pending.sock.recv(MAX_HELLO_BYTES, socket.MSG_PEEK)
         except (BlockingIOError, InterruptedError):
-            if not pending.watched:
-                pending.watched = True
+            if not pending.has_reader:
+                pending.has_reader = True
                 self._loop.add_reader(pending.sock, self._peek, pending)
             self._sweep_later()
             return
@@ -282,7 +290,7 @@ class TlsListener:
             self._drop(pending)
         elif data[:1].isalpha():
             self._reject_plaintext(pending)
-        elif not _is_whole(data):
+        elif not _is_hello_complete(data):
             # The data stays readable, so a reader callback would spin: poll with a timer.
             pending.timer = self._loop.call_later(pending.peek_delay_s, self._peek, pending)
             pending.peek_delay_s = min(2 * pending.peek_delay_s, _MAX_PEEK_DELAY_S)
@@ -294,12 +302,12 @@ class TlsListener:
                 oldest = self._ready.popleft()
                 self._failures.add(oldest.address, "too many handshakes are waiting")
                 self._drop(oldest)
-            self._pump_soon()
+            self._schedule_handshakes()
 
     def _reject_plaintext(self, pending: _PendingConnection) -> None:
         self._failures.add(pending.address, "client sent an HTTP request to an HTTPS server")
         try:
-            pending.sock.send(_SPEAKS_HTTP)
+            pending.sock.send(_PLAINTEXT_REJECTION)
             pending.sock.shutdown(socket.SHUT_WR)
         except OSError:
             self._drop(pending)
@@ -307,10 +315,10 @@ class TlsListener:
         # Closing with the request unread would make the kernel discard the response.
         pending.deadline_s = math.inf
         pending.timer = self._loop.call_later(LINGER_TIMEOUT_S, self._drop, pending)
-        pending.watched = True
-        self._loop.add_reader(pending.sock, self._discard, pending)
+        pending.has_reader = True
+        self._loop.add_reader(pending.sock, self._discard_input, pending)
 
-    def _discard(self, pending: _PendingConnection) -> None:
+    def _discard_input(self, pending: _PendingConnection) -> None:
         try:
             data = pending.sock.recv(PARSE_SLICE_BYTES)
         except (BlockingIOError, InterruptedError):
@@ -321,8 +329,8 @@ class TlsListener:
             self._drop(pending)
 
     def _unwatch(self, pending: _PendingConnection) -> None:
-        if pending.watched:
-            pending.watched = False
+        if pending.has_reader:
+            pending.has_reader = False
             self._loop.remove_reader(pending.sock)
         if pending.timer is not None:
             pending.timer.cancel()
@@ -349,27 +357,27 @@ class TlsListener:
 
     # --- 2: the queue ----------------------------------------------------------------------
 
-    def _pump_soon(self) -> None:
-        if not self._pumping and self._ready and not self._closed:
-            self._pumping = True
-            self._loop.call_soon(self._pump)
+    def _schedule_handshakes(self) -> None:
+        if not self._handshakes_scheduled and self._ready and not self._closed:
+            self._handshakes_scheduled = True
+            self._loop.call_soon(self._start_handshakes)
 
-    def _pump(self) -> None:
-        self._pumping = False
+    def _start_handshakes(self) -> None:
+        self._handshakes_scheduled = False
         for _ in range(TLS_STARTS_PER_TURN):
             if not self._ready or self._closed:
                 return
-            crowded = len(self._handshakes) >= TLS_HANDSHAKES
-            if crowded and not self._cancel_slow_handshake():
-                self._loop.call_later(TLS_SLOW_HANDSHAKE_S / 4, self._pump_soon)
+            at_capacity = len(self._handshakes) >= TLS_HANDSHAKES
+            if at_capacity and not self._cancel_slow_handshake():
+                self._loop.call_later(TLS_SLOW_HANDSHAKE_S / 4, self._schedule_handshakes)
                 return
             # Slots that only a timeout frees go to the newest connection: most older ones have been
             # given up by their clients, or belong to the flood.
-            pending = self._ready.pop() if crowded else self._ready.popleft()
+            pending = self._ready.pop() if at_capacity else self._ready.popleft()
             task = self._loop.create_task(self._handshake(pending))
             self._handshakes[task] = self._loop.time()
             task.add_done_callback(partial(self._handshake_done, pending))
-        self._pump_soon()
+        self._schedule_handshakes()
 
     def _cancel_slow_handshake(self) -> bool:
         """Free a slot by cancelling the oldest handshake, if it is slow."""
@@ -382,14 +390,14 @@ class TlsListener:
 
     def _handshake_done(self, pending: _PendingConnection, task: asyncio.Task[None]) -> None:
         self._handshakes.pop(task, None)
-        if not pending.begun:
+        if not pending.handshake_started:
             pending.sock.close()
-        self._pump_soon()
+        self._schedule_handshakes()
 
     # --- 3: the handshake ------------------------------------------------------------------
 
     async def _handshake(self, pending: _PendingConnection) -> None:
-        pending.begun = True
+        pending.handshake_started = True
         handshaking_socket.set(pending.sock)
         try:
             await self._loop.connect_accepted_socket(
@@ -404,16 +412,16 @@ class TlsListener:
                 raise
             self._failures.add(pending.address, "a slow handshake gave way to others")
         except OSError as error:  # ssl.SSLError and TimeoutError are of this kind
-            self._failures.add(pending.address, _reason(error))
+            self._failures.add(pending.address, _handshake_error_text(error))
 
 
-def _is_whole(data: bytes) -> bool:
+def _is_hello_complete(data: bytes) -> bool:
     """Whether these bytes are a complete hello, or something that will never become one."""
-    if data[0] != _HANDSHAKE:
+    if data[0] != _TLS_HANDSHAKE_RECORD:
         return True
-    return len(data) >= _HEADER_BYTES + int.from_bytes(data[3:_HEADER_BYTES], "big") or (
-        len(data) >= MAX_HELLO_BYTES
-    )
+    return len(data) >= _TLS_RECORD_HEADER_BYTES + int.from_bytes(
+        data[3:_TLS_RECORD_HEADER_BYTES], "big"
+    ) or (len(data) >= MAX_HELLO_BYTES)
 
 
 class _FailureLog:
@@ -422,15 +430,15 @@ class _FailureLog:
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
-        self._more = 0
-        self._last = ("", "")
+        self._suppressed_count = 0
+        self._last_failure = ("", "")
 
     def add(self, address: Any, reason: str) -> None:
         """Log a failed connection, or only count it if another was logged recently."""
         client = join_host_port(*address[:2])
         if self._timer is not None:
-            self._more += 1
-            self._last = (client, reason)
+            self._suppressed_count += 1
+            self._last_failure = (client, reason)
             return
         _log.warning("rejected connection from %s: %s", client, reason)
         self._timer = self._loop.call_later(HANDSHAKE_LOG_S, self._flush)
@@ -447,18 +455,18 @@ class _FailureLog:
 
     def _flush(self) -> None:
         self._timer = None
-        if self._more:
-            count, self._more = self._more, 0
+        if self._suppressed_count:
+            count, self._suppressed_count = self._suppressed_count, 0
             text = "rejected %d more connections, the last from %s: %s"
-            _log.warning(text, count, *self._last)
+            _log.warning(text, count, *self._last_failure)
             self._timer = self._loop.call_later(HANDSHAKE_LOG_S, self._flush)
 
 
-def _reason(error: OSError) -> str:
+def _handshake_error_text(error: OSError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the client's certificate does not verify: {error.verify_message}"
     reason = getattr(error, "reason", None)
     if reason:
         return str(reason).replace("_", " ").lower()
     # An error without text means that the client just hung up.
-    return error.strerror or str(error) or _ENDED
+    return error.strerror or str(error) or _HANDSHAKE_ABORTED_TEXT

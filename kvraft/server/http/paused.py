@@ -24,9 +24,9 @@ class PausedConnection(asyncio.Protocol):
         self._connection = connection
         self._transport: asyncio.Transport | None = None
         self._input: list[bytes] = []
-        self._ended = False
+        self._eof_received = False
         self._paused_writing: bool | None = None
-        self._lost: tuple[Exception | None] | None = None
+        self._connection_lost_args: tuple[Exception | None] | None = None
         self._released = False
 
     def take(self, transport: asyncio.Transport) -> None:
@@ -41,8 +41,8 @@ class PausedConnection(asyncio.Protocol):
         transport, connection = self._transport, self._connection
         if transport is None:
             return  # the loop has not made it yet
-        if self._lost is not None:
-            connection.connection_lost(*self._lost)
+        if self._connection_lost_args is not None:
+            connection.connection_lost(*self._connection_lost_args)
             return
         transport.set_protocol(connection)
         if self._paused_writing is True:
@@ -51,7 +51,7 @@ class PausedConnection(asyncio.Protocol):
             connection.resume_writing()
         for data in self._input:
             connection.data_received(data)
-        if self._ended and not connection.eof_received():
+        if self._eof_received and not connection.eof_received():
             transport.close()
         if connection.reads and not transport.is_closing():
             transport.resume_reading()
@@ -75,7 +75,7 @@ class PausedConnection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def eof_received(self) -> bool:
-        self._ended = True
+        self._eof_received = True
         return True
 
     def pause_writing(self) -> None:
@@ -85,4 +85,4 @@ class PausedConnection(asyncio.Protocol):
         self._paused_writing = False
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._lost = (exc,)
+        self._connection_lost_args = (exc,)

@@ -62,23 +62,23 @@ class Port(ConnectionSlots[HttpConnection]):
         self.buffered_bytes = 0  # of requests that are still incomplete, or wait
         self.unsent_bytes = 0  # of responses to clients that do not keep up
         self.draining = False
-        self._last_gone = asyncio.Event()  # set when a draining port has lost its last connection
-        self._held: list[PausedConnection] | None = None  # while paused
+        self._all_closed = asyncio.Event()  # set when a draining port has lost its last connection
+        self._paused_connections: list[PausedConnection] | None = None  # while paused
         self._refresh()
 
     def connection(self) -> HttpConnection | PausedConnection:
         """Choose and create the protocol of a new connection: the factory for `listen`."""
         connection = self._new_connection(self)
-        if self._held is None:
+        if self._paused_connections is None:
             return connection
         held = PausedConnection(connection)
-        self._held.append(held)
+        self._paused_connections.append(held)
         return held
 
     def gone(self, connection: HttpConnection) -> None:
         self.connections.discard(connection)
         if self.draining and not self.connections:
-            self._last_gone.set()
+            self._all_closed.set()
 
     # --- time --------------------------------------------------------------------------
 
@@ -104,23 +104,23 @@ class Port(ConnectionSlots[HttpConnection]):
 
     def pause(self) -> None:
         """Stop reading and responding until `resume`; the caller pauses the listeners."""
-        if self._held is None:
-            self._held = []
+        if self._paused_connections is None:
+            self._paused_connections = []
             for connection in self.connections:
                 held = PausedConnection(connection)
                 held.take(connection.transport)
-                self._held.append(held)
+                self._paused_connections.append(held)
             if self._timer is not None:
                 self._timer.cancel()
 
     def resume(self) -> None:
         """Serve what clients have sent meanwhile."""
-        self._release_held()
+        self._release_paused()
         if self._timer is not None:
             self._tick()
 
-    def _release_held(self) -> None:
-        held, self._held = self._held, None
+    def _release_paused(self) -> None:
+        held, self._paused_connections = self._paused_connections, None
         for each in held or ():
             each.release()
 
@@ -133,12 +133,12 @@ class Port(ConnectionSlots[HttpConnection]):
         was executed. So busy clients first get a response that announces the close.
         """
         self.draining = True
-        self._release_held()
+        self._release_paused()
         self._stop_fast_path()
-        await self._all_gone(LAST_REQUEST_S)
+        await self._wait_all_closed(LAST_REQUEST_S)
         for connection in list(self.connections):
             connection.drain()
-        await self._all_gone(timeout_s)
+        await self._wait_all_closed(timeout_s)
         for connection in list(self.connections):
             connection.abort()
         self.stop()
@@ -148,7 +148,7 @@ class Port(ConnectionSlots[HttpConnection]):
         for connection in self.connections:
             connection.announce_close()
 
-    async def _all_gone(self, timeout_s: float) -> None:
+    async def _wait_all_closed(self, timeout_s: float) -> None:
         if self.connections:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._last_gone.wait(), timeout_s)
+                await asyncio.wait_for(self._all_closed.wait(), timeout_s)

@@ -40,8 +40,8 @@ BAD_REQUEST: Final = raw_error(400)
 MISSING_HOST: Final = raw_error(400, b"missing required Host header")
 MALFORMED_HOST: Final = raw_error(400, b"malformed Host header")
 HEAD_TOO_LARGE: Final = raw_error(431)
-TRANSFER_ENCODING: Final = raw_error(501, body=b"Unsupported transfer encoding")
-HTTP_VERSION: Final = raw_error(505, b"unsupported protocol version")
+UNSUPPORTED_TRANSFER_ENCODING: Final = raw_error(501, body=b"Unsupported transfer encoding")
+UNSUPPORTED_HTTP_VERSION: Final = raw_error(505, b"unsupported protocol version")
 OVERLOADED: Final = raw_error(503, b"too many connections or unfinished requests")
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import PLAIN_ERROR, TEXT
-from kvraft.server.http.target import clean_path, location, redirect_page
+from kvraft.server.http.target import clean_path, redirect_location, redirect_page
 
 NOT_FOUND: Final = b"404 page not found\n"
 TOO_LONG: Final = b"The path has empty or relative parts, and is too long to be sent back\n"
@@ -84,7 +84,7 @@ def reject_method(exchange: Exchange, methods: tuple[bytes, ...]) -> None:
 
 def redirect(exchange: Exchange, cleaned: bytes) -> None:
     """Redirect to the clean path, keeping the query."""
-    target = location(cleaned, exchange.query)
+    target = redirect_location(cleaned, exchange.query)
     if target is None:
         exchange.respond(414, PLAIN_ERROR, TOO_LONG)
         return
@@ -95,6 +95,6 @@ def redirect(exchange: Exchange, cleaned: bytes) -> None:
     exchange.respond(301, headers, redirect_page(target) if is_get else b"")
 
 
-def plain_text(exchange: Exchange, text: bytes) -> None:
+def respond_plain_text(exchange: Exchange, text: bytes) -> None:
     """Respond with 200 and a text whose type Go would guess."""
     exchange.respond(200, b"", text, TEXT)

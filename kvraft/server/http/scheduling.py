@@ -50,9 +50,9 @@ class LoopBudget:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._next)
+            self._loop.call_soon(self._start_iteration)
 
-    def _next(self) -> None:
+    def _start_iteration(self) -> None:
         self._scheduled = False
         self._spent = 0
         self.full = False

@@ -20,16 +20,16 @@ MAX_REDIRECT_BYTES: Final = 64 << 10  # a path and query that are sent back in a
 PERCENT: Final = ord("%")  # an int: searching for one byte as `bytes` raises an error internally
 _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
 # Turns each hexadecimal digit into an `h`.
-_SHAPE: Final = bytes.maketrans(_HEX_DIGITS + b"h", b"h" * len(_HEX_DIGITS) + b".")
+_HEX_TO_H: Final = bytes.maketrans(_HEX_DIGITS + b"h", b"h" * len(_HEX_DIGITS) + b".")
 
 
 def is_well_escaped(text: bytes) -> bool:
     """Whether two hexadecimal digits follow each percent sign."""
-    shape = text.translate(_SHAPE)
+    shape = text.translate(_HEX_TO_H)
     return shape.count(b"%hh") == shape.count(b"%")
 
 
-def decode(text: bytes) -> bytes:
+def percent_decode(text: bytes) -> bytes:
     """Decode well-formed percent escapes, of which a form may have three million.
 
     Python's own decoder is written in Python. Quoted-printable is the same notation with another
@@ -44,15 +44,15 @@ PARSER_METHODS: Final = frozenset(
 OTHER_METHOD: Final = b"PATCH"  # replaces every method that no route supports
 _TOKEN = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch
 _BLANK_LINE = re.compile(rb"\n\r?\n").search
-_BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
-_ABSOLUTE = re.compile(rb"[A-Za-z][A-Za-z0-9+.\-]*://([^/?#]*)(.*)", re.DOTALL).fullmatch
-_PLAIN_IN_PATH: Final = frozenset(
+_NON_ASCII = re.compile(rb"[\x80-\xff]")
+_ABSOLUTE_FORM = re.compile(rb"[A-Za-z][A-Za-z0-9+.\-]*://([^/?#]*)(.*)", re.DOTALL).fullmatch
+_UNESCAPED_PATH_BYTES: Final = frozenset(
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_.~$&+,/:;=@"
 )
-_IN_PATH: Final = tuple(
-    bytes((code,)) if code in _PLAIN_IN_PATH else b"%%%02X" % code for code in range(256)
+_PATH_ESCAPES: Final = tuple(
+    bytes((code,)) if code in _UNESCAPED_PATH_BYTES else b"%%%02X" % code for code in range(256)
 )
-_HTML: Final = {
+_HTML_ESCAPES: Final = {
     ord("&"): "&amp;",
     ord("<"): "&lt;",
     ord(">"): "&gt;",
@@ -98,7 +98,7 @@ def normalize_request_line(line: bytes) -> bytes:
     if method not in PARSER_METHODS and _TOKEN(method):
         method = OTHER_METHOD
     if not rest.isascii():
-        rest = _BEYOND_ASCII.sub(_escape, rest)
+        rest = _NON_ASCII.sub(_escape, rest)
     return b"%b %b" % (method, rest)
 
 
@@ -106,7 +106,7 @@ def origin_form(target: bytes) -> bytes | None:
     """Reduce an absolute target to path and query; None if it is neither form."""
     if target[:1] == b"/":
         return target
-    absolute = _ABSOLUTE(target)
+    absolute = _ABSOLUTE_FORM(target)
     if absolute is None:
         return None
     rest: bytes = absolute[2]
@@ -118,7 +118,7 @@ def decode_path(path: bytes) -> bytes | None:
     if PERCENT in path:
         if not is_well_escaped(path):
             return None
-        path = decode(path)
+        path = percent_decode(path)
     return path if path.count(b"/") <= MAX_PATH_SEGMENTS else None
 
 
@@ -130,16 +130,16 @@ def clean_path(path: bytes) -> bytes:
     return cleaned + b"/" if path[-1:] == b"/" and cleaned != b"/" else cleaned
 
 
-def location(path: bytes, query: bytes) -> bytes | None:
+def redirect_location(path: bytes, query: bytes) -> bytes | None:
     """Build the Location of a redirect from a clean path and the query; None if too long."""
     if len(path) + len(query) > MAX_REDIRECT_BYTES:
         return None
-    escaped = b"".join(map(_IN_PATH.__getitem__, path))
+    escaped = b"".join(map(_PATH_ESCAPES.__getitem__, path))
     return b"%b?%b" % (escaped, query) if query else escaped
 
 
 def redirect_page(target: bytes) -> bytes:
     """Build the body that Go sends with a redirect."""
     return b'<a href="%b">Moved Permanently</a>.\n\n' % (
-        target.decode("latin-1").translate(_HTML).encode("latin-1")
+        target.decode("latin-1").translate(_HTML_ESCAPES).encode("latin-1")
     )

@@ -12,7 +12,7 @@ from typing import Final
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
-from kvraft.server.http.router import Router, plain_text
+from kvraft.server.http.router import Router, respond_plain_text
 from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext, has_passed
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
 
@@ -79,7 +79,7 @@ class ReverseProxy:
 
     def _show_endpoints(self, exchange: Exchange) -> None:
         endpoints = self._parts.director.available()
-        plain_text(exchange, go_json({"endpoints": endpoints}) + b"\n")
+        respond_plain_text(exchange, go_json({"endpoints": endpoints}) + b"\n")
 
     def _show_metrics(self, exchange: Exchange) -> None:
         exchange.respond(200, CONTENT_TYPE, self._parts.metrics.exposition())

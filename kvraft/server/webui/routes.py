@@ -32,8 +32,8 @@ NAMES: Final = WEB_UI_PATH + b"names/"
 LOGIN: Final = WEB_UI_PATH + b"login"
 _INDEX: Final = "index.html"
 # The second is where etcd 0.4 had its dashboard, and people still look.
-_ENTRANCES: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
-_TYPES: Final = {
+_ENTRY_PATHS: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
+_CONTENT_TYPES: Final = {
     "html": HTML,
     "css": b"Content-Type: text/css; charset=utf-8\r\n",
     "js": b"Content-Type: text/javascript; charset=utf-8\r\n",
@@ -46,7 +46,7 @@ _HEADERS: Final = (
     b"%bReferrer-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n"
 )
 # A logged-in user's data must not stay on the browser's disk.
-_NOT_STORED: Final = b"Cache-Control: no-store\r\n"
+_NO_STORE: Final = b"Cache-Control: no-store\r\n"
 
 
 def add_web_ui(port: ClientPort, mode: str) -> None:
@@ -70,7 +70,7 @@ class WebUiRoutes:
 
     def root(self, exchange: MemberConnection) -> None:
         """Serve the UI to browsers, and a 404 for all unknown paths."""
-        is_entrance = exchange.path in _ENTRANCES and exchange.method == b"GET"
+        is_entrance = exchange.path in _ENTRY_PATHS and exchange.method == b"GET"
         if is_entrance and b"text/html" in (exchange.field(b"accept") or b""):
             self._send(exchange, _INDEX)
         else:
@@ -80,20 +80,20 @@ class WebUiRoutes:
         self._send(exchange, exchange.path[len(WEB_UI_PATH) :].decode("latin-1") or _INDEX)
 
     def _send(self, exchange: MemberConnection, name: str) -> None:
-        content = _files().get(name)
+        content = _load_files().get(name)
         if content is None:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
             return
         if name == _INDEX:
             content = content.replace(b'data-mode=""', b'data-mode="%b"' % self._mode)
-        exchange.respond(200, _HEADERS % _TYPES[name.rpartition(".")[2]], content)
+        exchange.respond(200, _HEADERS % _CONTENT_TYPES[name.rpartition(".")[2]], content)
 
     def login(self, exchange: MemberConnection) -> None:
         """Report whether the credentials are valid, which other rejections do not reveal."""
         access = self._port.access
 
         def callback(user: User | None) -> None:
-            exchange.respond(200, _NOT_STORED + JSON, b"false\n" if user is None else b"true\n")
+            exchange.respond(200, _NO_STORE + JSON, b"false\n" if user is None else b"true\n")
 
         access.when_ready(exchange, lambda: access.identify(exchange, callback))
 
@@ -101,25 +101,25 @@ class WebUiRoutes:
         """Serve `/ui/names/`, a directory and a slash: see `NameQuery` for the query."""
         path = clean(exchange.path[len(NAMES) - 1 :])
         try:
-            wanted = _wanted(exchange.query)
+            name_query = _parse_name_query(exchange.query)
         except ValueError as error:
             exchange.on_error(INVALID_FORM, str(error).encode(), 0)
             return
         needed = NeededPermission(below(path), write=False, recursive=True)
-        self._port.access.admit(exchange, needed, lambda: self._list(exchange, path, wanted))
+        self._port.access.admit(exchange, needed, lambda: self._list(exchange, path, name_query))
 
-    def _list(self, exchange: MemberConnection, path: bytes, wanted: NameQuery) -> None:
+    def _list(self, exchange: MemberConnection, path: bytes, name_query: NameQuery) -> None:
         service = self._port.service
         store = service.store
         try:
-            names = store.names(path, wanted, service.now_ns())
+            names = store.names(path, name_query, service.now_ns())
         except StoreError as error:
             exchange.on_error(STORE_ERRORS[error.kind], error.cause, error.index)
         else:
-            exchange.on_listing(store.index, names, _NOT_STORED)
+            exchange.on_listing(store.index, names, _NO_STORE)
 
 
-def _wanted(query: bytes) -> NameQuery:
+def _parse_name_query(query: bytes) -> NameQuery:
     """Parse the query of a request for names. Raises ValueError."""
     from urllib.parse import parse_qs  # imported late: only the web UI needs it
 
@@ -140,7 +140,7 @@ def _wanted(query: bytes) -> NameQuery:
 
 
 @cache
-def _files() -> dict[str, bytes]:
+def _load_files() -> dict[str, bytes]:
     """Load all files of the web UI; they are few and small."""
     from importlib.resources import files  # imported late, for a quick start
 

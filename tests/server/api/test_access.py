@@ -17,7 +17,7 @@ from kvraft.server.api import password as passwords_module
 from kvraft.server.api.access import Credentials, parse_basic
 from kvraft.server.api.keys import START_WAIT_S
 from kvraft.server.api.password import MAX_PASSWORD_JOBS_PER_OWNER
-from kvraft.server.api.request_metrics import SHOWN_TEXT_BYTES
+from kvraft.server.api.request_metrics import MAX_EXCERPT_BYTES
 from tests.server.api.fakes import FakeService
 from tests.server.api.protected import (
     INSUFFICIENT,
@@ -490,7 +490,7 @@ def test_lines_about_long_names_and_keys_are_short(wire, caplog):
     wire.request(b"GET", path, None, basic(f"{name}:p"))
     wire.request(b"DELETE", b"/v2/auth/enable", None, basic(f"{name}:p"))
     lines = [record.getMessage() for record in caplog.records]
-    named, key = "n" * SHOWN_TEXT_BYTES + "...", "/" + "k" * (SHOWN_TEXT_BYTES - 1) + "..."
+    named, key = "n" * MAX_EXCERPT_BYTES + "...", "/" + "k" * (MAX_EXCERPT_BYTES - 1) + "..."
     assert lines == [
         f"auth: no such user: {named}.",
         "auth: no authorization provided, checking guest access",

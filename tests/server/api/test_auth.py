@@ -15,7 +15,7 @@ JSON_TYPE = b"Content-Type: application/json"
 
 @pytest.fixture
 def wire(monkeypatch):
-    monkeypatch.setattr(passwords_module, "COST", 4)
+    monkeypatch.setattr(passwords_module, "BCRYPT_COST", 4)
     return Wire()
 
 

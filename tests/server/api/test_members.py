@@ -13,7 +13,7 @@ from kvraft.core.replica.outcomes import (
     Unavailable,
 )
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
-from kvraft.server.api.members import BadBody, parse_member_id, peer_urls_of
+from kvraft.server.api.members import BadBody, parse_member_id, parse_peer_urls
 from tests.server.api.fakes import MEMBER
 from tests.support.raw_http import get, request
 
@@ -136,13 +136,13 @@ def test_bad_documents(wire, client, body):
     ],
 )
 def test_documents(body, urls):
-    assert peer_urls_of(body) == urls
+    assert parse_peer_urls(body) == urls
 
 
 def test_no_document_breaks_the_reader():
     for cut in range(len(URLS)):
         with pytest.raises(BadBody):
-            peer_urls_of(URLS[:cut])
+            parse_peer_urls(URLS[:cut])
 
 
 @pytest.mark.parametrize(

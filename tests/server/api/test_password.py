@@ -96,7 +96,7 @@ async def test_only_72_bytes_count(passwords: Passwords) -> None:
 
 @pytest.fixture
 def cheap(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "COST", 4)
+    monkeypatch.setattr(module, "BCRYPT_COST", 4)
 
 
 async def test_no_password_fits_a_malformed_hash(passwords: Passwords) -> None:
@@ -178,7 +178,7 @@ async def test_queue_and_threads_are_bounded(passwords: Passwords, held: Held) -
     await until(lambda: passwords.jobs == 0)
     assert answers == [False] * MAX_PASSWORD_JOBS
     assert held.most <= PASSWORD_THREADS
-    assert not passwords._jobs_of
+    assert not passwords._jobs_by_owner
     assert not passwords._checks
 
 
@@ -197,7 +197,7 @@ async def test_one_name_or_address_leaves_room_for_others(
     other = asyncio.ensure_future(check(passwords, "other", "h", b"right"))
     held.go.release(2 * MAX_PASSWORD_JOBS_PER_OWNER + 1)
     assert await other is True
-    assert not passwords._jobs_of
+    assert not passwords._jobs_by_owner
 
 
 async def test_closing_completes_all_checks(held: Held) -> None:

@@ -7,15 +7,15 @@ import pytest
 from kvraft.core.store.limits import GET_INLINE_NODES
 from kvraft.server.api import member_connection, streams
 from kvraft.server.api.request_metrics import (
-    BOUNDS_S,
     DELETE,
+    DURATION_BUCKETS_S,
     GET,
     HEAD,
+    MAX_EXCERPT_BYTES,
     OTHER,
     POST,
     PUT,
     QGET,
-    SHOWN_TEXT_BYTES,
     SLOW_LINES_PER_SECOND,
     WATCH,
 )
@@ -108,7 +108,7 @@ def test_watches_are_counted_apart_and_never_timed(wire, time):
 
 def test_durations_are_sorted_into_etcds_buckets(wire, client, time):
     wire.service.held = []
-    for seconds in (BOUNDS_S[0], 0.0011, 100.0):
+    for seconds in (DURATION_BUCKETS_S[0], 0.0011, 100.0):
         client.send(put(BASE + b"/a", b"value=1"))
         time.now_s += seconds
         wire.service.release()
@@ -184,7 +184,7 @@ def test_lines_are_limited_and_short(wire, client, time, caplog):
     for _ in range(SLOW_LINES_PER_SECOND + 5):
         slow.note("GET", b"/\xff" + b"x" * 1000, 1000.0, 0.9, 0.0, local=True)
     assert len(caplog.records) == SLOW_LINES_PER_SECOND
-    assert len(caplog.records[0].getMessage()) < SHOWN_TEXT_BYTES + 100
+    assert len(caplog.records[0].getMessage()) < MAX_EXCERPT_BYTES + 100
     slow.note("GET", b"/", 1001.0, 0.9, 0.0, local=True)
     assert caplog.records[-1].getMessage() == (
         "slow request: GET / took 0.900s: local (and 5 more slow requests before)"

@@ -137,7 +137,7 @@ class Client:
     def send(self, data: bytes) -> None:
         """Give the connection some bytes, and as many turns of the loop as it needs for them."""
         self.connection.data_received(data)
-        while self.connection._deferred:
+        while self.connection._parsing_deferred:
             cast(FakeLoop, self.connection.port.loop).run(1)
 
     def take(self) -> bytes:

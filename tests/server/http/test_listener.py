@@ -10,7 +10,7 @@ import ssl
 import pytest
 
 from kvraft.server.http import listener as listener_module
-from kvraft.server.http.listener import TlsListener, close_between_calls, listen
+from kvraft.server.http.listener import TlsListener, close_after_pending_accepts, listen
 from kvraft.server.transport.tls import Tls
 from tests.server.transport.authority import Authority
 from tests.support.loops import each_loop, until
@@ -150,7 +150,7 @@ async def test_no_connection_is_forgotten_while_a_port_closes():
             with socket.create_connection(("127.0.0.1", open_port.number)) as caller:
                 for _ in range(turns):
                     await asyncio.sleep(0)
-                await close_between_calls([open_port.listener])
+                await close_after_pending_accepts([open_port.listener])
                 for transport in open_port.made:
                     transport.abort()
                 await asyncio.sleep(0.01)

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 
 from kvraft.server.http.target import (
     clean_path,
-    decode,
     decode_path,
     is_well_escaped,
-    location,
     normalize_request_line,
     origin_form,
+    percent_decode,
+    redirect_location,
     redirect_page,
 )
 
@@ -70,13 +70,13 @@ def test_cleaning_is_that_of_posix(segments):
 
 def test_redirects():
     # As recorded from a Go server.
-    target = location(b"/v2/keys/a '\"<!$&+,;=@:", b"x=<y>'")
+    target = redirect_location(b"/v2/keys/a '\"<!$&+,;=@:", b"x=<y>'")
     assert target == b"/v2/keys/a%20%27%22%3C%21$&+,;=@:?x=<y>'"
     assert redirect_page(target) == (
         b'<a href="/v2/keys/a%20%27%22%3C%21$&amp;+,;=@:?x=&lt;y&gt;&#39;">'
         b"Moved Permanently</a>.\n\n"
     )
-    assert location(b"/\xc3\xa9\x00\x7f~[]()*", b"") == b"/%C3%A9%00%7F~%5B%5D%28%29%2A"
+    assert redirect_location(b"/\xc3\xa9\x00\x7f~[]()*", b"") == b"/%C3%A9%00%7F~%5B%5D%28%29%2A"
 
 
 @given(st.binary())
@@ -84,7 +84,7 @@ def test_decoding_inverts_escaping(data):
     for safe in ("", "/", "=_ \r\n"):
         text = quote_from_bytes(data, safe=safe).encode("latin-1")
         assert is_well_escaped(text)
-        assert decode(text) == data
+        assert percent_decode(text) == data
 
 
 @given(st.text(alphabet="%%%=\r\n _.0aFhg\x00\xff", max_size=12))
@@ -93,4 +93,4 @@ def test_any_mixture_is_checked_and_decoded_right(text):
     well = re.search(rb"%(?![0-9A-Fa-f]{2})", data) is None
     assert is_well_escaped(data) == well
     if well:
-        assert decode(data) == unquote_to_bytes(data)
+        assert percent_decode(data) == unquote_to_bytes(data)

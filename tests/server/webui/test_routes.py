@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvraft.lib.http.guards import Guards
-from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _files, add_web_ui
+from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _load_files, add_web_ui
 from tests.server.api.protected import basic, protect, put_user
 from tests.server.api.wire import Wire
 from tests.support.raw_http import put, request
@@ -45,11 +45,11 @@ def test_without_a_page_browsers_get_that_too() -> None:
 
 def test_all_files_are_served_and_small() -> None:
     read = wire("read")
-    for name in _files():
+    for name in _load_files():
         file = read.request(b"GET", b"/ui/" + name.encode())
         assert file.status == 200
         assert file.headers[b"X-Content-Type-Options"] == b"nosniff"
-    assert sum(map(len, _files().values())) < MAX_SIZE
+    assert sum(map(len, _load_files().values())) < MAX_SIZE
     assert read.request(b"GET", b"/ui/../routes.py").status == 301
     assert read.request(b"GET", b"/ui/%2e%2e/routes.py").status in (301, 404)
 
