@@ -91,7 +91,7 @@ def error(text: str) -> Finding:
 
 
 _COLOURS = {Severity.OK: "32", Severity.WARNING: "33", Severity.ERROR: "31"}
-_WIDTH = max(len(severity.value) for severity in Severity)
+_SEVERITY_WIDTH = max(len(severity.value) for severity in Severity)
 
 
 def write_findings(findings: Iterable[Finding], out: TextIO, colour: bool) -> dict[Severity, int]:
@@ -99,7 +99,7 @@ def write_findings(findings: Iterable[Finding], out: TextIO, colour: bool) -> di
     counts = dict.fromkeys(Severity, 0)
     for severity, text in findings:
         counts[severity] += 1
-        word = f"{severity.value:{_WIDTH}}"
+        word = f"{severity.value:{_SEVERITY_WIDTH}}"
         if colour:
             word = f"\x1b[{_COLOURS[severity]}m{word}\x1b[0m"
         out.write(f"{word}  {one_line(without_credentials(' '.join(text.split())))}\n")
@@ -112,47 +112,47 @@ def run(settings: ServerSettings, out: TextIO) -> int:
     colour = out.isatty() and not os.environ.get("NO_COLOR")
     counts = write_findings(examine(settings), out, colour)
     if counts[Severity.ERROR]:
-        out.write(f"It would not start: {_count(counts[Severity.ERROR], 'error')}.\n")
+        out.write(f"It would not start: {_pluralize(counts[Severity.ERROR], 'error')}.\n")
         return 1
-    out.write(f"It could start: {_count(counts[Severity.WARNING], 'warning')}.\n")
+    out.write(f"It could start: {_pluralize(counts[Severity.WARNING], 'warning')}.\n")
     return 0
 
 
 def examine(settings: ServerSettings) -> Iterator[Finding]:
     """Yield all findings, each as soon as it is known; takes some seconds."""
     process.raise_descriptor_limit()
-    kind = yield from _process_kind(settings)
+    kind = yield from _check_process_kind(settings)
     for line in settings.lines:
         if line.level > NOTICE:
             yield warning(f"{line.text}.")
     if kind is ProcessKind.PROXY:
         settings = settings._replace(listen_peer_urls=proxy_peer_urls(settings))
-    yield from asyncio.run(_listening(settings))
+    yield from asyncio.run(_check_listen_urls(settings))
     if kind is not ProcessKind.PROXY:
-        yield from _advertised(settings)
-    tls = yield from _certificates(settings, kind)
+        yield from _check_advertised_urls(settings)
+    tls = yield from _check_certificates(settings, kind)
     if kind is ProcessKind.PROXY:
-        yield from _proxy_members(settings)
+        yield from _check_proxy_members(settings)
     elif is_new_member(settings):
-        yield from _new_member(settings, tls)
+        yield from _check_new_member(settings, tls)
     yield from check_disk(settings, kind, os.geteuid())
-    yield from _clock(time.time())
+    yield from _check_clock(time.time())
     if kind is not ProcessKind.PROXY:
-        yield from _descriptors()
+        yield from _check_descriptor_limit()
 
 
-def _count(number: int, word: str) -> str:
+def _pluralize(number: int, word: str) -> str:
     return f"{number or 'no'} {word}{'' if number == 1 else 's'}"
 
 
 # --- addresses --------------------------------------------------------------------------
 
 
-def _process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessKind]:
+def _check_process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessKind]:
     try:
         kind, lines = process_kind.detect_kind(PosixFiles(), settings.data_dir)
     except StartRefused as failure:
-        yield error(_text(failure))
+        yield error(_failure_text(failure))
         return ProcessKind.MEMBER
     for line in lines:
         if line.level > NOTICE:
@@ -165,11 +165,11 @@ def _process_kind(settings: ServerSettings) -> Generator[Finding, None, ProcessK
     return kind
 
 
-def _text(failure: StartRefused) -> str:
+def _failure_text(failure: StartRefused) -> str:
     return "; ".join(line.text for line in failure.lines)
 
 
-async def _listening(settings: ServerSettings) -> list[Finding]:
+async def _check_listen_urls(settings: ServerSettings) -> list[Finding]:
     """Bind all addresses at once, to detect two flags that name the same address."""
     flags = {
         "listen-client-urls": settings.listen_client_urls,
@@ -199,9 +199,9 @@ def _bind_advice(problem: OSError, url: str, flag: str) -> str:
     return f"Cannot listen at {url} ({problem.strerror or problem}): {advice}."
 
 
-def _advertised(settings: ServerSettings) -> Iterator[Finding]:
+def _check_advertised_urls(settings: ServerSettings) -> Iterator[Finding]:
     others = running_cluster.other_urls(settings.initial_cluster, settings.name)
-    is_distributed = any(not _is_local(parse_address(url).host) for url in others)
+    is_distributed = any(not _is_loopback(parse_address(url).host) for url in others)
     for flag, urls in (
         ("advertise-client-urls", settings.advertise_client_urls),
         ("initial-advertise-peer-urls", settings.initial_advertise_peer_urls),
@@ -216,7 +216,7 @@ def _check_reachable(url: str, flag: str, is_distributed: bool) -> Iterator[Find
     host = parse_address(url).host
     if _is_wildcard(host):
         yield warning(f"{url} in {flag} is no address that others can call; name a real one.")
-    elif is_distributed and _is_local(host):
+    elif is_distributed and _is_loopback(host):
         yield warning(
             f"{url} in {flag} leads every machine to itself, but the cluster has members "
             "elsewhere; name an address of this machine."
@@ -238,7 +238,7 @@ def _is_wildcard(host: str) -> bool:
         return not host
 
 
-def _is_local(host: str) -> bool:
+def _is_loopback(host: str) -> bool:
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -248,7 +248,7 @@ def _is_local(host: str) -> bool:
 # --- certificates -----------------------------------------------------------------------
 
 
-def _certificates(
+def _check_certificates(
     settings: ServerSettings, kind: ProcessKind
 ) -> Generator[Finding, None, Tls | None]:
     """Check client and peer TLS; return the TLS for connections to peers."""
@@ -296,22 +296,22 @@ def _check_tls(
 # --- the initial members ----------------------------------------------------------------
 
 
-def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
+def _check_new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
     if settings.join:
         if peer_tls is not None:  # otherwise the error has been reported
-            yield _admission(settings, peer_tls)
+            yield _check_admission(settings, peer_tls)
         return
     if settings.initial_cluster_state == "existing":
-        yield from _joining(settings, peer_tls)
+        yield from _check_join_existing(settings, peer_tls)
         return
     if settings.discovery:
-        yield from _discovery(settings)
+        yield from _check_discovery(settings)
         return
     try:
         settings = asyncio.run(initial_members.with_initial_members(settings))
         server_settings.check_new_cluster(settings)
     except StartRefused as failure:
-        yield error(_text(failure))
+        yield error(_failure_text(failure))
         return
     bootstrapped = replica_builder.new_cluster(
         settings.initial_cluster, settings.initial_cluster_token, settings.name
@@ -319,7 +319,9 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
     own_id = bootstrapped.identity.member_id
     own, cluster = (format_id(i) for i in bootstrapped.identity)
     size = len(bootstrapped.members)
-    yield ok(f"A start founds cluster {cluster} of {_count(size, 'member')}; this one is {own}.")
+    yield ok(
+        f"A start founds cluster {cluster} of {_pluralize(size, 'member')}; this one is {own}."
+    )
     if size % 2 == 0:
         yield warning(
             f"A cluster of {size} survives no more failures than one of {size - 1}: an odd number "
@@ -334,7 +336,7 @@ def _new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Find
         yield error(f"The cluster runs, and {seen.data_lost(own_id)}.")
 
 
-def _admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
+def _check_admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
     try:
         obstacle = asyncio.run(admission.check_admission(settings, peer_tls.client_context))
     except JoinError as problem:
@@ -348,7 +350,7 @@ def _admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
     return ok(f"A start has the cluster at {urls} add this member.")
 
 
-def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
+def _check_join_existing(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
     if settings.discovery:
         yield error("--discovery is for new clusters; leave it out to join an existing one.")
         return
@@ -358,7 +360,7 @@ def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding
         context = None if peer_tls is None else peer_tls.client_context
         joined = asyncio.run(running_cluster.join(settings.initial_cluster, settings.name, context))
     except StartRefused as failure:
-        yield error(_text(failure))
+        yield error(_failure_text(failure))
     except JoinError as problem:
         yield error(
             f"The running cluster would not take this member: {problem}. Add it there first, and "
@@ -369,7 +371,7 @@ def _joining(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding
         yield ok(f"A start joins cluster {cluster} as member {own}.")
 
 
-def _discovery(settings: ServerSettings) -> Iterator[Finding]:
+def _check_discovery(settings: ServerSettings) -> Iterator[Finding]:
     try:
         host = urlsplit(settings.discovery).hostname or ""
         found = bool(host and resolve_host(host))
@@ -386,15 +388,15 @@ def _discovery(settings: ServerSettings) -> Iterator[Finding]:
         )
 
 
-def _proxy_members(settings: ServerSettings) -> Iterator[Finding]:
+def _check_proxy_members(settings: ServerSettings) -> Iterator[Finding]:
     """Show the URLs at which a proxy looks for members, unless it has found some before."""
     if settings.discovery:
-        yield from _discovery(settings)
+        yield from _check_discovery(settings)
         return
     try:
         urls = asyncio.run(initial_members.initial_peer_urls(settings))
     except StartRefused as failure:
-        yield error(_text(failure))
+        yield error(_failure_text(failure))
     else:
         yield ok(f"The proxy looks for members at {' '.join(urls)}, if it knows none yet.")
 
@@ -402,7 +404,7 @@ def _proxy_members(settings: ServerSettings) -> Iterator[Finding]:
 # --- the machine ------------------------------------------------------------------------
 
 
-def _clock(now_s: float) -> Iterator[Finding]:
+def _check_clock(now_s: float) -> Iterator[Finding]:
     shown = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(now_s))
     if now_s < _MIN_CLOCK_S:
         yield warning(
@@ -413,11 +415,11 @@ def _clock(now_s: float) -> Iterator[Finding]:
         yield ok(f"The clock says {shown}.")
 
 
-def _descriptors() -> Iterator[Finding]:
+def _check_descriptor_limit() -> Iterator[Finding]:
     try:
         process.check_descriptor_limit()
     except StartRefused as failure:
-        yield error(f"{_text(failure)}; raise it with ulimit -n or LimitNOFILE=.")
+        yield error(f"{_failure_text(failure)}; raise it with ulimit -n or LimitNOFILE=.")
         return
     clients = connection_cap()
     text = f"The limit of open files leaves room for {clients} clients at once"
@@ -433,16 +435,16 @@ DISK_TOO_FULL_BYTES: Final = 128 << 20  # two segments of the log: the present o
 DISK_NEARLY_FULL_BYTES: Final = 2 << 30  # two snapshots of a million keys, and the log between
 CLOCK_BACKWARD_S: Final = 60  # tolerance for modification times: file servers' clocks differ
 
-_SYNCS: Final = 50
-_BLOCK: Final = b"\xa5" * 4096
-_FINE_MS: Final = 10.0
+_PROBE_SYNCS: Final = 50
+_PROBE_BLOCK: Final = b"\xa5" * 4096
+_RECOMMENDED_SYNC_MS: Final = 10.0
 """The 99th percentile of sync latency that etcd's manual recommends."""
-_PROBE: Final = ".kvraft-check.tmp"
+_PROBE_FILE: Final = ".kvraft-check.tmp"
 _GROUP_AND_OTHERS: Final = 0o077
-_MOUNTS: Final = "/proc/self/mountinfo"
-_IN_MEMORY: Final = frozenset(("tmpfs", "ramfs"))
-_OVER_NETWORK: Final = frozenset(("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs"))
-_LAYERED: Final = frozenset(("overlay", "aufs"))
+_MOUNTINFO: Final = "/proc/self/mountinfo"
+_MEMORY_FILE_SYSTEMS: Final = frozenset(("tmpfs", "ramfs"))
+_NETWORK_FILE_SYSTEMS: Final = frozenset(("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs"))
+_OVERLAY_FILE_SYSTEMS: Final = frozenset(("overlay", "aufs"))
 
 
 def check_disk(
@@ -457,9 +459,9 @@ def check_disk(
     for given in (settings.data_dir, settings.wal_dir or ""):
         if reason := name_warning(given):
             yield warning(f"{reason}.")
-    yield from _content(files, settings, kind, paths)
+    yield from _check_data_dir_content(files, settings, kind, paths)
     try:
-        yield from _modes(files, paths, own_uid)
+        yield from _check_permissions(files, paths, own_uid)
     except OSError as problem:
         yield error(
             f"{problem.filename or paths.data} cannot be looked at ({problem.strerror}); give the "
@@ -468,40 +470,40 @@ def check_disk(
         return
     directories = dict.fromkeys((paths.data, paths.wal) if settings.wal_dir else (paths.data,))
     for directory in directories:
-        there = _existing(files, directory)
-        if there != directory:
-            yield ok(f"{directory} does not exist and will be created in {there}.")
-        if files.is_read_only(there):
+        existing_dir = _nearest_existing(files, directory)
+        if existing_dir != directory:
+            yield ok(f"{directory} does not exist and will be created in {existing_dir}.")
+        if files.is_read_only(existing_dir):
             yield error(
-                f"{there} is on a file system that is mounted read-only; mount it for writing, or "
+                f"{existing_dir} is on a file system that is mounted read-only; mount it for writing, or "
                 "name another directory with --data-dir."
             )
             continue
-        if not files.may_write(there):
+        if not files.may_write(existing_dir):
             yield error(
-                f"This user may not create files in {there}; give the directory to the user that "
+                f"This user may not create files in {existing_dir}; give the directory to the user that "
                 "runs kvraft, or name another with --data-dir."
             )
             continue
-        if not files.sync_dir(there):
+        if not files.sync_dir(existing_dir):
             yield warning(
-                f"The file system of {there} cannot sync directories, so a power cut may take new "
+                f"The file system of {existing_dir} cannot sync directories, so a power cut may take new "
                 "files of the log, and acknowledged writes with them; use a local disk."
             )
-        yield from _space(files, there)
-        yield from _file_system(files, there)
+        yield from _check_free_space(files, existing_dir)
+        yield from _check_file_system(files, existing_dir)
         if kind is not ProcessKind.PROXY:
-            yield from _speed(files, there, settings.heartbeat_ms, timer)
+            yield from _check_sync_latency(files, existing_dir, settings.heartbeat_ms, timer)
 
 
-def _existing(files: PosixFiles, path: str) -> str:
+def _nearest_existing(files: PosixFiles, path: str) -> str:
     """Return the path if it exists, else its nearest ancestor that does."""
     while not files.exists(path):
         path = parent(path)
     return path
 
 
-def _content(
+def _check_data_dir_content(
     files: PosixFiles, settings: ServerSettings, kind: ProcessKind, paths: Paths
 ) -> Iterator[Finding]:
     try:
@@ -516,14 +518,16 @@ def _content(
                     f"Another process works on {paths.data} (it holds {lock}); stop it first, or "
                     "name another --data-dir."
                 )
-            yield from _member(files, settings, paths)
+            yield from _check_member_data(files, settings, paths)
         else:
             yield ok(f"There is no member in {paths.data} yet: a start makes a new one.")
     except StorageError as problem:
         yield error(f"The data directory cannot be used: {problem}.")
 
 
-def _member(files: PosixFiles, settings: ServerSettings, paths: Paths) -> Iterator[Finding]:
+def _check_member_data(
+    files: PosixFiles, settings: ServerSettings, paths: Paths
+) -> Iterator[Finding]:
     found = datadir_status.read_status(files, settings.data_dir, settings.wal_dir)
     recovered = found.recovered
     own, cluster = (format_id(i) for i in recovered.identity)
@@ -544,7 +548,7 @@ def _member(files: PosixFiles, settings: ServerSettings, paths: Paths) -> Iterat
         )
 
 
-def _modes(files: PosixFiles, paths: Paths, own_uid: int) -> Iterator[Finding]:
+def _check_permissions(files: PosixFiles, paths: Paths, own_uid: int) -> Iterator[Finding]:
     for path in dict.fromkeys(paths):
         if not files.exists(path):
             continue
@@ -562,7 +566,7 @@ def _modes(files: PosixFiles, paths: Paths, own_uid: int) -> Iterator[Finding]:
             )
 
 
-def _space(files: PosixFiles, path: str) -> Iterator[Finding]:
+def _check_free_space(files: PosixFiles, path: str) -> Iterator[Finding]:
     free = files.free_bytes(path)
     text = f"{free / 2**30:.1f} GiB are free in {path}"
     if free < DISK_TOO_FULL_BYTES:
@@ -573,19 +577,19 @@ def _space(files: PosixFiles, path: str) -> Iterator[Finding]:
         yield ok(f"{text}.")
 
 
-def _file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
-    kind = _kind_of_file_system(files, path)
-    if kind in _IN_MEMORY:
+def _check_file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
+    kind = _file_system_type(files, path)
+    if kind in _MEMORY_FILE_SYSTEMS:
         yield warning(
             f"{path} is on {kind}, in memory: everything is gone when the machine restarts. Only "
             "for trying things out."
         )
-    elif kind in _OVER_NETWORK or kind.split(".")[0] == "fuse":  # unlike `fuseblk`
+    elif kind in _NETWORK_FILE_SYSTEMS or kind.split(".")[0] == "fuse":  # unlike `fuseblk`
         yield warning(
             f"{path} is on {kind}: locks and syncs over a network may promise more than they keep; "
             "use a local disk."
         )
-    elif kind in _LAYERED:
+    elif kind in _OVERLAY_FILE_SYSTEMS:
         yield warning(
             f"{path} is on {kind}, inside of a container's image: it goes when the container goes; "
             "mount a volume there."
@@ -594,10 +598,10 @@ def _file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
         yield ok(f"{path} is on {kind}.")
 
 
-def _kind_of_file_system(files: PosixFiles, path: str) -> str:
+def _file_system_type(files: PosixFiles, path: str) -> str:
     """Return the file system type of a path; empty if the system does not report it."""
     try:
-        lines = files.read(_MOUNTS).decode("utf-8", "replace").splitlines()
+        lines = files.read(_MOUNTINFO).decode("utf-8", "replace").splitlines()
     except OSError:
         return ""
     wanted = files.real_path(path)
@@ -612,7 +616,7 @@ def _kind_of_file_system(files: PosixFiles, path: str) -> str:
     return kind
 
 
-def _speed(
+def _check_sync_latency(
     files: PosixFiles, directory: str, heartbeat_ms: int, timer: Callable[[], float]
 ) -> Iterator[Finding]:
     try:
@@ -622,7 +626,7 @@ def _speed(
         return
     median, worst = times_ms[len(times_ms) // 2], times_ms[-1]
     text = f"Syncing 4 KiB in {directory} takes {median:.1f} ms (median) and at most {worst:.1f} ms"
-    if worst <= max(_FINE_MS, heartbeat_ms / 10):
+    if worst <= max(_RECOMMENDED_SYNC_MS, heartbeat_ms / 10):
         yield ok(f"{text}: fine.")
     elif worst <= heartbeat_ms:
         yield warning(
@@ -639,13 +643,13 @@ def _speed(
 def _sync_times_ms(
     files: PosixFiles, directory: str, timer: Callable[[], float]
 ) -> Iterator[float]:
-    path = f"{directory}/{_PROBE}"
+    path = f"{directory}/{_PROBE_FILE}"
     handle = files.create(path)
     try:
         files.remove(path)  # from now on the file is gone as soon as it is closed
-        for _sync in range(_SYNCS):
+        for _sync in range(_PROBE_SYNCS):
             begin_s = timer()
-            files.write(handle, _BLOCK)
+            files.write(handle, _PROBE_BLOCK)
             files.sync(handle)
             yield (timer() - begin_s) * 1000
     finally:

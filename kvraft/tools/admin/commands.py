@@ -76,7 +76,7 @@ _REMEDIES: Final = (
     ),
 )
 
-_BACKUP: Final = """\
+_BACKUP_HELP: Final = """\
 Copy everything a cluster holds into one file, or a data directory into another one.
 
   of a running cluster, with every write that was acknowledged before:
@@ -93,14 +93,14 @@ Copy everything a cluster holds into one file, or a data directory into another 
 The ETCDCTL_* variables apply as in kvraftctl.
 Members are connected to directly: http_proxy and its like are not used.
 """
-_VERIFY: Final = """\
+_VERIFY_HELP: Final = """\
 Read a backup, a snapshot file or a whole data directory, prove every byte of it, and say what it
 holds. Changes nothing; the member may be running.
 
     kvraft verify /backup/monday.backup
     kvraft verify /var/lib/kvraft --wal-dir /ssd/wal
 """
-_RESTORE: Final = """\
+_RESTORE_HELP: Final = """\
 Make the data directory of a new cluster out of a backup. Keys, their indices and TTLs, users and
 roles are kept. The ids are new, so that nothing of the old cluster is taken for a part of it.
 
@@ -116,7 +116,7 @@ Run it once for each member, with the same file and the same flags but for --nam
 
 
 def backup(argv: list[str]) -> int:
-    parser = _parser("backup", _BACKUP)
+    parser = _new_parser("backup", _BACKUP_HELP)
     for names, metavar, text in _CONNECTION_FLAGS:
         parser.add_argument(*names.split(), metavar=metavar, default="", help=text)
     parser.add_argument("--no-sync", action="store_true", help="use only the given URLs (always)")
@@ -124,7 +124,7 @@ def backup(argv: list[str]) -> int:
         ("--timeout", f"limit until a member responds (default: {BACKUP_READ_TIMEOUT_S}s)"),
         ("--total-timeout", "limit for the whole download (default: none)"),
     ):
-        parser.add_argument(name, type=_duration, metavar="DURATION", help=text)
+        parser.add_argument(name, type=_parse_duration, metavar="DURATION", help=text)
     parser.add_argument("--local", action="store_true", help="do not ask the other members")
     parser.add_argument("--data-dir", help="copy this data directory instead")
     parser.add_argument("--wal-dir", help="its log, if that is elsewhere")
@@ -139,24 +139,24 @@ def backup(argv: list[str]) -> int:
     if flags.backup_dir and not flags.data_dir:
         parser.error("--backup-dir needs --data-dir")
     if flags.data_dir is None:
-        return _guarded(lambda: _backup_online(parser, flags, argv))
+        return _run_reporting_errors(lambda: _backup_online(parser, flags, argv))
     if flags.backup_dir:
-        return _guarded(lambda: _backup_directory(flags))
-    return _guarded(lambda: _backup_offline(flags))
+        return _run_reporting_errors(lambda: _backup_directory(flags))
+    return _run_reporting_errors(lambda: _backup_offline(flags))
 
 
 def verify(argv: list[str]) -> int:
-    parser = _parser("verify", _VERIFY)
+    parser = _new_parser("verify", _VERIFY_HELP)
     parser.add_argument("path", metavar="FILE|DIR")
     parser.add_argument("--wal-dir", help="the log of the data directory, if that is elsewhere")
     flags = parser.parse_args(argv)
     if PosixFiles().is_dir(flags.path):
-        return _guarded(lambda: _verify_directory(flags.path, flags.wal_dir))
-    return _guarded(lambda: _verify_file(flags.path))
+        return _run_reporting_errors(lambda: _verify_directory(flags.path, flags.wal_dir))
+    return _run_reporting_errors(lambda: _verify_file(flags.path))
 
 
 def restore(argv: list[str]) -> int:
-    parser = _parser("restore", _RESTORE)
+    parser = _new_parser("restore", _RESTORE_HELP)
     parser.add_argument("file", metavar="FILE", help="a backup, or a member's snapshot file")
     parser.add_argument("--data-dir", required=True, help="directory to make")
     parser.add_argument("--wal-dir", help="directory for the log, if it is to be elsewhere")
@@ -184,7 +184,7 @@ def restore(argv: list[str]) -> int:
     except StartRefused as error:
         failure = server_settings.Exit(1, lines=error.lines)
         return server_settings.report(failure, sys.stdout, sys.stderr)
-    return _guarded(partial(_restore, flags, settings))
+    return _run_reporting_errors(partial(_restore, flags, settings))
 
 
 COMMANDS: Final[dict[str, Callable[[list[str]], int]]] = {
@@ -197,14 +197,14 @@ COMMANDS: Final[dict[str, Callable[[list[str]], int]]] = {
 # --- backup ---------------------------------------------------------------------------------
 
 
-def _duration(text: str) -> float:
+def _parse_duration(text: str) -> float:
     try:
         return parse_seconds(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def _endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list[str]:
+def _resolve_endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list[str]:
     """Return the validated URLs of the members. Raises DownloadFailed if DNS discovery fails."""
     try:
         # Unlike in etcdctl, no variable overrides the flag: that would save the wrong cluster.
@@ -223,7 +223,7 @@ def _endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue) -> list
     return [url.rstrip("/") for url in urls]
 
 
-def _password(user: str) -> str:
+def _read_password(user: str) -> str:
     """Prompt for a password, or read the first line of piped input. Raises DownloadFailed."""
     if sys.stdin and sys.stdin.isatty():
         return getpass.getpass(f"Password of {user}: ")
@@ -233,7 +233,7 @@ def _password(user: str) -> str:
     return line.rstrip(b"\r\n").decode("utf-8", "surrogateescape")
 
 
-def _output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
+def _prepare_output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
     """Return the backup's destination, and a function that prints messages to another stream."""
     output = OutputFile(name, sys.stdout)
     if output.is_stdout and sys.stdout.isatty():
@@ -247,17 +247,17 @@ def _backup_online(
     def flag(name: str) -> str:
         return str(getattr(flags, name.replace("-", "_"), ""))
 
-    endpoints = _endpoints(parser, flag)
+    endpoints = _resolve_endpoints(parser, flag)
     tls_files = options.tls_files(flag, os.environ)
     context = command_context(*tls_files) if any(tls_files) else None
-    output, report = _output(flags.out)
+    output, report = _prepare_output(flags.out)
     user = flags.username
     if user and ":" not in user:
-        user = f"{user}:{_password(user)}"
-    shown = sys.stderr.isatty()
+        user = f"{user}:{_read_password(user)}"
+    show_progress = sys.stderr.isatty()
 
     def progress(total: int, took_s: float) -> None:
-        if shown:
+        if show_progress:
             rate = total / _MIB / max(took_s, 0.001)
             sys.stderr.write(f"\rreceived {total / _MIB:.1f} MiB ({rate:.1f} MiB/s) ")
             sys.stderr.flush()
@@ -269,7 +269,7 @@ def _backup_online(
         try:
             info, left_out = download(source, output, progress)
         finally:
-            if shown:
+            if show_progress:
                 sys.stderr.write("\n")
     except DownloadFailed as error:
         # Without its password, which the command prompts for.
@@ -279,7 +279,7 @@ def _backup_online(
             for symptom, what, more in _REMEDIES
             if symptom in str(error)
         )
-        return _failed("\n".join([str(error), *hints]))
+        return _fail("\n".join([str(error), *hints]))
     report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
     if left_out:
         report(
@@ -289,14 +289,14 @@ def _backup_online(
 
 
 def _backup_offline(flags: argparse.Namespace) -> int:
-    output, report = _output(flags.out)
+    output, report = _prepare_output(flags.out)
     found = backup_file(PosixFiles(), flags.data_dir, flags.wal_dir, output)
     replica = found.replica
     report(
         f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}"
     )
     if found.uncertain_entries:
-        report(f"left out {_uncommitted_entries(found)}")
+        report(f"left out {_describe_uncommitted(found)}")
     return 0
 
 
@@ -314,7 +314,7 @@ def _backup_directory(flags: argparse.Namespace) -> int:
     return 0
 
 
-def _uncommitted_entries(found: DataDirState) -> str:
+def _describe_uncommitted(found: DataDirState) -> str:
     return (
         f"the last {found.uncertain_entries} of the log's entries, which this member alone cannot"
         " know to be committed; a backup of the running cluster has them if they are"
@@ -334,12 +334,12 @@ def _verify_file(path: str) -> int:
     rows += [
         ("raft index", f"{info.meta.index} of term {info.meta.term}"),
         ("etcd index", str(verified.etcd_index)),
-        ("members", _ids(info)),
+        ("members", _format_member_ids(info)),
         *_summary_rows(verified.summary),
     ]
     kind = "backup" if info.created_unix_s is not None else "snapshot"
     _print(f"{kind} {path}")
-    _table(rows)
+    _print_table(rows)
     _print("whole and readable")
     return 0
 
@@ -353,7 +353,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     meta = recovered.snapshot
     hard = recovered.hard_state
     _print(f"data directory {path}")
-    _table(
+    _print_table(
         [
             ("cluster id", cluster),
             ("member id", member),
@@ -369,13 +369,13 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     for remark in found.remarks:
         _print(f"note: {remark}")
     if state.uncertain_entries:
-        _print(f"note: not counted are {_uncommitted_entries(state)}")
+        _print(f"note: not counted are {_describe_uncommitted(state)}")
     if not found.problems:
         _print("whole and readable")
         return 0
     for problem in found.problems:
         _print_error(f"damaged: {problem}")
-    return _failed(
+    return _fail(
         "the member can start, but has lost a reserve. Make a backup of the running cluster now;"
         f" then kvraftctl member remove {member}, empty {path}, and add the member again"
     )
@@ -390,7 +390,7 @@ def _summary_rows(summary: StoreSummary) -> list[tuple[str, str]]:
     ]
 
 
-def _ids(info: BackupInfo) -> str:
+def _format_member_ids(info: BackupInfo) -> str:
     voters, learners = info.meta.membership
     return ", ".join([*map(format_id, voters), *(f"{format_id(i)} (learner)" for i in learners)])
 
@@ -401,7 +401,7 @@ def _ids(info: BackupInfo) -> str:
 def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings) -> int:
     files = PosixFiles()
     if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
-        return _failed(f"{flags.data_dir} holds a member already; give another --data-dir")
+        return _fail(f"{flags.data_dir} holds a member already; give another --data-dir")
     with mark_incomplete(files, flags.data_dir):
         verified = new_cluster.verify_backup(files, flags.file)
         restored = new_cluster.restored_cluster(
@@ -414,7 +414,7 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         _print_error(f"note: {remark}")
     member, cluster = (format_id(number) for number in restored.identity)
     _print(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")
-    _table(
+    _print_table(
         [
             ("keys", f"{verified.summary.keys}, etcd index {verified.etcd_index}"),
             ("before", f"cluster {format_id(verified.info.cluster_id)}"),
@@ -435,20 +435,20 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
 # --- output ---------------------------------------------------------------------------------
 
 
-def _guarded(run: Callable[[], int]) -> int:
+def _run_reporting_errors(run: Callable[[], int]) -> int:
     """Run a command; an error of files or network becomes one line and exit code 1."""
     if not sys.stdout:
-        return _failed("standard output is closed; redirect it to /dev/null instead")
+        return _fail("standard output is closed; redirect it to /dev/null instead")
     try:
         code = run()
         sys.stdout.flush()
         return code
     except (KvraftError, CorruptSnapshot) as error:
-        return _failed(str(error))
+        return _fail(str(error))
     except OSError as error:
-        return _failed(f"{error.filename or ''}: {error.strerror or error}".lstrip(": "))
+        return _fail(f"{error.filename or ''}: {error.strerror or error}".lstrip(": "))
     except KeyboardInterrupt:
-        return _failed("interrupted")
+        return _fail("interrupted")
     finally:
         try:
             sys.stdout.flush()
@@ -457,7 +457,7 @@ def _guarded(run: Callable[[], int]) -> int:
                 sys.stdout.close()
 
 
-def _parser(command: str, text: str) -> argparse.ArgumentParser:
+def _new_parser(command: str, text: str) -> argparse.ArgumentParser:
     summary, _, examples = text.partition("\n\n")
     return _Parser(
         prog=f"kvraft {command}",
@@ -475,7 +475,7 @@ class _Parser(argparse.ArgumentParser):
         self.exit(2, f"{self.prog}: {without_credentials(message)}; see {self.prog} --help\n")
 
 
-def _table(rows: Sequence[tuple[str, str]]) -> None:
+def _print_table(rows: Sequence[tuple[str, str]]) -> None:
     for name, value in rows:
         _print(f"  {name:<15} {value}")
 
@@ -488,6 +488,6 @@ def _print_error(text: str) -> None:
     sys.stderr.write(without_credentials(text) + "\n")
 
 
-def _failed(text: str) -> int:
+def _fail(text: str) -> int:
     _print_error(f"kvraft: {text}")
     return 1

@@ -51,7 +51,7 @@ class BackupSource(NamedTuple):
     timeout_s: float = BACKUP_READ_TIMEOUT_S  # until a response begins
     deadline_s: float = math.inf  # for everything, on the monotonic clock
 
-    def limited(self, timeout_s: float) -> float:
+    def cap_timeout(self, timeout_s: float) -> float:
         """Shorten a timeout to meet the deadline. Raises DownloadFailed once that has passed."""
         if (left_s := self.deadline_s - time.monotonic()) <= 0:
             raise DownloadFailed("--total-timeout exceeded")
@@ -69,9 +69,9 @@ def download(
     for endpoint in source.endpoints:
         written = False
         try:
-            with closing(_open(endpoint, source)) as connection, output.open() as write:
+            with closing(_request_backup(endpoint, source)) as connection, output.open() as write:
                 written = not output.is_atomic
-                state = open_state(_Copier(source, connection, write, progress), endpoint)
+                state = open_state(_TeeReader(source, connection, write, progress), endpoint)
                 for _ in state.chunks():
                     pass
         except (ConnectError, ConnectionLost, DownloadFailed) as error:
@@ -84,20 +84,22 @@ def download(
     raise DownloadFailed("; ".join(reasons))
 
 
-def _open(endpoint: str, source: BackupSource) -> Connection:
+def _request_backup(endpoint: str, source: BackupSource) -> Connection:
     headers = []
     if user := source.user or unquote(urlsplit(endpoint).netloc.rpartition("@")[0]):
         headers.append(("Authorization", basic_auth(user)))
     target = f"{path_prefix(endpoint)}/v2/admin/backup{'' if source.local else '?quorum=true'}"
-    connection = get(endpoint, target, source.limited(source.timeout_s), headers, source.context)
+    connection = get(
+        endpoint, target, source.cap_timeout(source.timeout_s), headers, source.context
+    )
     if (status := connection.response.status) != 200:
         with closing(connection):
             body = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_ERROR_BODY_BYTES)
-        raise DownloadFailed(_explain(status, body, user))
+        raise DownloadFailed(_describe_error_response(status, body, user))
     return connection
 
 
-class _Copier:
+class _TeeReader:
     """A `FileReader` of a response body that writes what it receives. Offsets must not decrease."""
 
     def __init__(
@@ -118,7 +120,7 @@ class _Copier:
         del self._buffer[: offset - self._offset]
         self._offset = offset
         while len(self._buffer) < size:
-            piece = self._connection.read(self._source.limited(BACKUP_READ_TIMEOUT_S))
+            piece = self._connection.read(self._source.cap_timeout(BACKUP_READ_TIMEOUT_S))
             if not piece:
                 break
             self._write(piece)
@@ -130,7 +132,7 @@ class _Copier:
         """Do nothing: the caller closes the connection."""
 
 
-def _explain(status: int, body: bytes, user: str) -> str:
+def _describe_error_response(status: int, body: bytes, user: str) -> str:
     try:
         text = str(json.loads(body)["message"])
     except (ValueError, LookupError, TypeError):

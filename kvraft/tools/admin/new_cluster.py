@@ -46,7 +46,7 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
     state = open_state(files, path)
     restorer = Restorer()
     try:
-        found = summarize(_fed(state.chunks(), restorer))
+        found = summarize(_feed_and_yield(state.chunks(), restorer))
         store = Store(restorer.finish())
     except CorruptSnapshot as error:
         advice = "this file cannot be used: take an older backup"
@@ -93,7 +93,7 @@ def restore(
             HardState(meta.term, 0, meta.index),
             wal_dir,
             snapshot=meta,
-            chunks=_rewritten(state, cluster),
+            chunks=_replace_members(state, cluster),
             restoring=True,
         )
     finally:
@@ -102,15 +102,15 @@ def restore(
     return storage.remarks
 
 
-def _rewritten(state: SavedState, cluster: NewCluster) -> Iterator[bytes]:
+def _replace_members(state: SavedState, cluster: NewCluster) -> Iterator[bytes]:
     def edit(records: dict[bytes, bytes]) -> dict[bytes, bytes]:
         kept = {n: v for n, v in records.items() if not membership.is_member_record(n)}
-        return {**kept, **_records(cluster)}
+        return {**kept, **_member_records(cluster)}
 
     return with_records(state.chunks(), edit)
 
 
-def _records(cluster: NewCluster) -> dict[bytes, bytes]:
+def _member_records(cluster: NewCluster) -> dict[bytes, bytes]:
     """Encode the members as records, marked as changed: the flags alone do not give their IDs."""
     return {
         membership.raft_attributes_record(member.id): json.dumps(
@@ -120,7 +120,7 @@ def _records(cluster: NewCluster) -> dict[bytes, bytes]:
     }
 
 
-def _fed(chunks: Iterable[bytes], restorer: Restorer) -> Iterator[bytes]:
+def _feed_and_yield(chunks: Iterable[bytes], restorer: Restorer) -> Iterator[bytes]:
     for chunk in chunks:
         restorer.feed(chunk)
         yield chunk

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 Notify = Callable[[str], Awaitable[None]]
 TIMEOUT_S: Final = 5.0
 """The timeout of an operation and of starting a watch; short, as the next command has to wait."""
-SEEN_KEYS: Final = 1000
+MAX_COMPLETION_KEYS: Final = 1000
 """Keys that are remembered for completion; more would be hard to choose from."""
 
 
@@ -44,10 +44,10 @@ class KeyCommands:
         """`notify` receives one line per watch event; None: watches are not possible."""
         self._cluster = cluster
         self._notify = notify
-        self._shared: Client | None = None
+        self._cached_client: Client | None = None
         self._watch: Watching | None = None
         self._watch_task: asyncio.Task[None] | None = None
-        self.seen: list[str] = []
+        self.recent_keys: list[str] = []
         """Keys that were shown or written here, the last first; for completion."""
 
     async def get(self, key: str) -> CommandResult:
@@ -64,7 +64,7 @@ class KeyCommands:
         """List all keys below `key`, in order; directories end with a slash."""
         top = (await self._client().get(key, recursive=True, sorted=True)).node
         keys = [node.key + "/" * node.dir for node in top.walk() if node is not top or not node.dir]
-        self._remember(*keys)
+        self._remember_keys(*keys)
         return CommandResult(
             "\n".join(map(escape_controls, keys)) or f"{top.key} is empty.", {"keys": keys}
         )
@@ -85,20 +85,20 @@ class KeyCommands:
                 self._watch = await watch.__aenter__()
         except TimeoutError:
             return CommandResult("No member could say from where on: is there a majority?")
-        self._watch_task = asyncio.create_task(self._follow(self._watch, self._notify))
+        self._watch_task = asyncio.create_task(self._report_events(self._watch, self._notify))
         return CommandResult(
             f'It tells of changes at {key} and below; "watch" alone ends that.', {}
         )
 
     async def close(self) -> None:
         await self._unwatch()
-        if self._shared is not None:
-            await self._shared.close()
+        if self._cached_client is not None:
+            await self._cached_client.close()
 
     def _client(self) -> Client:
-        if self._shared is None:
-            self._shared = self._cluster.client(timeout_s=TIMEOUT_S)
-        return self._shared
+        if self._cached_client is None:
+            self._cached_client = self._cluster.client(timeout_s=TIMEOUT_S)
+        return self._cached_client
 
     async def _unwatch(self) -> None:
         watch, self._watch = self._watch, None
@@ -107,35 +107,35 @@ class KeyCommands:
             self._watch_task.cancel()  # it may be waiting for the current command to finish
             await asyncio.wait((self._watch_task,))
 
-    async def _follow(self, watch: Watching, notify: Notify) -> None:
+    async def _report_events(self, watch: Watching, notify: Notify) -> None:
         try:
             async for event in watch:
                 if not isinstance(event, Resync):
-                    self._remember(event.key)
-                await notify(_describe(event))
+                    self._remember_keys(event.key)
+                await notify(_format_event(event))
         except ClientError as error:
             await notify(f"The watch has ended: {error}")
 
-    def _remember(self, *keys: str) -> None:
-        self.seen = list(dict.fromkeys((*keys, *self.seen)))[:SEEN_KEYS]
+    def _remember_keys(self, *keys: str) -> None:
+        self.recent_keys = list(dict.fromkeys((*keys, *self.recent_keys)))[:MAX_COMPLETION_KEYS]
 
     def _describe_key(self, result: Result) -> CommandResult:
         node = result.node
-        self._remember(node.key)
+        self._remember_keys(node.key)
         fields = {"key": node.key, "value": node.value, "modified_index": node.modified_index}
         return CommandResult(escape_controls(node.value or ""), fields)
 
 
-def _describe(event: WatchEvent | Resync) -> str:
+def _format_event(event: WatchEvent | Resync) -> str:
     if isinstance(event, Resync):
         return f"[events were lost] {event.reason}"
     value = "" if event.value is None else f" {event.value}"
     return escape_controls(f"[{event.action}] {event.key}{value}")
 
 
-QUIT: Final = ("quit", "exit", "q")
+QUIT_COMMANDS: Final = ("quit", "exit", "q")
 _NO_LEADER: Final = "Nobody leads: there is no majority, or the election is not over yet."
-_TTL: Final = "--ttl"
+_TTL_FLAG: Final = "--ttl"
 
 
 class Command(NamedTuple):
@@ -183,12 +183,12 @@ class Console:
         """Complete the last word of a line to a command, a member, or a key seen before."""
         *before, word = text.lstrip().split(" ")
         if not before:
-            return [name for name in (*COMMANDS, QUIT[0]) if name.startswith(word)]
+            return [name for name in (*COMMANDS, QUIT_COMMANDS[0]) if name.startswith(word)]
         command = COMMANDS.get(before[0])
         if command is None:
             return []
         if "KEY" in command.arguments and len(before) == 1:
-            return [key for key in sorted(self.keys.seen) if key.startswith(word)]
+            return [key for key in sorted(self.keys.recent_keys) if key.startswith(word)]
         if "MEMBER" in command.arguments or "GROUP" in command.arguments:
             last = word.rpartition(",")[2]
             names = (*self.cluster.members, *self.cluster.observers)
@@ -215,7 +215,7 @@ def status(cluster: AsyncCluster) -> CommandResult:
         {**_status_fields(cluster, name), "source": cluster.source(name)}
         for name in cluster.observers
     ]
-    rows = [_row(fields) for fields in (*members, *observers)]
+    rows = [_format_status_row(fields) for fields in (*members, *observers)]
     if cluster.leader is None:
         rows.append(f"  {_NO_LEADER}")
     fields = {"leader": cluster.leader, "members": members, "observers": observers}
@@ -228,7 +228,7 @@ def _status_fields(cluster: AsyncCluster, name: str) -> dict[str, object]:
     return {"name": name, "url": one.url, "state": one.state, "term": one.term, "index": index}
 
 
-def _row(fields: Mapping[str, object]) -> str:
+def _format_status_row(fields: Mapping[str, object]) -> str:
     row = f"  {fields['name']}  {fields['url']:<24}  {fields['state']:<10}"
     if fields["term"]:
         row += f" term {fields['term']}, index {fields['index']}"
@@ -312,7 +312,7 @@ async def _get(console: Console, arguments: Sequence[str]) -> CommandResult:
 
 async def _set(console: Console, arguments: Sequence[str]) -> CommandResult:
     ttl = None
-    if _TTL in arguments[-2:-1]:
+    if _TTL_FLAG in arguments[-2:-1]:
         *arguments, _, number = arguments
         try:
             ttl = parse_whole(number)
@@ -337,7 +337,7 @@ async def _help(_console: Console, arguments: Sequence[str]) -> CommandResult:
         (f"{name} {command.arguments}".rstrip(), command.summary)
         for name, command in COMMANDS.items()
     ]
-    rows.append((QUIT[0], "stop the cluster; so does Ctrl-C"))
+    rows.append((QUIT_COMMANDS[0], "stop the cluster; so does Ctrl-C"))
     width = max(len(usage) for usage, _ in rows)
     text = "\n".join(f"  {usage:<{width}}  {summary}" for usage, summary in rows)
     return CommandResult(text, {"commands": dict(rows)})

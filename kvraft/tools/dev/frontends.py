@@ -11,7 +11,7 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, TextIO
 
-from kvraft.tools.dev.console import QUIT, CommandResult, Console
+from kvraft.tools.dev.console import QUIT_COMMANDS, CommandResult, Console
 from kvraft.tools.dev.terminal import Editor, Keyboard
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class TerminalFrontend:
         self._lines: asyncio.Queue[str] = asyncio.Queue()
         self._output_lock = asyncio.Lock()
         """Held while a command runs, so that its result precedes the changes that it causes."""
-        self._invited = False
+        self._help_hint_shown = False
         self._editor = Editor(
             complete=self._console.complete,
             on_line=self._lines.put_nowait,
@@ -49,7 +49,7 @@ class TerminalFrontend:
             on_ready=self._show_prompt,
             on_line=self._lines.put_nowait,
             on_end=self._quit,
-            on_keys=self._type if screen.terminal else None,
+            on_keys=self._on_keys if screen.terminal else None,
         )
 
     async def run(self) -> None:
@@ -65,28 +65,28 @@ class TerminalFrontend:
         await self._console.close()
 
     def _show_prompt(self) -> None:
-        if not self._invited:
-            self._invited = True
+        if not self._help_hint_shown:
+            self._help_hint_shown = True
             self._screen.line('Type "help" for commands that break and mend it.')
         self._screen.prompt()
-        self._screen.typed(self._editor.text, self._editor.cursor)
+        self._screen.show_input(self._editor.text, self._editor.cursor)
 
-    def _type(self, keys: str) -> None:
+    def _on_keys(self, keys: str) -> None:
         self._editor.feed(keys)
-        self._screen.typed(self._editor.text, self._editor.cursor)
+        self._screen.show_input(self._editor.text, self._editor.cursor)
 
     def _show_choices(self, choices: Sequence[str]) -> None:
         self._screen.line("  ".join(choices))
 
     def _quit(self) -> None:
-        self._lines.put_nowait(QUIT[0])
+        self._lines.put_nowait(QUIT_COMMANDS[0])
 
     async def _run_commands(self) -> None:
         """Execute typed commands until `quit`."""
         while True:
             line = await self._lines.get()
-            self._screen.entered(line)
-            if line.strip() in QUIT:
+            self._screen.echo_command(line)
+            if line.strip() in QUIT_COMMANDS:
                 return
             async with self._output_lock:
                 explaining = asyncio.create_task(self._explain_wait(line))
@@ -147,26 +147,28 @@ class PipeFrontend:
         self._stdin = stdin
         self._lines: asyncio.Queue[bytes] = asyncio.Queue()
         self._responded = threading.Semaphore()
-        self._over = False
+        self._closed = False
 
     async def run(self) -> None:
         self._respond(await self._console.execute("status"))
         loop = asyncio.get_running_loop()
         # Only a thread can wait for a file; as a daemon it does not delay the end.
-        threading.Thread(target=self._read, args=(loop,), name="kvraft-dev", daemon=True).start()
+        threading.Thread(
+            target=self._read_lines, args=(loop,), name="kvraft-dev", daemon=True
+        ).start()
         while line := await self._lines.get():
             command = line.decode("utf-8", "replace").strip()
             if len(line) >= LINE_MAX_BYTES:
                 self._respond(CommandResult(f"a line has {LINE_MAX_BYTES} bytes or more"))
                 return
-            if command in QUIT:
+            if command in QUIT_COMMANDS:
                 self._respond(CommandResult("", {}))
                 return
             self._respond(await self._console.execute(command))
             self._responded.release()
 
     async def close(self) -> None:
-        self._over = True
+        self._closed = True
         self._responded.release()
         await self._console.close()
 
@@ -175,13 +177,13 @@ class PipeFrontend:
         response = {"ok": False, "error": result.text} if fields is None else {"ok": True, **fields}
         self._screen.line(json.dumps(response))
 
-    def _read(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _read_lines(self, loop: asyncio.AbstractEventLoop) -> None:
         """Pass lines to the event loop, each only after the response to the previous one."""
         with open(self._stdin, "rb", closefd=False) as stdin:
             line = b"\n"
             while line:
                 self._responded.acquire()
-                if self._over:
+                if self._closed:
                     return
                 line = stdin.readline(LINE_MAX_BYTES)
                 try:

@@ -29,7 +29,7 @@ from kvraft.tools.dev.settings import (
     DEFAULT_NODES,
     DevSettings,
     default_ports,
-    listener_at,
+    describe_listener,
     parse,
     port_is_free,
 )
@@ -83,7 +83,7 @@ async def start_cluster(settings: DevSettings) -> AsyncCluster:
     for port in filter(None, ports):
         if not port_is_free(port):
             raise KvraftError(
-                f"port {port} is taken by {listener_at(port)}: stop it, or start with "
+                f"port {port} is taken by {describe_listener(port)}: stop it, or start with "
                 "--client-port 0, which takes free ports"
             )
     cluster = AsyncCluster(
@@ -120,9 +120,9 @@ def _member_count(settings: DevSettings) -> int:
 def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -> None:
     """Print the URLs of members and observers, and the first commands to try."""
     count = len(cluster.members)
-    members = _counted(count, "member")
+    members = _pluralize(count, "member")
     if cluster.observers:
-        members += f" and {_counted(len(cluster.observers), 'observer')}"
+        members += f" and {_pluralize(len(cluster.observers), 'observer')}"
     whose = "its" if count == 1 else "their"
     kept = "in memory" if settings.data_dir is None else f"with {whose} data in {settings.data_dir}"
     screen.line(f"{screen.bold(f'kvraft dev: {members} {kept}')} (not for production)")
@@ -145,7 +145,7 @@ def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -
     screen.line("Ctrl-C stops the cluster.")
 
 
-def _counted(count: int, what: str) -> str:
+def _pluralize(count: int, what: str) -> str:
     return f"{count} {what}" if count == 1 else f"{count} {what}s"
 
 
@@ -156,14 +156,14 @@ class DevServer(Server):
         self._cluster = cluster
         self._frontend = frontend
         self._shutdown = shutdown
-        self._serving: asyncio.Task[None] | None = None
+        self._frontend_task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start reading commands; the cluster stops when the frontend returns."""
-        self._serving = asyncio.create_task(self._frontend.run())
-        self._serving.add_done_callback(self._served)
+        self._frontend_task = asyncio.create_task(self._frontend.run())
+        self._frontend_task.add_done_callback(self._on_frontend_done)
 
-    def _served(self, task: asyncio.Task[None]) -> None:
+    def _on_frontend_done(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():
             return
         error = task.exception()
@@ -179,8 +179,8 @@ class DevServer(Server):
         return f"a cluster of {len(self._cluster.members)} to try things out"
 
     async def stop(self) -> None:
-        if self._serving is not None:
-            self._serving.cancel()
-            await asyncio.wait((self._serving,))
+        if self._frontend_task is not None:
+            self._frontend_task.cancel()
+            await asyncio.wait((self._frontend_task,))
         await self._frontend.close()
         await self._cluster.close()

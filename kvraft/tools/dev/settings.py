@@ -59,13 +59,13 @@ def parse(argv: Sequence[str]) -> DevSettings:
     )
     parser.add_argument(
         "--nodes",
-        type=_number_from(1, MAX_NODES),
+        type=_int_in_range(1, MAX_NODES),
         metavar="N",
         help=f"how many members, from 1 to {MAX_NODES} (default: {DEFAULT_NODES})",
     )
     parser.add_argument(
         "--observers",
-        type=_number_from(0, MAX_OBSERVERS),
+        type=_int_in_range(0, MAX_OBSERVERS),
         default=0,
         metavar="N",
         help="how many observers, which answer reads and watches from copies of the keys, "
@@ -73,7 +73,7 @@ def parse(argv: Sequence[str]) -> DevSettings:
     )
     parser.add_argument(
         "--client-port",
-        type=_number_from(0, MAX_PORT),
+        type=_int_in_range(0, MAX_PORT),
         default=DEFAULT_PORT,
         metavar="PORT",
         help="where the first member serves clients; the others and then the observers add "
@@ -97,7 +97,7 @@ def parse(argv: Sequence[str]) -> DevSettings:
     return DevSettings(**vars(found))
 
 
-def _number_from(least: int, most: int) -> Callable[[str], int]:
+def _int_in_range(least: int, most: int) -> Callable[[str], int]:
     """Return an argparse type for an integer in this range."""
 
     def read(text: str) -> int:
@@ -113,8 +113,8 @@ def _number_from(least: int, most: int) -> Callable[[str], int]:
 
 
 # The addresses of `localhost`: a process at either of them would get some of our connections.
-_HOSTS: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
-_LISTENING: Final = "0A"  # the state of a socket in /proc/net/tcp
+_LOCALHOST_ADDRESSES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
+_TCP_LISTEN: Final = "0A"  # the state of a socket in /proc/net/tcp
 
 
 def default_ports(first: int, count: int) -> list[int]:
@@ -130,7 +130,7 @@ def default_ports(first: int, count: int) -> list[int]:
 
 def port_is_free(port: int) -> bool:
     """Whether no other process listens on this port of `localhost`."""
-    for family, host in _HOSTS:
+    for family, host in _LOCALHOST_ADDRESSES:
         try:
             with closing(socket.socket(family)) as probe:
                 # As servers do: old connections of a process that has ended do not matter.
@@ -143,9 +143,9 @@ def port_is_free(port: int) -> bool:
     return True
 
 
-def listener_at(port: int) -> str:
+def describe_listener(port: int) -> str:
     """Return the name and pid of the process that listens on the port, if they are visible."""
-    sockets = {f"socket:[{inode}]" for inode in _listening(port)}
+    sockets = {f"socket:[{inode}]" for inode in _listening_inodes(port)}
     for process in Path("/proc").glob("[0-9]*"):
         try:
             if any(str(handle.readlink()) in sockets for handle in (process / "fd").iterdir()):
@@ -155,7 +155,7 @@ def listener_at(port: int) -> str:
     return "another program"
 
 
-def _listening(port: int) -> Iterator[str]:
+def _listening_inodes(port: int) -> Iterator[str]:
     """Yield the inodes of the sockets that listen on a port."""
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         try:
@@ -163,5 +163,5 @@ def _listening(port: int) -> Iterator[str]:
         except OSError:
             continue  # not Linux, or no such family
         for fields in map(str.split, lines):
-            if fields[3] == _LISTENING and int(fields[1].rpartition(":")[2], 16) == port:
+            if fields[3] == _TCP_LISTEN and int(fields[1].rpartition(":")[2], 16) == port:
                 yield fields[9]

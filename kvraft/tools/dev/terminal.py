@@ -44,19 +44,19 @@ class Editor:
         self._on_line = on_line
         self._on_choices = on_choices
         self._on_end = on_end
-        self._unread = ""
+        self._pending_input = ""
         self._history: list[str] = []
         self._history_index = 0  # the length of the history while a new line is edited
         self._draft = ""
 
     def feed(self, typed: str) -> None:
-        self._unread += typed
-        while key := _KEY.match(self._unread):
-            self._unread = self._unread[key.end() :]
+        self._pending_input += typed
+        while key := _KEY.match(self._pending_input):
+            self._pending_input = self._pending_input[key.end() :]
             self._press(key[0])
 
     def _press(self, key: str) -> None:
-        action = _ACTIONS.get(key)
+        action = _KEY_BINDINGS.get(key)
         if action is not None:
             action(self)
         elif key.isprintable():
@@ -70,7 +70,7 @@ class Editor:
         self.text = self.text[:start] + self.text[end:]
         self.cursor = start
 
-    def _show(self, text: str) -> None:
+    def _set_text(self, text: str) -> None:
         self.text = text
         self.cursor = len(text)
 
@@ -81,7 +81,7 @@ class Editor:
         if line.strip() and self._history[-1:] != [line]:
             self._history = [*self._history[1 - HISTORY_LINES :], line]
         self._history_index = len(self._history)
-        self._show("")
+        self._set_text("")
         self._on_line(line)
 
     def _end_or_delete(self) -> None:
@@ -120,17 +120,17 @@ class Editor:
     def _end(self) -> None:
         self.cursor = len(self.text)
 
-    def _older(self) -> None:
+    def _history_previous(self) -> None:
         if self._history_index == len(self._history):
             self._draft = self.text
         if self._history_index:
             self._history_index -= 1
-            self._show(self._history[self._history_index])
+            self._set_text(self._history[self._history_index])
 
-    def _newer(self) -> None:
+    def _history_next(self) -> None:
         if self._history_index < len(self._history):
             self._history_index += 1
-            self._show([*self._history, self._draft][self._history_index])
+            self._set_text([*self._history, self._draft][self._history_index])
 
     def _tab(self) -> None:
         before = self.text[: self.cursor]
@@ -147,7 +147,7 @@ class Editor:
 
 
 # \x01 is Ctrl-A, \x02 Ctrl-B, and so on.
-_ACTIONS: Final[dict[str, Callable[[Editor], None]]] = {
+_KEY_BINDINGS: Final[dict[str, Callable[[Editor], None]]] = {
     "\r": Editor._enter,
     "\n": Editor._enter,
     "\t": Editor._tab,
@@ -158,8 +158,8 @@ _ACTIONS: Final[dict[str, Callable[[Editor], None]]] = {
     "\x06": Editor._right,
     "\x08": Editor._backspace,
     "\x0b": Editor._cut_after,
-    "\x0e": Editor._newer,
-    "\x10": Editor._older,
+    "\x0e": Editor._history_next,
+    "\x10": Editor._history_previous,
     "\x15": Editor._cut_before,
     "\x17": Editor._cut_word,
     "\x7f": Editor._backspace,
@@ -170,8 +170,8 @@ _ACTIONS: Final[dict[str, Callable[[Editor], None]]] = {
         f"\x1b{kind}{letter}": action
         for kind in "[O"
         for letter, action in (
-            ("A", Editor._older),
-            ("B", Editor._newer),
+            ("A", Editor._history_previous),
+            ("B", Editor._history_next),
             ("C", Editor._right),
             ("D", Editor._left),
             ("F", Editor._end),
@@ -181,7 +181,7 @@ _ACTIONS: Final[dict[str, Callable[[Editor], None]]] = {
 }
 
 
-def window(text: str, cursor: int, width: int) -> tuple[str, int]:
+def visible_part(text: str, cursor: int, width: int) -> tuple[str, int]:
     """Return the part of a line that fits around the cursor, and its length after the cursor."""
     room = max(0, width - 1)  # the cursor may be after the text
     start = max(0, cursor - room)
@@ -191,7 +191,7 @@ def window(text: str, cursor: int, width: int) -> tuple[str, int]:
 
 _CLEAR_LINE: Final = "\r\x1b[K"
 _PROMPT: Final = "> "
-_USUAL_COLUMNS: Final = 80
+_DEFAULT_COLUMNS: Final = 80
 
 
 class Screen:
@@ -202,15 +202,15 @@ class Screen:
         self.terminal = out.isatty() and environ.get("TERM") != "dumb"
         """Whether a line can be edited here."""
         self._colour = self.terminal and not environ.get("NO_COLOR")
-        self._prompted = False
-        self._typed = ("", 0)
-        self._broken = False
+        self._prompt_visible = False
+        self._input_state = ("", 0)
+        self._write_failed = False
 
     def line(self, text: str = "") -> None:
         """Print a line; a visible prompt is redrawn below it."""
-        prompted = self._prompted
+        prompted = self._prompt_visible
         self._write((_CLEAR_LINE if prompted else "") + text + "\n")
-        self._prompted = False
+        self._prompt_visible = False
         if prompted:
             self.prompt()
 
@@ -221,26 +221,26 @@ class Screen:
 
     def prompt(self) -> None:
         """Show the prompt, on a terminal, with whatever was typed ahead."""
-        if self.terminal and not self._prompted:
-            self._prompted = True
-            self._write(self._input())
+        if self.terminal and not self._prompt_visible:
+            self._prompt_visible = True
+            self._write(self._format_prompt_line())
 
-    def typed(self, text: str, cursor: int) -> None:
+    def show_input(self, text: str, cursor: int) -> None:
         """Redraw the line after the prompt, with the cursor at this character."""
-        self._typed = (text, cursor)
-        if self._prompted:
-            self._write(_CLEAR_LINE + self._input())
+        self._input_state = (text, cursor)
+        if self._prompt_visible:
+            self._write(_CLEAR_LINE + self._format_prompt_line())
 
-    def entered(self, line: str) -> None:
+    def echo_command(self, line: str) -> None:
         """Print an entered command above its result; without an editor the terminal echoes it."""
         if self.terminal:
-            self._write((_CLEAR_LINE if self._prompted else "") + _PROMPT + line + "\n")
-        self._prompted = False
+            self._write((_CLEAR_LINE if self._prompt_visible else "") + _PROMPT + line + "\n")
+        self._prompt_visible = False
 
     def leave_prompt(self) -> None:
         """End the prompt: the next text begins on a line of its own."""
-        if self._prompted:
-            self._prompted = False
+        if self._prompt_visible:
+            self._prompt_visible = False
             self._write("\n")
 
     def bold(self, text: str) -> str:
@@ -255,24 +255,24 @@ class Screen:
     def _styled(self, code: str, text: str) -> str:
         return f"\x1b[{code}m{text}\x1b[0m" if self._colour else text
 
-    def _input(self) -> str:
-        shown, after_cursor = window(*self._typed, self._columns() - len(_PROMPT))
+    def _format_prompt_line(self) -> str:
+        shown, after_cursor = visible_part(*self._input_state, self._columns() - len(_PROMPT))
         return _PROMPT + shown + (f"\x1b[{after_cursor}D" if after_cursor else "")
 
     def _columns(self) -> int:
         try:
-            return os.get_terminal_size(self._out.fileno()).columns or _USUAL_COLUMNS
+            return os.get_terminal_size(self._out.fileno()).columns or _DEFAULT_COLUMNS
         except (OSError, ValueError):  # no terminal, or closed
-            return _USUAL_COLUMNS
+            return _DEFAULT_COLUMNS
 
     def _write(self, text: str) -> None:
-        if self._broken:
+        if self._write_failed:
             return
         try:
             self._out.write(text)
             self._out.flush()
         except OSError:
-            self._broken = True  # the cluster keeps running: it may have other users
+            self._write_failed = True  # the cluster keeps running: it may have other users
 
 
 FOREGROUND_POLL_S: Final = 0.5
@@ -313,7 +313,7 @@ class Keyboard:
         self._partial_line = b""
         self._on_keys = on_keys
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        self._modes: list[Any] | None = None  # the terminal's original modes
+        self._saved_modes: list[Any] | None = None  # the terminal's original modes
 
     def start(self) -> None:
         """Start reading, if standard input is a terminal."""
@@ -334,9 +334,9 @@ class Keyboard:
         self._stop_reading()
         if self._on_keys is not None:
             self._loop.remove_signal_handler(signal.SIGCONT)
-        if self._modes is not None and self._in_foreground():
+        if self._saved_modes is not None and self._in_foreground():
             with contextlib.suppress(termios.error):
-                termios.tcsetattr(self._fd, termios.TCSADRAIN, self._modes)
+                termios.tcsetattr(self._fd, termios.TCSADRAIN, self._saved_modes)
 
     def _check_foreground(self) -> None:
         if self._timer is not None:
@@ -357,8 +357,8 @@ class Keyboard:
             return
         with contextlib.suppress(termios.error):  # the terminal is gone
             modes = termios.tcgetattr(self._fd)
-            if self._modes is None:
-                self._modes = [*modes]
+            if self._saved_modes is None:
+                self._saved_modes = [*modes]
             modes[_LOCAL_MODES] &= ~(termios.ICANON | termios.ECHO)
             termios.tcsetattr(self._fd, termios.TCSADRAIN, modes)
 

@@ -24,12 +24,12 @@ from typing import Final
 from kvraft.layers.fleet.backend import NOT_FOUND, RunState
 from kvraft.lib.http.user_gate import ONLY_USER_VARIABLE
 from kvraft.tools.lab import disk, docker, programs, systemctl
-from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORT, POLL_S, Host
+from kvraft.tools.lab.plan import BOOT_TIMEOUT_S, CLIENT_PORT, POLL_S, Host
 from kvraft.tools.lab.programs import ROOT, ProgramFailed
 
-SETTLE_S: Final = 20.0  # for the user's units, once those of CoreOS are ready
+USER_UNITS_TIMEOUT_S: Final = 20.0  # for the user's units, once those of CoreOS are ready
 LOG_LINES: Final = 10  # of a failed unit: they usually have the reason
-_DOCUMENT: Final = "/usr/share/oem/cloud-config.yml"
+_CLOUD_CONFIG_PATH: Final = "/usr/share/oem/cloud-config.yml"
 # Commands that succeed once a unit's service is ready; other units only have to run.
 _READINESS_CHECKS: Final = {
     **dict.fromkeys(("etcd.service", "etcd2.service"), "etcdctl ls /"),
@@ -39,16 +39,16 @@ _READINESS_CHECKS: Final = {
 }
 
 
-def write_first_files(host: Host) -> None:
+def write_first_boot_files(host: Host) -> None:
     """Write the files that a host has at its first boot."""
     files = {
         "/etc/hostname": f"{host.name}\n",
-        "/etc/machine-id": f"{_id(host)}\n",
+        "/etc/machine-id": f"{_machine_id(host)}\n",
         "/etc/hosts": f"127.0.0.1 localhost\n{host.address} {host.name}\n",
-        _DOCUMENT: host.document,
+        _CLOUD_CONFIG_PATH: host.document,
     }
     for path, text in files.items():
-        programs.write(ROOT + path, text)
+        programs.replace_file(ROOT + path, text)
 
 
 def set_up_network() -> None:
@@ -60,7 +60,7 @@ def set_up_network() -> None:
     docker.make_bridge()
 
 
-def _id(host: Host) -> str:
+def _machine_id(host: Host) -> str:
     return hashlib.md5(host.name.encode(), usedforsecurity=False).hexdigest()
 
 
@@ -72,7 +72,7 @@ def environment_of(host: Host) -> dict[str, str]:
         ONLY_USER_VARIABLE: str(os.getuid()),
         "ETCDCTL_ENDPOINT": store,
         "FLEET_ETCD_SERVERS": store,
-        "FLEET_MACHINE_ID": _id(host),
+        "FLEET_MACHINE_ID": _machine_id(host),
         "FLEET_UNITS_DIRECTORY": f"{ROOT}/run/fleet/units",
         "FLEETCTL_ENDPOINT": f"unix://{ROOT}/run/fleet.sock",
     }
@@ -80,7 +80,7 @@ def environment_of(host: Host) -> dict[str, str]:
 
 def start_units() -> None:
     """Apply the cloud-config, and start enabled units. Raises ProgramFailed."""
-    read = ("coreos-cloudinit", "--from-file", ROOT + _DOCUMENT)
+    read = ("coreos-cloudinit", "--from-file", ROOT + _CLOUD_CONFIG_PATH)
     programs.run("systemctl", "daemon-reload")
     if ROOT:  # with --root no commands are run, since they are meant for the real machine
         programs.run(*read, "--root", ROOT)
@@ -89,8 +89,8 @@ def start_units() -> None:
                 subprocess.run(shlex.split(line)[1:], stdout=sys.stderr, check=False)
     else:
         programs.run(*read)
-    if os.path.isdir(systemctl.WANTED):
-        argv = ("systemctl", "start", *sorted(os.listdir(systemctl.WANTED)))
+    if os.path.isdir(systemctl.WANTS_DIR):
+        argv = ("systemctl", "start", *sorted(os.listdir(systemctl.WANTS_DIR)))
         subprocess.run(argv, stdout=sys.stderr, check=False)  # failures are noticed later
 
 
@@ -99,17 +99,17 @@ def wait_for_units() -> list[str]:
 
     Raises ProgramFailed if one of CoreOS's own is not ready.
     """
-    states = asyncio.run(_states())
+    states = asyncio.run(_unit_states())
     started = sorted(name for name, state in states.items() if state.active != "inactive")
-    deadline_s = time.monotonic() + BOOT_S
+    deadline_s = time.monotonic() + BOOT_TIMEOUT_S
     for name in filter(_READINESS_CHECKS.__contains__, started):
         while not _is_ready(name):
             if time.monotonic() > deadline_s:
-                raise ProgramFailed(f"{name} does not answer\n{asyncio.run(_last_lines(name))}")
+                raise ProgramFailed(f"{name} does not answer\n{asyncio.run(_journal_tail(name))}")
             time.sleep(POLL_S)
-    deadline_s = time.monotonic() + SETTLE_S
+    deadline_s = time.monotonic() + USER_UNITS_TIMEOUT_S
     while True:
-        states = asyncio.run(_states())
+        states = asyncio.run(_unit_states())
         # A unit that has done its work is inactive.
         broken = [name for name in started if states[name].active not in ("active", "inactive")]
         if all(states[name].active == "failed" for name in broken) or time.monotonic() > deadline_s:
@@ -118,7 +118,7 @@ def wait_for_units() -> list[str]:
 
 
 def _is_ready(name: str) -> bool:
-    state = asyncio.run(_states()).get(name, NOT_FOUND)
+    state = asyncio.run(_unit_states()).get(name, NOT_FOUND)
     check = _READINESS_CHECKS.get(name, "true")
     return (
         state.active == "active"
@@ -126,12 +126,12 @@ def _is_ready(name: str) -> bool:
     )
 
 
-async def _states() -> dict[str, RunState]:
+async def _unit_states() -> dict[str, RunState]:
     backend = systemctl.open_backend()
     return await backend.states(await backend.units())
 
 
-async def _last_lines(name: str) -> str:
+async def _journal_tail(name: str) -> str:
     journal = systemctl.open_backend().journal(name, LOG_LINES)
     return "\n".join([line async for line in journal])
 
@@ -146,7 +146,7 @@ def main() -> None:
         else:
             disk.enter(config["disk"])
         if is_new:  # later changes of these files count from the next boot on
-            write_first_files(host)
+            write_first_boot_files(host)
         if not ROOT:
             set_up_network()
         os.environ |= {

@@ -16,18 +16,18 @@ from kvraft.errors import CallerError
 from kvraft.tools.lab.plan import POLL_S
 
 DOWN: Final = "down"
-_PEER: Final = struct.Struct("3i")  # pid, uid, gid; see unix(7)
+_UCRED: Final = struct.Struct("3i")  # pid, uid, gid; see unix(7)
 
 
 class NoLab(CallerError):
     """There is no lab of this name."""
 
 
-def listener(name: str) -> socket.socket:
+def bind_socket(name: str) -> socket.socket:
     """Bind the socket of a new lab. Raises OSError if another lab has its name."""
     listening = socket.socket(socket.AF_UNIX)
     try:
-        listening.bind(_address(name))
+        listening.bind(_socket_address(name))
     except OSError:
         listening.close()
         raise
@@ -42,8 +42,8 @@ def request(name: str, command: str, host: str = "") -> dict[str, Any]:
     """
     with socket.socket(socket.AF_UNIX) as connection:
         try:
-            connection.connect(_address(name))
-            supervisor, user = peer(connection)
+            connection.connect(_socket_address(name))
+            supervisor, user = peer_credentials(connection)
             if user != os.getuid():
                 raise CallerError(f"user {user} has taken the name {name}: give another --name")
             connection.sendall(json.dumps([command, host]).encode() + b"\n")
@@ -59,7 +59,7 @@ def request(name: str, command: str, host: str = "") -> dict[str, Any]:
     return response
 
 
-def end(name: str) -> None:
+def stop_lab(name: str) -> None:
     """Stop a lab, and wait until all its processes have exited. Raises NoLab."""
     supervisor = request(name, "status")["supervisor"]
     with open(f"/proc/{supervisor}/stat", encoding="utf-8") as file:
@@ -69,12 +69,12 @@ def end(name: str) -> None:
         time.sleep(POLL_S / 4)
 
 
-def peer(connection: socket.socket) -> tuple[int, int]:
+def peer_credentials(connection: socket.socket) -> tuple[int, int]:
     """Return the pid and uid of the process at the other end."""
-    packed = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
-    pid, uid, _ = _PEER.unpack(packed)
+    packed = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    pid, uid, _ = _UCRED.unpack(packed)
     return pid, uid
 
 
-def _address(name: str) -> str:
+def _socket_address(name: str) -> str:
     return f"\0kvraft-lab/{os.getuid()}/{name}"

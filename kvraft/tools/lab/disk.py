@@ -18,10 +18,10 @@ from kvraft.layers.fleet.process.mount_namespace import mount_points
 from kvraft.tools.lab import programs
 
 _DEVICES: Final = "null zero full random urandom tty net/tun".split()
-_NOT_SHOWN: Final = ("/dev", "/proc", "/run", "/sys")  # a host has its own
-_UNITS: Final = "/etc/systemd/system"
+_PRIVATE_MOUNTS: Final = ("/dev", "/proc", "/run", "/sys")  # a host has its own
+_UNIT_DIR: Final = "/etc/systemd/system"
 # Where users and cloud-configs write. All of /usr would be ten thousand directories.
-_WRITTEN: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
+_WRITABLE_DIRS: Final = ("/etc", "/opt", "/srv", "/usr/bin", "/usr/local", "/usr/share/oem", "/var")
 
 
 def enter(host_dir: str) -> None:
@@ -32,28 +32,28 @@ def enter(host_dir: str) -> None:
     programs.run("mount", "--bind", root, root)
     if os.stat("/").st_uid == os.geteuid():
         for source in ("/", *_program_mounts()):
-            _cover(source, host_dir)
+            _mount_overlay(source, host_dir)
     else:
-        _cover_each("/", host_dir, list(mount_points()))
+        _overlay_subdirectories("/", host_dir, list(mount_points()))
     os.makedirs(f"{host_dir}/units", exist_ok=True)  # the real machine's are not this host's
-    os.makedirs(root + _UNITS, exist_ok=True)
-    programs.run("mount", "--bind", f"{host_dir}/units", root + _UNITS)
+    os.makedirs(root + _UNIT_DIR, exist_ok=True)
+    programs.run("mount", "--bind", f"{host_dir}/units", root + _UNIT_DIR)
     if is_new:
         programs.install(root, {programs.ROOT_VARIABLE: ""})
-    _add_own(root)
-    _add_lab(f"{root}{programs.LAB}", f"{host_dir}/../../ssh")
+    _mount_private_dirs(root)
+    _add_lab_sockets(f"{root}{programs.LAB_RUN_DIR}", f"{host_dir}/../../ssh")
     os.chdir(root)
     programs.run("pivot_root", ".", ".")
     programs.run("umount", "-l", ".")
     os.chdir("/")
 
 
-def _add_lab(directory: str, supervisor: str) -> None:
+def _add_lab_sockets(directory: str, supervisor: str) -> None:
     """Add the socket of the supervisor, and the usual path of fleetd's socket."""
     os.mkdir(directory)
     with open(f"{directory}/ssh", "w", encoding="ascii") as socket:
         programs.run("mount", "--bind", supervisor, socket.name)
-    os.symlink(f"{programs.LAB}/fleet.sock", f"{directory}/../fleet.sock")
+    os.symlink(f"{programs.LAB_RUN_DIR}/fleet.sock", f"{directory}/../fleet.sock")
 
 
 def _program_mounts() -> list[str]:
@@ -67,7 +67,7 @@ def _program_mounts() -> list[str]:
     return sorted(found - {"/"})
 
 
-def _cover(source: str, host_dir: str, option: str = "") -> None:
+def _mount_overlay(source: str, host_dir: str, option: str = "") -> None:
     """Mount an overlay of a directory, or a bind mount if its file system allows no overlay."""
     root = f"{host_dir}/root{source}"
     layer = f"{host_dir}/layers/{quote(source, safe='')}"
@@ -77,42 +77,42 @@ def _cover(source: str, host_dir: str, option: str = "") -> None:
     if option:
         _make_writable(upper, source)
     layers = f"lowerdir={source},upperdir={upper},workdir={work}{option}"
-    covered = subprocess.run(
+    result = subprocess.run(
         ("mount", "-t", "overlay", "-o", layers, "overlay", root), capture_output=True, check=False
     )
-    if covered.returncode:
+    if result.returncode:
         programs.run("mount", "--rbind", source, root)
 
 
-def _cover_each(directory: str, host_dir: str, mounts: list[str]) -> None:
+def _overlay_subdirectories(directory: str, host_dir: str, mounts: list[str]) -> None:
     """Overlay each subdirectory that this user may read, and copy the symlinks."""
     for entry in os.scandir(directory):
-        shown = f"{host_dir}/root{entry.path}"
+        target = f"{host_dir}/root{entry.path}"
         if entry.is_symlink():
-            if not os.path.lexists(shown):
-                os.symlink(os.readlink(entry), shown)
+            if not os.path.lexists(target):
+                os.symlink(os.readlink(entry), target)
         elif entry.is_dir():
-            os.makedirs(shown, exist_ok=True)
-            if entry.path in _NOT_SHOWN or not os.access(entry, os.R_OK | os.X_OK):
+            os.makedirs(target, exist_ok=True)
+            if entry.path in _PRIVATE_MOUNTS or not os.access(entry, os.R_OK | os.X_OK):
                 continue
             if any(mount.startswith(f"{entry.path}/") for mount in mounts):
-                _cover_each(entry.path, host_dir, mounts)
+                _overlay_subdirectories(entry.path, host_dir, mounts)
             else:
-                _cover(entry.path, host_dir, ",userxattr")
+                _mount_overlay(entry.path, host_dir, ",userxattr")
 
 
 def _make_writable(upper: str, source: str) -> None:
     """Create the directories to which hosts write in an overlay's upper layer."""
-    for top in _WRITTEN:
+    for top in _WRITABLE_DIRS:
         if os.path.commonpath((top, source)) in (top, source):
             inner = max(top, source, key=len)
             for directory in (inner, *(found for found, _, _ in os.walk(inner))):
                 os.makedirs(upper + directory.removeprefix(source), exist_ok=True)
 
 
-def _add_own(root: str) -> None:
+def _mount_private_dirs(root: str) -> None:
     """Mount /proc, /dev, /sys and /run."""
-    for directory in _NOT_SHOWN:
+    for directory in _PRIVATE_MOUNTS:
         os.makedirs(root + directory, exist_ok=True)
     programs.run("mount", "-t", "proc", "proc", f"{root}/proc")
     programs.run("mount", "-t", "tmpfs", "-o", "mode=755", "dev", f"{root}/dev")

@@ -30,23 +30,23 @@ from typing import Any, Final, NamedTuple
 from kvraft.errors import CallerError
 from kvraft.layers.flannel.subnet_file import read_subnet_file
 from kvraft.tools.lab import programs
-from kvraft.tools.lab.isolation import Bridge, IpCommandError, inside, ip
+from kvraft.tools.lab.isolation import Bridge, IpCommandError, ip, netns_command
 from kvraft.tools.lab.port_forward import forward
 
 STATE_DIR: Final = "/run/docker"
 _SUBNET_FILE: Final = "/run/flannel/subnet.env"
-_DEFAULT_ADDRESS: Final = IPv4Interface("172.17.0.1/16")  # without flannel
-_OLD_ADDRESS: Final = "172.17.42.1"  # in older guides
+_DEFAULT_BRIDGE_ADDRESS: Final = IPv4Interface("172.17.0.1/16")  # without flannel
+_LEGACY_BRIDGE_ADDRESS: Final = "172.17.42.1"  # in older guides
 _DEFAULT_MTU: Final = 1500
-_NAME: Final = "docker0"
+_BRIDGE_NAME: Final = "docker0"
 
-_TAG: Final = "latest"
+_DEFAULT_TAG: Final = "latest"
 _WEB_PORT: Final = 80
-_STOP_S: Final = 10
-_COLUMNS: Final = ("CONTAINER ID", "IMAGE", "COMMAND", "STATUS", "PORTS", "NAMES")
-_FIELD: Final = re.compile(r"{{\s*\.?([\w.]+)\s*}}")
+_STOP_TIMEOUT_S: Final = 10
+_PS_COLUMNS: Final = ("CONTAINER ID", "IMAGE", "COMMAND", "STATUS", "PORTS", "NAMES")
+_TEMPLATE_FIELD: Final = re.compile(r"{{\s*\.?([\w.]+)\s*}}")
 # Further flags of `docker run` in guides: with a value, and without.
-_IGNORED: Final = """
+_IGNORED_VALUE_FLAGS: Final = """
     -a --attach --add-host --cap-add --cap-drop --cgroup-parent --cidfile -c --cpu-shares
     --cpuset-cpus --device --dns --dns-search --entrypoint --env-file --expose --group-add
     -h --hostname --ipc -l --label --link --log-driver --log-opt --mac-address -m --memory
@@ -109,10 +109,10 @@ def remove_container(container: Container) -> None:
 
 def connect_container(container: Container) -> Container:
     """Give a container a network, with the host's next free address. Raises CallerError."""
-    with _locked():
+    with _lock_state_dir():
         if find_container(container.name) is not None:
             raise CallerError(f"the name {container.name} is in use by another container")
-        bridge, network = _bridge()
+        bridge, network = _configure_bridge()
         taken = {each.address for each in list_containers()} | {bridge.address}
         address = next(str(each) for each in network.hosts() if str(each) not in taken)
         container = container._replace(address=address)
@@ -122,7 +122,7 @@ def connect_container(container: Container) -> Container:
 
 
 @contextmanager
-def _locked() -> Iterator[None]:
+def _lock_state_dir() -> Iterator[None]:
     os.makedirs(STATE_DIR, exist_ok=True)
     directory = os.open(STATE_DIR, os.O_RDONLY)
     try:
@@ -134,18 +134,23 @@ def _locked() -> Iterator[None]:
 
 def make_bridge() -> None:
     """Create the host's bridge, with the address that guides use. Raises IpCommandError."""
-    Bridge(_NAME, str(_DEFAULT_ADDRESS.ip), _DEFAULT_ADDRESS.network.prefixlen, _DEFAULT_MTU).make()
-    ip(f"addr add {_OLD_ADDRESS}/32 dev {_NAME}")
+    Bridge(
+        _BRIDGE_NAME,
+        str(_DEFAULT_BRIDGE_ADDRESS.ip),
+        _DEFAULT_BRIDGE_ADDRESS.network.prefixlen,
+        _DEFAULT_MTU,
+    ).make()
+    ip(f"addr add {_LEGACY_BRIDGE_ADDRESS}/32 dev {_BRIDGE_NAME}")
 
 
-def _bridge() -> tuple[Bridge, IPv4Network]:
+def _configure_bridge() -> tuple[Bridge, IPv4Network]:
     """Return the host's bridge and its network, after applying flannel's subnet if there is one."""
-    own, mtu = _DEFAULT_ADDRESS, _DEFAULT_MTU
+    own, mtu = _DEFAULT_BRIDGE_ADDRESS, _DEFAULT_MTU
     if found := read_subnet_file(_SUBNET_FILE):
         own = IPv4Interface((found.subnet.network_address + 1, found.subnet.prefixlen))
         mtu = found.mtu
-        ip(f"addr replace {own} dev {_NAME}")
-    return Bridge(_NAME, str(own.ip), own.network.prefixlen, mtu), own.network
+        ip(f"addr replace {own} dev {_BRIDGE_NAME}")
+    return Bridge(_BRIDGE_NAME, str(own.ip), own.network.prefixlen, mtu), own.network
 
 
 def run(argv: Sequence[str]) -> int:
@@ -157,13 +162,13 @@ def run(argv: Sequence[str]) -> int:
     parser.add_argument("-d", "--detach", action="store_true")
     for flag in ("--rm", *_IGNORED_SWITCHES):
         parser.add_argument(flag, action="store_true")
-    for flag in _IGNORED:
+    for flag in _IGNORED_VALUE_FLAGS:
         parser.add_argument(flag, dest="ignored", action="append")
     parser.add_argument("image")
     parser.add_argument("command", nargs=argparse.REMAINDER)
     args = parser.parse_args(argv)
     own_id = secrets.token_hex(32)
-    ports = tuple(_published(text) for text in args.publish)
+    ports = tuple(_parse_port_mapping(text) for text in args.publish)
     container = connect_container(
         Container(
             args.name or f"container_{own_id[:6]}",
@@ -187,7 +192,7 @@ def run(argv: Sequence[str]) -> int:
     return code
 
 
-def _published(text: str) -> tuple[int, int]:
+def _parse_port_mapping(text: str) -> tuple[int, int]:
     *_, outside, own = (text if ":" in text else f"{text}:{text}").split(":")
     return int(outside), int(own.partition("/")[0])
 
@@ -197,13 +202,13 @@ async def _supervise(container: Container, environ: dict[str, str]) -> int:
     if not command or shutil.which(command[0]) is None:
         inner = {str(own) for _, own in container.ports} or {str(_WEB_PORT)}
         command = [
-            *programs.python("kvraft.tools.lab.image"),
+            *programs.python_command("kvraft.tools.lab.image"),
             container.image,
             container.name,
             *inner,
         ]
     process = await asyncio.create_subprocess_exec(
-        *inside(container.name), *command, env={**os.environ, **environ}
+        *netns_command(container.name), *command, env={**os.environ, **environ}
     )
     container = container._replace(pid=process.pid)
     save_container(container)
@@ -222,29 +227,31 @@ def pull(argv: Sequence[str]) -> int:
     """Do nothing: containers need no image."""
     image = argv[-1]
     if ":" not in image:
-        print(f"Using default tag: {_TAG}")
-        image = f"{image}:{_TAG}"
+        print(f"Using default tag: {_DEFAULT_TAG}")
+        image = f"{image}:{_DEFAULT_TAG}"
     print(f"Status: Image is up to date for {image}")
     return 0
 
 
 def ps(argv: Sequence[str]) -> int:
-    rows = [_COLUMNS]
+    rows = [_PS_COLUMNS]
     for each in list_containers():
         if each.is_running() or "-a" in argv:
             ports = ", ".join(f"0.0.0.0:{outside}->{own}/tcp" for outside, own in each.ports)
             state = "Up" if each.is_running() else f"Exited ({each.exit_code or 0})"
-            rows.append((each.id[:12], each.image, _quoted(each.command), state, ports, each.name))
+            rows.append(
+                (each.id[:12], each.image, _format_command(each.command), state, ports, each.name)
+            )
     programs.print_table(rows, 3)
     return 0
 
 
-def _quoted(command: Sequence[str]) -> str:
+def _format_command(command: Sequence[str]) -> str:
     text = " ".join(command)
     return f'"{text[:19]}…"' if len(text) > 20 else f'"{text}"'
 
 
-def _named(argv: Sequence[str], verb: str) -> list[Container]:
+def _require_containers(argv: Sequence[str], verb: str) -> list[Container]:
     """Look up containers by name or ID. Raises CallerError, prefixed with `verb`."""
     found = []
     for word in argv:
@@ -256,8 +263,8 @@ def _named(argv: Sequence[str], verb: str) -> list[Container]:
 
 
 def kill(argv: Sequence[str]) -> int:
-    for container in _named(argv, "Cannot kill container"):
-        _end(container, signal.SIGKILL)
+    for container in _require_containers(argv, "Cannot kill container"):
+        _terminate(container, signal.SIGKILL)
         print(container.name)
     return 0
 
@@ -265,15 +272,15 @@ def kill(argv: Sequence[str]) -> int:
 def stop(argv: Sequence[str]) -> int:
     if argv[:1] == ["-t"]:
         argv = argv[2:]
-    for container in _named(argv, "Cannot stop container"):
-        _end(container, signal.SIGTERM)
+    for container in _require_containers(argv, "Cannot stop container"):
+        _terminate(container, signal.SIGTERM)
         print(container.name)
     return 0
 
 
-def _end(container: Container, number: int) -> None:
+def _terminate(container: Container, number: int) -> None:
     """Send a signal, and SIGKILL after a while; returns when the container has ended."""
-    kill_at_s = time.monotonic() + _STOP_S
+    kill_at_s = time.monotonic() + _STOP_TIMEOUT_S
     while container.is_running():
         os.kill(container.pid, signal.SIGKILL if time.monotonic() > kill_at_s else number)
         time.sleep(0.05)
@@ -281,11 +288,13 @@ def _end(container: Container, number: int) -> None:
 
 def rm(argv: Sequence[str]) -> int:
     """Remove containers that have ended, with `-f` also running ones."""
-    for container in _named([word for word in argv if word != "-f"], "Cannot remove container"):
+    for container in _require_containers(
+        [word for word in argv if word != "-f"], "Cannot remove container"
+    ):
         if container.is_running():
             if "-f" not in argv:
                 raise CallerError(f"Cannot remove {container.name}: it runs; stop it before")
-            _end(container, signal.SIGKILL)
+            _terminate(container, signal.SIGKILL)
         remove_container(container)
         print(container.name)
     return 0
@@ -297,16 +306,16 @@ def inspect(argv: Sequence[str]) -> int:
     parser.add_argument("-f", "--format", default="")
     parser.add_argument("names", nargs="+")
     args = parser.parse_args(argv)
-    found = [_about(container) for container in _named(args.names, "Error")]
+    found = [_inspect_data(container) for container in _require_containers(args.names, "Error")]
     if args.format:
-        for about in found:
-            print(_FIELD.sub(partial(_value, about), args.format))
+        for data in found:
+            print(_TEMPLATE_FIELD.sub(partial(_format_field, data), args.format))
     else:
         print(json.dumps(found, indent=4))
     return 0
 
 
-def _about(container: Container) -> dict[str, Any]:
+def _inspect_data(container: Container) -> dict[str, Any]:
     return {
         "Id": container.id,
         "Name": f"/{container.name}",
@@ -320,18 +329,18 @@ def _about(container: Container) -> dict[str, Any]:
     }
 
 
-def _value(about: Any, field: re.Match[str]) -> str:
+def _format_field(data: Any, field: re.Match[str]) -> str:
     for name in field[1].split("."):
-        about = about.get(name, "<no value>") if isinstance(about, dict) else "<no value>"
-    return str(about).lower() if isinstance(about, bool) else str(about)
+        data = data.get(name, "<no value>") if isinstance(data, dict) else "<no value>"
+    return str(data).lower() if isinstance(data, bool) else str(data)
 
 
 def execute(argv: Sequence[str]) -> int:
     _, (name, *command) = getopt.getopt(argv, "dite:u:w:")
-    (container,) = _named([name], "Error")
+    (container,) = _require_containers([name], "Error")
     if not container.is_running():
         raise CallerError(f"Container {container.name} is not running")
-    return subprocess.run((*inside(container.name), *command), check=False).returncode
+    return subprocess.run((*netns_command(container.name), *command), check=False).returncode
 
 
 _COMMANDS: Final = {each.__name__: each for each in (run, pull, ps, kill, stop, rm, inspect)} | {

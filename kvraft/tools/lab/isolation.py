@@ -20,9 +20,9 @@ from kvraft.layers.fleet.process.processes import kill_by_environment
 from kvraft.tools.lab.plan import DISCOVERY_PORT, Host
 
 MAX_SHARED_LABS: Final = 100  # without namespaces, where each needs addresses of its own
-_OWN_NAMESPACES: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
-_AS_ROOT: Final = "--user --map-root-user".split()
-_SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
+_UNSHARE_HOST: Final = "unshare --mount --uts --ipc --pid --fork --kill-child".split()
+_MAP_ROOT_USER: Final = "--user --map-root-user".split()
+_UNSHARE_SUPERVISOR: Final = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
 
 
 class IpCommandError(CallerError):
@@ -45,13 +45,13 @@ class Bridge(NamedTuple):
             f"link set {self.name} up",
         )
 
-    def connect(self, namespace: str, cable: str, address: str) -> None:
+    def connect(self, namespace: str, veth_name: str, address: str) -> None:
         """Create a network namespace, with a veth pair to the bridge as its default route."""
         mtu = f"mtu {self.mtu}"
         ip(
             f"netns add {namespace}",
-            f"link add {cable} {mtu} type veth peer name eth0 {mtu} netns {namespace}",
-            f"link set {cable} master {self.name} up",
+            f"link add {veth_name} {mtu} type veth peer name eth0 {mtu} netns {namespace}",
+            f"link set {veth_name} master {self.name} up",
         )
         ip(
             "link set lo up",
@@ -62,7 +62,7 @@ class Bridge(NamedTuple):
         )
 
 
-def inside(namespace: str) -> list[str]:
+def netns_command(namespace: str) -> list[str]:
     """Return the argv prefix that runs a command in a network namespace."""
     return ["nsenter", f"--net=/run/netns/{namespace}"]
 
@@ -70,7 +70,7 @@ def inside(namespace: str) -> list[str]:
 def ip(*lines: str, namespace: str = "") -> None:
     """Run commands of `ip`. Raises IpCommandError."""
     # not `ip -n`: it mounts a /sys of its own, for which hosts of ordinary users lack the right
-    argv = [*(inside(namespace) if namespace else ()), "ip", "-batch", "-"]
+    argv = [*(netns_command(namespace) if namespace else ()), "ip", "-batch", "-"]
     text = "".join(f"{line}\n" for line in lines)
     done = subprocess.run(argv, input=text, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -118,7 +118,7 @@ class Namespaces(Isolation):
 
     def connect(self, host: Host) -> list[str]:
         self._bridge.connect(host.name, host.name, host.address)
-        return [*inside(host.name), *_OWN_NAMESPACES]
+        return [*netns_command(host.name), *_UNSHARE_HOST]
 
     def clear(self, host: Host) -> None:
         ip(f"link del {host.name}", f"netns del {host.name}")
@@ -151,7 +151,7 @@ class Loopback(Isolation):
 
 def supervisor_command() -> list[str]:
     """Return the argv prefix that puts the supervisor in new namespaces; [] if not allowed."""
-    argv = [*_SUPERVISOR, *(_AS_ROOT if os.geteuid() else ())]
+    argv = [*_UNSHARE_SUPERVISOR, *(_MAP_ROOT_USER if os.geteuid() else ())]
     try:
         tried = subprocess.run((*argv, "ip", "link"), capture_output=True, check=False)
     except OSError:
@@ -173,7 +173,7 @@ def kill_matching(mark: str) -> None:
     kill_by_environment(lambda environ: mark.encode() in environ)
 
 
-def remove(directory: str) -> None:
+def remove_lab(directory: str) -> None:
     """Remove a lab without namespaces: its processes and its files."""
     kill_matching(f"{directory}/")
     shutil.rmtree(directory, ignore_errors=True)

@@ -15,10 +15,21 @@ from kvraft.layers.fleet.backend import BackendError
 from kvraft.layers.fleet.process.journal import FOLLOW_INTERVAL_S, JournalEntry, JournalReader
 from kvraft.layers.fleet.process.status_text import NO_ENTRIES, Source, formatter
 from kvraft.layers.fleet.process.unit_directory import UnitDirectory
-from kvraft.tools.lab.systemctl import FLEET_UNITS, UNITS, directory_of
+from kvraft.tools.lab.systemctl import FLEET_STATE_DIR, HOST_STATE_DIR, state_dir_of
 
-_ALL: int = 10**9
-_IGNORED = ("-a", "--all", "-b", "--boot", "-e", "--pager-end", "-l", "--full", "-x", "--catalog")
+_ALL_LINES: int = 10**9
+_IGNORED_FLAGS = (
+    "-a",
+    "--all",
+    "-b",
+    "--boot",
+    "-e",
+    "--pager-end",
+    "-l",
+    "--full",
+    "-x",
+    "--catalog",
+)
 
 
 class Journals:
@@ -29,7 +40,7 @@ class Journals:
         host = os.uname().nodename
         self._journals = [
             (
-                JournalReader(UnitDirectory(directory_of(unit), unit).journal),
+                JournalReader(UnitDirectory(state_dir_of(unit), unit).journal),
                 formatter(output, Source(host, unit)),
             )
             for unit in units
@@ -42,13 +53,19 @@ class Journals:
         return [write(entry) for entry, write in found]
 
 
-def _known() -> list[str]:
-    return [path.name for directory in (UNITS, FLEET_UNITS) for path in Path(directory).glob("*")]
+def _known_units() -> list[str]:
+    return [
+        path.name
+        for directory in (HOST_STATE_DIR, FLEET_STATE_DIR)
+        for path in Path(directory).glob("*")
+    ]
 
 
-def _show(args: argparse.Namespace) -> None:
-    count = args.lines or (10 if args.follow else _ALL)
-    journals = Journals(map(names.complete, args.unit) if args.unit else _known(), args.output)
+def _print_journals(args: argparse.Namespace) -> None:
+    count = args.lines or (10 if args.follow else _ALL_LINES)
+    journals = Journals(
+        map(names.complete, args.unit) if args.unit else _known_units(), args.output
+    )
     lines = journals.lines(lambda reader: reader.last(count))[-count:]
     if not lines and not args.follow and args.output.startswith("short"):
         lines = [NO_ENTRIES]
@@ -68,12 +85,14 @@ def main() -> None:
     parser.add_argument("-f", "--follow", action="store_true")
     parser.add_argument("-o", "--output", default="short")
     parser.add_argument("--no-pager", action="store_true")
-    parser.add_argument(*_IGNORED, dest="ignored", action="store_true", help="changes nothing here")
+    parser.add_argument(
+        *_IGNORED_FLAGS, dest="ignored", action="store_true", help="changes nothing here"
+    )
     args = parser.parse_args()
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
     try:
         with suppress(KeyboardInterrupt):
-            _show(args)
+            _print_journals(args)
     except BackendError as error:
         parser.error(str(error))
 

@@ -41,8 +41,8 @@ examples:
 In place of the URL https://discovery.etcd.io/<token> a host gets that of the lab's own service.
 """
 
-_INHERITED: Final = ("PATH", "HOME", "LANG", "TMPDIR")  # not the settings of servers
-_INTERRUPTED: Final = 128 + signal.SIGINT
+_INHERITED_VARIABLES: Final = ("PATH", "HOME", "LANG", "TMPDIR")  # not the settings of servers
+_EXIT_INTERRUPTED: Final = 128 + signal.SIGINT
 
 
 def parse(argv: Sequence[str]) -> argparse.Namespace:
@@ -96,16 +96,16 @@ def main(argv: Sequence[str]) -> NoReturn:
         elif args.command == "logs":
             show_log(args.name)
         elif args.command == control.DOWN:
-            control.end(args.name)
+            control.stop_lab(args.name)
         else:
             response = control.request(args.name, args.command, getattr(args, "host", ""))
             if args.command == "status":
-                show(response["hosts"])
+                print_hosts(response["hosts"])
             _print_warnings(response.get("broken", ()))
     except CallerError as error:
         sys.exit(f"kvraft lab: {error}")
     except KeyboardInterrupt:
-        sys.exit(_INTERRUPTED)
+        sys.exit(_EXIT_INTERRUPTED)
     sys.exit(0)
 
 
@@ -113,12 +113,12 @@ def up(args: argparse.Namespace) -> None:
     """Start a lab. Raises CallerError, after removing everything."""
     for library in ("yaml", "pyroute2"):  # else each host would fail by itself
         import_optional(library, "a lab")
-    documents = [_read(path) for path in (args.document, args.for_workers)]
+    documents = [_read_cloud_config(path) for path in (args.document, args.for_workers)]
     namespaces = isolation.supervisor_command()
     network = isolation.Namespaces.network if namespaces else isolation.free_network()
     hosts = plan.hosts(network, args.central, args.workers, *documents)
     try:
-        listening = control.listener(args.name)
+        listening = control.bind_socket(args.name)
     except OSError:
         with suppress(control.NoLab):  # the other lab is still starting
             control.request(args.name, "status")  # raises for another user's
@@ -141,23 +141,23 @@ def up(args: argparse.Namespace) -> None:
         "ports": [(each.fileno(), f"http://127.0.0.1:{each.getsockname()[1]}") for each in ports],
     }
     process = subprocess.Popen(
-        [*namespaces, *programs.python("kvraft.tools.lab.supervisor")],
+        [*namespaces, *programs.python_command("kvraft.tools.lab.supervisor")],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         pass_fds=[each.fileno() for each in (listening, kernel, *ports)],
         start_new_session=True,
-        env={name: os.environ[name] for name in _INHERITED if name in os.environ},
+        env={name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ},
     )
     assert process.stdin is not None and process.stdout is not None and process.stderr is not None
     try:
         with suppress(BrokenPipeError), process.stdin:  # the reason comes below
             process.stdin.write(json.dumps(request).encode())
-        last = _last_line(process.stdout)
+        last = _read_boot_result(process.stdout)
     except BaseException:
         process.kill()  # this ends the supervisor, and so everything else
         if directory:  # the supervisor may have had no time to remove it
-            isolation.remove(directory)
+            isolation.remove_lab(directory)
         raise
     if last is None:
         raise CallerError(f"the lab cannot start: {process.stderr.read().decode().strip()}")
@@ -165,7 +165,7 @@ def up(args: argparse.Namespace) -> None:
         raise CallerError(last["problem"])
     if not namespaces:
         print("no namespaces are allowed here: hosts share this machine's network and disk")
-    show(last["hosts"])
+    print_hosts(last["hosts"])
     _print_warnings(last["broken"])
 
 
@@ -178,7 +178,7 @@ def _new_directory(name: str) -> str:
     """Create an empty directory, removing the remains of a killed lab. Raises CallerError."""
     directory = f"{tempfile.gettempdir()}/kvraft-lab-{os.getuid()}-{name}"
     if os.path.isdir(directory) and os.lstat(directory).st_uid == os.getuid():
-        isolation.remove(directory)
+        isolation.remove_lab(directory)
     try:
         os.mkdir(directory, 0o700)
     except FileExistsError:
@@ -186,7 +186,7 @@ def _new_directory(name: str) -> str:
     return directory
 
 
-def _last_line(lines: Iterable[bytes]) -> dict[str, Any] | None:
+def _read_boot_result(lines: Iterable[bytes]) -> dict[str, Any] | None:
     """Return the supervisor's first non-empty JSON object; empty ones only show that it runs."""
     for line in lines:
         output: dict[str, Any] = json.loads(line)
@@ -195,7 +195,7 @@ def _last_line(lines: Iterable[bytes]) -> dict[str, Any] | None:
     return None
 
 
-def _read(path: str | None) -> str:
+def _read_cloud_config(path: str | None) -> str:
     """Read a cloud-config ("" without a path) and print its warnings. Raises CallerError."""
     if path is None:
         return ""
@@ -216,11 +216,11 @@ def _read(path: str | None) -> str:
 def show_log(name: str) -> NoReturn:
     """Print the log of the hosts' boots. Raises CallerError."""
     response = control.request(name, "status")
-    argv = [*_to_supervisor(response), "cat", response["log"]]
+    argv = [*_supervisor_nsenter(response), "cat", response["log"]]
     os.execvp(argv[0], argv)
 
 
-def _to_supervisor(response: Mapping[str, Any]) -> list[str]:
+def _supervisor_nsenter(response: Mapping[str, Any]) -> list[str]:
     """Return the argv prefix that runs a command in the namespaces of the supervisor."""
     if response["shared"]:
         return []
@@ -244,9 +244,9 @@ def enter(args: argparse.Namespace) -> NoReturn:
     root = response["root"]
     about = programs.environment(args.host, root, os.environ.get("TERM", "dumb"))
     nsenter = programs.nsenter_command(response["init"], root)
-    argv = [*_to_supervisor(response), *nsenter, *(args.argv or programs.SHELL)]
+    argv = [*_supervisor_nsenter(response), *nsenter, *(args.argv or programs.SHELL)]
     os.execvpe(argv[0], argv, about)
 
 
-def show(hosts: Sequence[Sequence[str]]) -> None:
+def print_hosts(hosts: Sequence[Sequence[str]]) -> None:
     programs.print_table([("HOST", "ADDRESS", "STATE", "FROM OUTSIDE"), *hosts], 2)

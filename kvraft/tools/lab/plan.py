@@ -5,18 +5,18 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-BOOT_S: Final = 180.0  # until a host's services are ready: seconds, or minutes under load
+BOOT_TIMEOUT_S: Final = 180.0  # until a host's services are ready: seconds, or minutes under load
 POLL_S: Final = 0.2  # between checks for changes that are not signaled
 DISCOVERY_PORT: Final = 8087
 CLIENT_PORT: Final = 2379
 CLIENT_PORTS: Final = (CLIENT_PORT, 4001)  # the first guides use the second one
-_FIRST_HOST: Final = 101
+_FIRST_HOST_OCTET: Final = 101
 _PUBLIC_DISCOVERY: Final = re.compile(r"https?://discovery\.etcd\.io/[^\s\"']*")
 
 # As in the guides, except the backend: neighbours need no tunnel, for which an
 # ordinary user may lack the right. Workers hold a copy of the keys, so that watches on them
 # cost the central hosts nothing.
-_DOCUMENT: Final = """\
+_DEFAULT_CLOUD_CONFIG: Final = """\
 #cloud-config
 coreos:
   etcd2:
@@ -67,15 +67,20 @@ def hosts(
     names = [f"central{number + 1}" for number in range(central)]
     names += [f"worker{number + 1}" for number in range(workers)]
     texts = (
-        document or _DOCUMENT.format(role="central", proxy="off"),
-        for_workers or document or _DOCUMENT.format(role="worker", proxy="observe"),
+        document or _DEFAULT_CLOUD_CONFIG.format(role="central", proxy="off"),
+        for_workers or document or _DEFAULT_CLOUD_CONFIG.format(role="worker", proxy="observe"),
     )
     return [
-        Host(name, f"{network}.{_FIRST_HOST + number}", texts[number >= central], number < central)
+        Host(
+            name,
+            f"{network}.{_FIRST_HOST_OCTET + number}",
+            texts[number >= central],
+            number < central,
+        )
         for number, name in enumerate(names)
     ]
 
 
-def with_token(document: str, url: str) -> str:
+def with_discovery_url(document: str, url: str) -> str:
     """Replace the public discovery service, which no longer exists, by the lab's own."""
     return _PUBLIC_DISCOVERY.sub(url, document)

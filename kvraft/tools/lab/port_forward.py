@@ -21,13 +21,13 @@ import httptools
 from kvraft.lib.http.user_gate import UserGate
 
 PIPE_BYTES: Final = 64 << 10  # copied at once between a client outside and a host
-_FORBIDDEN: Final = (
+_FORBIDDEN_RESPONSE: Final = (
     b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This lab belongs to another user; `kvraft lab up` starts one of your own.\n"
 )
-_ADDRESSES: Final = frozenset((b"/v2/members", b"/v2/machines"))  # with URLs of members
+_MEMBER_LIST_PATHS: Final = frozenset((b"/v2/members", b"/v2/machines"))  # with URLs of members
 _HEADERS_END: Final = b"\r\n\r\n"
-_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
+_CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 
 
 class ExternalAccess(NamedTuple):
@@ -52,15 +52,15 @@ async def _serve(
     writer: asyncio.StreamWriter,
 ) -> None:
     if outside and not outside.gate.admits(writer.get_extra_info("socket")):
-        writer.write(_FORBIDDEN)
+        writer.write(_FORBIDDEN_RESPONSE)
         writer.close()
         return
-    requests = _Requests(outside.urls if outside else {})
+    requests = _UrlRewriter(outside.urls if outside else {})
     with suppress(OSError):
         from_host, to_host = await _connect(host, ports)
         await asyncio.gather(
             _copy(reader, to_host, requests.observe_request),
-            _copy(from_host, writer, requests.response),
+            _copy(from_host, writer, requests.rewrite_response),
         )
         to_host.close()
     writer.close()
@@ -75,7 +75,7 @@ async def _connect(
     return await asyncio.open_connection(host, ports[-1])
 
 
-class _Requests:
+class _UrlRewriter:
     """Detects requests for member URLs on a connection, and rewrites their responses."""
 
     def __init__(self, urls: Mapping[bytes, bytes]) -> None:
@@ -91,7 +91,10 @@ class _Requests:
     def on_message_complete(self) -> None:
         """Called by the parser. A client waits for the response before it sends more."""
         assert self._parser is not None
-        if self._url.partition(b"?")[0] in _ADDRESSES and self._parser.get_method() == b"GET":
+        if (
+            self._url.partition(b"?")[0] in _MEMBER_LIST_PATHS
+            and self._parser.get_method() == b"GET"
+        ):
             self._response = b""
         self._url = b""
 
@@ -104,13 +107,13 @@ class _Requests:
                 self._parser = None  # the member will reject the request
         return data
 
-    def response(self, data: bytes) -> bytes:
+    def rewrite_response(self, data: bytes) -> bytes:
         """Return the part of the responses that can be forwarded now."""
         if self._response is None:
             return data
         self._response += data
         headers, end, body = self._response.partition(_HEADERS_END)
-        length = _LENGTH.search(headers)
+        length = _CONTENT_LENGTH.search(headers)
         if not end or (length and len(body) < int(length[1])):
             return b""
         self._response = None

@@ -16,11 +16,11 @@ import kvraft
 from kvraft.errors import CallerError
 from kvraft.layers.fleet import model
 
-SSH_S: Final = 10.0  # for a connection, and for its request: both are instant in a lab
+SSH_TIMEOUT_S: Final = 10.0  # for a connection, and for its request: both are instant in a lab
 ROOT_VARIABLE: Final = model.LAB_VARIABLE
 ROOT: Final = os.environ.get(ROOT_VARIABLE, "")
 BIN_DIR: Final = "/usr/bin"
-LAB: Final = f"/run{model.LAB_URL_MARKER}"  # of a host with a disk of its own
+LAB_RUN_DIR: Final = f"/run{model.LAB_URL_MARKER}"  # of a host with a disk of its own
 PATH: Final = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin"
 _PROGRAMS: Final = {
     **dict.fromkeys(("etcd", "etcd2"), "kvraft"),
@@ -36,12 +36,12 @@ _PROGRAMS: Final = {
     "ssh": "kvraft.tools.lab.ssh",
 }
 SHELL: Final = ("sh", "-c", "cd; exec bash --norc 2>/dev/null || exec sh")  # at a terminal
-_HOSTNAMECTL: Final = """\
+_HOSTNAMECTL_SCRIPT: Final = """\
 echo "$2" >"$KVRAFT_LAB_ROOT/etc/hostname"
 [ "$KVRAFT_LAB_ROOT" ] || hostname "$2"
 """
 # On a host all users are root. Further users exist if the real machine has them.
-_SUDO: Final = """\
+_SUDO_SCRIPT: Final = """\
 user=root
 while [ $# -gt 0 ]; do
     case "$1" in
@@ -75,7 +75,7 @@ def run(*argv: str) -> str:
     return done.stdout
 
 
-def write(path: str, text: str) -> None:
+def replace_file(path: str, text: str) -> None:
     """Write a new file; the old one may be a link, or belong to another user."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     if os.path.lexists(path):
@@ -84,7 +84,7 @@ def write(path: str, text: str) -> None:
         file.write(text)
 
 
-def python(module: str) -> list[str]:
+def python_command(module: str) -> list[str]:
     """Return the argv prefix that runs a module of this kvraft, from any directory."""
     directory = os.path.dirname(os.path.dirname(os.path.abspath(kvraft.__file__)))
     return ["env", f"PYTHONPATH={directory}", sys.executable, "-P", "-m", module]
@@ -93,10 +93,16 @@ def python(module: str) -> list[str]:
 def install(root: str, environ: Mapping[str, str]) -> None:
     """Write all programs below a root; `environ` are defaults for their variables."""
     exports = "".join(f': "${{{name}={text}}}"; export {name}\n' for name, text in environ.items())
-    scripts = {name: f'exec {shlex.join(python(of))} "$@"\n' for name, of in _PROGRAMS.items()}
-    for name, script in {**scripts, "hostnamectl": _HOSTNAMECTL, "sudo": _SUDO}.items():
+    scripts = {
+        name: f'exec {shlex.join(python_command(of))} "$@"\n' for name, of in _PROGRAMS.items()
+    }
+    for name, script in {
+        **scripts,
+        "hostnamectl": _HOSTNAMECTL_SCRIPT,
+        "sudo": _SUDO_SCRIPT,
+    }.items():
         path = f"{root}{BIN_DIR}/{name}"
-        write(path, f"#!/bin/sh\n{exports}{script}")
+        replace_file(path, f"#!/bin/sh\n{exports}{script}")
         os.chmod(path, 0o755)
 
 

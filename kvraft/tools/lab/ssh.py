@@ -14,14 +14,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvraft.tools.lab.programs import LAB, ROOT, SSH_S
+from kvraft.tools.lab.programs import LAB_RUN_DIR, ROOT, SSH_TIMEOUT_S
 
 # The supervisor's socket. The directories of hosts without their own disk are beside it.
-SOCKET: Final = f"{ROOT}/../../ssh" if ROOT else f"{LAB}/ssh"
+SUPERVISOR_SOCKET: Final = f"{ROOT}/../../ssh" if ROOT else f"{LAB_RUN_DIR}/ssh"
 _PORT: Final = 22
 _OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:p:Q:R:S:W:w:"
-_FAILED: Final = 255
-_STREAMS: Final = (0, 1, 2)
+_EXIT_FAILURE: Final = 255
+_STANDARD_FDS: Final = (0, 1, 2)
 
 
 def parse(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
@@ -36,11 +36,11 @@ def parse(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
 def run(host: str, command: Sequence[str]) -> int:
     """Run a command on a host; return its exit status. Raises OSError if it is unreachable."""
     with suppress(ConnectionRefusedError):  # the refusal comes from the host, so there is a route
-        socket.create_connection((host, _PORT), SSH_S).close()
+        socket.create_connection((host, _PORT), SSH_TIMEOUT_S).close()
     with socket.socket(socket.AF_UNIX) as supervisor:
-        supervisor.connect(SOCKET)
+        supervisor.connect(SUPERVISOR_SOCKET)
         message = [host, " ".join(command), os.environ.get("TERM", "dumb")]
-        socket.send_fds(supervisor, [json.dumps(message).encode() + b"\n"], _STREAMS)
+        socket.send_fds(supervisor, [json.dumps(message).encode() + b"\n"], _STANDARD_FDS)
         response = supervisor.makefile().readline()
     if not response:
         raise ConnectionRefusedError("Connection refused")
@@ -58,7 +58,7 @@ def main() -> None:
         print(f"ssh: connect to host {host} port {_PORT}: {reason}", file=sys.stderr)
     except KeyboardInterrupt:
         pass
-    sys.exit(_FAILED)
+    sys.exit(_EXIT_FAILURE)
 
 
 if __name__ == "__main__":

@@ -29,15 +29,22 @@ from kvraft.lib.http.blocking import get
 from kvraft.lib.http.message import MAX_ERROR_BODY_BYTES, ConnectError, ConnectionLost
 from kvraft.lib.http.user_gate import ONLY_USER_VARIABLE, UserGate
 from kvraft.tools.lab import control, programs
-from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove
-from kvraft.tools.lab.plan import BOOT_S, CLIENT_PORTS, DISCOVERY_PORT, POLL_S, Host, with_token
+from kvraft.tools.lab.isolation import Isolation, Loopback, Namespaces, remove_lab
+from kvraft.tools.lab.plan import (
+    BOOT_TIMEOUT_S,
+    CLIENT_PORTS,
+    DISCOVERY_PORT,
+    POLL_S,
+    Host,
+    with_discovery_url,
+)
 from kvraft.tools.lab.port_forward import ExternalAccess, forward
-from kvraft.tools.lab.programs import ROOT_VARIABLE, SSH_S
+from kvraft.tools.lab.programs import ROOT_VARIABLE, SSH_TIMEOUT_S
 
 MAX_COMMAND_BYTES: Final = 64 << 10  # for another host; arrives in one piece
-_STREAMS: Final = 3
+_STANDARD_FD_COUNT: Final = 3
 # The terminal belongs to the caller's session, so a shell gets a new one.
-_TERMINAL: Final = (
+_PTY_SHELL_CODE: Final = (
     f"import os, pty, sys;sys.exit(os.waitstatus_to_exitcode(pty.spawn({programs.SHELL!r})))"
 )
 
@@ -48,7 +55,7 @@ class RunningHost(NamedTuple):
     """A running host: its name, its init process, and its root as in `nsenter_command`."""
 
     name: str
-    init: int
+    init_pid: int
     root: str
 
 
@@ -73,9 +80,9 @@ class SshServer:
     async def _serve(self, connection: socket.socket) -> None:
         """Run one command; send it SIGHUP if the client disconnects."""
         with connection, suppress(OSError, ValueError, TypeError):  # the request may be malformed
-            connection.settimeout(SSH_S)
+            connection.settimeout(SSH_TIMEOUT_S)
             data, streams, _, _ = await asyncio.to_thread(
-                socket.recv_fds, connection, MAX_COMMAND_BYTES, _STREAMS
+                socket.recv_fds, connection, MAX_COMMAND_BYTES, _STANDARD_FD_COUNT
             )
             connection.setblocking(False)
             try:
@@ -104,11 +111,11 @@ class SshServer:
         if command:
             argv = ["sh", "-c", f"cd; {command}"]
         elif os.isatty(in_):
-            argv = [sys.executable, "-c", _TERMINAL]
+            argv = [sys.executable, "-c", _PTY_SHELL_CODE]
         else:
             argv = list(programs.SHELL)
         return await asyncio.create_subprocess_exec(
-            *programs.nsenter_command(found.init, found.root),
+            *programs.nsenter_command(found.init_pid, found.root),
             *argv,
             stdin=in_,
             stdout=out,
@@ -127,17 +134,17 @@ class HostProcess:
         self.disk = f"{isolation.directory}/{_HOSTS_DIR}/{host.name}"
         self.root = self.disk if isolation.is_shared else ""
         self._isolation = isolation
-        self._boot = "off"
-        self._is_cut = False
+        self._boot_state = "off"
+        self._link_down = False
         self.broken: list[str] = []  # units that should run and do not
         self._process: asyncio.subprocess.Process | None = None
 
     @property
     def state(self) -> str:
         """The state in `kvraft lab status`: the boot state, or "cut off" while the link is down."""
-        return "cut off" if self._is_cut else self._boot
+        return "cut off" if self._link_down else self._boot_state
 
-    def init(self) -> int:
+    def init_pid(self) -> int:
         """Return the pid of the host's init process; 0 if the host is off."""
         process = self._process
         if process is None or process.returncode is not None:
@@ -146,13 +153,13 @@ class HostProcess:
 
     async def power_on(self) -> str:
         """Boot the host; return "" once all units are ready, or the error."""
-        if self._boot != "off":
+        if self._boot_state != "off":
             return f"{self.host.name} is on"
-        self._boot = "starting"
+        self._boot_state = "starting"
         os.makedirs(self.disk, exist_ok=True)
         self._process = process = await asyncio.create_subprocess_exec(
             *self._isolation.connect(self.host),
-            *programs.python("kvraft.tools.lab.boot"),
+            *programs.python_command("kvraft.tools.lab.boot"),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**os.environ, ROOT_VARIABLE: self.root},
@@ -166,7 +173,7 @@ class HostProcess:
         response = json.loads(line or b'{"problem": "it has ended", "broken": []}')
         problem: str = response["problem"]
         self.broken = response["broken"]
-        self._boot = "failed" if problem else "ready"
+        self._boot_state = "failed" if problem else "ready"
         return problem and f"{self.host.name}: {problem}"
 
     def warnings(self) -> list[str]:
@@ -181,12 +188,12 @@ class HostProcess:
                 self._process.kill()
             await self._process.wait()
             self._isolation.clear(self.host)
-        self._process, self._boot, self._is_cut = None, "off", False
+        self._process, self._boot_state, self._link_down = None, "off", False
 
     def set_link(self, *, connected: bool) -> None:
         """Take the network link down or up. Raises CallerError."""
         self._isolation.set_link(self.host, connected=connected)
-        self._is_cut = not connected
+        self._link_down = not connected
 
 
 class Supervisor:
@@ -196,7 +203,7 @@ class Supervisor:
         """`token` is the discovery URL of the members."""
         self._isolation = isolation
         self._machines = {machine.host.name: machine for machine in machines}
-        self._token = token
+        self._discovery_url = token
         self.ended = asyncio.Event()
 
     async def boot(self) -> str:
@@ -217,7 +224,7 @@ class Supervisor:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Execute one command, if it comes from the lab's user."""
         command = ""
-        if control.peer(writer.get_extra_info("socket"))[1] == os.getuid():
+        if control.peer_credentials(writer.get_extra_info("socket"))[1] == os.getuid():
             command, name = json.loads(await reader.readline())
             try:
                 response = await self._execute(command, name)
@@ -242,13 +249,13 @@ class Supervisor:
                 if machine.state == "off":
                     return {"refused": f"{name} is off"}
                 machine.set_link(connected=command == "heal")
-            return {"init": machine.init(), "root": machine.root, "shared": shared}
+            return {"init": machine.init_pid(), "root": machine.root, "shared": shared}
         return {"hosts": self.host_rows(), "log": _log_path(self._isolation), "shared": shared}
 
     def find(self, name: str) -> RunningHost | None:
         """Return the running host with this name or address, if any."""
         for machine in self._machines.values():
-            if name in machine.host[:2] and (init := machine.init()):
+            if name in machine.host[:2] and (init := machine.init_pid()):
                 return RunningHost(machine.host.name, init, machine.root)
         return None
 
@@ -261,7 +268,9 @@ class Supervisor:
     async def _wait_for_members(self, count: int, starting: Sequence[asyncio.Task[str]]) -> None:
         """Wait until `count` members have registered, or a host has finished its boot."""
         while not any(task.done() for task in starting):
-            known = json.loads(await asyncio.to_thread(_get, self._token))["node"]
+            known = json.loads(await asyncio.to_thread(_get_with_retries, self._discovery_url))[
+                "node"
+            ]
             if len(known.get("nodes", ())) >= count:
                 return
             await asyncio.sleep(POLL_S)
@@ -271,7 +280,7 @@ class ProgressPrinter:
     """Prints progress for the process that starts the lab; exits if that process has gone."""
 
     def __init__(self) -> None:
-        self._task = asyncio.create_task(self._repeat())
+        self._task = asyncio.create_task(self._send_keepalives())
 
     def report(self, **what: object) -> None:
         """Print a line of JSON; exit if the pipe has no reader."""
@@ -280,7 +289,7 @@ class ProgressPrinter:
         except BrokenPipeError:
             os._exit(1)
 
-    async def _repeat(self) -> None:
+    async def _send_keepalives(self) -> None:
         while True:
             self.report()
             await asyncio.sleep(POLL_S)
@@ -294,17 +303,17 @@ class ProgressPrinter:
 async def run(config: dict[str, Any], isolation: Isolation) -> None:
     progress = ProgressPrinter()
     isolation.prepare()
-    _log_to(_log_path(isolation))
+    _redirect_stderr(_log_path(isolation))
     discovery = f"{isolation.network}.1:{DISCOVERY_PORT}"
     argv = ("--embedded", f"{isolation.directory}/discovery", "--addr", discovery)
     await asyncio.create_subprocess_exec(
-        *programs.python("kvraft.server.discovery"),
+        *programs.python_command("kvraft.server.discovery"),
         *(*argv, "--host", f"http://{discovery}"),
         stdout=subprocess.DEVNULL,
     )
     hosts = [Host(*each) for each in config["hosts"]]
     size = sum(host.is_central for host in hosts)
-    token = await asyncio.to_thread(_get, f"http://{discovery}/new?size={size}")
+    token = await asyncio.to_thread(_get_with_retries, f"http://{discovery}/new?size={size}")
     outside = ExternalAccess(
         UserGate(config["user"], socket.socket(fileno=config["kernel"])),
         {
@@ -315,7 +324,7 @@ async def run(config: dict[str, Any], isolation: Isolation) -> None:
     )
     machines = []
     for host, (descriptor, url) in zip(hosts, config["ports"], strict=True):
-        document = with_token(host.document, token.strip())
+        document = with_discovery_url(host.document, token.strip())
         if isolation.is_shared:  # all hosts share the ports of one machine
             document = document.replace("0.0.0.0", host.address)
         machines.append(HostProcess(host._replace(document=document), url, isolation))
@@ -336,21 +345,23 @@ def _log_path(isolation: Isolation) -> str:
     return f"{isolation.directory}/log"
 
 
-def _log_to(path: str) -> None:
+def _redirect_stderr(path: str) -> None:
     """Log to a file, as the reader of standard error may have gone."""
     with open(path, "ab") as log:
         os.dup2(log.fileno(), sys.stderr.fileno())
 
 
-def _get(url: str) -> str:
+def _get_with_retries(url: str) -> str:
     """Read a URL of a service that may still be starting; retries until BOOT_S has passed."""
-    deadline_s = time.monotonic() + BOOT_S
+    deadline_s = time.monotonic() + BOOT_TIMEOUT_S
     while True:
         try:
-            with closing(get(url, url[url.index("/", len("http://")) :], BOOT_S)) as connection:
+            with closing(
+                get(url, url[url.index("/", len("http://")) :], BOOT_TIMEOUT_S)
+            ) as connection:
                 if connection.response.status >= 300:
                     raise ConnectionLost(f"{url} answers with status {connection.response.status}")
-                return connection.read_all(BOOT_S, MAX_ERROR_BODY_BYTES).decode()
+                return connection.read_all(BOOT_TIMEOUT_S, MAX_ERROR_BODY_BYTES).decode()
         except (ConnectError, ConnectionLost):
             if time.monotonic() > deadline_s:
                 raise
@@ -367,21 +378,21 @@ def main() -> None:
     os.environ[ONLY_USER_VARIABLE] = str(
         os.getuid()
     )  # other users of the machine share its network
-    guard = os.getpid()
+    parent_pid = os.getpid()
     if child := os.fork():
         os.waitpid(child, 0)
     else:
-        threading.Thread(target=_watch, args=(guard, directory), daemon=True).start()
+        threading.Thread(target=_watch_parent, args=(parent_pid, directory), daemon=True).start()
         asyncio.run(run(config, Loopback(directory, config["network"])))
-    remove(directory)
+    remove_lab(directory)
     os._exit(0)
 
 
-def _watch(guard: int, directory: str) -> None:
+def _watch_parent(parent_pid: int, directory: str) -> None:
     """Remove the lab when the parent has ended."""
-    while os.getppid() == guard:
+    while os.getppid() == parent_pid:
         time.sleep(POLL_S)
-    remove(directory)
+    remove_lab(directory)
     os._exit(1)
 
 

@@ -24,64 +24,68 @@ from kvraft.layers.fleet.process.lifecycle import AT_REST, State
 from kvraft.layers.fleet.process.unit_directory import UNIT, UnitDirectory, relations
 from kvraft.layers.fleet.unit_file import UnitFile
 from kvraft.tools.lab.plan import POLL_S
-from kvraft.tools.lab.programs import BIN_DIR, LAB, ROOT, print_table
+from kvraft.tools.lab.programs import BIN_DIR, LAB_RUN_DIR, ROOT, print_table
 
-UNIT_START_S: Final = 90.0  # for `systemctl start`, as systemd
-UNITS: Final = f"{ROOT}/run/units"
-FLEET_UNITS: Final = f"{ROOT}/run/fleet/units"
+UNIT_START_TIMEOUT_S: Final = 90.0  # for `systemctl start`, as systemd
+HOST_STATE_DIR: Final = f"{ROOT}/run/units"
+FLEET_STATE_DIR: Final = f"{ROOT}/run/fleet/units"
 _USAGE: Final = """\
 usage: systemctl start|stop|restart|status|is-active|enable|disable|cat UNIT...
        systemctl list-units|daemon-reload"""
-_SERVICE: Final = ".service"
-_FAILED: Final = 1
-_INACTIVE: Final = 3
-_UNKNOWN: Final = 5
+_SERVICE_SUFFIX: Final = ".service"
+_EXIT_FAILURE: Final = 1
+_EXIT_INACTIVE: Final = 3
+_EXIT_NO_SUCH_UNIT: Final = 5
 
 UNIT_DIRS: Final = tuple(f"{ROOT}/{directory}/systemd/system" for directory in ("etc", "run"))
 """In order of precedence, for unit files with the same name."""
-WANTED: Final = f"{UNIT_DIRS[0]}/multi-user.target.wants"
-_MASKED: Final = "/dev/null"
-_RESTART: Final = "Restart=always\nRestartSec=3\n"
-_ETCD: Final = (
+WANTS_DIR: Final = f"{UNIT_DIRS[0]}/multi-user.target.wants"
+_MASK_TARGET: Final = "/dev/null"
+_RESTART_OPTIONS: Final = "Restart=always\nRestartSec=3\n"
+_ETCD_UNIT: Final = (
     f"[Service]\nEnvironment=ETCD_DATA_DIR={ROOT}/var/lib/etcd2 ETCD_NAME=%m\n"
-    f"ExecStart=/usr/bin/etcd2\n{_RESTART}"
+    f"ExecStart=/usr/bin/etcd2\n{_RESTART_OPTIONS}"
 )
 # Documents set up and restart these units, but in a lab they have nothing to do.
-_IDLE: Final = """
+_NO_OP_UNITS: Final = """
     docker.service early-docker.service locksmithd.service sshd.service systemd-networkd.service
     systemd-timesyncd.service update-engine.service""".split()
 # The units of CoreOS; a cloud-config adds settings and starts them.
-BUILT_IN: Final = {
-    **dict.fromkeys(("etcd.service", "etcd2.service"), _ETCD),  # the first guides use etcd.service
-    **dict.fromkeys(_IDLE, "[Service]\nExecStart=/bin/sleep infinity\n"),
+BUILT_IN_UNITS: Final = {
+    **dict.fromkeys(
+        ("etcd.service", "etcd2.service"), _ETCD_UNIT
+    ),  # the first guides use etcd.service
+    **dict.fromkeys(_NO_OP_UNITS, "[Service]\nExecStart=/bin/sleep infinity\n"),
     "fleet.service": f"[Service]\nExecStart=/usr/bin/fleetd -unit-backend=process "
-    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB}/fleet.sock\n{_RESTART}",
+    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB}/fleet.sock\n{_RESTART_OPTIONS}",
     "flanneld.service": "[Service]\nEnvironmentFile=-/run/flannel/options.env\n"
-    f"ExecStart=/usr/bin/flanneld\n{_RESTART}",
+    f"ExecStart=/usr/bin/flanneld\n{_RESTART_OPTIONS}",
     "confd.service": "[Service]\n"
-    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n{_RESTART}",
+    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n{_RESTART_OPTIONS}",
 }
 if ROOT:  # flanneld must not change the network of the real machine
-    BUILT_IN["flanneld.service"] = f"[Service]\nExecStart=/bin/sleep infinity\n{_RESTART}"
+    BUILT_IN_UNITS["flanneld.service"] = (
+        f"[Service]\nExecStart=/bin/sleep infinity\n{_RESTART_OPTIONS}"
+    )
 
 
 class SystemctlError(CallerError):
     """A command has failed; `code` is the exit status."""
 
-    def __init__(self, text: str, code: int = _FAILED) -> None:
+    def __init__(self, text: str, code: int = _EXIT_FAILURE) -> None:
         super().__init__(text)
         self.code = code
 
 
-def open_backend(directory: str = UNITS) -> ProcessBackend:
+def open_backend(directory: str = HOST_STATE_DIR) -> ProcessBackend:
     """Open the backend of the host's own units, or of fleet's."""
     with open(f"{ROOT}/etc/machine-id", encoding="ascii") as file:
         return ProcessBackend(directory, file.read().strip())
 
 
-def directory_of(unit: str) -> str:
+def state_dir_of(unit: str) -> str:
     """Return the directory with the state of a unit."""
-    return FLEET_UNITS if UnitDirectory(FLEET_UNITS, unit).is_loaded() else UNITS
+    return FLEET_STATE_DIR if UnitDirectory(FLEET_STATE_DIR, unit).is_loaded() else HOST_STATE_DIR
 
 
 class Manager:
@@ -113,14 +117,16 @@ class Manager:
 
     async def start(self, name: str) -> int:
         """Start a unit, and wait until it runs or has failed."""
-        if not name.endswith(_SERVICE):  # guides have other units, but nothing in a lab needs them
-            self._text(name)
+        if not name.endswith(
+            _SERVICE_SUFFIX
+        ):  # guides have other units, but nothing in a lab needs them
+            self._require_unit_text(name)
             print(f"{name}: has no effect: a lab runs services only", file=sys.stderr)
             return 0
-        if self._directory == UNITS:  # the fleet has loaded its own
+        if self._directory == HOST_STATE_DIR:  # the fleet has loaded its own
             await self._load(name)
         await self._backend.start(name)
-        async with asyncio.timeout(UNIT_START_S):
+        async with asyncio.timeout(UNIT_START_TIMEOUT_S):
             state = await self._wait_for(name, State.RUNNING, State.EXITED, State.AUTO_RESTART)
         if state in (State.FAILED, State.AUTO_RESTART):
             raise SystemctlError(f"Job for {name} failed. See 'journalctl -u {name}' for details.")
@@ -163,36 +169,36 @@ class Manager:
     async def is_active(self, name: str) -> int:
         state = await self._state(name)
         print(state.active)
-        return 0 if state.active == "active" else _INACTIVE
+        return 0 if state.active == "active" else _EXIT_INACTIVE
 
     async def enable(self, name: str) -> int:
         """Have the unit started at each boot."""
-        os.makedirs(WANTED, exist_ok=True)
+        os.makedirs(WANTS_DIR, exist_ok=True)
         with suppress(FileExistsError):
-            os.symlink(f"{UNIT_DIRS[0]}/{name}", f"{WANTED}/{name}")
+            os.symlink(f"{UNIT_DIRS[0]}/{name}", f"{WANTS_DIR}/{name}")
         return 0
 
     async def disable(self, name: str) -> int:
         with suppress(FileNotFoundError):
-            os.unlink(f"{WANTED}/{name}")
+            os.unlink(f"{WANTS_DIR}/{name}")
         return 0
 
     async def cat(self, name: str) -> int:
-        print(self._text(name))
+        print(self._require_unit_text(name))
         return 0
 
-    def _text(self, name: str) -> str:
+    def _require_unit_text(self, name: str) -> str:
         text = (
             unit_text(name)
-            if self._directory == UNITS
+            if self._directory == HOST_STATE_DIR
             else UnitDirectory(self._directory, name).read(UNIT)
         )
         if text is None:
-            raise SystemctlError(f"Unit {name} not found.", _UNKNOWN)
+            raise SystemctlError(f"Unit {name} not found.", _EXIT_NO_SUCH_UNIT)
         return text
 
     async def _load(self, name: str) -> None:
-        if not self._text(name):
+        if not self._require_unit_text(name):
             raise SystemctlError(f"Unit {name} is masked.")
         file = find_unit(name)
         assert file is not None
@@ -215,7 +221,7 @@ class Manager:
 async def list_units() -> None:
     """Print running and failed units, the host's own and the fleet's."""
     rows = [("UNIT", "LOAD", "ACTIVE", "SUB")]
-    for directory in (UNITS, FLEET_UNITS):
+    for directory in (HOST_STATE_DIR, FLEET_STATE_DIR):
         backend = open_backend(directory)
         states = await backend.states(await backend.units())
         rows += [(name, *state) for name, state in states.items() if state.active != "inactive"]
@@ -224,7 +230,7 @@ async def list_units() -> None:
 
 async def run(argv: list[str]) -> int:
     """Execute a command line without its options; return the exit status."""
-    manager = Manager(open_backend(), UNITS)
+    manager = Manager(open_backend(), HOST_STATE_DIR)
     if argv == ["daemon-reload"]:
         await manager.reload()
         return 0
@@ -235,7 +241,7 @@ async def run(argv: list[str]) -> int:
         raise SystemctlError(_USAGE)
     codes = []
     for name in map(names.complete, argv[1:]):
-        directory = directory_of(name)
+        directory = state_dir_of(name)
         manager = Manager(open_backend(directory), directory)
         try:
             codes.append(await manager.commands[argv[0]](name))
@@ -244,12 +250,12 @@ async def run(argv: list[str]) -> int:
             codes.append(error.code)
         except (KvraftError, OSError, TimeoutError) as error:
             print(f"{name}: {str(error) or 'it takes too long'}", file=sys.stderr)
-            codes.append(_FAILED)
+            codes.append(_EXIT_FAILURE)
     return max(codes)
 
 
 def known_units() -> set[str]:
-    found = set(BUILT_IN)
+    found = set(BUILT_IN_UNITS)
     for directory in filter(os.path.isdir, UNIT_DIRS):
         found |= {name for name in os.listdir(directory) if name.endswith(".service")}
     return {name for name in found if not names.split(name).is_template}
@@ -264,12 +270,12 @@ def unit_text(name: str) -> str | None:
     for own in filter(None, (name, unit.template)):
         for directory in UNIT_DIRS:
             path = f"{directory}/{own}"
-            if os.path.islink(path) and os.readlink(path) == _MASKED:
+            if os.path.islink(path) and os.readlink(path) == _MASK_TARGET:
                 return ""
             if os.path.exists(path):
-                return "\n".join((_read(path), *_drop_ins(own)))
-        if own in BUILT_IN:
-            return "\n".join((BUILT_IN[own], *_drop_ins(own)))
+                return "\n".join((_read(path), *_read_drop_ins(own)))
+        if own in BUILT_IN_UNITS:
+            return "\n".join((BUILT_IN_UNITS[own], *_read_drop_ins(own)))
     return None
 
 
@@ -279,10 +285,10 @@ def find_unit(name: str) -> UnitFile | None:
     Raises UnitFileError or OSError.
     """
     text = unit_text(name)
-    return unit_file.parse(_placed(text)) if text else None
+    return unit_file.parse(_prefix_paths(text)) if text else None
 
 
-def _placed(text: str) -> str:
+def _prefix_paths(text: str) -> str:
     """Adapt the paths of programs for a host without a disk of its own."""
     if ROOT:
         text = re.sub(r"(?m)^(EnvironmentFile=-?)/", rf"\1{ROOT}/", text)
@@ -290,7 +296,7 @@ def _placed(text: str) -> str:
     return text
 
 
-def _drop_ins(name: str) -> list[str]:
+def _read_drop_ins(name: str) -> list[str]:
     """Read a unit's drop-ins, in the order of their names."""
     found: dict[str, str] = {}
     for unit_dir in reversed(UNIT_DIRS):

@@ -61,7 +61,7 @@ class Place:
 
 @pytest.fixture(autouse=True)
 def _quick_and_harmless(monkeypatch):
-    monkeypatch.setattr(check, "_SYNCS", 3)
+    monkeypatch.setattr(check, "_PROBE_SYNCS", 3)
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, before)
@@ -466,7 +466,7 @@ def test_the_file_system(place, monkeypatch, kind, mark, part):
 
 
 def test_a_clock_that_was_never_set():
-    (found,) = check._clock(0.0)
+    (found,) = check._check_clock(0.0)
     assert found.severity is WARNING
     assert "1970-01-01" in found.text
 
@@ -481,6 +481,6 @@ def test_a_clock_that_was_never_set():
 )
 def test_open_files(monkeypatch, limit, mark, part):
     monkeypatch.setattr(resource, "getrlimit", lambda _what: (limit, limit))
-    (found,) = check._descriptors()
+    (found,) = check._check_descriptor_limit()
     assert found.severity is mark
     assert part in found.text

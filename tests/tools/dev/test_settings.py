@@ -10,7 +10,13 @@ import pytest
 
 from kvraft.errors import KvraftError
 from kvraft.tools.dev import main
-from kvraft.tools.dev.settings import DevSettings, default_ports, listener_at, parse, port_is_free
+from kvraft.tools.dev.settings import (
+    DevSettings,
+    default_ports,
+    describe_listener,
+    parse,
+    port_is_free,
+)
 
 
 def test_nothing_and_everything() -> None:
@@ -74,9 +80,9 @@ def test_a_port_in_use_is_not_free(host: str) -> None:
     with closing(socket.create_server((host, 0), family=family)) as taken:
         port = taken.getsockname()[1]
         assert not port_is_free(port)
-        assert listener_at(port).endswith(f" (process {os.getpid()})")
+        assert describe_listener(port).endswith(f" (process {os.getpid()})")
     assert port_is_free(port)
-    assert listener_at(port) == "another program"
+    assert describe_listener(port) == "another program"
 
 
 @pytest.mark.asyncio

@@ -16,7 +16,7 @@ from typing import TextIO
 import pytest
 
 from kvraft.tools.dev import terminal
-from kvraft.tools.dev.terminal import HISTORY_LINES, Editor, Keyboard, Screen, window
+from kvraft.tools.dev.terminal import HISTORY_LINES, Editor, Keyboard, Screen, visible_part
 from tests.support.loops import until
 
 
@@ -49,11 +49,11 @@ def test_a_typed_command_stays_above_its_result() -> None:
     out = Terminal()
     screen = Screen(out, {})
     screen.prompt()
-    screen.typed("hel", 1)
+    screen.show_input("hel", 1)
     screen.line("m1 leads")  # what is being typed comes again below it
-    screen.entered("heal")
-    screen.typed("", 0)
-    screen.entered("ahead")  # before there was a prompt again
+    screen.echo_command("heal")
+    screen.show_input("", 0)
+    screen.echo_command("ahead")  # before there was a prompt again
     screen.line("done")
     assert out.getvalue() == (
         "> \r\x1b[K> hel\x1b[2D\r\x1b[Km1 leads\n> hel\x1b[2D\r\x1b[K> heal\n> ahead\ndone\n"
@@ -65,7 +65,7 @@ def test_a_file_gets_lines() -> None:
     screen = Screen(out, {})
     screen.prompt()
     screen.note("for somebody who waits")
-    screen.entered("typed into a file")
+    screen.echo_command("typed into a file")
     screen.line(screen.dim("up"))
     screen.leave_prompt()
     assert out.getvalue() == "up\n"
@@ -182,7 +182,7 @@ def test_several_choices_are_shown_and_an_empty_line_ends() -> None:
 def test_long_lines_are_shown_around_the_cursor(
     cursor: int, width: int, seen: tuple[str, int]
 ) -> None:
-    assert window("0123456789", cursor, width) == seen
+    assert visible_part("0123456789", cursor, width) == seen
 
 
 class Recorder:

@@ -63,7 +63,7 @@ def test_nothing_is_done_to_what_is_not_there_or_runs():
     ("text", "ports"), [("80", (80, 80)), ("81:80", (81, 80)), ("127.0.0.1:81:80/tcp", (81, 80))]
 )
 def test_ports(text, ports):
-    assert docker._published(text) == ports
+    assert docker._parse_port_mapping(text) == ports
 
 
 def test_options_end_before_the_command(monkeypatch):

@@ -160,8 +160,8 @@ def test_a_document_with_a_mistake_starts_nothing(lab, tmp_path):
 def test_the_place_of_a_lab_that_another_user_has_taken():
     """Its answers could make `enter` run the other user's programs."""
     name = f"test-{os.getpid()}"
-    with control.listener(name) as listening, pytest.MonkeyPatch.context() as patch:
+    with control.bind_socket(name) as listening, pytest.MonkeyPatch.context() as patch:
         listening.listen()
-        patch.setattr(control, "peer", lambda _: (os.getpid(), os.getuid() + 1))
+        patch.setattr(control, "peer_credentials", lambda _: (os.getpid(), os.getuid() + 1))
         with pytest.raises(CallerError, match=f"has taken the name {name}"):
             control.request(name, "enter", "central1")

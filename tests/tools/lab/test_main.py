@@ -25,7 +25,7 @@ def test_a_first_word_that_is_no_command(tmp_path, capsys):
 def test_what_is_ignored_in_a_document_is_reported(tmp_path, capsys):
     document = tmp_path / "cloud-config.yml"
     document.write_text("#cloud-config\ncoreos:\n  etcd2:\n    nam: a\n")
-    assert main._read(str(document)).startswith("#cloud-config")
+    assert main._read_cloud_config(str(document)).startswith("#cloud-config")
     output = capsys.readouterr().err
     assert output == f'{document}:\nline 4: warning: unrecognized key "nam"\n'
 
@@ -55,7 +55,7 @@ def test_documents_of_the_user():
 
 def test_the_public_discovery_is_replaced():
     text = "discovery: https://discovery.etcd.io/<token>\nother: https://discovery.etcd.iox/a"
-    assert plan.with_token(text, "http://here/1") == (
+    assert plan.with_discovery_url(text, "http://here/1") == (
         "discovery: http://here/1\nother: https://discovery.etcd.iox/a"
     )
 

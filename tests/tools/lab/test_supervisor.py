@@ -71,7 +71,7 @@ def test_a_unit_of_the_users_may_fail(monkeypatch):
     async def states():
         return {name: RunState("loaded", active, "") for name, active in next(polls).items()}
 
-    monkeypatch.setattr(boot, "_states", states)
+    monkeypatch.setattr(boot, "_unit_states", states)
     monkeypatch.setattr(boot, "POLL_S", 0)
     assert boot.wait_for_units() == ["b.service"]
     assert not list(polls)

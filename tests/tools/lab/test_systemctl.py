@@ -46,11 +46,11 @@ async def test_stop_and_start_return_when_it_is_done(tmp_path):
 @pytest.mark.asyncio
 async def test_what_is_no_service_changes_nothing(tmp_path, monkeypatch, capsys):
     """A well-known cloud-config opens a socket for docker."""
-    monkeypatch.setattr(systemctl, "UNITS", str(tmp_path / "units"))
+    monkeypatch.setattr(systemctl, "HOST_STATE_DIR", str(tmp_path / "units"))
     monkeypatch.setattr(systemctl, "UNIT_DIRS", (str(tmp_path),))
     (tmp_path / "docker-tcp.socket").write_text("[Socket]\nListenStream=2375\n")
     async with backend_in(tmp_path) as backend:
-        manager = Manager(backend, systemctl.UNITS)
+        manager = Manager(backend, systemctl.HOST_STATE_DIR)
         assert await manager.start("docker-tcp.socket") == 0
         assert "docker-tcp.socket: has no effect" in capsys.readouterr().err
         with pytest.raises(SystemctlError, match="not found"):
