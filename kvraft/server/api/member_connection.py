@@ -57,9 +57,8 @@ MAX_CACHED_HEADER_BYTES: Final = 1024  # per set: what clients send is shorter
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-_DEFERRED_BODY_HEADERS: Final = frozenset(
-    (b"expect", b"transfer-encoding")
-)  # the body may follow later
+# With these headers the body may follow later.
+_DEFERRED_BODY_HEADERS: Final = frozenset((b"expect", b"transfer-encoding"))
 _FORWARDED_METHODS: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # by the fast path
 _SLASH: Final = ord("/")
 _GET_PREFIX: Final = b"GET "

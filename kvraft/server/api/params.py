@@ -169,7 +169,7 @@ def _decode(text: bytes) -> bytes:
     if escaped and not is_well_escaped(text):
         wrong = _BAD_ESCAPE(text)
         assert wrong is not None
-        cause = f"invalid URL escape {quote(wrong[0].percent_decode('utf-8', 'surrogateescape'))}"
+        cause = f"invalid URL escape {quote(wrong[0].decode('utf-8', 'surrogateescape'))}"
         raise BadParameters(INVALID_FORM, cause.encode())
     if _PLUS in text:
         text = text.replace(b"+", b" ")

@@ -154,8 +154,8 @@ class Exchange:
     def respond(self, status: int, headers: bytes, body: bytes, sniffed_type: bytes = b"") -> None:
         """Respond with a complete body.
 
-        `headers` are lines sorted by name; `sniffed_type` is a Content-Type that Go would have derived
-        from the body, and therefore puts after Content-Length.
+        `headers` are lines sorted by name; `sniffed_type` is a Content-Type that Go would have
+        derived from the body, and therefore puts after Content-Length.
         """
         if self._stage is GONE:
             return
