@@ -47,7 +47,7 @@ class Host(NamedTuple):
 
 
 def render(root: Item, host: Host) -> list[Step]:
-    """All steps for a document without errors."""
+    """Return all steps for a cloud-config that has no errors."""
     return [
         *host_name(root.word("hostname"), host),
         *_not_applied(root),
@@ -57,7 +57,7 @@ def render(root: Item, host: Host) -> list[Step]:
 
 
 def host_name(name: str, host: Host) -> Iterator[Step]:
-    """Give the host its name, if the document has one."""
+    """Yield the step that sets the host name, if the document has one."""
     if name and host.is_this_host:
         yield Call(("hostnamectl", "set-hostname", name))
     elif name:
@@ -92,7 +92,7 @@ def _files(root: Item, host: Host) -> Iterator[Write]:
 
 
 def environment(host: Host) -> Iterator[Write]:
-    """Write the host's addresses to the file that units read."""
+    """Yield the step that writes the host's addresses to /etc/environment, if they changed."""
     before = host.read(ENVIRONMENT_FILE)
     after = updated(before, with_value(host.environ))
     if after != before:
@@ -150,7 +150,7 @@ def _assignments(section: Item, fields: Mapping[str, Field], prefix: str) -> dic
 
 
 def _value(item: Item, field: Field) -> str:
-    """The value as Go prints it; "" for a zero."""
+    """Format a value as Go prints it; return "" for a zero value."""
     if field.kind == BOOL:
         return "true" if item.value is True else ""
     if field.kind not in (INT, FLOAT):
@@ -159,7 +159,7 @@ def _value(item: Item, field: Field) -> str:
 
 
 ENVIRONMENT_FILE: Final = "/etc/environment"
-# The name in a document, and the variable with its value, here and in /etc/environment.
+# Maps each `$name` in a document to the environment variable that holds its value.
 ADDRESSES: Final = {
     "public_ipv4": "COREOS_PUBLIC_IPV4",
     "private_ipv4": "COREOS_PRIVATE_IPV4",
@@ -172,10 +172,10 @@ _ASSIGNMENT: Final = re.compile(r"(\w+)=", re.ASCII)
 
 
 def substitute(text: str, environ: Mapping[str, str]) -> str:
-    """Insert the addresses. An unknown one is empty, and `\\$` stands for a dollar.
+    r"""Substitute the address variables. An unset one is empty, and `\\$` is a literal dollar.
 
-    A name right after another one is not replaced: coreos-cloudinit did the same, and documents
-    may rely on it.
+    A name right after another one is not replaced: coreos-cloudinit did the same, and documents may
+    rely on it.
     """
     for name, variable in ADDRESSES.items():
         value = environ.get(variable, "")
@@ -186,7 +186,7 @@ def substitute(text: str, environ: Mapping[str, str]) -> str:
 
 
 def without_value(text: str, environ: Mapping[str, str]) -> Iterator[tuple[int, str]]:
-    """The variables in a document that have no value, each with its first line."""
+    """Yield the first line number and the name of each unset variable in a document."""
     left = {name for name, variable in ADDRESSES.items() if not environ.get(variable)}
     for number, line in enumerate(text.split("\n"), 1):
         if "$" in line:
@@ -197,12 +197,12 @@ def without_value(text: str, environ: Mapping[str, str]) -> Iterator[tuple[int, 
 
 
 def with_value(environ: Mapping[str, str]) -> dict[str, str]:
-    """The variables that have a value, as in /etc/environment."""
+    """Return the address variables that are set, by their names in /etc/environment."""
     return {name: environ[name] for name in ADDRESSES.values() if environ.get(name)}
 
 
 def updated(content: str, values: Mapping[str, str]) -> str:
-    """Set values in a file of assignments: in their lines, or sorted at the end."""
+    """Update the NAME=value lines of a file; new names are appended in sorted order."""
     if not values:
         return content
     left = dict(values)

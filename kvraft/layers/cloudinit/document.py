@@ -17,7 +17,7 @@ from kvraft.lib.go.goyaml.reader import Node, Scalar
 from kvraft.lib.go.goyaml.scalars import Value
 from kvraft.lib.program.optional_deps import import_optional
 
-MAX_VALUES: Final = 100_000  # and keys of a document; usual ones have a hundred
+MAX_VALUES: Final = 100_000  # values and keys in a document; usual ones have a hundred
 
 MAP: Final = "map"
 LIST: Final = "slice"
@@ -39,24 +39,24 @@ class Item(NamedTuple):
     text: str = ""
     value: Value = None
     items: tuple[Item, ...] = ()
-    next_line: int = 0  # of a whole document: the line of a second one, which is not read
+    next_line: int = 0  # root only: where a second, ignored YAML document starts
 
     def child(self, name: str) -> Item | None:
-        """The value of a key; None if it is missing or null."""
+        """Return the value of a key; None if it is missing or null."""
         for item in self.items:
             if item.name == name:
                 return None if item.kind == NULL else item
         return None
 
     def at(self, *names: str) -> Item:
-        """The value at a path of keys; EMPTY if it is missing or null."""
+        """Return the value at a path of keys; EMPTY if it is missing or null."""
         item = self
         for name in names:
             item = item.child(name) or EMPTY
         return item
 
     def word(self, name: str) -> str:
-        """The text of a key's value, or "" if it has none."""
+        """Return the text of a key's scalar value, or "" if it has none."""
         item = self.child(name)
         return item.text if item is not None and item.is_scalar() else ""
 
@@ -71,7 +71,7 @@ class Item(NamedTuple):
         return tuple(one for one in item.items if one.kind == MAP)
 
     def is_scalar(self) -> bool:
-        """Whether it is a string, a number or a boolean."""
+        """Return whether the value is a string, a number or a boolean."""
         return self.kind in (TEXT, INT, FLOAT, BOOL)
 
 
@@ -87,7 +87,7 @@ def parse(text: str) -> Item:
 
 
 def _item(node: Node, name: str, line: int) -> Item:
-    """`line` is that of the name."""
+    """Convert a YAML node to an Item; `line` is the line of its key."""
     if isinstance(node, Scalar):
         return Item(name, line, _KINDS[type(node.value)], node.text, node.value)
     if isinstance(node, reader.Sequence):
@@ -104,7 +104,7 @@ def _item(node: Node, name: str, line: int) -> Item:
 
 
 def _joined(nodes: list[Node]) -> Node:
-    """The joined values of a repeated key."""
+    """Merge the values of a repeated key."""
     last = nodes[-1]
     if len(nodes) == 1 or isinstance(last, Scalar):
         return last

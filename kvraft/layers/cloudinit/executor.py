@@ -17,8 +17,8 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit.plan import Call, Mask, Step, Unmask, Write
 from kvraft.lib.atomic_file import AtomicFile, file_error
 
-MAX_TABLE_CHARS: Final = 64 << 20  # of a file that is read on the host; /etc/passwd is the longest
-MAX_LINKS: Final = 40  # followed on the way to a file; what Linux does
+MAX_TABLE_CHARS: Final = 64 << 20  # read from the host; /etc/passwd is the longest
+MAX_LINKS: Final = 40  # followed while resolving a path, as in Linux
 
 _DIRECTORY_MODE: Final = 0o755
 _DEV_NULL: Final = "/dev/null"
@@ -31,14 +31,14 @@ class ApplyError(CallerError):
 
 
 class RootDirectory:
-    """The files of a system, by its root directory."""
+    """The file system of the target system, below its root directory."""
 
     def __init__(self, root: str) -> None:
         self.root = os.path.abspath(root)
         self.is_this_host = self.root == "/"
 
     def resolve(self, path: str, *, follow: bool = False) -> str:
-        """The real path of a file in that system, with all links followed; never outside the root.
+        """Resolve a path and its symbolic links without ever leaving the root.
 
         A link at the end of the path is followed only with `follow`.
         """
@@ -64,7 +64,7 @@ class RootDirectory:
         return os.path.join(self.root, *found)
 
     def read(self, path: str) -> str:
-        """The content of a file, or "" without a regular file. Raises CallerError."""
+        """Read a file; return "" if it is missing or not regular. Raises CallerError."""
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:
             handle = os.open(self.resolve(path, follow=True), flags)
@@ -81,7 +81,7 @@ class RootDirectory:
         return text
 
     def is_read_only(self, path: str) -> bool:
-        """Whether a path is on a read-only file system. Raises CallerError."""
+        """Return whether a path is on a read-only file system. Raises CallerError."""
         directory = os.path.dirname(self.resolve(path))
         while not os.path.isdir(directory):
             directory = os.path.dirname(directory)
@@ -143,7 +143,7 @@ def _remove_if_empty(path: str) -> None:
 
 
 def _owner(step: Write, tree: RootDirectory) -> tuple[int | None, int | None]:
-    """The ids for `user`, `user:group` or `:group` in that system."""
+    """Return the uid and gid for `user`, `user:group` or `:group` in the target system."""
     user, _, group = step.owner.partition(":")
     return (
         _id_of(user, "/etc/passwd", step, tree) if user else None,
@@ -153,7 +153,7 @@ def _owner(step: Write, tree: RootDirectory) -> tuple[int | None, int | None]:
 
 def _id_of(name: str, table: str, step: Write, tree: RootDirectory) -> int:
     if name == "root":
-        return 0  # a new image may have no table yet
+        return 0  # a new image may have no /etc/passwd or /etc/group yet
     number = name if name.isdecimal() else ""
     if not number:
         for line in tree.read(table).splitlines():
@@ -202,7 +202,7 @@ def _unmask(path: str) -> bool:
 
 
 def _run(call: Call, report: Callable[[str], None]) -> None:
-    """Run a program, which shares our output."""
+    """Run a command, which inherits stdout and stderr, and report a failure."""
     try:
         status = subprocess.run(call.words, input=call.text.encode(), check=False).returncode
     except OSError as error:

@@ -38,7 +38,7 @@ _NOT_APPLIED: Final = (
 
 
 def is_ignition(text: str) -> bool:
-    """Whether a document is for Ignition. Raises DocumentError."""
+    """Return whether a document is an Ignition configuration. Raises DocumentError."""
     if not text.lstrip().startswith("{"):
         return False
     root = document.parse(text)
@@ -48,7 +48,7 @@ def is_ignition(text: str) -> bool:
 
 
 def render(root: Item) -> list[Step]:
-    """All steps for a configuration. Raises BadContent."""
+    """Return all steps for an Ignition configuration. Raises BadContent."""
     version = root.at("ignition").word("version")
     if version != VERSION:
         raise BadContent(f"ignition.version is {quote(version)}, not {VERSION}")
@@ -98,7 +98,7 @@ def _contents(file: Item) -> bytes:
         content = gunzip(data) if contents.word("compression") == "gzip" else data
     except (ValueError, BadContent) as error:
         raise BadContent(f"line {contents.line}: contents.source: {error}") from None
-    # Some releases of Ignition hash the packed data, others the unpacked.
+    # Some releases of Ignition hash the compressed data, others the decompressed.
     hashes = [f"{_HASH}{hashlib.sha512(each).hexdigest()}" for each in (data, content)]
     wanted = contents.at("verification").word("hash")
     if wanted and wanted.lower() not in hashes:

@@ -49,7 +49,7 @@ $private_ipv4 and $public_ipv4 are COREOS_PRIVATE_IPV4 and COREOS_PUBLIC_IPV4 of
 
 
 class CloudinitSettings(NamedTuple):
-    """The flags, by their names."""
+    """The command-line flags, one field for each."""
 
     from_file: str = ""
     root: str = "/"
@@ -59,7 +59,7 @@ class CloudinitSettings(NamedTuple):
     ignore_failure: bool = False
     version: bool = False
     ssh_key_name: str = ""
-    """Has no effect, nor has `oem`; scripts for coreos-cloudinit give them."""
+    """Ignored, like `oem`; accepted because scripts for coreos-cloudinit pass both."""
     oem: str = ""
 
 
@@ -108,7 +108,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
-    """Returns the exit code. Raises CallerError."""
+    """Validate or apply the document, and return the exit code. Raises CallerError."""
     text = _read(given.from_file)
     # Only a warning, even with --validate: documents are usually validated on another machine.
     for line, name in cloud_config.without_value(text, environ):
@@ -156,7 +156,7 @@ def validate(text: str, is_read_only: Callable[[str], bool] = lambda _path: Fals
 
 
 def plan(text: str, host: Host, workspace: str) -> list[Step]:
-    """The steps for a cloud-config, a script or an Ignition file. Raises CallerError."""
+    """Plan the steps for a cloud-config, a script or an Ignition file. Raises CallerError."""
     if text.startswith("#!"):
         return [*cloud_config.environment(host), *_script(text, workspace)]
     for_ignition = ignition.is_ignition(text)
@@ -175,7 +175,7 @@ def plan(text: str, host: Host, workspace: str) -> list[Step]:
 
 
 def _script(text: str, workspace: str) -> list[Step]:
-    """Store a script, and run it as a unit of its own."""
+    """Return the steps that store a script and run it as a transient unit."""
     number = secrets.randbelow(10**9)
     path, unit = f"{workspace}/scripts/{number}", f"coreos-cloudinit-{number}.service"
     return [

@@ -25,12 +25,12 @@ class BadContent(CallerError):
 
 
 def encode(text: str) -> bytes:
-    """A text in UTF-8; the bytes of `!!binary` stay as they are."""
+    """Encode a text as UTF-8; the bytes of `!!binary` stay as they are."""
     return text.encode("utf-8", "surrogateescape")
 
 
 def content_of(file: Item) -> bytes:
-    """The decoded content of a `write_files` entry. Raises BadContent."""
+    """Decode the content of a `write_files` entry. Raises BadContent."""
     data = encode(file.word("content"))
     for encoding in file.word("encoding").split("+")[::-1]:
         if encoding in ("b64", "base64"):
@@ -46,7 +46,7 @@ def content_of(file: Item) -> bytes:
 
 
 def mode_of(file: Item) -> int:
-    """The permissions of a `write_files` entry, which have to be octal."""
+    """Parse the octal permissions of a `write_files` entry."""
     text = file.word("permissions")
     return int(text, 8) if text else DEFAULT_MODE
 
@@ -90,7 +90,7 @@ class Mask(NamedTuple):
 
 
 class Unmask(NamedTuple):
-    """Remove the file of a unit if it is empty or such a link, so that the unit may run again."""
+    """Remove a unit file that is empty or a link to /dev/null, so that the unit may run again."""
 
     path: str
 
@@ -109,7 +109,7 @@ class Call(NamedTuple):
 
 
 class NotApplied(NamedTuple):
-    """No step, but the report that this program ignores a part of the document."""
+    """A report that this program ignores a part of the document; nothing is executed."""
 
     what: str
 
@@ -139,7 +139,7 @@ class Unit(NamedTuple):
     command: str = ""
 
     def is_for_networkd(self) -> bool:
-        """Whether it is a file for systemd-networkd, which has no commands for single units."""
+        """Return whether this is a systemd-networkd unit, for which there are no commands."""
         return self.name.endswith(_FOR_NETWORKD)
 
     def path(self) -> str:
@@ -148,7 +148,7 @@ class Unit(NamedTuple):
 
 
 def unit_steps(units: Sequence[Unit]) -> Iterator[Step]:
-    """The steps for units, as in coreos-cloudinit: all files, one reload, then the commands."""
+    """Yield the steps for units in coreos-cloudinit's order: files, one reload, commands."""
     written = False
     for unit in units:
         for step in _files(unit):

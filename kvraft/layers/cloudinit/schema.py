@@ -17,7 +17,7 @@ class Field(NamedTuple):
 
     kind: str = TEXT
     pattern: re.Pattern[str] | None = None
-    variable: str = ""  # if it is not the prefix of the section and the name of the key
+    variable: str = ""  # overrides the default: the section's prefix plus the key
 
 
 class ListOf(NamedTuple):
@@ -29,7 +29,7 @@ class ListOf(NamedTuple):
 Section = Mapping[str, "Field | ListOf | Section"]
 Schema = Field | ListOf | Section
 
-_WORD: Final = Field(TEXT, re.compile("[^\0]*"))  # system calls end names and paths there
+_WORD: Final = Field(TEXT, re.compile("[^\0]*"))  # no NUL: system calls stop there
 _CONTENT: Final = Field()
 _COUNT: Final = Field(INT)
 _SECONDS: Final = Field(FLOAT)

@@ -45,7 +45,7 @@ class Finding(NamedTuple):
 
 
 def check(root: Item, is_read_only: Callable[[str], bool]) -> list[Finding]:
-    """All findings in a cloud-config, rule by rule."""
+    """Return all findings in a cloud-config, rule by rule."""
     if root.kind != MAP:
         return [
             Finding(root.line, ERROR, "this is no map: each line wants a key, a colon, a blank")
@@ -63,7 +63,7 @@ def check(root: Item, is_read_only: Callable[[str], bool]) -> list[Finding]:
 def check_keys(root: Item, expected: Schema, level: str) -> list[Finding]:
     """Find unknown keys and wrong values.
 
-    `level` is that of a value of the wrong kind.
+    `level` is the severity reported for a value of the wrong kind.
     """
     return [*_check_types(root, expected, level), *_check_values(root, expected, "")]
 
@@ -90,7 +90,10 @@ def _check_contents(root: Item) -> Iterator[Finding]:
 
 
 def _check_permissions(root: Item) -> Iterator[Finding]:
-    """Ruby, and so Vagrant, writes 0640 as 416, which then counts as octal."""
+    """Warn of modes that give the group or others more rights than the owner.
+
+    Ruby, and so Vagrant, writes 0640 as 416, which is then read as octal.
+    """
     for file in root.each("write_files"):
         item = file.child("permissions")
         if item is None or not schema.PERMISSIONS.fullmatch(item.text):

@@ -52,7 +52,7 @@ class BackendResponse(NamedTuple):
     chunks: AsyncIterator[bytes]
 
     async def read(self) -> bytes:
-        """The whole body. Raises BackendDown if it is truncated or too long."""
+        """Read the whole body. Raises BackendDown if it is truncated or too long."""
         parts = bytearray()
         async for chunk in self.chunks:
             parts += chunk
@@ -132,7 +132,7 @@ class HttpBackend:
 
 
 def _message(url: str, request: BackendRequest) -> tuple[str, bytes]:
-    """The server's URL, and the request."""
+    """Return the origin of a URL, and the request encoded as HTTP/1.1."""
     parts = urlsplit(url)
     target = urlunsplit(("", "", parts.path, parts.query, ""))
     lines = [f"{request.method} {target} HTTP/1.1", f"Host: {host_header(url)}"]
@@ -145,7 +145,7 @@ def _message(url: str, request: BackendRequest) -> tuple[str, bytes]:
 
 
 def end_to_end(headers: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
-    """The headers that a proxy forwards."""
+    """Return the end-to-end headers, which a proxy forwards."""
     items = list(headers)
     named = {
         word.strip().lower()

@@ -76,7 +76,7 @@ class MemberBackend:
 
 
 def _form(request: BackendRequest) -> bytes:
-    """The form that a PUT may have for its body; raises BadParameters."""
+    """Return the form in the body of a PUT, if any. Raises BadParameters."""
     if request.method != "PUT":
         return b""
     for name, value in request.headers:
@@ -100,7 +100,7 @@ class _ResultHandler:
         self._view: DirectoryView | None = None
         self._ready = asyncio.Event()
 
-    # --- what the operations on keys call ----------------------------------------------
+    # --- callbacks of the key operations -----------------------------------------------
 
     def on_read(self, index: int, body: bytes) -> None:
         self._complete(HTTPStatus.OK, self._success(index), body)
@@ -133,11 +133,11 @@ class _ResultHandler:
         self._begin(self._success(index), self._events(watcher))
 
     def watch_ready(self, watcher: Watcher) -> None:
-        """The watcher has got events, or has been dropped."""
+        """Wake the event stream: the watcher has events, or has been dropped."""
         self._ready.set()
 
     def abandon(self) -> None:
-        """The caller has gone: drop the response, the watch and the listing."""
+        """Release the response, the watcher and the listing when the caller is done."""
         self.response.cancel()
         watcher, self._watcher = self._watcher, None
         if watcher is not None:

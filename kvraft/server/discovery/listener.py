@@ -30,9 +30,9 @@ _QUOTED: Final = {ord('"'): '\\"', ord("\\"): "\\\\"}
 
 
 class TolerantConnection(Connection):
-    """A connection on which a request may begin in all the ways that etcd takes."""
+    """A connection that accepts the same irregular request starts as etcd."""
 
-    _first: bytes | None = b""  # the beginning of the first request, as far as it is here
+    _first: bytes | None = b""  # of the first request; None once that is normalized
 
     def data_received(self, data: bytes) -> None:
         """Normalize the first request of the connection.
@@ -42,7 +42,7 @@ class TolerantConnection(Connection):
         """
         if self._first is not None:
             data = (self._first + data).lstrip(b"\r\n")
-            # The request line stays: pages here are for any method.
+            # The request line is kept, since some pages accept any method.
             normalized = normalize_start(data, limits.MAX_LINE_BYTES, lambda line: line)
             self._first = data if normalized is None else None
             if normalized is None:
@@ -76,7 +76,7 @@ class DiscoveryListener(GuardedServer):
         super().__init__(self._pages, guards, _log, min(max_connections, connection_cap()))
 
     async def start(self, url: str) -> int:
-        """Listen there; the port, which may be one that was free. Raises OSError."""
+        """Listen on `url`, and return the port that was bound. Raises OSError."""
         (bound,) = await addresses.bind_all(ListenGroup((url,)))
         for sock in bound[url]:
             await self.open(sock=sock)
@@ -84,7 +84,7 @@ class DiscoveryListener(GuardedServer):
         return port
 
     async def stop(self) -> None:
-        """Close the port and all connections; waits that are open end."""
+        """Close the port and all connections, and end open watches."""
         self.close()
         self._service.end_waits()
         self._pages.pre_shutdown()
@@ -100,7 +100,7 @@ class DiscoveryListener(GuardedServer):
 
 
 def access_line(request: web.BaseRequest, response: web.StreamResponse, now_s: float) -> str:
-    """A request in the common log format."""
+    """Format a request in the Common Log Format."""
     when = time.strftime("%d/%b/%Y:%H:%M:%S %z", time.localtime(now_s))
     version = f"HTTP/{request.version.major}.{request.version.minor}"
     line = one_line(f"{request.method} {request.raw_path} {version}".translate(_QUOTED))

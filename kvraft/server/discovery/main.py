@@ -1,7 +1,7 @@
-"""`kvraft-discovery`: the service's process, from its settings to its end.
+"""The entry point of `kvraft-discovery`: starts and stops the service.
 
-With `--embedded` a member of its own runs in the same process and keeps the tokens; the service is
-then complete, and one command. It ends as the server does: by the signal that stopped it.
+With `--embedded`, a member in the same process stores the tokens, so that no other server is
+needed. Like the server, the process exits by the signal that stopped it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from kvraft.server.discovery.settings import DiscoverySettings
 from kvraft.server.lifecycle import MemberServer
 
 MEMBER_NAME: Final = "discovery"
-_ELSEWHERE: Final = "192.0.2.1"  # an address of the documentation: nothing is ever sent there
+_ELSEWHERE: Final = "192.0.2.1"  # TEST-NET-1; nothing is ever sent there
 
 _log = logs.logger("discovery")
 
@@ -49,7 +49,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 class DiscoveryServer(Server):
-    """The service with what keeps its tokens."""
+    """The discovery service with its backend and listener."""
 
     def __init__(self, given: DiscoverySettings, member: MemberServer | None) -> None:
         self._given = given
@@ -66,7 +66,7 @@ class DiscoveryServer(Server):
         self._listener = DiscoveryListener(self._service, given.max_connections, sys.stdout)
 
     async def start(self) -> None:
-        """Serve. Raises StartRefused if the address cannot be had."""
+        """Start the backend and listen. Raises StartRefused if the address cannot be bound."""
         given = self._given
         await self._backend.start()
         listen_url = format_url(Address("http", given.listen_host, given.listen_port))
@@ -96,7 +96,7 @@ class DiscoveryServer(Server):
 
 
 async def start(given: DiscoverySettings, shutdown: Shutdown) -> Server:
-    """Start the service, and the member that it keeps its tokens in. Raises StartRefused."""
+    """Start the service, and its embedded member if configured. Raises StartRefused."""
     member = None
     if given.embedded_dir:
         member = await lifecycle.start_member(
@@ -115,7 +115,7 @@ async def start(given: DiscoverySettings, shutdown: Shutdown) -> Server:
 
 
 def member_config(given: DiscoverySettings) -> ServerSettings:
-    """The settings of the embedded member: alone, and without a port for peers."""
+    """Build the settings of the embedded member: a single-member cluster without a peer port."""
     urls = (given.client_url,) if given.client_url else ()
     flags = ["--name", MEMBER_NAME, "--data-dir", given.embedded_dir]
     parsed = server_settings.parse(flags, {})
@@ -130,7 +130,7 @@ def member_config(given: DiscoverySettings) -> ServerSettings:
 
 
 def own_url(listen_host: str, port: int) -> str:
-    """The URL of this service, as far as this machine can tell."""
+    """Guess the URL at which clients reach this service."""
     host = listen_host
     if host in ("", "0.0.0.0", "::"):
         host = _outward_address()
@@ -138,7 +138,7 @@ def own_url(listen_host: str, port: int) -> str:
 
 
 def _outward_address() -> str:
-    """The address that this machine shows to others; the loopback one if it is alone."""
+    """Return this machine's source address on the default route, or else 127.0.0.1."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((_ELSEWHERE, 9))  # of a datagram socket: only looks up the route

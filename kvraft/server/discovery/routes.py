@@ -16,7 +16,7 @@ from kvraft.lib.quoting import quote
 from kvraft.server.http.target import clean_path
 
 REGISTRY: Final = "/_etcd/registry"
-"""Below this key all tokens are kept; their directories are named as they are."""
+"""The key under which each token has a directory, named after the token."""
 DEFAULT_SIZE: Final = "3"
 
 _TOKEN: Final = re.compile(r"/([a-f0-9]{32})(?:/|/([^/]+)|/_config/size)?")
@@ -85,12 +85,12 @@ def route(raw_path: str) -> Route:
 
 
 def escape_path(path: str) -> str:
-    """A path as it is sent."""
+    """Percent-encode a path for a request line or a Location header."""
     return escape(path.encode("utf-8", "surrogateescape"), safe="/$&+,:;=@~")
 
 
 def form_value(form: str, name: str) -> str | None:
-    """The first value of a field in a query or a form; malformed pairs are skipped."""
+    """Return the first value of a field in a query or a form; malformed pairs are skipped."""
     for pair in form.split("&"):
         if ";" in pair or _CUT_ESCAPE(pair):
             continue
@@ -106,7 +106,7 @@ def _decode(text: str) -> str:
 
 
 def read_size(text: str | None) -> int:
-    """The size of a new cluster. Raises ValueError with the text for the client."""
+    """Parse the size of a new cluster. Raises ValueError with the text for the client."""
     text = text or DEFAULT_SIZE
     if not _NUMBER(text):
         raise ValueError(f"strconv.Atoi: parsing {quote(text)}: invalid syntax")

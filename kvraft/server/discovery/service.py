@@ -47,7 +47,7 @@ from kvraft.server.http.response import CONTINUE
 from kvraft.server.http.target import redirect_page
 
 _MINUTE_S = 60.0
-_PREFIX_V6 = 64  # what one customer is given; all its addresses count as one
+_PREFIX_V6 = 64  # a customer's IPv6 network counts as one address
 
 
 class RateLimit:
@@ -59,7 +59,7 @@ class RateLimit:
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     def allows(self, address: str) -> bool:
-        """Take a permit; False if there is none."""
+        """Take a permit from the bucket of an address; return False if the bucket is empty."""
         key = _network(address)
         now_s = self._now_s()
         permits, then_s = self._buckets.pop(key, (float(self._per_minute), now_s))
@@ -93,7 +93,7 @@ FORM: Final = "application/x-www-form-urlencoded"
 SERVER: Final = "kvraft-discovery"
 SENT_BYTES: Final = web.RequestKey("SENT_BYTES", int)
 """The key under which a request counts the bytes of its forwarded response."""
-# The names that dashboards know.
+# The endpoint labels in the metrics, as existing dashboards expect them.
 _ENDPOINTS: Final = {
     Page.NEW: "new",
     Page.TOKEN: "token",
@@ -167,7 +167,7 @@ class DiscoveryService:
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         raw_path = request.raw_path.partition("?")[0]
-        if not raw_path.startswith("/"):  # the form in which requests to proxies come
+        if not raw_path.startswith("/"):  # absolute-form, as sent to proxies
             raw_path = request.rel_url.raw_path
         where = route(raw_path)
         allowed = METHODS.get(where.page)
@@ -229,14 +229,14 @@ class DiscoveryService:
         return _text_response(HTTPStatus.OK, f"{self.host}/{token}")
 
     async def _create(self, token: str, size: int, ttl_s: int) -> None:
-        """Make a token's directory with the size in it."""
+        """Create a token's directory and its `_config/size` key."""
         create = "prevExist=false"
         if ttl_s:
             await self._write("PUT", f"/{token}", create, f"dir=true&ttl={ttl_s}")
         await self._write("PUT", f"/{token}/_config/size", create, f"value={size}")
 
     async def _write(self, method: str, path: str, query: str, form: str = "") -> None:
-        """A write that has to succeed. Raises BackendDown if it does not."""
+        """Send a write to the backend. Raises BackendDown unless it succeeds."""
         headers = ((hdrs.CONTENT_TYPE, FORM),) if form else ()
         backend_request = BackendRequest(method, REGISTRY + path, query, form.encode(), headers)
         async with self._request(backend_request) as upstream:
@@ -290,7 +290,7 @@ class DiscoveryService:
             return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR)
 
     async def _rejection(self, where: Route) -> web.Response | None:
-        """The response that denies a write, if any: only `/new` creates tokens and sets their size.
+        """Return the response that rejects a write, if any: only `/new` writes tokens and sizes.
 
         The token is read linearizably, as it may be used right after it was created.
         """
@@ -350,7 +350,7 @@ class DiscoveryService:
 
 
 def _abort(request: web.BaseRequest) -> None:
-    """Show the client that its response is incomplete."""
+    """Abort the connection, so that the client sees that the response is incomplete."""
     if request.transport is not None:
         request.transport.abort()
 
@@ -378,7 +378,7 @@ def _redirect(method: str, location: str) -> web.Response:
     return response
 
 
-# --- what comes with a request ---------------------------------------------------------
+# --- request bodies and form fields ----------------------------------------------------
 
 
 class _TooLarge(Exception):
@@ -392,7 +392,7 @@ async def _send_continue(request: web.BaseRequest) -> None:
 
 
 async def _body(request: web.BaseRequest) -> bytes:
-    """The whole body. Raises _TooLarge, and TimeoutError for a client that does not send it."""
+    """Read the whole body. Raises `_TooLarge`, or TimeoutError if it does not arrive."""
     if not request.content.is_eof():
         await _send_continue(request)
     parts = bytearray()
@@ -405,7 +405,7 @@ async def _body(request: web.BaseRequest) -> bytes:
 
 
 async def _size_field(request: web.BaseRequest) -> str | None:
-    """The field `size`: of an urlencoded body, of the query, or of a multipart body."""
+    """Read the field `size` from an urlencoded body, the query, or a multipart body."""
     query = form_value(request.raw_path.partition("?")[2], "size")
     if request.method not in _WITH_FORM:
         return query

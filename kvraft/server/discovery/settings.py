@@ -52,7 +52,7 @@ Examples:
 
 
 class DiscoverySettings(NamedTuple):
-    """An empty `etcd` stands for a member in this process."""
+    """The settings of the service. An empty `etcd` selects the embedded member."""
 
     listen_host: str
     listen_port: int
@@ -142,7 +142,7 @@ def _address(text: str) -> tuple[str, int]:
 
 
 def _host_only(url: str) -> str:
-    """Check that a URL names a server only."""
+    """Check that a URL has only a scheme and a host, and strip its trailing slash."""
     try:
         check_url_syntax(url)
         parts = urlsplit(url)

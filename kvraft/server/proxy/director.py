@@ -19,7 +19,7 @@ from kvraft.lib.net.urls import Address, UrlError, parse_address
 MIN_REFRESH_MS: Final = 100  # a refresh interval of 0 must not become a busy loop
 
 LONG_REFRESH_MS: Final = 30_000
-"""From this refresh interval on, a proxy without endpoints looks for some every second."""
+"""With a refresh interval this long or longer, a proxy without endpoints retries every second."""
 RETRY_MS: Final = 1000
 _NS_PER_MS: Final = 1_000_000
 _WILDCARDS: Final = frozenset(("", "0.0.0.0", "::"))
@@ -50,11 +50,11 @@ class Director:
         self._unresponsive: set[str] = set()
 
     def refresh(self, urls: Iterable[str]) -> None:
-        """Take over a new list; all marks of failure are forgotten.
+        """Replace the list of endpoints, and clear all failure marks.
 
-        Endpoints that stay keep their order: a client's local reads, which each member serves
-        from its own copy, should not jump between members without need. New ones come after them
-        in random order, so that several proxies do not all choose the same member.
+        Endpoints that stay keep their order: a client's local reads, which each member serves from
+        its own copy, should not jump between members without need. New ones come after them in
+        random order, so that several proxies do not all choose the same member.
         """
         wanted = {url for url in urls if not self._is_own(url)}
         kept = [url for url in self._endpoints if url in wanted]
@@ -65,7 +65,7 @@ class Director:
         self._unavailable_until_ns.clear()
 
     def available(self) -> list[str]:
-        """The endpoints to try, the first one first."""
+        """Return the endpoints to try, in order of preference."""
         if not self._unavailable_until_ns:
             return list(self._endpoints)
         now_ns = self._clock.monotonic_ns()
@@ -106,7 +106,7 @@ class Director:
         return True
 
     def released(self) -> list[str]:
-        """The endpoints whose failure wait has ended since the last call."""
+        """Clear the failure marks whose wait has ended, and return their endpoints."""
         now_ns = self._clock.monotonic_ns()
         over = [url for url, until_ns in self._unavailable_until_ns.items() if until_ns <= now_ns]
         for url in over:
@@ -114,7 +114,7 @@ class Director:
         return over
 
     def refresh_after_ms(self) -> int:
-        """The time between the last refresh and the next one."""
+        """Return the delay between the last refresh and the next one."""
         if self._refresh_interval_ms >= LONG_REFRESH_MS and not self.available():
             return RETRY_MS
         return self._refresh_interval_ms
@@ -123,14 +123,14 @@ class Director:
 def own_addresses(
     listening: Iterable[str], advertised: Iterable[str], host_names: Iterable[str]
 ) -> Callable[[str], bool]:
-    """A test for URLs that lead to this proxy itself, as far as texts can tell.
+    """Return a predicate for URLs that lead to this proxy; it does not resolve names.
 
     `listening` and `advertised` are the proxy's client URLs, `host_names` the names of the machine.
-    A loop through another name is found by the mark that forwarded requests carry.
+    A loop through another name is detected by the Via header of forwarded requests.
     """
     exact = {parse_address(url) for url in (*listening, *advertised)}
     everywhere = {found.port for found in map(parse_address, listening) if found.host in _WILDCARDS}
-    # The machine has more loopback addresses, but each of them is another place.
+    # Other loopback addresses are left out: another server may listen on them.
     names = {name.lower() for name in host_names} | {"localhost", "127.0.0.1", "::1"}
     named = {found.port for found in map(parse_address, listening) if found.host.lower() in names}
 

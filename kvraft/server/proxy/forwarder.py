@@ -45,7 +45,7 @@ _PASSED: Final = frozenset(
 def for_member(
     fields: Fields, *, client: bytes, proxy_name: bytes, is_accepted: Callable[[bytes, bytes], bool]
 ) -> bytes:
-    """The headers of a request as it is sent to a member, except Host and Content-Length.
+    """Build the headers of a request to a member, except Host and Content-Length.
 
     `client` is the client's address. `is_accepted` reports whether this proxy accepts an Origin for
     a Host. Such an Origin is left out: the member would compare it with its own name.
@@ -83,14 +83,14 @@ def _unusual_request(
 
 
 def without(headers: bytes, replaced: bytes) -> bytes:
-    """The header lines, except those whose names occur in `replaced`."""
+    """Return the header lines, except those whose names occur in `replaced`."""
     names = {line.partition(b":")[0].lower() for line in replaced.splitlines()}
     lines = headers.splitlines(keepends=True)
     return b"".join(line for line in lines if line.partition(b":")[0].lower() not in names)
 
 
 def has_passed(fields: Fields, proxy_name: bytes) -> bool:
-    """Whether the proxy of this name has forwarded this request before."""
+    """Return whether a Via header shows that this proxy has already forwarded the request."""
     for name, value in fields:
         if (
             len(name) == 3
@@ -227,7 +227,7 @@ class ForwardedRequest:
             self._await_more()
 
     def _await_more(self) -> None:
-        """Wait for more, if the client can take it."""
+        """Wait for more of the body, or pause reading if the client is not keeping up."""
         connection = self.connection
         assert connection is not None, "it has just said something"
         if self._exchange.paused:
@@ -242,7 +242,7 @@ class ForwardedRequest:
         self.connection = None
         exchange = self._exchange
         if self._begun:
-            # A proper end would make the client take the response for complete.
+            # A clean end would make the truncated response look complete to the client.
             _log.info("the answer to %s was cut off: %s", join_host_port(*exchange.client), error)
             exchange.abort_response()
             return
@@ -268,7 +268,7 @@ class ForwardedRequest:
             _log.info("marked endpoint %s unavailable", endpoint)
 
     def _on_timeout(self) -> None:
-        """The member has failed its health probes."""
+        """Fail the current attempt, because the member has failed its health probes."""
         was_sent = self.connection is not None
         self._parts.upstream.cancel(self)
         reason = "the member does not answer"
@@ -286,13 +286,13 @@ class ForwardedRequest:
         return self._exchange.target.find(b"wait=") >= 0
 
     def resume(self) -> None:
-        """The client has read what was written."""
+        """Resume reading from the member, now that the client has caught up."""
         if self._begun and self._wait is None and self.connection is not None:
             self.connection.resume()
             self._await_more()
 
     def shut_down(self) -> None:
-        """The proxy is stopping: the response has a moment to arrive, then it is cut off."""
+        """Do nothing: a stopping proxy gives the response a grace period, then aborts it."""
 
     def abandon(self) -> None:
         self._end_wait()

@@ -76,8 +76,8 @@ class PendingResponses:
         """Register a pending response. `on_timeout` is called, once, if the endpoint is dead.
 
         A `retryable` request may go to another endpoint, so it times out at the first failed probe.
-        The others get the time that a member may take. `begun`: the headers have arrived, and the
-        rest may take long.
+        The others get the time that a member may take. `begun` means that only the body is pending,
+        which may take long.
         """
         checks = 1 if retryable else MAX_FAILED_PROBES
         wait = PendingResponse(endpoint, self._clock.monotonic_ns(), on_timeout, checks, begun)
@@ -97,7 +97,7 @@ class PendingResponses:
             del self._endpoints[wait.endpoint]
 
     def due(self) -> list[str]:
-        """The endpoints to probe now."""
+        """Return the endpoints that are due for a probe."""
         now_ns = self._clock.monotonic_ns()
         return [url for url, found in self._endpoints.items() if _is_due(found, now_ns)]
 
@@ -151,7 +151,7 @@ class HealthChecker:
         self._running.add_done_callback(self._ended)
 
     async def stop(self) -> None:
-        """Stop all checks."""
+        """Cancel the probe loop and all probes in flight."""
         tasks = [*self._probes.values()]
         if self._running is not None:
             tasks.append(self._running)
@@ -166,7 +166,7 @@ class HealthChecker:
             await asyncio.wait(tasks)
 
     def mark_unresponsive(self, endpoint: str) -> None:
-        """Note that an endpoint lets requests wait."""
+        """Mark an endpoint as unresponsive, and log the change."""
         if self._director.mark_unresponsive(endpoint):
             _log.info("endpoint %s does not answer, the others are asked before it", endpoint)
 

@@ -50,10 +50,10 @@ if TYPE_CHECKING:
     from kvraft.lib.program.daemon import Shutdown
     from kvraft.server.bootstrap.settings import ServerSettings
 
-MAX_BODY_BYTES: Final = 16 << 20  # kept for a second try; members take forms of 10 MiB
+MAX_BODY_BYTES: Final = 16 << 20  # buffered for a retry; members accept forms of 10 MiB
 MAX_MEMBERS_BYTES: Final = 1 << 20  # a member list; a thousand members would fit
 MEMBERS_TIMEOUT_S: Final = 10  # for a member list; what etcd 2.3 allows a peer
-FIRST_REFRESH_S: Final = 2  # a start waits so long for endpoints, then it listens anyway
+FIRST_REFRESH_S: Final = 2  # startup waits this long for endpoints, then listens anyway
 PROBE_TIMEOUT_S: Final = 1  # for GET /version, which a live member serves in 1 ms
 RESPONSE_SLACK_MS: Final = 1000  # for the network, on top of a member's own request timeout
 
@@ -149,12 +149,12 @@ class ProxyServer(Server):
         self.certificates.start()
 
     async def _open_directory(self) -> None:
-        """Make the data directory that of a proxy, and read which members were found last."""
+        """Prepare the data directory for a proxy, and load the saved peer URLs."""
         await asyncio.to_thread(proxy_state.prepare, self._settings.data_dir)
         self._saved = await asyncio.to_thread(proxy_state.load, self._settings.data_dir)
 
     async def stop(self) -> None:
-        """Let requests finish for a moment, cut the rest, close everything."""
+        """Drain requests briefly, abort the remaining ones, and close all sockets."""
         for listener in self._listeners:
             listener.close()
         addresses.close(self._bound)
@@ -170,7 +170,7 @@ class ProxyServer(Server):
         await self.certificates.stop()
 
     def ready(self) -> bool:
-        """Whether clients are served: as soon as it listens, with or without members."""
+        """Return True: a proxy serves clients as soon as it listens, even without members."""
         return True
 
     def status(self) -> str:
@@ -189,7 +189,7 @@ class ProxyServer(Server):
 
     async def _serve(self, upstream: Pool, checks: HealthChecker) -> None:
         settings = self._settings
-        # No other process has this name: a request that comes back with it runs in a circle.
+        # The name is unique, so a request that carries it in Via is in a forwarding loop.
         name = f"kvraft-{secrets.token_hex(_NAME_BYTES)}".encode()
         self._port = port = self._port_for(
             ProxyContext(self._director, upstream, checks, ProxyMetrics(), name)
@@ -220,7 +220,7 @@ class ProxyServer(Server):
     async def _keep_refreshing(
         self, upstream: Pool, checks: HealthChecker, first_refresh: asyncio.Event
     ) -> None:
-        """Refresh when it is due, which is looked at every second: requests change the due time."""
+        """Refresh the endpoints when due; check every second, as failures change the due time."""
         while True:
             begun_s = time.monotonic()
             known = self._known_members()
@@ -236,18 +236,17 @@ class ProxyServer(Server):
                     _log.info("marked endpoint %s available, to retest connectivity", url)
 
     def _known_members(self) -> MemberUrls | None:
-        """The current members, if they are known without a request; a change causes a refresh."""
+        """Return the members if they are known without a request; a change causes a refresh."""
         return None
 
     async def _refresh(self, upstream: Pool) -> None:
-        """Renew the list of endpoints."""
+        """Refresh the list of endpoints from the current member list."""
         found = self._known_members() or await self._first_list(upstream)
         if found is not None:
             self._last_warning = ""
             await self._adopt(found)
             return
-        # The endpoints stay as they are: that the peer ports are out of reach says nothing
-        # about the client ports.
+        # Keep the endpoints: the client ports may be reachable even if the peer ports are not.
         warning = "could not retrieve cluster information from the given urls"
         if warning != self._last_warning:
             _main_log.warning("proxy: %s", warning)
@@ -300,7 +299,7 @@ class ProxyServer(Server):
 
 
 async def _is_alive(upstream: Pool, endpoint: str) -> bool:
-    """Whether a member responds at all, to a request that costs it nothing."""
+    """Return whether a member responds to a request that costs it nothing."""
     try:
         await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S)
     except (ConnectError, ConnectionLost):
@@ -309,7 +308,7 @@ async def _is_alive(upstream: Pool, endpoint: str) -> bool:
 
 
 async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
-    """The member list of a peer; None if it has none of use."""
+    """Fetch the member list from a peer; return None on any failure."""
     try:
         reply = await get(upstream, peer_url, "/members", MEMBERS_TIMEOUT_S)
         if reply.status != 200:
@@ -321,7 +320,7 @@ async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
 
 
 async def get(upstream: Pool, url: str, path: str, timeout_s: float) -> Response:
-    """Send a request of the proxy's own. Raises ConnectError or ConnectionLost."""
+    """Send a GET request on the proxy's own behalf. Raises ConnectError or ConnectionLost."""
     peer = server_address(url)
     await DNS_CACHE.prepare(peer.host)
     request = f"GET {path} HTTP/1.1\r\nHost: {peer.header}\r\n\r\n".encode()
@@ -329,12 +328,12 @@ async def get(upstream: Pool, url: str, path: str, timeout_s: float) -> Response
 
 
 def _advertises(settings: ServerSettings) -> bool:
-    """Whether the advertised URLs are this proxy's; their default is that of members, too."""
+    """Return whether client URLs are advertised explicitly; the default may be a member's."""
     return "advertise-client-urls" in settings.given
 
 
 def guards_of(settings: ServerSettings) -> Guards:
-    """The names by which clients may call this proxy, beside addresses."""
+    """Build the Host and Origin guards from the host names of this proxy."""
     names = {parse_address(url).host for url in settings.listen_client_urls}
     if _advertises(settings):
         names |= {parse_address(url).host for url in settings.advertise_client_urls}
@@ -345,7 +344,7 @@ def guards_of(settings: ServerSettings) -> Guards:
 
 
 def read_urls(member_list: bytes) -> MemberUrls:
-    """The URLs in the document of a peer port. Raises ValueError."""
+    """Parse the URLs from a peer's `/members` response. Raises ValueError."""
     urls = urls_of(read_members(member_list))
     if not urls.peer_urls:
         raise ValueError("no member has a peer URL")
@@ -358,7 +357,7 @@ def urls_of(members: Collection[MemberInfo]) -> MemberUrls:
     return MemberUrls(tuple(sorted(peer_urls)), tuple(sorted(client_urls)))
 
 
-# --- the start -------------------------------------------------------------------------
+# --- startup ---------------------------------------------------------------------------
 
 
 async def start_proxy(

@@ -59,7 +59,7 @@ class ProxyMetrics(Collector):
         responses.durations.observe(seconds)
 
     def dropped(self, method: bytes, error: str) -> None:
-        """A request, or one attempt at it, has failed for one of the reasons above."""
+        """Count a failed request or attempt; `error` is one of the labels above."""
         self._dropped[method if method in _METHODS else _OTHER, error] += 1
 
     def exposition(self) -> bytes:
@@ -90,5 +90,5 @@ class ProxyMetrics(Collector):
         for method, seen in sorted(self._responses.items()):
             buckets = zip(bounds, accumulate(seen.durations.counts), strict=True)
             durations.add_metric((method.decode(),), list(buckets), seen.durations.total)
-        # As with etcd, a name that has not been counted yet is not there at all.
+        # As in etcd, a metric without samples is omitted.
         yield from (family for family in (handled, dropped, durations) if family.samples)

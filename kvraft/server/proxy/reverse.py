@@ -45,13 +45,13 @@ class ReverseProxy:
 
     def serve(self, exchange: Exchange) -> None:
         if self._readonly and exchange.method != b"GET":
-            exchange.cors = b""  # etcd looks at this before it looks at origins
+            exchange.cors = b""  # etcd rejects the method before it adds CORS headers
             exchange.respond(501, b"", b"")
         else:
             self._router.serve(exchange)
 
     def forward(self, exchange: Exchange) -> None:
-        """Serve a request on keys."""
+        """Forward a request to a member, or reject it."""
         parts = self._parts
         if self._readonly and exchange.method != b"GET":
             self.serve(exchange)
@@ -86,6 +86,6 @@ class ReverseProxy:
 
 
 def _client(exchange: Exchange) -> tuple[str, int]:
-    """The client's address; the caller caches it, as the lookup is slow."""
+    """Return the client's address; the caller caches it, as the lookup is slow."""
     peer = exchange.transport.get_extra_info("peername")
     return (str(peer[0]), int(peer[1])) if peer else ("unknown", 0)
