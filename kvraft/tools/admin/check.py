@@ -475,20 +475,20 @@ def check_disk(
             yield ok(f"{directory} does not exist and will be created in {existing_dir}.")
         if files.is_read_only(existing_dir):
             yield error(
-                f"{existing_dir} is on a file system that is mounted read-only; mount it for writing, or "
-                "name another directory with --data-dir."
+                f"{existing_dir} is on a file system that is mounted read-only; mount it for "
+                "writing, or name another directory with --data-dir."
             )
             continue
         if not files.may_write(existing_dir):
             yield error(
-                f"This user may not create files in {existing_dir}; give the directory to the user that "
-                "runs kvraft, or name another with --data-dir."
+                f"This user may not create files in {existing_dir}; give the directory to the "
+                "user that runs kvraft, or name another with --data-dir."
             )
             continue
         if not files.sync_dir(existing_dir):
             yield warning(
-                f"The file system of {existing_dir} cannot sync directories, so a power cut may take new "
-                "files of the log, and acknowledged writes with them; use a local disk."
+                f"The file system of {existing_dir} cannot sync directories, so a power cut may "
+                "take new files of the log, and acknowledged writes with them; use a local disk."
             )
         yield from _check_free_space(files, existing_dir)
         yield from _check_file_system(files, existing_dir)

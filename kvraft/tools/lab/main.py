@@ -126,9 +126,8 @@ def up(args: argparse.Namespace) -> None:
             f"there is a lab of the name {args.name}: end it with `kvraft lab down`, or give this "
             "one another --name"
         ) from None
-    kernel = (
-        user_gate.open_netlink()
-    )  # the supervisor may be in another network and see other users
+    # Opened here, since the supervisor may be in another network and see other users.
+    kernel = user_gate.open_netlink()
     ports = [socket.create_server(("127.0.0.1", 0)) for _ in hosts]
     directory = "" if namespaces else _new_directory(args.name)
     request = {

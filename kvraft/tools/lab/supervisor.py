@@ -375,9 +375,8 @@ def main() -> None:
         asyncio.run(run(config, Namespaces()))
         os._exit(0)  # the kernel ends the rest
     os.environ[ROOT_VARIABLE] = f"{directory}/"  # marks all processes of the lab
-    os.environ[ONLY_USER_VARIABLE] = str(
-        os.getuid()
-    )  # other users of the machine share its network
+    # Other users of the machine share the lab's network.
+    os.environ[ONLY_USER_VARIABLE] = str(os.getuid())
     parent_pid = os.getpid()
     if child := os.fork():
         os.waitpid(child, 0)

@@ -57,11 +57,12 @@ BUILT_IN_UNITS: Final = {
     ),  # the first guides use etcd.service
     **dict.fromkeys(_NO_OP_UNITS, "[Service]\nExecStart=/bin/sleep infinity\n"),
     "fleet.service": f"[Service]\nExecStart=/usr/bin/fleetd -unit-backend=process "
-    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB}/fleet.sock\n{_RESTART_OPTIONS}",
+    f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB_RUN_DIR}/fleet.sock\n{_RESTART_OPTIONS}",
     "flanneld.service": "[Service]\nEnvironmentFile=-/run/flannel/options.env\n"
     f"ExecStart=/usr/bin/flanneld\n{_RESTART_OPTIONS}",
     "confd.service": "[Service]\n"
-    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n{_RESTART_OPTIONS}",
+    f"ExecStart=/usr/bin/confd -backend etcd -node http://127.0.0.1:2379 -watch\n"
+    f"{_RESTART_OPTIONS}",
 }
 if ROOT:  # flanneld must not change the network of the real machine
     BUILT_IN_UNITS["flanneld.service"] = (
