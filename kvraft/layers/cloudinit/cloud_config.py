@@ -172,7 +172,7 @@ _ASSIGNMENT: Final = re.compile(r"(\w+)=", re.ASCII)
 
 
 def substitute(text: str, environ: Mapping[str, str]) -> str:
-    r"""Substitute the address variables. An unset one is empty, and `\\$` is a literal dollar.
+    r"""Substitute the address variables. An unset one is empty, and `\$` is a literal dollar.
 
     A name right after another one is not replaced: coreos-cloudinit did the same, and documents may
     rely on it.
