@@ -13,22 +13,22 @@ from typing import Final, NamedTuple
 from kvraft.layers.cloudinit import schema
 from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, Item
 from kvraft.layers.cloudinit.plan import (
-    Call,
     DropIn,
     NotApplied,
+    RunCommand,
     Step,
     Unit,
     Write,
-    content_of,
+    decode_content,
     encode,
-    mode_of,
+    parse_mode,
     unit_steps,
 )
 from kvraft.layers.cloudinit.schema import Field
 from kvraft.layers.cloudinit.validator import has_right_kind
 from kvraft.lib.go.goyaml.scalars import format_scalar
 
-DROP_IN: Final = "20-cloudinit.conf"
+DROP_IN_NAME: Final = "20-cloudinit.conf"
 _UPDATE_FILE: Final = "/etc/coreos/update.conf"
 _UPDATE_DEFAULTS: Final = "/usr/share/coreos/update.conf"
 
@@ -49,22 +49,22 @@ class Host(NamedTuple):
 def render(root: Item, host: Host) -> list[Step]:
     """Return all steps for a cloud-config that has no errors."""
     return [
-        *host_name(root.word("hostname"), host),
-        *_not_applied(root),
-        *_files(root, host),
-        *unit_steps(_units(root)),
+        *hostname_steps(root.text_of("hostname"), host),
+        *_not_applied_steps(root),
+        *_file_steps(root, host),
+        *unit_steps(_collect_units(root)),
     ]
 
 
-def host_name(name: str, host: Host) -> Iterator[Step]:
+def hostname_steps(name: str, host: Host) -> Iterator[Step]:
     """Yield the step that sets the host name, if the document has one."""
     if name and host.is_this_host:
-        yield Call(("hostnamectl", "set-hostname", name))
+        yield RunCommand(("hostnamectl", "set-hostname", name))
     elif name:
         yield Write("/etc/hostname", encode(f"{name}\n"))
 
 
-def _not_applied(root: Item) -> Iterator[Step]:
+def _not_applied_steps(root: Item) -> Iterator[Step]:
     for name in ("ssh_authorized_keys", "users"):
         if root.at(name).items:
             yield NotApplied(f"{name}: this program changes no user")
@@ -72,84 +72,90 @@ def _not_applied(root: Item) -> Iterator[Step]:
         yield NotApplied("coreos.oem: it describes images of CoreOS")
 
 
-def _files(root: Item, host: Host) -> Iterator[Write]:
+def _file_steps(root: Item, host: Host) -> Iterator[Write]:
     paths = set()
-    for file in root.each("write_files"):
-        if path := file.word("path"):
+    for file in root.mappings("write_files"):
+        if path := file.text_of("path"):
             paths.add(path)
-            yield Write(path, content_of(file), mode_of(file), file.word("owner"))
-    if root.word("manage_etc_hosts"):
-        name = root.word("hostname") or host.name
+            yield Write(path, decode_content(file), parse_mode(file), file.text_of("owner"))
+    if root.text_of("manage_etc_hosts"):
+        name = root.text_of("hostname") or host.name
         yield Write("/etc/hosts", encode(f"127.0.0.1 {name}\n"))
-    if update := _assignments(root.at("coreos", "update"), schema.UPDATE, ""):
+    if update := _section_variables(root.at("coreos", "update"), schema.UPDATE, ""):
         present = host.read(_UPDATE_FILE) or host.read(_UPDATE_DEFAULTS)
-        yield Write(_UPDATE_FILE, encode(updated(present, update)))
-    if flannel := _assignments(root.at("coreos", "flannel"), schema.FLANNEL, "FLANNELD_"):
+        yield Write(_UPDATE_FILE, encode(update_assignments(present, update)))
+    if flannel := _section_variables(root.at("coreos", "flannel"), schema.FLANNEL, "FLANNELD_"):
         lines = [f"{name}={value}" for name, value in flannel.items()]
         yield Write("/run/flannel/options.env", encode("\n".join(lines)))
     if ENVIRONMENT_FILE not in paths:
-        yield from environment(host)
+        yield from environment_steps(host)
 
 
-def environment(host: Host) -> Iterator[Write]:
+def environment_steps(host: Host) -> Iterator[Write]:
     """Yield the step that writes the host's addresses to /etc/environment, if they changed."""
     before = host.read(ENVIRONMENT_FILE)
-    after = updated(before, with_value(host.environ))
+    after = update_assignments(before, address_variables(host.environ))
     if after != before:
         yield Write(ENVIRONMENT_FILE, encode(after))
 
 
-def _units(root: Item) -> list[Unit]:
-    found = [_unit(item) for item in root.at("coreos").each("units") if item.word("name")]
+def _collect_units(root: Item) -> list[Unit]:
+    found = [
+        _parse_unit(item) for item in root.at("coreos").mappings("units") if item.text_of("name")
+    ]
     for section, name, fields, prefix in (
         ("etcd", "etcd.service", schema.ETCD, "ETCD_"),
         ("etcd2", "etcd2.service", schema.ETCD2, "ETCD_"),
         ("fleet", "fleet.service", schema.FLEET, "FLEET_"),
         ("locksmith", "locksmithd.service", schema.LOCKSMITH, "LOCKSMITHD_"),
     ):
-        if values := _assignments(root.at("coreos", section), fields, prefix):
+        if values := _section_variables(root.at("coreos", section), fields, prefix):
             lines = "".join(f'Environment="{key}={value}"\n' for key, value in values.items())
-            drop_in = DropIn(DROP_IN, f"[Service]\n{lines}")
+            drop_in = DropIn(DROP_IN_NAME, f"[Service]\n{lines}")
             found.append(Unit(name, drop_ins=(drop_in,), runtime=True))
-    return found + _update_units(root.at("coreos", "update"))
+    return found + _units_for_update_section(root.at("coreos", "update"))
 
 
-def _update_units(update: Item) -> list[Unit]:
+def _units_for_update_section(update: Item) -> list[Unit]:
     found = []
-    if strategy := update.word("reboot_strategy"):
+    if strategy := update.text_of("reboot_strategy"):
         is_off = strategy == "off"
         command = "stop" if is_off else "restart"
         found.append(Unit("locksmithd.service", runtime=True, mask=is_off, command=command))
-    if update.word("group") or update.word("server"):
+    if update.text_of("group") or update.text_of("server"):
         found.append(Unit("update-engine.service", command="restart"))
     return found
 
 
-def _unit(item: Item) -> Unit:
+def _parse_unit(item: Item) -> Unit:
     drop_ins = tuple(
-        DropIn(each.word("name"), each.word("content")) for each in item.each("drop_ins")
+        DropIn(each.text_of("name"), each.text_of("content")) for each in item.mappings("drop_ins")
     )
     return Unit(
-        item.word("name"),
-        item.word("content"),
+        item.text_of("name"),
+        item.text_of("content"),
         drop_ins,
         item.is_true("runtime"),
         item.is_true("enable"),
         item.is_true("mask"),
-        item.word("command"),
+        item.text_of("command"),
     )
 
 
-def _assignments(section: Item, fields: Mapping[str, Field], prefix: str) -> dict[str, str]:
+def _section_variables(section: Item, fields: Mapping[str, Field], prefix: str) -> dict[str, str]:
     values = {}
     for name, field in fields.items():
         item = section.child(name)
-        if item is not None and has_right_kind(item, field) and (value := _value(item, field)):
+        if (
+            item is not None
+            and has_right_kind(item, field)
+            and (value := _format_value(item, field))
+        ):
             values[field.variable or prefix + name.upper()] = value
     return values
 
 
-def _value(item: Item, field: Field) -> str:
+def _format_value(item: Item, field: Field) -> str:
     """Format a value as Go prints it; return "" for a zero value."""
     if field.kind == BOOL:
         return "true" if item.value is True else ""
@@ -160,13 +166,13 @@ def _value(item: Item, field: Field) -> str:
 
 ENVIRONMENT_FILE: Final = "/etc/environment"
 # Maps each `$name` in a document to the environment variable that holds its value.
-ADDRESSES: Final = {
+ADDRESS_VARIABLES: Final = {
     "public_ipv4": "COREOS_PUBLIC_IPV4",
     "private_ipv4": "COREOS_PRIVATE_IPV4",
     "public_ipv6": "COREOS_PUBLIC_IPV6",
     "private_ipv6": "COREOS_PRIVATE_IPV6",
 }
-_NAME: Final = re.compile(rf"(?<!\\)\$({'|'.join(ADDRESSES)})")
+_VARIABLE_REFERENCE: Final = re.compile(rf"(?<!\\)\$({'|'.join(ADDRESS_VARIABLES)})")
 _COMMENT: Final = re.compile(r"(^|\s)#.*")
 _ASSIGNMENT: Final = re.compile(r"(\w+)=", re.ASCII)
 
@@ -177,7 +183,7 @@ def substitute(text: str, environ: Mapping[str, str]) -> str:
     A name right after another one is not replaced: coreos-cloudinit did the same, and documents may
     rely on it.
     """
-    for name, variable in ADDRESSES.items():
+    for name, variable in ADDRESS_VARIABLES.items():
         value = environ.get(variable, "")
         safe = value.replace("\\", r"\\")
         text = re.sub(rf"(^|[^\\])\${name}", rf"\g<1>{safe}", text)
@@ -185,23 +191,23 @@ def substitute(text: str, environ: Mapping[str, str]) -> str:
     return text
 
 
-def without_value(text: str, environ: Mapping[str, str]) -> Iterator[tuple[int, str]]:
+def find_unset_variables(text: str, environ: Mapping[str, str]) -> Iterator[tuple[int, str]]:
     """Yield the first line number and the name of each unset variable in a document."""
-    left = {name for name, variable in ADDRESSES.items() if not environ.get(variable)}
+    left = {name for name, variable in ADDRESS_VARIABLES.items() if not environ.get(variable)}
     for number, line in enumerate(text.split("\n"), 1):
         if "$" in line:
-            for name in _NAME.findall(_COMMENT.sub("", line)):
+            for name in _VARIABLE_REFERENCE.findall(_COMMENT.sub("", line)):
                 if name in left:
                     left.remove(name)
                     yield number, name
 
 
-def with_value(environ: Mapping[str, str]) -> dict[str, str]:
+def address_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the address variables that are set, by their names in /etc/environment."""
-    return {name: environ[name] for name in ADDRESSES.values() if environ.get(name)}
+    return {name: environ[name] for name in ADDRESS_VARIABLES.values() if environ.get(name)}
 
 
-def updated(content: str, values: Mapping[str, str]) -> str:
+def update_assignments(content: str, values: Mapping[str, str]) -> str:
     """Update the NAME=value lines of a file; new names are appended in sorted order."""
     if not values:
         return content

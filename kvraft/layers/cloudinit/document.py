@@ -39,7 +39,7 @@ class Item(NamedTuple):
     text: str = ""
     value: Value = None
     items: tuple[Item, ...] = ()
-    next_line: int = 0  # root only: where a second, ignored YAML document starts
+    second_document_line: int = 0  # root only: where a second, ignored YAML document starts
 
     def child(self, name: str) -> Item | None:
         """Return the value of a key; None if it is missing or null."""
@@ -55,7 +55,7 @@ class Item(NamedTuple):
             item = item.child(name) or EMPTY
         return item
 
-    def word(self, name: str) -> str:
+    def text_of(self, name: str) -> str:
         """Return the text of a key's scalar value, or "" if it has none."""
         item = self.child(name)
         return item.text if item is not None and item.is_scalar() else ""
@@ -64,7 +64,7 @@ class Item(NamedTuple):
         item = self.child(name)
         return item is not None and item.value is True
 
-    def each(self, name: str) -> tuple[Item, ...]:
+    def mappings(self, name: str) -> tuple[Item, ...]:
         item = self.child(name)
         if item is None or item.kind != LIST:
             return ()
@@ -81,17 +81,21 @@ EMPTY: Final = Item("", 0, MAP)
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
     yaml = import_optional("yaml", "a cloud-config")
-    root, next_line = reader.read(text, yaml, MAX_VALUES)
-    found = _item(root, "", root.line)
-    return (EMPTY if found.kind == NULL else found)._replace(next_line=next_line)
+    root, second_document_line = reader.read(text, yaml, MAX_VALUES)
+    found = _to_item(root, "", root.line)
+    return (EMPTY if found.kind == NULL else found)._replace(
+        second_document_line=second_document_line
+    )
 
 
-def _item(node: Node, name: str, line: int) -> Item:
+def _to_item(node: Node, name: str, line: int) -> Item:
     """Convert a YAML node to an Item; `line` is the line of its key."""
     if isinstance(node, Scalar):
         return Item(name, line, _KINDS[type(node.value)], node.text, node.value)
     if isinstance(node, reader.Sequence):
-        items = (_item(one, f"{name}[{index}]", one.line) for index, one in enumerate(node.items))
+        items = (
+            _to_item(one, f"{name}[{index}]", one.line) for index, one in enumerate(node.items)
+        )
         return Item(name, line, LIST, items=tuple(items))
     lines = {}
     values = defaultdict(list)
@@ -99,11 +103,11 @@ def _item(node: Node, name: str, line: int) -> Item:
         word = key.text.replace("-", "_")
         lines[word] = key.line
         values[word].append(value)
-    items = (_item(_joined(values[word]), word, lines[word]) for word in values)
+    items = (_to_item(_merge_repeated(values[word]), word, lines[word]) for word in values)
     return Item(name, line, MAP, items=tuple(items))
 
 
-def _joined(nodes: list[Node]) -> Node:
+def _merge_repeated(nodes: list[Node]) -> Node:
     """Merge the values of a repeated key."""
     last = nodes[-1]
     if len(nodes) == 1 or isinstance(last, Scalar):

@@ -14,10 +14,10 @@ from contextlib import ExitStack, suppress
 from typing import Final
 
 from kvraft.errors import CallerError
-from kvraft.layers.cloudinit.plan import Call, Mask, Step, Unmask, Write
+from kvraft.layers.cloudinit.plan import Mask, RunCommand, Step, Unmask, Write
 from kvraft.lib.atomic_file import AtomicFile, file_error
 
-MAX_TABLE_CHARS: Final = 64 << 20  # read from the host; /etc/passwd is the longest
+MAX_HOST_FILE_CHARS: Final = 64 << 20  # read from the host; /etc/passwd is the longest
 MAX_LINKS: Final = 40  # followed while resolving a path, as in Linux
 
 _DIRECTORY_MODE: Final = 0o755
@@ -71,12 +71,12 @@ class RootDirectory:
             with open(handle, encoding="utf-8", errors="surrogateescape") as file:
                 if not stat.S_ISREG(os.fstat(handle).st_mode):
                     return ""
-                text = file.read(MAX_TABLE_CHARS + 1)
+                text = file.read(MAX_HOST_FILE_CHARS + 1)
         except FileNotFoundError:
             return ""
         except OSError as error:
             raise file_error("read", path, error) from None
-        if len(text) > MAX_TABLE_CHARS:
+        if len(text) > MAX_HOST_FILE_CHARS:
             raise ApplyError(f"read {path}: it is larger than a file of settings can be")
         return text
 
@@ -102,7 +102,7 @@ def apply(steps: Sequence[Step], tree: RootDirectory, report: Callable[[str], No
             elif isinstance(step, Mask | Unmask):
                 if not _set_mask(step, tree):
                     continue
-            elif isinstance(step, Call):
+            elif isinstance(step, RunCommand):
                 if not tree.is_this_host:
                     continue
                 report(str(step))
@@ -117,7 +117,7 @@ def _stage(step: Write, tree: RootDirectory, files: ExitStack) -> AtomicFile:
     if os.path.isdir(path) and not os.path.islink(path):
         raise ApplyError(f"write {step.path}: there is a directory of that name")
     _make_directories(os.path.dirname(path), files)
-    uid, gid = _owner(step, tree)
+    uid, gid = _resolve_owner(step, tree)
     staged = files.enter_context(AtomicFile(path))
     staged.fill(step.content, step.mode, uid, gid)
     return staged
@@ -142,16 +142,16 @@ def _remove_if_empty(path: str) -> None:
         os.rmdir(path)
 
 
-def _owner(step: Write, tree: RootDirectory) -> tuple[int | None, int | None]:
+def _resolve_owner(step: Write, tree: RootDirectory) -> tuple[int | None, int | None]:
     """Return the uid and gid for `user`, `user:group` or `:group` in the target system."""
     user, _, group = step.owner.partition(":")
     return (
-        _id_of(user, "/etc/passwd", step, tree) if user else None,
-        _id_of(group, "/etc/group", step, tree) if group else None,
+        _look_up_id(user, "/etc/passwd", step, tree) if user else None,
+        _look_up_id(group, "/etc/group", step, tree) if group else None,
     )
 
 
-def _id_of(name: str, table: str, step: Write, tree: RootDirectory) -> int:
+def _look_up_id(name: str, table: str, step: Write, tree: RootDirectory) -> int:
     if name == "root":
         return 0  # a new image may have no /etc/passwd or /etc/group yet
     number = name if name.isdecimal() else ""
@@ -201,12 +201,12 @@ def _unmask(path: str) -> bool:
     return True
 
 
-def _run(call: Call, report: Callable[[str], None]) -> None:
+def _run(call: RunCommand, report: Callable[[str], None]) -> None:
     """Run a command, which inherits stdout and stderr, and report a failure."""
     try:
-        status = subprocess.run(call.words, input=call.text.encode(), check=False).returncode
+        status = subprocess.run(call.argv, input=call.text.encode(), check=False).returncode
     except OSError as error:
-        report(f"{call.words[0]}: {(error.strerror or str(error)).lower()}")
+        report(f"{call.argv[0]}: {(error.strerror or str(error)).lower()}")
     else:
         if status:
-            report(f"{call.words[0]}: status {status}")
+            report(f"{call.argv[0]}: status {status}")

@@ -29,8 +29,8 @@ from kvraft.layers.cloudinit.plan import (
 from kvraft.lib.quoting import quote
 
 VERSION: Final = "2.0.0"
-_ROOT: Final = "root"  # the only file system that needs no definition
-_HASH: Final = "sha512-"  # the only kind in this version
+_ROOT_FILESYSTEM: Final = "root"  # the only file system that needs no definition
+_HASH_PREFIX: Final = "sha512-"  # the only kind in this version
 _NOT_APPLIED: Final = (
     *(("storage", name) for name in ("disks", "raid", "filesystems")),
     *(("passwd", name) for name in ("users", "groups")),
@@ -49,42 +49,42 @@ def is_ignition(text: str) -> bool:
 
 def render(root: Item) -> list[Step]:
     """Return all steps for an Ignition configuration. Raises BadContent."""
-    version = root.at("ignition").word("version")
+    version = root.at("ignition").text_of("version")
     if version != VERSION:
         raise BadContent(f"ignition.version is {quote(version)}, not {VERSION}")
-    return [*_not_applied(root), *_files(root), *unit_steps([*_units(root)])]
+    return [*_not_applied_steps(root), *_file_steps(root), *unit_steps([*_collect_units(root)])]
 
 
-def _not_applied(root: Item) -> Iterator[NotApplied]:
+def _not_applied_steps(root: Item) -> Iterator[NotApplied]:
     config = root.at("ignition", "config")
     for item in config.items:
         if item.items:
             yield NotApplied(f"ignition.config.{item.name}: other documents are not fetched")
     for section, name in _NOT_APPLIED:
-        if root.at(section).each(name):
+        if root.at(section).mappings(name):
             yield NotApplied(f"{section}.{name}")
 
 
-def _files(root: Item) -> Iterator[Step]:
-    left = MAX_CONTENT_BYTES
-    for file in root.at("storage").each("files"):
-        system, path = file.word("filesystem"), file.word("path")
-        if system != _ROOT:
+def _file_steps(root: Item) -> Iterator[Step]:
+    bytes_left = MAX_CONTENT_BYTES
+    for file in root.at("storage").mappings("files"):
+        system, path = file.text_of("filesystem"), file.text_of("path")
+        if system != _ROOT_FILESYSTEM:
             yield NotApplied(f"{path}: it is for the file system {quote(system)}")
             continue
-        ids = [file.at(name).word("id") for name in ("user", "group")]
-        contents = _contents(file)
-        left -= len(contents)
-        if left < 0:
+        ids = [file.at(name).text_of("id") for name in ("user", "group")]
+        contents = _decode_contents(file)
+        bytes_left -= len(contents)
+        if bytes_left < 0:
             size = f"{MAX_CONTENT_BYTES >> 20} MiB"
             raise BadContent(f"line {file.line}: all files together are larger than {size}")
-        mode = int(file.word("mode") or DEFAULT_MODE)
+        mode = int(file.text_of("mode") or DEFAULT_MODE)
         yield Write(path, contents, mode, ":".join(ids).removesuffix(":"))
 
 
-def _contents(file: Item) -> bytes:
+def _decode_contents(file: Item) -> bytes:
     contents = file.at("contents")
-    source = contents.word("source")
+    source = contents.text_of("source")
     scheme, _, rest = source.partition(":")
     kind, comma, text = rest.partition(",")
     if not source:
@@ -95,27 +95,28 @@ def _contents(file: Item) -> bytes:
     try:
         if kind.endswith(";base64"):
             data = b64decode(data, validate=True)
-        content = gunzip(data) if contents.word("compression") == "gzip" else data
+        content = gunzip(data) if contents.text_of("compression") == "gzip" else data
     except (ValueError, BadContent) as error:
         raise BadContent(f"line {contents.line}: contents.source: {error}") from None
     # Some releases of Ignition hash the compressed data, others the decompressed.
-    hashes = [f"{_HASH}{hashlib.sha512(each).hexdigest()}" for each in (data, content)]
-    wanted = contents.at("verification").word("hash")
-    if wanted and wanted.lower() not in hashes:
+    hashes = [f"{_HASH_PREFIX}{hashlib.sha512(each).hexdigest()}" for each in (data, content)]
+    expected_hash = contents.at("verification").text_of("hash")
+    if expected_hash and expected_hash.lower() not in hashes:
         raise BadContent(f"line {contents.line}: contents.verification.hash: it is {hashes[0]}")
     return content
 
 
-def _units(root: Item) -> Iterator[Unit]:
-    for item in root.at("networkd").each("units"):
-        yield Unit(item.word("name"), item.word("contents"))
-    for item in root.at("systemd").each("units"):
+def _collect_units(root: Item) -> Iterator[Unit]:
+    for item in root.at("networkd").mappings("units"):
+        yield Unit(item.text_of("name"), item.text_of("contents"))
+    for item in root.at("systemd").mappings("units"):
         drop_ins = (
-            DropIn(each.word("name"), each.word("contents")) for each in item.each("dropins")
+            DropIn(each.text_of("name"), each.text_of("contents"))
+            for each in item.mappings("dropins")
         )
         yield Unit(
-            item.word("name"),
-            item.word("contents"),
+            item.text_of("name"),
+            item.text_of("contents"),
             tuple(drop_ins),
             enable=item.is_true("enable"),
             mask=item.is_true("mask"),

@@ -19,7 +19,15 @@ from kvraft.errors import CallerError
 from kvraft.layers.cloudinit import cloud_config, document, executor, ignition, schema, validator
 from kvraft.layers.cloudinit.cloud_config import Host
 from kvraft.layers.cloudinit.executor import RootDirectory
-from kvraft.layers.cloudinit.plan import BadContent, Call, NotApplied, Step, Write, encode, gunzip
+from kvraft.layers.cloudinit.plan import (
+    BadContent,
+    NotApplied,
+    RunCommand,
+    Step,
+    Write,
+    encode,
+    gunzip,
+)
 from kvraft.layers.cloudinit.validator import Finding
 from kvraft.lib.go.goyaml.reader import DocumentError, decode
 from kvraft.lib.program.flags import Exit, FlagSet, FlagSyntaxError, HelpRequested, flags_of
@@ -72,21 +80,21 @@ def parse_flags(argv: Sequence[str]) -> CloudinitSettings | Exit:
         return Exit(0, USAGE, on_stdout=True)
     except FlagSyntaxError as error:
         return Exit(_SYNTAX_STATUS, f"{error}\n{USAGE}")
-    given = CloudinitSettings(**flags.fields(CloudinitSettings._fields))
-    if given.version:
+    settings = CloudinitSettings(**flags.fields(CloudinitSettings._fields))
+    if settings.version:
         return Exit(0, f"kvraft-cloudinit {__version__}\n", on_stdout=True)
     if left:
         return Exit(_SYNTAX_STATUS, f"unexpected argument: {left[0]}\n{USAGE}")
-    if not given.from_file:
+    if not settings.from_file:
         return Exit(_SYNTAX_STATUS, "Provide a document: --from-file FILE\n", on_stdout=True)
-    return given._replace(root=given.root or "/")
+    return settings._replace(root=settings.root or "/")
 
 
 MAX_DOCUMENT_BYTES: Final = 16 << 20  # clouds pass 16 KiB at most, and people write less
 
 _HEADER: Final = "#cloud-config"
 _LINE_END: Final = re.compile("[\r\n]")
-_GZIP: Final = b"\x1f\x8b"
+_GZIP_MAGIC: Final = b"\x1f\x8b"
 
 
 class BadDocument(CallerError):
@@ -94,29 +102,29 @@ class BadDocument(CallerError):
 
 
 def main(argv: list[str] | None = None) -> None:
-    given = parse_flags(sys.argv[1:] if argv is None else argv)
-    if isinstance(given, Exit):
-        given.exit()
+    settings = parse_flags(sys.argv[1:] if argv is None else argv)
+    if isinstance(settings, Exit):
+        settings.exit()
     try:
-        sys.exit(run(given, os.environ))
+        sys.exit(run(settings, os.environ))
     except BadDocument as error:
-        _print_error(f"{given.from_file}: {error}; nothing was changed")
-        sys.exit(0 if given.ignore_failure else 1)
+        _print_error(f"{settings.from_file}: {error}; nothing was changed")
+        sys.exit(0 if settings.ignore_failure else 1)
     except CallerError as error:
         _print_error(str(error))
         sys.exit(1)
 
 
-def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
+def run(settings: CloudinitSettings, environ: Mapping[str, str]) -> int:
     """Validate or apply the document, and return the exit code. Raises CallerError."""
-    text = _read(given.from_file)
+    text = _read_document(settings.from_file)
     # Only a warning, even with --validate: documents are usually validated on another machine.
-    for line, name in cloud_config.without_value(text, environ):
-        unset = f"${name} has no value; set {cloud_config.ADDRESSES[name]}"
+    for line, name in cloud_config.find_unset_variables(text, environ):
+        unset = f"${name} has no value; set {cloud_config.ADDRESS_VARIABLES[name]}"
         _print_error(str(Finding(line, validator.WARNING, unset)))
     text = cloud_config.substitute(text, environ)
-    tree = RootDirectory(given.root)
-    if given.validate:
+    tree = RootDirectory(settings.root)
+    if settings.validate:
         findings = validate(text, tree.is_read_only)
         for finding in findings:
             _print_error(str(finding))
@@ -124,14 +132,14 @@ def run(given: CloudinitSettings, environ: Mapping[str, str]) -> int:
     name = socket.gethostname() if tree.is_this_host else tree.read("/etc/hostname").strip()
     host = Host(name or "localhost", tree.is_this_host, environ, tree.read, tree.is_read_only)
     try:
-        steps = plan(text, host, given.workspace)
+        steps = plan(text, host, settings.workspace)
     except CallerError as error:
         raise BadDocument(str(error)) from None
     for step in steps:
         if isinstance(step, NotApplied):
             _print_error(str(step))
     todo = [step for step in steps if not isinstance(step, NotApplied)]
-    if given.dry_run:
+    if settings.dry_run:
         for step in todo:
             _print(str(step))
     else:
@@ -158,7 +166,7 @@ def validate(text: str, is_read_only: Callable[[str], bool] = lambda _path: Fals
 def plan(text: str, host: Host, workspace: str) -> list[Step]:
     """Plan the steps for a cloud-config, a script or an Ignition file. Raises CallerError."""
     if text.startswith("#!"):
-        return [*cloud_config.environment(host), *_script(text, workspace)]
+        return [*cloud_config.environment_steps(host), *_script_steps(text, workspace)]
     for_ignition = ignition.is_ignition(text)
     if for_ignition:
         # Otherwise a mode or a hash of the wrong kind would count as missing, and so be ignored.
@@ -174,18 +182,18 @@ def plan(text: str, host: Host, workspace: str) -> list[Step]:
     return ignition.render(root) if for_ignition else cloud_config.render(root, host)
 
 
-def _script(text: str, workspace: str) -> list[Step]:
+def _script_steps(text: str, workspace: str) -> list[Step]:
     """Return the steps that store a script and run it as a transient unit."""
     number = secrets.randbelow(10**9)
     path, unit = f"{workspace}/scripts/{number}", f"coreos-cloudinit-{number}.service"
     return [
         Write(path, encode(text.replace("\r\n", "\n")), 0o744),
         Write(f"{workspace}/scripts/unit-name", unit.encode()),
-        Call(("systemd-run", f"--unit={unit}", "/bin/bash", path)),
+        RunCommand(("systemd-run", f"--unit={unit}", "/bin/bash", path)),
     ]
 
 
-def _read(path: str) -> str:
+def _read_document(path: str) -> str:
     """Read and unpack the document. Raises CallerError."""
     try:
         with open(0 if path == "-" else path, "rb") as file:
@@ -193,7 +201,7 @@ def _read(path: str) -> str:
     except OSError as error:
         raise CallerError(f"{path}: {(error.strerror or str(error)).lower()}") from None
     try:
-        if data.startswith(_GZIP):
+        if data.startswith(_GZIP_MAGIC):
             data = gunzip(data)
         if len(data) <= MAX_DOCUMENT_BYTES:
             return decode(data)

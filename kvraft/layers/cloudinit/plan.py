@@ -17,7 +17,7 @@ MAX_FILE_BYTES: Final = 64 << 20  # of one unpacked file: a few bytes can unpack
 MAX_CONTENT_BYTES: Final = 256 << 20  # of all files together, which are held in memory
 
 DEFAULT_MODE: Final = 0o644
-_GZIP: Final = 16 + zlib.MAX_WBITS
+_GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 
 
 class BadContent(CallerError):
@@ -29,10 +29,10 @@ def encode(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def content_of(file: Item) -> bytes:
+def decode_content(file: Item) -> bytes:
     """Decode the content of a `write_files` entry. Raises BadContent."""
-    data = encode(file.word("content"))
-    for encoding in file.word("encoding").split("+")[::-1]:
+    data = encode(file.text_of("content"))
+    for encoding in file.text_of("encoding").split("+")[::-1]:
         if encoding in ("b64", "base64"):
             try:
                 data = b64decode(data.translate(None, b"\r\n"), validate=True)
@@ -45,15 +45,15 @@ def content_of(file: Item) -> bytes:
     return data
 
 
-def mode_of(file: Item) -> int:
+def parse_mode(file: Item) -> int:
     """Parse the octal permissions of a `write_files` entry."""
-    text = file.word("permissions")
+    text = file.text_of("permissions")
     return int(text, 8) if text else DEFAULT_MODE
 
 
 def gunzip(data: bytes) -> bytes:
     """Decompress at most MAX_FILE_BYTES. Raises BadContent."""
-    unpacker = zlib.decompressobj(_GZIP)
+    unpacker = zlib.decompressobj(_GZIP_WBITS)
     try:
         content = unpacker.decompress(data, MAX_FILE_BYTES)
     except zlib.error as error:
@@ -64,8 +64,10 @@ def gunzip(data: bytes) -> bytes:
     return content
 
 
-_FOR_NETWORKD: Final = (".network", ".netdev", ".link")
-_VERBS: Final = {"reload-or-try-restart": "try-reload-or-restart"}  # what systemctl calls them
+_NETWORKD_SUFFIXES: Final = (".network", ".netdev", ".link")
+_SYSTEMCTL_VERBS: Final = {
+    "reload-or-try-restart": "try-reload-or-restart"
+}  # what systemctl calls them
 
 
 class Write(NamedTuple):
@@ -98,14 +100,14 @@ class Unmask(NamedTuple):
         return f"unmask {self.path}"
 
 
-class Call(NamedTuple):
+class RunCommand(NamedTuple):
     """Run a command and wait for it. A failure is reported, and the other steps continue."""
 
-    words: tuple[str, ...]
+    argv: tuple[str, ...]
     text: str = ""  # for its standard input
 
     def __str__(self) -> str:
-        return f"run {shlex.join(self.words)}"
+        return f"run {shlex.join(self.argv)}"
 
 
 class NotApplied(NamedTuple):
@@ -117,7 +119,7 @@ class NotApplied(NamedTuple):
         return f"not applied: {self.what}"
 
 
-Step = Write | Mask | Unmask | Call | NotApplied
+Step = Write | Mask | Unmask | RunCommand | NotApplied
 
 
 class DropIn(NamedTuple):
@@ -140,7 +142,7 @@ class Unit(NamedTuple):
 
     def is_for_networkd(self) -> bool:
         """Return whether this is a systemd-networkd unit, for which there are no commands."""
-        return self.name.endswith(_FOR_NETWORKD)
+        return self.name.endswith(_NETWORKD_SUFFIXES)
 
     def path(self) -> str:
         top = "/run" if self.runtime else "/etc"
@@ -151,7 +153,7 @@ def unit_steps(units: Sequence[Unit]) -> Iterator[Step]:
     """Yield the steps for units in coreos-cloudinit's order: files, one reload, commands."""
     written = False
     for unit in units:
-        for step in _files(unit):
+        for step in _file_steps(unit):
             written = True
             yield step
         if unit.mask:
@@ -167,10 +169,10 @@ def unit_steps(units: Sequence[Unit]) -> Iterator[Step]:
         yield _systemctl("restart", "systemd-networkd.service")
     for unit in units:
         if unit.command and not unit.is_for_networkd():
-            yield _systemctl(_VERBS.get(unit.command, unit.command), unit.name)
+            yield _systemctl(_SYSTEMCTL_VERBS.get(unit.command, unit.command), unit.name)
 
 
-def _files(unit: Unit) -> Iterator[Write]:
+def _file_steps(unit: Unit) -> Iterator[Write]:
     if unit.content:
         yield Write(unit.path(), encode(unit.content))
     for drop_in in unit.drop_ins:
@@ -178,5 +180,5 @@ def _files(unit: Unit) -> Iterator[Write]:
             yield Write(f"{unit.path()}.d/{drop_in.name}", encode(drop_in.content))
 
 
-def _systemctl(*words: str) -> Call:
-    return Call(("systemctl", *words))
+def _systemctl(*words: str) -> RunCommand:
+    return RunCommand(("systemctl", *words))

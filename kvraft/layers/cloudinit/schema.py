@@ -29,11 +29,11 @@ class ListOf(NamedTuple):
 Section = Mapping[str, "Field | ListOf | Section"]
 Schema = Field | ListOf | Section
 
-_WORD: Final = Field(TEXT, re.compile("[^\0]*"))  # no NUL: system calls stop there
+_STRING: Final = Field(TEXT, re.compile("[^\0]*"))  # no NUL: system calls stop there
 _CONTENT: Final = Field()
-_COUNT: Final = Field(INT)
+_INTEGER: Final = Field(INT)
 _SECONDS: Final = Field(FLOAT)
-_SWITCH: Final = Field(BOOL)
+_BOOLEAN: Final = Field(BOOL)
 _ANYTHING: Final = Field("")
 PERMISSIONS: Final = re.compile(r"0?[0-7]{3,4}", re.ASCII)
 _FILE_NAME: Final = Field(TEXT, re.compile("[^/\0]+"))
@@ -43,30 +43,30 @@ def _one_of(*words: str) -> Field:
     return Field(TEXT, re.compile("|".join(map(re.escape, words))))
 
 
-def _fields(names: str, field: Field = _WORD) -> dict[str, Field]:
+def _fields(names: str, field: Field = _STRING) -> dict[str, Field]:
     return dict.fromkeys(names.split(), field)
 
 
 ETCD2: Final[dict[str, Field]] = {
     **_fields("advertise_client_urls ca_file cert_file"),
-    "client_cert_auth": _SWITCH,
+    "client_cert_auth": _BOOLEAN,
     **_fields("cors data_dir"),
-    "debug": _SWITCH,
+    "debug": _BOOLEAN,
     **_fields("discovery discovery_fallback discovery_srv discovery_proxy"),
-    "election_timeout": _COUNT,
-    **_fields("enable_pprof force_new_cluster", _SWITCH),
-    "heartbeat_interval": _COUNT,
+    "election_timeout": _INTEGER,
+    **_fields("enable_pprof force_new_cluster", _BOOLEAN),
+    "heartbeat_interval": _INTEGER,
     **_fields("initial_advertise_peer_urls initial_cluster initial_cluster_state"),
     **_fields("initial_cluster_token key_file listen_client_urls listen_peer_urls"),
-    "log_package_levels": _WORD,
-    **_fields("max_snapshots max_wals", _COUNT),
+    "log_package_levels": _STRING,
+    **_fields("max_snapshots max_wals", _INTEGER),
     **_fields("name peer_ca_file peer_cert_file peer_key_file"),
-    "peer_client_cert_auth": _SWITCH,
-    "peer_trusted_ca_file": _WORD,
+    "peer_client_cert_auth": _BOOLEAN,
+    "peer_trusted_ca_file": _STRING,
     "proxy": _one_of("on", "off", "readonly", "observe"),
-    **_fields("proxy_dial_timeout proxy_failure_wait proxy_read_timeout", _COUNT),
-    **_fields("proxy_refresh_interval proxy_write_timeout snapshot_count", _COUNT),
-    "strict_reconfig_check": _SWITCH,
+    **_fields("proxy_dial_timeout proxy_failure_wait proxy_read_timeout", _INTEGER),
+    **_fields("proxy_refresh_interval proxy_write_timeout snapshot_count", _INTEGER),
+    "strict_reconfig_check": _BOOLEAN,
     **_fields("trusted_ca_file wal_dir"),
 }
 ETCD: Final[dict[str, Field]] = {
@@ -74,32 +74,32 @@ ETCD: Final[dict[str, Field]] = {
     **_fields("cluster_active_size cluster_remove_delay cluster_sync_interval", _SECONDS),
     **_fields("cors data_dir discovery graphite_host"),
     **_fields("http_read_timeout http_write_timeout", _SECONDS),
-    "key_file": _WORD,
-    **_fields("max_result_buffer max_retry_attempts", _COUNT),
+    "key_file": _STRING,
+    **_fields("max_result_buffer max_retry_attempts", _INTEGER),
     **_fields("name peer_addr peer_bind_addr peer_ca_file peer_cert_file"),
-    **_fields("peer_election_timeout peer_heartbeat_interval", _COUNT),
+    **_fields("peer_election_timeout peer_heartbeat_interval", _INTEGER),
     **_fields("peer_key_file peers peers_file"),
     "retry_interval": _SECONDS,
-    "snapshot": _SWITCH,
-    "snapshot_count": _COUNT,
-    "trace": _WORD,
-    **_fields("verbose very_verbose very_very_verbose", _SWITCH),
+    "snapshot": _BOOLEAN,
+    "snapshot_count": _INTEGER,
+    "trace": _STRING,
+    **_fields("verbose very_verbose very_very_verbose", _BOOLEAN),
 }
 FLEET: Final[dict[str, Field]] = {
     **_fields("agent_ttl authorized_keys_file"),
-    "disable_engine": _SWITCH,
+    "disable_engine": _BOOLEAN,
     "engine_reconcile_interval": _SECONDS,
     **_fields("etcd_cafile etcd_certfile etcd_keyfile etcd_key_prefix"),
     "etcd_request_timeout": _SECONDS,
     **_fields("etcd_servers etcd_username etcd_password metadata public_ip"),
-    **_fields("token_limit verbosity", _COUNT),
-    "verify_units": _SWITCH,
+    **_fields("token_limit verbosity", _INTEGER),
+    "verify_units": _BOOLEAN,
 }
 FLANNEL: Final[dict[str, Field]] = {
     **_fields("etcd_endpoints etcd_cafile etcd_certfile etcd_keyfile etcd_prefix"),
     **_fields("etcd_username etcd_password ip_masq subnet_file"),
     "interface": Field(variable="FLANNELD_IFACE"),
-    "public_ip": _WORD,
+    "public_ip": _STRING,
 }
 LOCKSMITH: Final[dict[str, Field]] = {
     **_fields("endpoint etcd_cafile etcd_certfile etcd_keyfile etcd_username etcd_password group"),
@@ -120,7 +120,7 @@ UPDATE: Final[dict[str, Field]] = {
 }
 UNIT: Final[Section] = {
     "name": _FILE_NAME,
-    **_fields("runtime enable mask", _SWITCH),
+    **_fields("runtime enable mask", _BOOLEAN),
     "content": _CONTENT,
     "command": _one_of(
         *("start", "stop", "restart", "reload", "try-restart"),
@@ -129,28 +129,28 @@ UNIT: Final[Section] = {
     "drop_ins": ListOf({"name": _FILE_NAME, "content": _CONTENT}),
 }
 FILE: Final[Section] = {
-    "path": _WORD,
+    "path": _STRING,
     "content": _CONTENT,
     "permissions": Field(TEXT, PERMISSIONS),
-    "owner": _WORD,
+    "owner": _STRING,
     "encoding": _one_of(
         *("b64", "base64", "gz", "gzip", "gz+b64", "gz+base64", "gzip+b64", "gzip+base64")
     ),
 }
 _USER: Final[Section] = {
     **_fields("name passwd"),
-    "ssh_authorized_keys": ListOf(_WORD),
-    "coreos_ssh_import_github": _WORD,
-    "coreos_ssh_import_github_users": ListOf(_WORD),
+    "ssh_authorized_keys": ListOf(_STRING),
+    "coreos_ssh_import_github": _STRING,
+    "coreos_ssh_import_github_users": ListOf(_STRING),
     **_fields("coreos_ssh_import_url gecos homedir"),
-    "no_create_home": _SWITCH,
-    "primary_group": _WORD,
-    "groups": ListOf(_WORD),
-    **_fields("no_user_group system no_log_init", _SWITCH),
-    "shell": _WORD,
+    "no_create_home": _BOOLEAN,
+    "primary_group": _STRING,
+    "groups": ListOf(_STRING),
+    **_fields("no_user_group system no_log_init", _BOOLEAN),
+    "shell": _STRING,
 }
 CLOUD_CONFIG: Final[Section] = {
-    "ssh_authorized_keys": ListOf(_WORD),
+    "ssh_authorized_keys": ListOf(_STRING),
     "coreos": {
         "etcd": ETCD,
         "etcd2": ETCD2,
@@ -162,22 +162,22 @@ CLOUD_CONFIG: Final[Section] = {
         "units": ListOf(UNIT),
     },
     "write_files": ListOf(FILE),
-    "hostname": _WORD,
+    "hostname": _STRING,
     "users": ListOf(_USER),
     "manage_etc_hosts": _one_of("localhost"),
 }
 IGNITION: Final[Section] = {
-    "ignition": {"version": _WORD, "config": _fields("append replace", _ANYTHING)},
+    "ignition": {"version": _STRING, "config": _fields("append replace", _ANYTHING)},
     "storage": {
         **_fields("disks raid filesystems", _ANYTHING),
         "files": ListOf(
             {
-                "filesystem": _WORD,
+                "filesystem": _STRING,
                 "path": Field(TEXT, re.compile("/[^\0]*")),
-                "contents": {**_fields("source compression"), "verification": {"hash": _WORD}},
+                "contents": {**_fields("source compression"), "verification": {"hash": _STRING}},
                 "mode": Field(INT, re.compile(r"\d{1,3}|[1-3]\d{3}|40[0-8]\d|409[0-5]")),
-                "user": {"id": _COUNT},
-                "group": {"id": _COUNT},
+                "user": {"id": _INTEGER},
+                "group": {"id": _INTEGER},
             }
         ),
     },
@@ -185,7 +185,7 @@ IGNITION: Final[Section] = {
         "units": ListOf(
             {
                 "name": _FILE_NAME,
-                **_fields("enable mask", _SWITCH),
+                **_fields("enable mask", _BOOLEAN),
                 "contents": _CONTENT,
                 "dropins": ListOf({"name": _FILE_NAME, "contents": _CONTENT}),
             }

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from kvraft.layers.cloudinit import schema
 from kvraft.layers.cloudinit.document import BOOL, FLOAT, INT, LIST, MAP, NULL, TEXT, Item
-from kvraft.layers.cloudinit.plan import MAX_CONTENT_BYTES, BadContent, content_of, mode_of
+from kvraft.layers.cloudinit.plan import MAX_CONTENT_BYTES, BadContent, decode_content, parse_mode
 from kvraft.layers.cloudinit.schema import Field, ListOf, Schema
 from kvraft.lib.quoting import quote
 
@@ -56,7 +56,7 @@ def check(root: Item, is_read_only: Callable[[str], bool]) -> list[Finding]:
         *check_keys(root, schema.CLOUD_CONFIG, WARNING),
         *_check_permissions(root),
         *_check_paths(root, is_read_only),
-        *_check_end(root),
+        *_check_single_document(root),
     ]
 
 
@@ -75,15 +75,15 @@ def _check_discovery(root: Item) -> Iterator[Finding]:
 
 
 def _check_contents(root: Item) -> Iterator[Finding]:
-    left = MAX_CONTENT_BYTES
-    for file in root.each("write_files"):
+    bytes_left = MAX_CONTENT_BYTES
+    for file in root.mappings("write_files"):
         content = file.child("content") or file
         try:
-            left -= len(content_of(file))
+            bytes_left -= len(decode_content(file))
         except BadContent:
-            text = f"content cannot be decoded as {quote(file.word('encoding'))}"
+            text = f"content cannot be decoded as {quote(file.text_of('encoding'))}"
             yield Finding(content.line, ERROR, text, "write_files.content")
-        if left < 0:
+        if bytes_left < 0:
             text = f"all files together are larger than {MAX_CONTENT_BYTES >> 20} MiB"
             yield Finding(content.line, ERROR, text, "write_files.content")
             return
@@ -94,11 +94,11 @@ def _check_permissions(root: Item) -> Iterator[Finding]:
 
     Ruby, and so Vagrant, writes 0640 as 416, which is then read as octal.
     """
-    for file in root.each("write_files"):
+    for file in root.mappings("write_files"):
         item = file.child("permissions")
         if item is None or not schema.PERMISSIONS.fullmatch(item.text):
             continue
-        mode = mode_of(file)
+        mode = parse_mode(file)
         if not (mode >> 3 | mode) & 0o7 & ~(mode >> 6):
             continue
         text = (
@@ -112,7 +112,7 @@ def _check_permissions(root: Item) -> Iterator[Finding]:
 
 def _check_types(item: Item, expected: Schema, level: str) -> Iterator[Finding]:
     if not has_right_kind(item, expected):
-        text = f"incorrect type for {quote(item.name)} (want {_wanted(expected)})"
+        text = f"incorrect type for {quote(item.name)} (want {_go_type_name(expected)})"
         yield Finding(item.line, level, text)
     elif isinstance(expected, ListOf):
         for each in item.items:
@@ -145,7 +145,7 @@ def _check_values(item: Item, expected: Schema, key: str) -> Iterator[Finding]:
 
 
 def _check_paths(root: Item, is_read_only: Callable[[str], bool]) -> Iterator[Finding]:
-    for file in root.each("write_files"):
+    for file in root.mappings("write_files"):
         path = file.child("path")
         if path is not None and path.text and "\0" not in path.text and is_read_only(path.text):
             text = "file cannot be written to a read-only filesystem"
@@ -155,9 +155,9 @@ def _check_paths(root: Item, is_read_only: Callable[[str], bool]) -> Iterator[Fi
         yield Finding(misplaced.line, INFO, "write_files doesn't belong under coreos")
 
 
-def _check_end(root: Item) -> Iterator[Finding]:
-    if root.next_line:
-        yield Finding(root.next_line, WARNING, "only the first document is read")
+def _check_single_document(root: Item) -> Iterator[Finding]:
+    if root.second_document_line:
+        yield Finding(root.second_document_line, WARNING, "only the first document is read")
 
 
 def has_right_kind(item: Item, expected: Schema) -> bool:
@@ -166,7 +166,7 @@ def has_right_kind(item: Item, expected: Schema) -> bool:
     return item.kind == (LIST if isinstance(expected, ListOf) else MAP)
 
 
-def _wanted(expected: Schema) -> str:
+def _go_type_name(expected: Schema) -> str:
     if isinstance(expected, Field):
         return expected.kind
-    return f"[]{_wanted(expected.entry)}" if isinstance(expected, ListOf) else "struct"
+    return f"[]{_go_type_name(expected.entry)}" if isinstance(expected, ListOf) else "struct"

@@ -17,7 +17,7 @@ from kvraft.lib.http.pool import Pool, Stream
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header
 from kvraft.lib.net.tls import default_context
-from kvraft.server.bootstrap import limits as start_limits
+from kvraft.server.bootstrap import limits as bootstrap_limits
 from kvraft.server.discovery import limits
 from kvraft.server.discovery.routes import escape_path, form_value
 
@@ -56,7 +56,7 @@ class BackendResponse(NamedTuple):
         parts = bytearray()
         async for chunk in self.chunks:
             parts += chunk
-            if len(parts) > start_limits.DISCOVERY_MAX_RESPONSE_BYTES:
+            if len(parts) > bootstrap_limits.DISCOVERY_MAX_RESPONSE_BYTES:
                 raise BackendDown("the answer is too long")
         return bytes(parts)
 
@@ -102,7 +102,7 @@ class HttpBackend:
             )
             headers = tuple((name, value) for name, _, value in (x.partition(": ") for x in lines))
             yield BackendResponse(
-                stream.status, headers, int(length) if length else None, _chunks(stream)
+                stream.status, headers, int(length) if length else None, _read_chunks(stream)
             )
         finally:
             # Closes the connection if the response was not read to its end.
@@ -114,14 +114,14 @@ class HttpBackend:
         query = f"?{request.query}" if request.query else ""
         url = f"{self._url}/v2/keys{escape_path(request.key)}{query}"
         # Not all v2 servers send the headers of a watch before its event.
-        waits = form_value(request.query, "wait") is not None
-        limit_s = limits.SERVED_WAIT_S if waits else limits.BACKEND_RESPONSE_S
+        is_watch = form_value(request.query, "wait") is not None
+        timeout_s = limits.WATCH_TIMEOUT_S if is_watch else limits.BACKEND_RESPONSE_S
         try:
-            async with asyncio.timeout(limit_s):
+            async with asyncio.timeout(timeout_s):
                 for _ in range(limits.MAX_REDIRECTS):
-                    origin, message = _message(url, request)
+                    origin, message = _encode_request(url, request)
                     safe = request.method == "GET"
-                    stream = await self._pool.open(origin, message, limit_s, safe=safe)
+                    stream = await self._pool.open(origin, message, timeout_s, safe=safe)
                     if stream.status not in _REDIRECTS:
                         return stream
                     stream.close()
@@ -131,12 +131,12 @@ class HttpBackend:
         raise BackendDown(f"{self._url} redirects again and again")
 
 
-def _message(url: str, request: BackendRequest) -> tuple[str, bytes]:
+def _encode_request(url: str, request: BackendRequest) -> tuple[str, bytes]:
     """Return the origin of a URL, and the request encoded as HTTP/1.1."""
     parts = urlsplit(url)
     target = urlunsplit(("", "", parts.path, parts.query, ""))
     lines = [f"{request.method} {target} HTTP/1.1", f"Host: {host_header(url)}"]
-    lines += [f"{name}: {value}" for name, value in end_to_end(request.headers)]
+    lines += [f"{name}: {value}" for name, value in end_to_end_headers(request.headers)]
     if request.body:
         lines.append(f"Content-Length: {len(request.body)}")
     head = "\r\n".join([*lines, "", ""])
@@ -144,19 +144,19 @@ def _message(url: str, request: BackendRequest) -> tuple[str, bytes]:
     return f"{parts.scheme}://{parts.netloc}", message
 
 
-def end_to_end(headers: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
+def end_to_end_headers(headers: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
     """Return the end-to-end headers, which a proxy forwards."""
     items = list(headers)
-    named = {
+    connection_options = {
         word.strip().lower()
         for name, value in items
         if name.lower() == "connection"
         for word in value.split(",")
     }
-    return (item for item in items if item[0].lower() not in _NOT_FORWARDED | named)
+    return (item for item in items if item[0].lower() not in _NOT_FORWARDED | connection_options)
 
 
-async def _chunks(stream: Stream) -> AsyncIterator[bytes]:
+async def _read_chunks(stream: Stream) -> AsyncIterator[bytes]:
     try:
         while data := await stream.read():
             yield data

@@ -64,7 +64,7 @@ class MemberBackend:
         path = clean(request.key.encode("utf-8", "surrogateescape"))
         try:
             query = request.query.encode("utf-8", "surrogateescape")
-            params = parse_params(query, _form(request), method)
+            params = parse_params(query, _form_body(request), method)
         except BadParameters as bad:
             handler.on_error(bad.code, bad.cause, 0)
             return
@@ -75,16 +75,16 @@ class MemberBackend:
         }[request.method](path, params, handler)
 
 
-def _form(request: BackendRequest) -> bytes:
+def _form_body(request: BackendRequest) -> bytes:
     """Return the form in the body of a PUT, if any. Raises BadParameters."""
     if request.method != "PUT":
         return b""
     for name, value in request.headers:
         if name.lower() == "content-type":
-            counts, problem = read_content_type(value.encode("utf-8", "surrogateescape"))
+            is_form, problem = read_content_type(value.encode("utf-8", "surrogateescape"))
             if problem is not None:
                 raise BadParameters(INVALID_FORM, problem)
-            return request.body if counts else b""
+            return request.body if is_form else b""
     return b""
 
 
@@ -98,43 +98,43 @@ class _ResultHandler:
         self._service = service
         self._watcher: Watcher | None = None
         self._view: DirectoryView | None = None
-        self._ready = asyncio.Event()
+        self._watcher_ready = asyncio.Event()
 
     # --- callbacks of the key operations -----------------------------------------------
 
     def on_read(self, index: int, body: bytes) -> None:
-        self._complete(HTTPStatus.OK, self._success(index), body)
+        self._respond(HTTPStatus.OK, self._success_headers(index), body)
 
     def on_write(self, result: Event | StoreError | Unavailable) -> None:
         if isinstance(result, Event):
-            self._changed(result, result.body())
+            self._respond_with_event(result, result.body())
         else:
-            self._failed(result)
+            self._respond_with_error(result)
 
     def on_write_no_value(self, result: Event | StoreError | Unavailable) -> None:
         if isinstance(result, Event):
-            self._changed(result, result.no_value_body())
+            self._respond_with_event(result, result.no_value_body())
         else:
-            self._failed(result)
+            self._respond_with_error(result)
 
     def on_error(self, code: ErrorCode, cause: bytes, index: int) -> None:
         body = error_body(code, cause, index)
-        self._complete(code.status, self._headers(index), body)
+        self._respond(code.status, self._common_headers(index), body)
 
     def on_listing(self, index: int, view: DirectoryView) -> None:
         self._view = view
-        self._begin(self._success(index), self._slices(view))
+        self._respond_streaming(self._success_headers(index), self._listing_chunks(view))
 
     def on_watch(self, index: int, watcher: Watcher) -> None:
         self._watcher = watcher
         watcher.owner = self
         if watcher.events or watcher.closed:
-            self._ready.set()
-        self._begin(self._success(index), self._events(watcher))
+            self._watcher_ready.set()
+        self._respond_streaming(self._success_headers(index), self._event_chunks(watcher))
 
     def watch_ready(self, watcher: Watcher) -> None:
         """Wake the event stream: the watcher has events, or has been dropped."""
-        self._ready.set()
+        self._watcher_ready.set()
 
     def abandon(self) -> None:
         """Release the response, the watcher and the listing when the caller is done."""
@@ -149,17 +149,17 @@ class _ResultHandler:
 
     # --- responses ---------------------------------------------------------------------
 
-    def _changed(self, event: Event, body: bytes) -> None:
+    def _respond_with_event(self, event: Event, body: bytes) -> None:
         status = HTTPStatus.CREATED if event.created else HTTPStatus.OK
-        self._complete(status, self._success(event.index), body)
+        self._respond(status, self._success_headers(event.index), body)
 
-    def _failed(self, result: StoreError | Unavailable) -> None:
+    def _respond_with_error(self, result: StoreError | Unavailable) -> None:
         if isinstance(result, StoreError):
             self.on_error(STORE_ERRORS[result.kind], result.cause, result.index)
         else:
             self.on_error(RAFT_INTERNAL, result.cause.encode(), 0)
 
-    def _headers(self, index: int) -> tuple[tuple[str, str], ...]:
+    def _common_headers(self, index: int) -> tuple[tuple[str, str], ...]:
         return (
             ("Content-Type", "application/json"),
             ("Date", http_date()),
@@ -167,27 +167,29 @@ class _ResultHandler:
             ("X-Etcd-Index", str(index)),
         )
 
-    def _success(self, index: int) -> tuple[tuple[str, str], ...]:
+    def _success_headers(self, index: int) -> tuple[tuple[str, str], ...]:
         service = self._service
         return (
-            *self._headers(index),
+            *self._common_headers(index),
             ("X-Raft-Index", str(service.applied_index)),
             ("X-Raft-Term", str(service.applied_term)),
         )
 
-    def _complete(self, status: int, headers: tuple[tuple[str, str], ...], body: bytes) -> None:
+    def _respond(self, status: int, headers: tuple[tuple[str, str], ...], body: bytes) -> None:
         if not self.response.done():
             self.response.set_result(
                 BackendResponse(status, headers, len(body), _single_chunk(body))
             )
 
-    def _begin(self, headers: tuple[tuple[str, str], ...], chunks: AsyncIterator[bytes]) -> None:
+    def _respond_streaming(
+        self, headers: tuple[tuple[str, str], ...], chunks: AsyncIterator[bytes]
+    ) -> None:
         if self.response.done():  # cancelled while the member was still catching up
             self.abandon()
         else:
             self.response.set_result(BackendResponse(HTTPStatus.OK, headers, None, chunks))
 
-    async def _events(self, watcher: Watcher) -> AsyncIterator[bytes]:
+    async def _event_chunks(self, watcher: Watcher) -> AsyncIterator[bytes]:
         while True:
             while watcher.events:
                 yield watcher.events.popleft().body()
@@ -195,10 +197,10 @@ class _ResultHandler:
                     return
             if watcher.closed:
                 return
-            self._ready.clear()
-            await self._ready.wait()
+            self._watcher_ready.clear()
+            await self._watcher_ready.wait()
 
-    async def _slices(self, view: DirectoryView) -> AsyncIterator[bytes]:
+    async def _listing_chunks(self, view: DirectoryView) -> AsyncIterator[bytes]:
         for data in view.json_chunks(VIEW_SLICE_NODES):
             if data:
                 yield data

@@ -7,8 +7,8 @@ from typing import Final
 BACKEND_CONNECT_S: Final = 1  # to connect to the backend; what other services allow
 BACKEND_RESPONSE_S: Final = 8  # an election may be needed before a write completes
 MAX_REDIRECTS: Final = 10  # of one request to the backend
-SERVED_WAIT_S: Final = 300  # of a watch; then the member retries it
-BODY_S: Final = 10  # for a request body to arrive
+WATCH_TIMEOUT_S: Final = 300  # of a watch; then the member retries it
+BODY_TIMEOUT_S: Final = 10  # for a request body to arrive
 MAX_LINE_BYTES: Final = 64 << 10  # kept until a request line is complete; aiohttp takes 8 KiB
 MAX_BODY_BYTES: Final = 64 << 10  # a registration has some hundred bytes
 MAX_CONNECTIONS: Final = 4096  # one for each member that waits; an option

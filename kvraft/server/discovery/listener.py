@@ -26,13 +26,13 @@ REJECTION_TEXTS: Final = RejectionTexts(
     origin=b"The discovery service takes no changes from web pages of other origins; use curl\n",
 )
 _log = logs.logger("discovery")
-_QUOTED: Final = {ord('"'): '\\"', ord("\\"): "\\\\"}
+_LOG_ESCAPES: Final = {ord('"'): '\\"', ord("\\"): "\\\\"}
 
 
 class TolerantConnection(Connection):
     """A connection that accepts the same irregular request starts as etcd."""
 
-    _first: bytes | None = b""  # of the first request; None once that is normalized
+    _start_buffer: bytes | None = b""  # of the first request; None once that is normalized
 
     def data_received(self, data: bytes) -> None:
         """Normalize the first request of the connection.
@@ -40,11 +40,11 @@ class TolerantConnection(Connection):
         Only the parser knows where a later one begins, and clients that keep connections send
         well-formed requests.
         """
-        if self._first is not None:
-            data = (self._first + data).lstrip(b"\r\n")
+        if self._start_buffer is not None:
+            data = (self._start_buffer + data).lstrip(b"\r\n")
             # The request line is kept, since some pages accept any method.
             normalized = normalize_start(data, limits.MAX_LINE_BYTES, lambda line: line)
-            self._first = data if normalized is None else None
+            self._start_buffer = data if normalized is None else None
             if normalized is None:
                 return
             data = normalized
@@ -68,12 +68,12 @@ class DiscoveryListener(GuardedServer):
         self._service = service
         self._access_log = access_log
         names = {socket.gethostname(), urlsplit(service.host).hostname or ""}
-        self._pages = web.Server(
+        self._web_server = web.Server(
             service.handle,
             handler_cancellation=True,  # so that the wait of a client that left ends
         )
         guards = Guards(names, texts=REJECTION_TEXTS)
-        super().__init__(self._pages, guards, _log, min(max_connections, connection_cap()))
+        super().__init__(self._web_server, guards, _log, min(max_connections, connection_cap()))
 
     async def start(self, url: str) -> int:
         """Listen on `url`, and return the port that was bound. Raises OSError."""
@@ -86,24 +86,24 @@ class DiscoveryListener(GuardedServer):
     async def stop(self) -> None:
         """Close the port and all connections, and end open watches."""
         self.close()
-        self._service.end_waits()
-        self._pages.pre_shutdown()
-        await self._pages.shutdown(limits.DRAIN_S)
+        self._service.end_watches()
+        self._web_server.pre_shutdown()
+        await self._web_server.shutdown(limits.DRAIN_S)
 
     async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         started_s = time.time()
         response = await super().respond(request)
         if self._access_log is not None:
-            self._access_log.write(access_line(request, response, started_s) + "\n")
+            self._access_log.write(format_access_line(request, response, started_s) + "\n")
             self._access_log.flush()
         return response
 
 
-def access_line(request: web.BaseRequest, response: web.StreamResponse, now_s: float) -> str:
+def format_access_line(request: web.BaseRequest, response: web.StreamResponse, now_s: float) -> str:
     """Format a request in the Common Log Format."""
     when = time.strftime("%d/%b/%Y:%H:%M:%S %z", time.localtime(now_s))
     version = f"HTTP/{request.version.major}.{request.version.minor}"
-    line = one_line(f"{request.method} {request.raw_path} {version}".translate(_QUOTED))
+    line = one_line(f"{request.method} {request.raw_path} {version}".translate(_LOG_ESCAPES))
     size = request.get(SENT_BYTES, 0)
     if isinstance(response, web.Response) and isinstance(response.body, bytes):
         size = 0 if request.method == "HEAD" else len(response.body)

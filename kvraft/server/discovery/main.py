@@ -30,7 +30,7 @@ from kvraft.server.discovery.settings import DiscoverySettings
 from kvraft.server.lifecycle import MemberServer
 
 MEMBER_NAME: Final = "discovery"
-_ELSEWHERE: Final = "192.0.2.1"  # TEST-NET-1; nothing is ever sent there
+_ROUTE_PROBE_ADDRESS: Final = "192.0.2.1"  # TEST-NET-1; nothing is ever sent there
 
 _log = logs.logger("discovery")
 
@@ -51,34 +51,34 @@ def main(argv: list[str] | None = None) -> None:
 class DiscoveryServer(Server):
     """The discovery service with its backend and listener."""
 
-    def __init__(self, given: DiscoverySettings, member: MemberServer | None) -> None:
-        self._given = given
+    def __init__(self, options: DiscoverySettings, member: MemberServer | None) -> None:
+        self._settings = options
         self._member = member
         self._backend: Backend = (
-            HttpBackend(given.etcd) if member is None else MemberBackend(member.member)
+            HttpBackend(options.etcd) if member is None else MemberBackend(member.member)
         )
         rate = None
-        if given.new_per_minute:
-            rate = RateLimit(given.new_per_minute, asyncio.get_running_loop().time)
+        if options.new_per_minute:
+            rate = RateLimit(options.new_per_minute, asyncio.get_running_loop().time)
         self._service = DiscoveryService(
-            self._backend, given.host, token_ttl_s=given.token_ttl_s, new_rate=rate
+            self._backend, options.host, token_ttl_s=options.token_ttl_s, new_rate=rate
         )
-        self._listener = DiscoveryListener(self._service, given.max_connections, sys.stdout)
+        self._listener = DiscoveryListener(self._service, options.max_connections, sys.stdout)
 
     async def start(self) -> None:
         """Start the backend and listen. Raises StartRefused if the address cannot be bound."""
-        given = self._given
+        options = self._settings
         await self._backend.start()
-        listen_url = format_url(Address("http", given.listen_host, given.listen_port))
+        listen_url = format_url(Address("http", options.listen_host, options.listen_port))
         try:
             port = await self._listener.start(listen_url)
         except OSError as error:
             raise start_refused(str(error.strerror or error), "discovery") from error
-        prefix = self._service.host = given.host or own_url(given.listen_host, port)
-        store = given.etcd or f"embedded:{given.embedded_dir}"
+        prefix = self._service.host = options.host or own_url(options.listen_host, port)
+        store = options.etcd or f"embedded:{options.embedded_dir}"
         _log.info('discovery server started with etcd "%s" and host "%s"', store, prefix)
-        _log.info("discovery serving on %s", join_host_port(given.listen_host, port))
-        if given.embedded_dir:
+        _log.info("discovery serving on %s", join_host_port(options.listen_host, port))
+        if options.embedded_dir:
             _log.info("for a new token: curl -w '\\n' '%s/new?size=3'", prefix)
 
     def ready(self) -> bool:
@@ -95,17 +95,17 @@ class DiscoveryServer(Server):
             await self._member.stop()
 
 
-async def start(given: DiscoverySettings, shutdown: Shutdown) -> Server:
+async def start(options: DiscoverySettings, shutdown: Shutdown) -> Server:
     """Start the service, and its embedded member if configured. Raises StartRefused."""
     member = None
-    if given.embedded_dir:
+    if options.embedded_dir:
         member = await lifecycle.start_member(
-            member_config(given),
+            embedded_member_settings(options),
             shutdown.fatal,
             on_removed=lambda: shutdown.begin(0),
             owns_process=False,
         )
-    server = DiscoveryServer(given, member)
+    server = DiscoveryServer(options, member)
     try:
         await server.start()
     except BaseException:
@@ -114,10 +114,10 @@ async def start(given: DiscoverySettings, shutdown: Shutdown) -> Server:
     return server
 
 
-def member_config(given: DiscoverySettings) -> ServerSettings:
+def embedded_member_settings(options: DiscoverySettings) -> ServerSettings:
     """Build the settings of the embedded member: a single-member cluster without a peer port."""
-    urls = (given.client_url,) if given.client_url else ()
-    flags = ["--name", MEMBER_NAME, "--data-dir", given.embedded_dir]
+    urls = (options.client_url,) if options.client_url else ()
+    flags = ["--name", MEMBER_NAME, "--data-dir", options.embedded_dir]
     parsed = server_settings.parse(flags, {})
     assert isinstance(parsed, ServerSettings), parsed
     peer_urls = parsed.initial_advertise_peer_urls
@@ -141,7 +141,9 @@ def _outward_address() -> str:
     """Return this machine's source address on the default route, or else 127.0.0.1."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect((_ELSEWHERE, 9))  # of a datagram socket: only looks up the route
+            probe.connect(
+                (_ROUTE_PROBE_ADDRESS, 9)
+            )  # of a datagram socket: only looks up the route
         except OSError:
             return "127.0.0.1"
         return str(probe.getsockname()[0])

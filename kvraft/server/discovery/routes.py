@@ -19,9 +19,9 @@ REGISTRY: Final = "/_etcd/registry"
 """The key under which each token has a directory, named after the token."""
 DEFAULT_SIZE: Final = "3"
 
-_TOKEN: Final = re.compile(r"/([a-f0-9]{32})(?:/|/([^/]+)|/_config/size)?")
-_CUT_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})").search
-_NUMBER: Final = re.compile(r"[+-]?[0-9]+").fullmatch
+_TOKEN_PATH: Final = re.compile(r"/([a-f0-9]{32})(?:/|/([^/]+)|/_config/size)?")
+_find_bad_escape: Final = re.compile(r"%(?![0-9A-Fa-f]{2})").search
+_match_integer: Final = re.compile(r"[+-]?[0-9]+").fullmatch
 _MAX_DIGITS: Final = 20
 
 
@@ -50,11 +50,11 @@ class Route(NamedTuple):
     key: str = ""
 
 
-_FIXED: Final = {
+_FIXED_PAGES: Final = {
     page.value: page for page in (Page.ROOT, Page.NEW, Page.HEALTH, Page.ROBOTS, Page.METRICS)
 }
 # The other pages take any method.
-METHODS: Final = {
+ALLOWED_METHODS: Final = {
     Page.TOKEN: ("GET", "PUT"),
     Page.MEMBER: ("GET", "PUT", "DELETE"),
     Page.CONFIG: ("GET", "PUT", "DELETE"),
@@ -62,19 +62,19 @@ METHODS: Final = {
 }
 
 
-def route(raw_path: str) -> Route:
+def match_route(raw_path: str) -> Route:
     """Find the page for the path of a request line, as sent and without its query."""
-    if _CUT_ESCAPE(raw_path):
+    if _find_bad_escape(raw_path):
         return Route(Page.MALFORMED)
     path = unquote_to_bytes(raw_path.encode("utf-8", "surrogateescape"))
     clean = clean_path(path)
     if clean != path:
         return Route(Page.MOVED, key=clean.decode("utf-8", "surrogateescape"))
     text = path.decode("utf-8", "surrogateescape")
-    fixed = _FIXED.get(text)
+    fixed = _FIXED_PAGES.get(text)
     if fixed is not None:
         return Route(fixed)
-    found = _TOKEN.fullmatch(text)
+    found = _TOKEN_PATH.fullmatch(text)
     if found is None:
         return Route(Page.UNKNOWN)
     token, segment = found[1], found[2]
@@ -92,7 +92,7 @@ def escape_path(path: str) -> str:
 def form_value(form: str, name: str) -> str | None:
     """Return the first value of a field in a query or a form; malformed pairs are skipped."""
     for pair in form.split("&"):
-        if ";" in pair or _CUT_ESCAPE(pair):
+        if ";" in pair or _find_bad_escape(pair):
             continue
         field, _, value = pair.partition("=")
         if _decode(field) == name:
@@ -105,10 +105,10 @@ def _decode(text: str) -> str:
     return unquote_to_bytes(raw).decode("utf-8", "surrogateescape")
 
 
-def read_size(text: str | None) -> int:
+def parse_size(text: str | None) -> int:
     """Parse the size of a new cluster. Raises ValueError with the text for the client."""
     text = text or DEFAULT_SIZE
-    if not _NUMBER(text):
+    if not _match_integer(text):
         raise ValueError(f"strconv.Atoi: parsing {quote(text)}: invalid syntax")
     digits = text.lstrip("+-").lstrip("0") or "0"
     number = int(digits[: _MAX_DIGITS + 1]) * (-1 if text.startswith("-") else 1)

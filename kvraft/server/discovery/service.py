@@ -30,24 +30,24 @@ from kvraft.server.discovery.backend import (
     BackendDown,
     BackendRequest,
     BackendResponse,
-    end_to_end,
+    end_to_end_headers,
 )
 from kvraft.server.discovery.limits import MAX_ADDRESSES
 from kvraft.server.discovery.routes import (
-    METHODS,
+    ALLOWED_METHODS,
     REGISTRY,
     Page,
     Route,
     escape_path,
     form_value,
-    read_size,
-    route,
+    match_route,
+    parse_size,
 )
 from kvraft.server.http.response import CONTINUE
 from kvraft.server.http.target import redirect_page
 
 _MINUTE_S = 60.0
-_PREFIX_V6 = 64  # a customer's IPv6 network counts as one address
+_IPV6_PREFIX_BITS = 64  # a customer's IPv6 network counts as one address
 
 
 class RateLimit:
@@ -58,9 +58,9 @@ class RateLimit:
         self._now_s = now_s
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
-    def allows(self, address: str) -> bool:
+    def try_acquire(self, address: str) -> bool:
         """Take a permit from the bucket of an address; return False if the bucket is empty."""
-        key = _network(address)
+        key = _bucket_key(address)
         now_s = self._now_s()
         permits, then_s = self._buckets.pop(key, (float(self._per_minute), now_s))
         refill = (now_s - then_s) * self._per_minute / _MINUTE_S
@@ -72,7 +72,7 @@ class RateLimit:
         return allowed
 
 
-def _network(address: str) -> str:
+def _bucket_key(address: str) -> str:
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
@@ -81,7 +81,7 @@ def _network(address: str) -> str:
         return address
     if parsed.ipv4_mapped is not None:
         return str(parsed.ipv4_mapped)
-    return str(ipaddress.ip_network((int(parsed), _PREFIX_V6), strict=False))
+    return str(ipaddress.ip_network((int(parsed), _IPV6_PREFIX_BITS), strict=False))
 
 
 DOCUMENTATION_URL: Final = "https://etcd.io/docs/v2.3/clustering/"
@@ -94,7 +94,7 @@ SERVER: Final = "kvraft-discovery"
 SENT_BYTES: Final = web.RequestKey("SENT_BYTES", int)
 """The key under which a request counts the bytes of its forwarded response."""
 # The endpoint labels in the metrics, as existing dashboards expect them.
-_ENDPOINTS: Final = {
+_ENDPOINT_LABELS: Final = {
     Page.NEW: "new",
     Page.TOKEN: "token",
     Page.MEMBER: "token",
@@ -103,7 +103,7 @@ _ENDPOINTS: Final = {
     Page.HEALTH: "health",
 }
 _COUNTED_METHODS: Final = frozenset("GET HEAD POST PUT PATCH DELETE OPTIONS CONNECT TRACE".split())
-_WITH_FORM: Final = ("POST", "PUT", "PATCH")
+_METHODS_WITH_FORM: Final = ("POST", "PUT", "PATCH")
 
 _log = logs.logger("discovery")
 
@@ -116,14 +116,14 @@ class RequestCounter(Collector):
 
     def count(self, page: Page, method: str, status: int) -> None:
         """Count a response, unless the router alone produced it."""
-        endpoint = _ENDPOINTS.get(page)
+        endpoint = _ENDPOINT_LABELS.get(page)
         if endpoint is not None:
             # A client may invent methods without end; a label's values must not grow with them.
             label = method if method in _COUNTED_METHODS else "other"
             self._counts[endpoint, str(status), label] += 1
 
     def collect(self) -> Iterator[CounterMetricFamily]:
-        for endpoint in sorted(set(_ENDPOINTS.values())):
+        for endpoint in sorted(set(_ENDPOINT_LABELS.values())):
             family = CounterMetricFamily(
                 f"endpoint_{endpoint}_requests",
                 f"How many /{endpoint} requests processed, partitioned by status code and "
@@ -155,27 +155,27 @@ class DiscoveryService:
         self.host = host.rstrip("/")
         self._token_ttl_s = token_ttl_s
         self._new_rate = new_rate
-        self._waits: set[asyncio.Timeout] = set()
+        self._watch_timeouts: set[asyncio.Timeout] = set()
         self._requests = RequestCounter()
         self._registry = CollectorRegistry()
         self._registry.register(self._requests)
 
-    def end_waits(self) -> None:
+    def end_watches(self) -> None:
         """End the open watches, so that members retry immediately; the service is stopping."""
-        for limit in self._waits:
+        for limit in self._watch_timeouts:
             limit.reschedule(asyncio.get_running_loop().time())
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         raw_path = request.raw_path.partition("?")[0]
         if not raw_path.startswith("/"):  # absolute-form, as sent to proxies
             raw_path = request.rel_url.raw_path
-        where = route(raw_path)
-        allowed = METHODS.get(where.page)
+        route = match_route(raw_path)
+        allowed = ALLOWED_METHODS.get(route.page)
         if allowed is not None and request.method not in allowed:
             return _text_response(HTTPStatus.METHOD_NOT_ALLOWED)
         try:
-            response = await self._serve(where, request)
-        except _TooLarge:
+            response = await self._serve(route, request)
+        except _BodyTooLarge:
             response = _error_response(
                 HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "http: request body too large"
             )
@@ -183,17 +183,17 @@ class DiscoveryService:
             response = _error_response(
                 HTTPStatus.REQUEST_TIMEOUT, "http: the body did not come in time"
             )
-        self._requests.count(where.page, request.method, response.status)
+        self._requests.count(route.page, request.method, response.status)
         return response
 
-    async def _serve(self, where: Route, request: web.BaseRequest) -> web.StreamResponse:
-        page = where.page
+    async def _serve(self, route: Route, request: web.BaseRequest) -> web.StreamResponse:
+        page = route.page
         if page is Page.NEW:
-            return await self._new(request)
-        if where.token:
-            return await self._token(where, request)
+            return await self._serve_new(request)
+        if route.token:
+            return await self._serve_token(route, request)
         if page is Page.HEALTH:
-            return await self._health()
+            return await self._serve_health()
         if page is Page.METRICS:
             text = generate_latest(self._registry)
             return _text_response(HTTPStatus.OK, text.decode(), CONTENT_TYPE_PLAIN_0_0_4)
@@ -201,7 +201,7 @@ class DiscoveryService:
             return _redirect(request.method, DOCUMENTATION_URL)
         if page is Page.MOVED:
             query = request.raw_path.partition("?")[2]
-            location = escape_path(where.key) + (f"?{query}" if query else "")
+            location = escape_path(route.key) + (f"?{query}" if query else "")
             return _redirect(request.method, location)
         if page is Page.ROBOTS:
             return _text_response(HTTPStatus.OK, ROBOTS)
@@ -211,24 +211,24 @@ class DiscoveryService:
 
     # --- new tokens --------------------------------------------------------------------
 
-    async def _new(self, request: web.BaseRequest) -> web.Response:
-        if self._new_rate is not None and not self._new_rate.allows(request.remote or ""):
+    async def _serve_new(self, request: web.BaseRequest) -> web.Response:
+        if self._new_rate is not None and not self._new_rate.try_acquire(request.remote or ""):
             text = "too many new tokens for one address, try again later"
             return _error_response(HTTPStatus.TOO_MANY_REQUESTS, text)
         try:
-            size = read_size(await _size_field(request))
+            size = parse_size(await _read_size_field(request))
         except ValueError as error:
             return _error_response(HTTPStatus.BAD_REQUEST, str(error))
         token = secrets.token_hex(TOKEN_BYTES)
         try:
-            await self._create(token, size, self._token_ttl_s)
+            await self._create_token(token, size, self._token_ttl_s)
         except BackendDown as down:
             _log.error("could not store a token: %s", down)
             return _error_response(HTTPStatus.BAD_REQUEST, "Unable to generate token")
         _log.info("New cluster created %s", token)
         return _text_response(HTTPStatus.OK, f"{self.host}/{token}")
 
-    async def _create(self, token: str, size: int, ttl_s: int) -> None:
+    async def _create_token(self, token: str, size: int, ttl_s: int) -> None:
         """Create a token's directory and its `_config/size` key."""
         create = "prevExist=false"
         if ttl_s:
@@ -256,11 +256,11 @@ class DiscoveryService:
         except TimeoutError:
             raise BackendDown("no answer in time") from None
 
-    async def _health(self) -> web.Response:
+    async def _serve_health(self) -> web.Response:
         token = secrets.token_hex(TOKEN_BYTES)
         step = "setupToken"
         try:
-            await self._create(token, 0, 0)
+            await self._create_token(token, 0, 0)
             step = "deleteToken"
             await self._write("DELETE", f"/{token}", "recursive=true")
         except BackendDown as down:
@@ -270,16 +270,16 @@ class DiscoveryService:
 
     # --- tokens in use -----------------------------------------------------------------
 
-    async def _token(self, where: Route, request: web.BaseRequest) -> web.StreamResponse:
+    async def _serve_token(self, route: Route, request: web.BaseRequest) -> web.StreamResponse:
         try:
-            body = await _body(request)
-            if request.method == "PUT" or (request.method != "GET" and where.page is Page.CONFIG):
-                rejection = await self._rejection(where)
+            body = await _read_body(request)
+            if request.method == "PUT" or (request.method != "GET" and route.page is Page.CONFIG):
+                rejection = await self._check_write(route)
                 if rejection is not None:
                     return rejection
             backend_request = BackendRequest(
                 request.method,
-                where.key,
+                route.key,
                 request.raw_path.partition("?")[2],
                 body,
                 tuple(request.headers.items()),
@@ -289,25 +289,29 @@ class DiscoveryService:
             _log.error("Error making request: %s", down)
             return _text_response(HTTPStatus.INTERNAL_SERVER_ERROR)
 
-    async def _rejection(self, where: Route) -> web.Response | None:
+    async def _check_write(self, route: Route) -> web.Response | None:
         """Return the response that rejects a write, if any: only `/new` writes tokens and sizes.
 
         The token is read linearizably, as it may be used right after it was created.
         """
-        size = BackendRequest("GET", f"{REGISTRY}/{where.token}/_config/size", "quorum=true")
+        size = BackendRequest("GET", f"{REGISTRY}/{route.token}/_config/size", "quorum=true")
         async with self._request(size) as upstream:
             body = await upstream.read()
-        headers = dict(end_to_end(upstream.headers))
+        headers = dict(end_to_end_headers(upstream.headers))
         if upstream.status != HTTPStatus.OK:
-            return web.Response(status=upstream.status, body=body, headers=_with_server(headers))
-        if where.page is Page.MEMBER:
+            return web.Response(
+                status=upstream.status, body=body, headers=_add_server_header(headers)
+            )
+        if route.page is Page.MEMBER:
             return None
         index = headers.get("X-Etcd-Index", "0")
-        cause = where.key.encode("utf-8", "surrogateescape")
+        cause = route.key.encode("utf-8", "surrogateescape")
         document = error_body(NOT_A_FILE, cause, int(index) if index.isdecimal() else 0)
         for name in ("X-Raft-Index", "X-Raft-Term"):
             headers.pop(name, None)
-        return web.Response(status=NOT_A_FILE.status, body=document, headers=_with_server(headers))
+        return web.Response(
+            status=NOT_A_FILE.status, body=document, headers=_add_server_header(headers)
+        )
 
     async def _forward(
         self, backend_request: BackendRequest, request: web.BaseRequest
@@ -315,7 +319,8 @@ class DiscoveryService:
         """Forward a response as it arrives, and its headers immediately."""
         async with self._backend.request(backend_request) as upstream:
             response = web.StreamResponse(
-                status=upstream.status, headers=_with_server(dict(end_to_end(upstream.headers)))
+                status=upstream.status,
+                headers=_add_server_header(dict(end_to_end_headers(upstream.headers))),
             )
             if upstream.length is not None:
                 response.content_length = upstream.length
@@ -323,7 +328,7 @@ class DiscoveryService:
                 response.enable_chunked_encoding()
             await response.prepare(request)
             try:
-                async with self._limited(upstream):
+                async with self._forwarding_timeout(upstream):
                     async for chunk in upstream.chunks:
                         await response.write(chunk)
                         request[SENT_BYTES] = request.get(SENT_BYTES, 0) + len(chunk)
@@ -338,15 +343,15 @@ class DiscoveryService:
         return response
 
     @asynccontextmanager
-    async def _limited(self, upstream: BackendResponse) -> AsyncIterator[None]:
+    async def _forwarding_timeout(self, upstream: BackendResponse) -> AsyncIterator[None]:
         """Limit the time for forwarding a response. Raises TimeoutError."""
-        async with asyncio.timeout(limits.SERVED_WAIT_S) as limit:
+        async with asyncio.timeout(limits.WATCH_TIMEOUT_S) as limit:
             if upstream.length is None:
-                self._waits.add(limit)
+                self._watch_timeouts.add(limit)
             try:
                 yield
             finally:
-                self._waits.discard(limit)
+                self._watch_timeouts.discard(limit)
 
 
 def _abort(request: web.BaseRequest) -> None:
@@ -355,7 +360,7 @@ def _abort(request: web.BaseRequest) -> None:
         request.transport.abort()
 
 
-def _with_server(headers: dict[str, str]) -> dict[str, str]:
+def _add_server_header(headers: dict[str, str]) -> dict[str, str]:
     headers[hdrs.SERVER] = SERVER
     return headers
 
@@ -381,7 +386,7 @@ def _redirect(method: str, location: str) -> web.Response:
 # --- request bodies and form fields ----------------------------------------------------
 
 
-class _TooLarge(Exception):
+class _BodyTooLarge(Exception):
     """The body of a request exceeds its limit."""
 
 
@@ -391,37 +396,37 @@ async def _send_continue(request: web.BaseRequest) -> None:
         await request.writer.write(CONTINUE)
 
 
-async def _body(request: web.BaseRequest) -> bytes:
-    """Read the whole body. Raises `_TooLarge`, or TimeoutError if it does not arrive."""
+async def _read_body(request: web.BaseRequest) -> bytes:
+    """Read the whole body. Raises `_BodyTooLarge`, or TimeoutError if it does not arrive."""
     if not request.content.is_eof():
         await _send_continue(request)
     parts = bytearray()
-    async with asyncio.timeout(limits.BODY_S):
+    async with asyncio.timeout(limits.BODY_TIMEOUT_S):
         async for chunk in request.content.iter_any():
             parts += chunk
             if len(parts) > limits.MAX_BODY_BYTES:
-                raise _TooLarge
+                raise _BodyTooLarge
     return bytes(parts)
 
 
-async def _size_field(request: web.BaseRequest) -> str | None:
+async def _read_size_field(request: web.BaseRequest) -> str | None:
     """Read the field `size` from an urlencoded body, the query, or a multipart body."""
     query = form_value(request.raw_path.partition("?")[2], "size")
-    if request.method not in _WITH_FORM:
+    if request.method not in _METHODS_WITH_FORM:
         return query
     if request.content_type == FORM:
-        body = (await _body(request)).decode("utf-8", "surrogateescape")
+        body = (await _read_body(request)).decode("utf-8", "surrogateescape")
         field = form_value(body, "size")
         return query if field is None else field
     if request.content_type == "multipart/form-data" and query is None:
-        return await _multipart_field(request)
+        return await _read_multipart_size(request)
     return query
 
 
-async def _multipart_field(request: web.BaseRequest) -> str | None:
+async def _read_multipart_size(request: web.BaseRequest) -> str | None:
     await _send_continue(request)
     try:
-        async with asyncio.timeout(limits.BODY_S):
+        async with asyncio.timeout(limits.BODY_TIMEOUT_S):
             value = (await request.post()).get("size")
     except (ValueError, web.HTTPException, AssertionError):
         return None

@@ -96,42 +96,46 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> DiscoverySettings 
         if left:
             what = "unknown flag" if left[0].startswith("-") else "unexpected argument"
             raise _UsageError(f"{what}: {left[0]}")
-        return _build({name: _value(name, vars(given), environ) for name in vars(given)})
-    except _UsageError as misused:
-        return Exit(SYNTAX_STATUS, f"{misused}\n{HELP}")
+        return _build_settings(
+            {name: _flag_or_env(name, vars(given), environ) for name in vars(given)}
+        )
+    except _UsageError as error:
+        return Exit(SYNTAX_STATUS, f"{error}\n{HELP}")
 
 
-def _value(name: str, given: Mapping[str, object], environ: Mapping[str, str]) -> str | None:
+def _flag_or_env(name: str, given: Mapping[str, object], environ: Mapping[str, str]) -> str | None:
     value = given[name]
     return value if isinstance(value, str) else environ.get(f"DISC_{name.upper()}") or None
 
 
-def _build(texts: Mapping[str, str | None]) -> DiscoverySettings:
+def _build_settings(texts: Mapping[str, str | None]) -> DiscoverySettings:
     embedded_dir = texts["embedded"] or ""
     if embedded_dir and texts["etcd"]:
         raise _UsageError("set only one of --etcd and --embedded")
     if texts["client_url"] and not embedded_dir:
         raise _UsageError("--client-url needs --embedded")
-    host, port = _address(texts["addr"] or DEFAULT_ADDR)
+    host, port = _parse_address(texts["addr"] or DEFAULT_ADDR)
     prefix = texts["host"]
     if prefix is None:
         prefix = "" if embedded_dir else DEFAULT_HOST
     return DiscoverySettings(
         listen_host=host,
         listen_port=port,
-        etcd="" if embedded_dir else _host_only(texts["etcd"] or DEFAULT_ETCD),
-        host=_host_only(prefix) if prefix else "",
+        etcd="" if embedded_dir else _parse_base_url(texts["etcd"] or DEFAULT_ETCD),
+        host=_parse_base_url(prefix) if prefix else "",
         embedded_dir=embedded_dir,
-        client_url=_client_url(texts["client_url"] or ""),
-        token_ttl_s=_token_ttl_s(texts["token_ttl"] or "0"),
-        new_per_minute=_number("new-per-minute", texts["new_per_minute"], limits.NEW_PER_MINUTE, 0),
-        max_connections=_number(
+        client_url=_parse_client_url(texts["client_url"] or ""),
+        token_ttl_s=_parse_token_ttl_s(texts["token_ttl"] or "0"),
+        new_per_minute=_parse_int_flag(
+            "new-per-minute", texts["new_per_minute"], limits.NEW_PER_MINUTE, 0
+        ),
+        max_connections=_parse_int_flag(
             "max-connections", texts["max_connections"], limits.MAX_CONNECTIONS, 1
         ),
     )
 
 
-def _address(text: str) -> tuple[str, int]:
+def _parse_address(text: str) -> tuple[str, int]:
     try:
         host, port = split_host_port(text)
     except UrlError as error:
@@ -141,7 +145,7 @@ def _address(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def _host_only(url: str) -> str:
+def _parse_base_url(url: str) -> str:
     """Check that a URL has only a scheme and a host, and strip its trailing slash."""
     try:
         check_url_syntax(url)
@@ -161,7 +165,7 @@ def _host_only(url: str) -> str:
     return url.rstrip("/")
 
 
-def _client_url(text: str) -> str:
+def _parse_client_url(text: str) -> str:
     try:
         url = normalize_url(text) if text else ""
     except UrlError as error:
@@ -171,16 +175,16 @@ def _client_url(text: str) -> str:
     return url
 
 
-def _token_ttl_s(text: str) -> int:
+def _parse_token_ttl_s(text: str) -> int:
     try:
         return parse_whole(text)
     except ValueError as error:
         raise _UsageError(f'invalid argument "{text}" for "--token-ttl": {error}') from None
 
 
-def _number(name: str, text: str | None, default: int, least: int) -> int:
+def _parse_int_flag(name: str, text: str | None, default: int, minimum: int) -> int:
     if text is None:
         return default
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text) >= least):
-        raise _UsageError(f'invalid argument "{text}" for "--{name}": a number from {least} on')
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text) >= minimum):
+        raise _UsageError(f'invalid argument "{text}" for "--{name}": a number from {minimum} on')
     return int(text)

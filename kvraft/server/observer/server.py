@@ -28,7 +28,13 @@ from kvraft.server.observer.search import SourceSearch
 from kvraft.server.observer.service import ObserverMetrics, ObserverService
 from kvraft.server.observer.tree import encode_report, own_entry
 from kvraft.server.observer.upstream import ObserverUpstream
-from kvraft.server.proxy.main import MAX_BODY_BYTES, MemberUrls, ProxyServer, guards_of, urls_of
+from kvraft.server.proxy.main import (
+    MAX_BODY_BYTES,
+    MemberUrls,
+    ProxyServer,
+    build_guards,
+    collect_member_urls,
+)
 from kvraft.server.transport.listener import PeerConnection, peer_protocol_factory
 
 if TYPE_CHECKING:
@@ -75,9 +81,9 @@ class ObserverServer(ProxyServer):
         else:
             self._director.refresh(self._members().client_urls)
 
-    async def _serve(self, upstream: Pool, checks: HealthChecker) -> None:
+    async def _serve(self, upstream: Pool, health: HealthChecker) -> None:
         """Serve clients, and observers at the peer port if there is one."""
-        await super()._serve(upstream, checks)
+        await super()._serve(upstream, health)
         self._reclaim_task = asyncio.create_task(
             reclaim_regularly(self.state.replica, self._on_fatal)
         )
@@ -94,7 +100,7 @@ class ObserverServer(ProxyServer):
             self._listeners.append(await listen(loop, factory, sockets, context))
             _log.info("listening for observers on %s", url)
 
-    def _port_for(self, parts: ProxyContext) -> Port:
+    def _create_port(self, proxy_context: ProxyContext) -> Port:
         replica_settings = replica_builder.replica_settings(self._settings)
         own_id = secrets.randbits(63) + 1
         self.state = state = ObserverState(replica_settings, own_id, random.Random(), SystemClock())
@@ -113,17 +119,17 @@ class ObserverServer(ProxyServer):
         metrics = ObserverMetrics(state, follower)
         service = ObserverService(state, follower, metrics)
         upstream = ObserverUpstream(
-            state, follower, parts._replace(metrics=metrics), self._settings.max_behind_s
+            state, follower, proxy_context._replace(metrics=metrics), self._settings.max_behind_s
         )
         loop = asyncio.get_running_loop()
-        port = ClientPort(service, loop, guards_of(self._settings), upstream)
+        port = ClientPort(service, loop, build_guards(self._settings), upstream)
         port.max_body_bytes = MAX_BODY_BYTES
         state.once_applied(1, port.refresh_headers)  # the first read needs the cluster id
         return port
 
     def _start_following(self) -> None:
         self._follower_task = asyncio.create_task(self.follower.run())
-        self._follower_task.add_done_callback(self._ended)
+        self._follower_task.add_done_callback(self._on_task_done)
 
     async def _stop_following(self) -> None:
         """Disconnect from the source, if there is one."""
@@ -141,7 +147,9 @@ class ObserverServer(ProxyServer):
 
     def _members_in_log(self) -> MemberUrls:
         """Return the members in the applied log; none before that log has been current."""
-        return urls_of(self.state.replica.members.values() if self.state.confirmed else ())
+        return collect_member_urls(
+            self.state.replica.members.values() if self.state.confirmed else ()
+        )
 
     def _known_members(self) -> MemberUrls | None:
         """Return the members in the applied log while it is current; else None."""

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.http.message import ConnectError, ConnectionLost
-from kvraft.server.proxy.forwarder import SAFE, ForwardedRequest
+from kvraft.server.proxy.forwarder import SAFE_METHODS, ForwardedRequest
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
 
@@ -43,14 +43,16 @@ class ObserverUpstream:
         self,
         state: ObserverState,
         follower: SourceFollower,
-        parts: ProxyContext,
+        context: ProxyContext,
         max_behind_s: int,
     ) -> None:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
         self._state = state
         self._max_behind_s = max_behind_s or math.inf
         self._proxy = ReverseProxy(
-            parts, readonly=False, forwarding=partial(_ReadYourWritesForwarding, state, follower)
+            context,
+            readonly=False,
+            request_factory=partial(_ReadYourWritesForwarding, state, follower),
         )
 
     def forward(self, exchange: Exchange) -> None:
@@ -91,7 +93,7 @@ def _is_read(exchange: Exchange) -> bool:
     """Whether the request can be served from the local copy."""
     path = exchange.path
     about_keys = path == _KEYS_PATH or path.startswith(_KEYS_PATH + b"/")
-    return about_keys and exchange.method in SAFE and not _find_quorum_param(exchange.query)
+    return about_keys and exchange.method in SAFE_METHODS and not _find_quorum_param(exchange.query)
 
 
 class _ReadYourWritesForwarding(ForwardedRequest):
@@ -106,11 +108,11 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         self,
         state: ObserverState,
         follower: SourceFollower,
-        parts: ProxyContext,
+        context: ProxyContext,
         exchange: Exchange,
         to: list[str],
     ) -> None:
-        super().__init__(parts, exchange, to)
+        super().__init__(context, exchange, to)
         self._state = state
         self._follower = follower
         self._held_response: Callable[[], None] | None = None  # sends the held response
@@ -123,10 +125,10 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         raft_index, key_index = _find_raft_index(headers), _find_etcd_index(headers)
         has_index = raft_index is not None or key_index is not None
         # The response to a change of users or members has no index.
-        if not has_index and (status[:1] != b"2" or self._exchange.method in SAFE):
+        if not has_index and (status[:1] != b"2" or self._exchange.method in SAFE_METHODS):
             response()
             return
-        self._end_wait()
+        self._clear_pending_response()
         self._held_response = response
         connection = self.connection
         assert connection is not None, "it has just answered"
@@ -161,7 +163,7 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         The route needs no credentials, since the change may have invalidated those of the client.
         """
         with suppress(ConnectError, ConnectionLost):
-            reply = await get(self._parts.upstream, endpoint, "/debug/vars", OWN_WRITE_TIMEOUT_S)
+            reply = await get(self._context.upstream, endpoint, "/debug/vars", OWN_WRITE_TIMEOUT_S)
             if (commit := _find_commit_index(reply.body)) and self._held_response is not None:
                 self._state.once_applied(int(commit[1]), self._release_response)
 

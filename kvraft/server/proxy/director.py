@@ -20,7 +20,7 @@ MIN_REFRESH_MS: Final = 100  # a refresh interval of 0 must not become a busy lo
 
 LONG_REFRESH_MS: Final = 30_000
 """With a refresh interval this long or longer, a proxy without endpoints retries every second."""
-RETRY_MS: Final = 1000
+NO_ENDPOINTS_RETRY_MS: Final = 1000
 _NS_PER_MS: Final = 1_000_000
 _WILDCARDS: Final = frozenset(("", "0.0.0.0", "::"))
 
@@ -56,11 +56,11 @@ class Director:
         its own copy, should not jump between members without need. New ones come after them in
         random order, so that several proxies do not all choose the same member.
         """
-        wanted = {url for url in urls if not self._is_own(url)}
-        kept = [url for url in self._endpoints if url in wanted]
-        added = sorted(wanted.difference(kept))
+        desired = {url for url in urls if not self._is_own(url)}
+        kept = [url for url in self._endpoints if url in desired]
+        added = sorted(desired.difference(kept))
         self._shuffle(added)
-        self._unresponsive &= wanted
+        self._unresponsive &= desired
         self._endpoints = sorted(kept + added, key=self._unresponsive.__contains__)
         self._unavailable_until_ns.clear()
 
@@ -105,22 +105,24 @@ class Director:
         self._endpoints = sorted(self._endpoints, key=self._unresponsive.__contains__)
         return True
 
-    def released(self) -> list[str]:
+    def release_expired(self) -> list[str]:
         """Clear the failure marks whose wait has ended, and return their endpoints."""
         now_ns = self._clock.monotonic_ns()
-        over = [url for url, until_ns in self._unavailable_until_ns.items() if until_ns <= now_ns]
-        for url in over:
+        expired = [
+            url for url, until_ns in self._unavailable_until_ns.items() if until_ns <= now_ns
+        ]
+        for url in expired:
             del self._unavailable_until_ns[url]
-        return over
+        return expired
 
     def refresh_after_ms(self) -> int:
         """Return the delay between the last refresh and the next one."""
         if self._refresh_interval_ms >= LONG_REFRESH_MS and not self.available():
-            return RETRY_MS
+            return NO_ENDPOINTS_RETRY_MS
         return self._refresh_interval_ms
 
 
-def own_addresses(
+def own_address_predicate(
     listening: Iterable[str], advertised: Iterable[str], host_names: Iterable[str]
 ) -> Callable[[str], bool]:
     """Return a predicate for URLs that lead to this proxy; it does not resolve names.
@@ -129,12 +131,16 @@ def own_addresses(
     A loop through another name is detected by the Via header of forwarded requests.
     """
     exact = {parse_address(url) for url in (*listening, *advertised)}
-    everywhere = {found.port for found in map(parse_address, listening) if found.host in _WILDCARDS}
+    wildcard_ports = {
+        address.port for address in map(parse_address, listening) if address.host in _WILDCARDS
+    }
     # Other loopback addresses are left out: another server may listen on them.
     names = {name.lower() for name in host_names} | {"localhost", "127.0.0.1", "::1"}
-    named = {found.port for found in map(parse_address, listening) if found.host.lower() in names}
+    local_name_ports = {
+        address.port for address in map(parse_address, listening) if address.host.lower() in names
+    }
 
-    def is_here(host: str) -> bool:
+    def is_local_host(host: str) -> bool:
         try:
             return host.lower() in names or ip_address(host).is_loopback
         except ValueError:
@@ -142,11 +148,13 @@ def own_addresses(
 
     def is_own(url: str) -> bool:
         try:
-            found: Address = parse_address(url)
+            address: Address = parse_address(url)
         except UrlError:
             return False
-        if found.port in everywhere:
-            return found in exact or is_here(found.host)
-        return found in exact or (found.port in named and found.host.lower() in names)
+        if address.port in wildcard_ports:
+            return address in exact or is_local_host(address.host)
+        return address in exact or (
+            address.port in local_name_ports and address.host.lower() in names
+        )
 
     return is_own

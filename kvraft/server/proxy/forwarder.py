@@ -31,18 +31,20 @@ from kvraft.server.proxy.director import Director
 from kvraft.server.proxy.health import HealthChecker, PendingResponse
 from kvraft.server.proxy.metrics import FAILED_GETTING, FAILED_SENDING, ProxyMetrics
 
-MAX_HOSTS: Final = 64  # endpoints whose Host header is kept; a cluster has a few
+HOST_HEADER_CACHE_SIZE: Final = 64  # endpoints whose Host header is kept; a cluster has a few
 
-_OWN: Final = frozenset((b"host", b"content-length", b"expect"))  # the proxy writes these itself
-_REPLACED: Final = frozenset((b"Host", b"host", b"Content-Length", b"content-length"))
-_PASSED: Final = frozenset(
+_PROXY_WRITTEN_HEADERS: Final = frozenset(
+    (b"host", b"content-length", b"expect")
+)  # the proxy writes these itself
+_REPLACED_HEADERS: Final = frozenset((b"Host", b"host", b"Content-Length", b"content-length"))
+_PASS_THROUGH_HEADERS: Final = frozenset(
     spelling
     for name in (b"User-Agent", b"Accept", b"Accept-Encoding", b"Content-Type", b"Authorization")
     for spelling in (name, name.lower())
 )
 
 
-def for_member(
+def build_upstream_headers(
     fields: Fields, *, client: bytes, proxy_name: bytes, is_accepted: Callable[[bytes, bytes], bool]
 ) -> bytes:
     """Build the headers of a request to a member, except Host and Content-Length.
@@ -52,18 +54,18 @@ def for_member(
     """
     lines = []
     for name, value in fields:
-        if name in _PASSED:
+        if name in _PASS_THROUGH_HEADERS:
             lines.append(b"%b: %b\r\n" % (name, value))
-        elif name not in _REPLACED:
-            return _unusual_request(fields, client, proxy_name, is_accepted)
+        elif name not in _REPLACED_HEADERS:
+            return _build_headers_slow_path(fields, client, proxy_name, is_accepted)
     lines.append(b"X-Forwarded-For: %b\r\nVia: 1.1 %b\r\n" % (client, proxy_name))
     return b"".join(lines)
 
 
-def _unusual_request(
+def _build_headers_slow_path(
     fields: Fields, client: bytes, proxy_name: bytes, is_accepted: Callable[[bytes, bytes], bool]
 ) -> bytes:
-    dropped = hop_by_hop_names(fields) | _OWN
+    dropped = hop_by_hop_names(fields) | _PROXY_WRITTEN_HEADERS
     host = header_value(fields, b"host") or b""
     lines = []
     forwarded_for, via = [], []
@@ -82,14 +84,14 @@ def _unusual_request(
     return b"".join(lines)
 
 
-def without(headers: bytes, replaced: bytes) -> bytes:
+def remove_headers(headers: bytes, replaced: bytes) -> bytes:
     """Return the header lines, except those whose names occur in `replaced`."""
     names = {line.partition(b":")[0].lower() for line in replaced.splitlines()}
     lines = headers.splitlines(keepends=True)
     return b"".join(line for line in lines if line.partition(b":")[0].lower() not in names)
 
 
-def has_passed(fields: Fields, proxy_name: bytes) -> bool:
+def is_forwarding_loop(fields: Fields, proxy_name: bytes) -> bool:
     """Return whether a Via header shows that this proxy has already forwarded the request."""
     for name, value in fields:
         if (
@@ -101,7 +103,7 @@ def has_passed(fields: Fields, proxy_name: bytes) -> bool:
     return False
 
 
-SAFE: Final = frozenset((b"GET", b"HEAD"))  # they change nothing, so they may be repeated
+SAFE_METHODS: Final = frozenset((b"GET", b"HEAD"))  # they change nothing, so they may be repeated
 
 _log = logs.logger("proxy")
 
@@ -111,7 +113,7 @@ class ProxyContext(NamedTuple):
 
     director: Director
     upstream: Pool
-    checks: HealthChecker
+    health: HealthChecker
     metrics: ProxyMetrics
     name: bytes  # of this proxy, in Via headers
 
@@ -120,28 +122,28 @@ class ForwardedRequest:
     """One request: the `Stream` of its client, and the `ResponseHandler` of its endpoint."""
 
     __slots__ = (
-        "_begun",
+        "_headers_relayed",
         "_endpoints",
         "_exchange",
         "_has_length",
         "_start_s",
-        "_tried",
-        "_wait",
-        "_parts",
+        "_attempts",
+        "_pending_response",
+        "_context",
         "connection",
     )
 
-    def __init__(self, parts: ProxyContext, exchange: Exchange, endpoints: list[str]) -> None:
+    def __init__(self, context: ProxyContext, exchange: Exchange, endpoints: list[str]) -> None:
         """`endpoints`: those to try, at least one."""
         self.connection: Connection | None = None
-        self._parts = parts
+        self._context = context
         self._exchange = exchange
         self._endpoints = endpoints
-        self._tried = 0
+        self._attempts = 0
         self._start_s = time.perf_counter()
-        self._begun = False
+        self._headers_relayed = False
         self._has_length = False
-        self._wait: PendingResponse | None = None
+        self._pending_response: PendingResponse | None = None
 
     def start(self) -> None:
         """Send the request to the first endpoint."""
@@ -149,23 +151,25 @@ class ForwardedRequest:
         self._try_next_endpoint()
 
     def _try_next_endpoint(self) -> None:
-        exchange, parts = self._exchange, self._parts
-        endpoint = self._endpoints[self._tried]
-        self._tried += 1
+        exchange, context = self._exchange, self._context
+        endpoint = self._endpoints[self._attempts]
+        self._attempts += 1
         method = exchange.method
-        safe = method in SAFE
-        retryable = safe and self._tried < len(self._endpoints)
-        self._wait = parts.checks.waits.enter(endpoint, self._on_timeout, retryable=retryable)
-        headers = for_member(
+        safe = method in SAFE_METHODS
+        retryable = safe and self._attempts < len(self._endpoints)
+        self._pending_response = context.health.pending.enter(
+            endpoint, self._on_timeout, retryable=retryable
+        )
+        headers = build_upstream_headers(
             exchange.fields,
             client=exchange.client[0].encode(),
-            proxy_name=parts.name,
+            proxy_name=context.name,
             is_accepted=exchange.port.guards.accepts_origin,
         )
         body = exchange.body
         length = b"Content-Length: %d\r\n" % len(body) if body or not safe else b""
         target = exchange.target
-        parts.upstream.send(
+        context.upstream.send(
             endpoint,
             self,
             b"".join(
@@ -174,7 +178,7 @@ class ForwardedRequest:
                     b" ",
                     target.replace(b"#", b"%23"),  # a plain character, elsewhere the end of a URL
                     b" HTTP/1.1\r\nHost: ",
-                    _host(endpoint),
+                    _encoded_host_header(endpoint),
                     b"\r\n",
                     headers,
                     length,
@@ -192,12 +196,12 @@ class ForwardedRequest:
     def on_headers(
         self, status: bytes, headers: bytes, has_length: bool, body: bytes, complete: bool
     ) -> None:
-        exchange, parts = self._exchange, self._parts
-        self._end_wait()
+        exchange, context = self._exchange, self._context
+        self._clear_pending_response()
         took_s = time.perf_counter() - self._start_s
-        parts.metrics.handled(exchange.method, status[:3], took_s)
+        context.metrics.record_handled(exchange.method, status[:3], took_s)
         if exchange.cors:
-            headers = without(headers, exchange.cors)
+            headers = remove_headers(headers, exchange.cors)
         if headers.find(b"Date: ") < 0:
             headers += exchange.port.date_line
         if has_length:
@@ -209,13 +213,13 @@ class ForwardedRequest:
         if complete:
             exchange.relay_end(has_length)
             return
-        self._begun = True
+        self._headers_relayed = True
         self._has_length = has_length
         exchange.body = b""  # a watch may last for days
-        self._await_more()
+        self._await_body()
 
     def on_body(self, data: bytes, complete: bool) -> None:
-        self._end_wait()
+        self._clear_pending_response()
         exchange = self._exchange
         if data and self._has_length:
             exchange.relay_body(data)
@@ -224,60 +228,60 @@ class ForwardedRequest:
         if complete:
             exchange.relay_end(self._has_length)
         else:
-            self._await_more()
+            self._await_body()
 
-    def _await_more(self) -> None:
+    def _await_body(self) -> None:
         """Wait for more of the body, or pause reading if the client is not keeping up."""
         connection = self.connection
         assert connection is not None, "it has just said something"
         if self._exchange.paused:
             connection.pause()
         else:
-            self._wait = self._parts.checks.waits.enter(
-                connection.endpoint, self._on_timeout, retryable=False, begun=True
+            self._pending_response = self._context.health.pending.enter(
+                connection.endpoint, self._on_timeout, retryable=False, has_headers=True
             )
 
     def on_error(self, error: ConnectError | ConnectionLost) -> None:
-        self._end_wait()
+        self._clear_pending_response()
         self.connection = None
         exchange = self._exchange
-        if self._begun:
+        if self._headers_relayed:
             # A clean end would make the truncated response look complete to the client.
             _log.info("the answer to %s was cut off: %s", join_host_port(*exchange.client), error)
             exchange.abort_response()
             return
-        endpoint = self._endpoints[self._tried - 1]
-        self._note_failure(endpoint, error)
-        executed = isinstance(error, ConnectionLost) and exchange.method not in SAFE
-        if not executed and self._tried < len(self._endpoints):
+        endpoint = self._endpoints[self._attempts - 1]
+        self._record_failure(endpoint, error)
+        executed = isinstance(error, ConnectionLost) and exchange.method not in SAFE_METHODS
+        if not executed and self._attempts < len(self._endpoints):
             self._try_next_endpoint()
             return
         remark = "; the request may have been executed" if executed else ""
-        self._parts.metrics.dropped(exchange.method, FAILED_GETTING)
-        text = f"unable to get response from {self._tried} endpoint(s){remark}"
+        self._context.metrics.record_dropped(exchange.method, FAILED_GETTING)
+        text = f"unable to get response from {self._attempts} endpoint(s){remark}"
         _log.info("%s", text)
         exchange.respond_message(502, f"proxy: {text}")
 
-    def _note_failure(self, endpoint: str, error: ConnectError | ConnectionLost) -> None:
-        parts = self._parts
-        parts.metrics.dropped(self._exchange.method, FAILED_SENDING)
+    def _record_failure(self, endpoint: str, error: ConnectError | ConnectionLost) -> None:
+        context = self._context
+        context.metrics.record_dropped(self._exchange.method, FAILED_SENDING)
         _log.info("failed to direct request to %s: %s", endpoint, error)
         if isinstance(error, ReadTimeout):
-            parts.checks.mark_unresponsive(endpoint)
-        elif parts.director.mark_failed(endpoint):
+            context.health.mark_unresponsive(endpoint)
+        elif context.director.mark_failed(endpoint):
             _log.info("marked endpoint %s unavailable", endpoint)
 
     def _on_timeout(self) -> None:
         """Fail the current attempt, because the member has failed its health probes."""
         was_sent = self.connection is not None
-        self._parts.upstream.cancel(self)
+        self._context.upstream.cancel(self)
         reason = "the member does not answer"
         self.on_error(ReadTimeout(reason) if was_sent else ConnectError(reason))
 
-    def _end_wait(self) -> None:
-        if self._wait is not None:
-            self._parts.checks.waits.leave(self._wait)
-            self._wait = None
+    def _clear_pending_response(self) -> None:
+        if self._pending_response is not None:
+            self._context.health.pending.leave(self._pending_response)
+            self._pending_response = None
 
     # --- the client --------------------------------------------------------------------
 
@@ -287,21 +291,21 @@ class ForwardedRequest:
 
     def resume(self) -> None:
         """Resume reading from the member, now that the client has caught up."""
-        if self._begun and self._wait is None and self.connection is not None:
+        if self._headers_relayed and self._pending_response is None and self.connection is not None:
             self.connection.resume()
-            self._await_more()
+            self._await_body()
 
     def shut_down(self) -> None:
         """Do nothing: a stopping proxy gives the response a grace period, then aborts it."""
 
     def abandon(self) -> None:
-        self._end_wait()
-        self._parts.upstream.cancel(self)
+        self._clear_pending_response()
+        self._context.upstream.cancel(self)
         exchange = self._exchange
         if not exchange.port.draining:
             _log.info("client %s closed request prematurely", join_host_port(*exchange.client))
 
 
-@lru_cache(MAX_HOSTS)
-def _host(endpoint: str) -> bytes:
+@lru_cache(HOST_HEADER_CACHE_SIZE)
+def _encoded_host_header(endpoint: str) -> bytes:
     return host_header(endpoint).encode()

@@ -29,7 +29,7 @@ _NS_PER_MS: Final = 1_000_000
 class PendingResponse:
     """A response, or its next piece, that a client is waiting for."""
 
-    __slots__ = ("begun", "endpoint", "max_failed_probes", "on_timeout", "since_ns")
+    __slots__ = ("has_headers", "endpoint", "max_failed_probes", "on_timeout", "since_ns")
 
     def __init__(
         self,
@@ -37,23 +37,23 @@ class PendingResponse:
         since_ns: int,
         on_timeout: Callable[[], object],
         max_failed_probes: int,
-        begun: bool,
+        has_headers: bool,
     ) -> None:
         self.endpoint = endpoint
         self.since_ns = since_ns
         self.on_timeout = on_timeout
         self.max_failed_probes = max_failed_probes
-        self.begun = begun
+        self.has_headers = has_headers
 
 
-class _Endpoint:
+class _EndpointState:
     """The responses pending at one endpoint, before and after their headers; oldest first."""
 
-    __slots__ = ("probed_ns", "begun", "heads", "failed_probes")
+    __slots__ = ("probed_ns", "has_headers", "awaiting_headers", "failed_probes")
 
     def __init__(self) -> None:
-        self.heads: dict[PendingResponse, None] = {}
-        self.begun: dict[PendingResponse, None] = {}
+        self.awaiting_headers: dict[PendingResponse, None] = {}
+        self.has_headers: dict[PendingResponse, None] = {}
         self.probed_ns = 0
         self.failed_probes = 0
 
@@ -63,7 +63,7 @@ class PendingResponses:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._endpoints: dict[str, _Endpoint] = {}
+        self._endpoints: dict[str, _EndpointState] = {}
 
     def enter(
         self,
@@ -71,53 +71,55 @@ class PendingResponses:
         on_timeout: Callable[[], object],
         *,
         retryable: bool,
-        begun: bool = False,
+        has_headers: bool = False,
     ) -> PendingResponse:
         """Register a pending response. `on_timeout` is called, once, if the endpoint is dead.
 
         A `retryable` request may go to another endpoint, so it times out at the first failed probe.
-        The others get the time that a member may take. `begun` means that only the body is pending,
+        The others get the time that a member may take. `has_headers` means that only the body is pending,
         which may take long.
         """
-        checks = 1 if retryable else MAX_FAILED_PROBES
-        wait = PendingResponse(endpoint, self._clock.monotonic_ns(), on_timeout, checks, begun)
-        found = self._endpoints.get(endpoint)
-        if found is None:
-            found = self._endpoints[endpoint] = _Endpoint()
-        (found.begun if begun else found.heads)[wait] = None
+        max_failed_probes = 1 if retryable else MAX_FAILED_PROBES
+        wait = PendingResponse(
+            endpoint, self._clock.monotonic_ns(), on_timeout, max_failed_probes, has_headers
+        )
+        state = self._endpoints.get(endpoint)
+        if state is None:
+            state = self._endpoints[endpoint] = _EndpointState()
+        (state.has_headers if has_headers else state.awaiting_headers)[wait] = None
         return wait
 
     def leave(self, wait: PendingResponse) -> None:
         """Unregister a pending response, if it is still registered."""
-        found = self._endpoints.get(wait.endpoint)
-        if found is None:
+        state = self._endpoints.get(wait.endpoint)
+        if state is None:
             return
-        (found.begun if wait.begun else found.heads).pop(wait, None)
-        if not found.heads and not found.begun:
+        (state.has_headers if wait.has_headers else state.awaiting_headers).pop(wait, None)
+        if not state.awaiting_headers and not state.has_headers:
             del self._endpoints[wait.endpoint]
 
-    def due(self) -> list[str]:
+    def due_endpoints(self) -> list[str]:
         """Return the endpoints that are due for a probe."""
         now_ns = self._clock.monotonic_ns()
-        return [url for url, found in self._endpoints.items() if _is_due(found, now_ns)]
+        return [url for url, state in self._endpoints.items() if _is_due(state, now_ns)]
 
-    def checked(self, endpoint: str, responded: bool) -> None:
-        found = self._endpoints.get(endpoint)
-        if found is None:
+    def record_probe(self, endpoint: str, responded: bool) -> None:
+        state = self._endpoints.get(endpoint)
+        if state is None:
             return
-        found.probed_ns = self._clock.monotonic_ns()
-        found.failed_probes = 0 if responded else found.failed_probes + 1
-        waiting = (*found.heads, *found.begun) if not responded else ()
+        state.probed_ns = self._clock.monotonic_ns()
+        state.failed_probes = 0 if responded else state.failed_probes + 1
+        waiting = (*state.awaiting_headers, *state.has_headers) if not responded else ()
         for wait in waiting:
-            if wait.max_failed_probes <= found.failed_probes:
+            if wait.max_failed_probes <= state.failed_probes:
                 self.leave(wait)
                 wait.on_timeout()
 
 
-def _is_due(endpoint: _Endpoint, now_ns: int) -> bool:
-    hurry = endpoint.heads or endpoint.failed_probes
-    interval_ms = PROBE_AFTER_MS if hurry else PROBE_STREAM_AFTER_MS
-    oldest = next(iter(endpoint.heads or endpoint.begun))
+def _is_due(endpoint: _EndpointState, now_ns: int) -> bool:
+    is_urgent = endpoint.awaiting_headers or endpoint.failed_probes
+    interval_ms = PROBE_AFTER_MS if is_urgent else PROBE_STREAM_AFTER_MS
+    oldest = next(iter(endpoint.awaiting_headers or endpoint.has_headers))
     return now_ns - max(oldest.since_ns, endpoint.probed_ns) >= interval_ms * _NS_PER_MS
 
 
@@ -141,20 +143,20 @@ class HealthChecker:
         self._director = director
         self._is_alive = is_alive
         self._on_fatal = on_fatal
-        self.waits = PendingResponses(clock)
+        self.pending = PendingResponses(clock)
         self._probes: dict[str, asyncio.Task[None]] = {}
-        self._running: asyncio.Task[None] | None = None
+        self._probe_loop_task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start probing the endpoints that keep requests waiting."""
-        self._running = asyncio.create_task(self._probe_regularly())
-        self._running.add_done_callback(self._ended)
+        self._probe_loop_task = asyncio.create_task(self._probe_regularly())
+        self._probe_loop_task.add_done_callback(self._on_task_done)
 
     async def stop(self) -> None:
         """Cancel the probe loop and all probes in flight."""
         tasks = [*self._probes.values()]
-        if self._running is not None:
-            tasks.append(self._running)
+        if self._probe_loop_task is not None:
+            tasks.append(self._probe_loop_task)
         for task in tasks:
             task.cancel()
         if tasks:
@@ -173,25 +175,25 @@ class HealthChecker:
     async def _probe_regularly(self) -> None:
         while True:
             await asyncio.sleep(PROBE_TICK_S)
-            await self.probe(self.waits.due())
+            await self.probe(self.pending.due_endpoints())
 
     def _start_probe(self, endpoint: str) -> asyncio.Task[None]:
         """Probe an endpoint, unless a probe is in flight."""
         task = self._probes.get(endpoint)
         if task is None:
-            task = self._probes[endpoint] = asyncio.create_task(self._check(endpoint))
+            task = self._probes[endpoint] = asyncio.create_task(self._run_probe(endpoint))
             task.add_done_callback(lambda _: self._probes.pop(endpoint))
-            task.add_done_callback(self._ended)
+            task.add_done_callback(self._on_task_done)
         return task
 
-    async def _check(self, endpoint: str) -> None:
+    async def _run_probe(self, endpoint: str) -> None:
         responded = await self._is_alive(endpoint)
         if not responded:
             self.mark_unresponsive(endpoint)
         elif self._director.mark_responsive(endpoint):
             _log.info("endpoint %s answers again", endpoint)
-        self.waits.checked(endpoint, responded)
+        self.pending.record_probe(endpoint, responded)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_fatal(error)

@@ -38,7 +38,7 @@ from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.http.port import Port
-from kvraft.server.proxy.director import Director, own_addresses
+from kvraft.server.proxy.director import Director, own_address_predicate
 from kvraft.server.proxy.forwarder import ProxyContext
 from kvraft.server.proxy.health import HealthChecker
 from kvraft.server.proxy.metrics import ProxyMetrics
@@ -59,8 +59,8 @@ RESPONSE_SLACK_MS: Final = 1000  # for the network, on top of a member's own req
 
 DRAIN_SECONDS: Final = 0.5
 """How long requests may take to finish when the proxy stops; watches are cut after it."""
-_NAME_BYTES: Final = 8
-_DUE_CHECK_S: Final = 1.0
+_VIA_NAME_BYTES: Final = 8
+_REFRESH_POLL_S: Final = 1.0
 
 _log = logs.logger("proxy")
 _main_log = logs.logger("etcdmain")
@@ -92,24 +92,24 @@ class ProxyServer(Server):
         self.certificates = Certificates(settings._replace(listen_peer_urls=self.listen_peer_urls))
         self._peer_urls = tuple(peer_urls)
         self._on_fatal = on_fatal
-        advertised = settings.advertise_client_urls if _advertises(settings) else ()
+        advertised = settings.advertise_client_urls if _has_advertised_urls(settings) else ()
         self._clock = clock or SystemClock()
         self._director = Director(
             self._clock,
             settings.proxy_failure_wait_ms,
             settings.proxy_refresh_interval_ms,
             random.Random().shuffle,
-            own_addresses(settings.listen_client_urls, advertised, [socket.gethostname()]),
+            own_address_predicate(settings.listen_client_urls, advertised, [socket.gethostname()]),
         )
-        self._saved: tuple[str, ...] | None = None
-        self._found_before = False
+        self._saved_peer_urls: tuple[str, ...] | None = None
+        self._endpoints_logged = False
         self._last_warning = ""
         self._upstream: Pool | None = None
-        self._checks: HealthChecker | None = None
+        self._health: HealthChecker | None = None
         self._port: Port | None = None
-        self._bound: SocketsByUrl = {}
+        self._sockets_by_url: SocketsByUrl = {}
         self._listeners: list[Listener] = []
-        self._refreshing: asyncio.Task[None] | None = None
+        self._refresh_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Look for the members, then listen.
@@ -134,35 +134,35 @@ class ProxyServer(Server):
             response_timeout_ms=settings.request_timeout_ms + RESPONSE_SLACK_MS,
         )
         is_alive = partial(_is_alive, self._upstream)
-        self._checks = HealthChecker(self._director, is_alive, self._clock, self._on_fatal)
-        self._checks.start()
+        self._health = HealthChecker(self._director, is_alive, self._clock, self._on_fatal)
+        self._health.start()
         first_refresh = asyncio.Event()
-        refreshing = self._keep_refreshing(self._upstream, self._checks, first_refresh)
-        self._refreshing = asyncio.create_task(refreshing)
-        self._refreshing.add_done_callback(self._ended)
+        refreshing = self._keep_refreshing(self._upstream, self._health, first_refresh)
+        self._refresh_task = asyncio.create_task(refreshing)
+        self._refresh_task.add_done_callback(self._on_task_done)
         try:
             async with asyncio.timeout(FIRST_REFRESH_S):
                 await first_refresh.wait()
         except TimeoutError:
             pass  # members may appear later; meanwhile clients get a 503
-        await self._serve(self._upstream, self._checks)
+        await self._serve(self._upstream, self._health)
         self.certificates.start()
 
     async def _open_directory(self) -> None:
         """Prepare the data directory for a proxy, and load the saved peer URLs."""
         await asyncio.to_thread(proxy_state.prepare, self._settings.data_dir)
-        self._saved = await asyncio.to_thread(proxy_state.load, self._settings.data_dir)
+        self._saved_peer_urls = await asyncio.to_thread(proxy_state.load, self._settings.data_dir)
 
     async def stop(self) -> None:
         """Drain requests briefly, abort the remaining ones, and close all sockets."""
         for listener in self._listeners:
             listener.close()
-        addresses.close(self._bound)
-        if self._refreshing is not None:
-            self._refreshing.cancel()
-            await asyncio.wait([self._refreshing])
-        if self._checks is not None:
-            await self._checks.stop()
+        addresses.close(self._sockets_by_url)
+        if self._refresh_task is not None:
+            self._refresh_task.cancel()
+            await asyncio.wait([self._refresh_task])
+        if self._health is not None:
+            await self._health.stop()
         if self._port is not None:
             await self._port.drain(DRAIN_SECONDS)
         if self._upstream is not None:
@@ -187,28 +187,28 @@ class ProxyServer(Server):
 
     # --- clients -----------------------------------------------------------------------
 
-    async def _serve(self, upstream: Pool, checks: HealthChecker) -> None:
+    async def _serve(self, upstream: Pool, health: HealthChecker) -> None:
         settings = self._settings
         # The name is unique, so a request that carries it in Via is in a forwarding loop.
-        name = f"kvraft-{secrets.token_hex(_NAME_BYTES)}".encode()
-        self._port = port = self._port_for(
-            ProxyContext(self._director, upstream, checks, ProxyMetrics(), name)
+        name = f"kvraft-{secrets.token_hex(_VIA_NAME_BYTES)}".encode()
+        self._port = port = self._create_port(
+            ProxyContext(self._director, upstream, health, ProxyMetrics(), name)
         )
         port.start()
         loop = asyncio.get_running_loop()
-        (self._bound,) = await addresses.bind_all(ListenGroup(settings.listen_client_urls))
-        for url, sockets in self._bound.items():
+        (self._sockets_by_url,) = await addresses.bind_all(ListenGroup(settings.listen_client_urls))
+        for url, sockets in self._sockets_by_url.items():
             context = self.certificates.client.listener(url)
             self._listeners.append(await listen(loop, port.connection, sockets, context))
             _main_log.info("proxy: listening for client requests on %s", url)
         if warning := open_proxy_warning(settings):
             _main_log.warning("proxy: %s", warning)
 
-    def _port_for(self, parts: ProxyContext) -> Port:
-        proxy = ReverseProxy(parts, readonly=self._settings.proxy == "readonly")
+    def _create_port(self, proxy_context: ProxyContext) -> Port:
+        proxy = ReverseProxy(proxy_context, readonly=self._settings.proxy == "readonly")
         return Port(
             asyncio.get_running_loop(),
-            guards_of(self._settings),
+            build_guards(self._settings),
             proxy.serve,
             new_connection=partial(ForwardingConnection, forward=proxy.forward),
             max_connections=max(1, connection_cap() // 2),  # each may need one to a member
@@ -218,21 +218,21 @@ class ProxyServer(Server):
     # --- members -----------------------------------------------------------------------
 
     async def _keep_refreshing(
-        self, upstream: Pool, checks: HealthChecker, first_refresh: asyncio.Event
+        self, upstream: Pool, health: HealthChecker, first_refresh: asyncio.Event
     ) -> None:
         """Refresh the endpoints when due; check every second, as failures change the due time."""
         while True:
-            begun_s = time.monotonic()
+            started_s = time.monotonic()
             known = self._known_members()
             await self._refresh(upstream)
-            await checks.probe(self._director.available())
+            await health.probe(self._director.available())
             first_refresh.set()
             while True:
-                left_s = begun_s + self._director.refresh_after_ms() / 1000 - time.monotonic()
+                left_s = started_s + self._director.refresh_after_ms() / 1000 - time.monotonic()
                 if left_s <= 0 or self._known_members() not in (None, known):
                     break
-                await asyncio.sleep(min(left_s, _DUE_CHECK_S))
-                for url in self._director.released():
+                await asyncio.sleep(min(left_s, _REFRESH_POLL_S))
+                for url in self._director.release_expired():
                     _log.info("marked endpoint %s available, to retest connectivity", url)
 
     def _known_members(self) -> MemberUrls | None:
@@ -241,10 +241,10 @@ class ProxyServer(Server):
 
     async def _refresh(self, upstream: Pool) -> None:
         """Refresh the list of endpoints from the current member list."""
-        found = self._known_members() or await self._first_list(upstream)
+        found = self._known_members() or await self._fetch_members_from_any_peer(upstream)
         if found is not None:
             self._last_warning = ""
-            await self._adopt(found)
+            await self._apply_member_urls(found)
             return
         # Keep the endpoints: the client ports may be reachable even if the peer ports are not.
         warning = "could not retrieve cluster information from the given urls"
@@ -252,7 +252,7 @@ class ProxyServer(Server):
             _main_log.warning("proxy: %s", warning)
             self._last_warning = warning
 
-    async def _first_list(self, upstream: Pool) -> MemberUrls | None:
+    async def _fetch_members_from_any_peer(self, upstream: Pool) -> MemberUrls | None:
         """Request the member list from one peer after another; the first response wins.
 
         A slow peer is still waited for while the next one is tried.
@@ -262,7 +262,7 @@ class ProxyServer(Server):
         try:
             while left or pending:
                 if left:
-                    pending.add(asyncio.create_task(_members(upstream, left.pop(0))))
+                    pending.add(asyncio.create_task(_fetch_members(upstream, left.pop(0))))
                 done, pending = await asyncio.wait(
                     pending,
                     timeout=PROBE_TIMEOUT_S if left else None,
@@ -276,14 +276,14 @@ class ProxyServer(Server):
             for task in pending:
                 task.cancel()
 
-    async def _adopt(self, found: MemberUrls) -> None:
+    async def _apply_member_urls(self, found: MemberUrls) -> None:
         self._peer_urls = found.peer_urls
         self._director.refresh(found.client_urls)
         endpoints = self._director.available()
-        if endpoints and not self._found_before:
-            self._found_before = True
+        if endpoints and not self._endpoints_logged:
+            self._endpoints_logged = True
             _log.info("endpoints found [%s]", " ".join(map(quote, endpoints)))
-        if found.peer_urls == self._saved:
+        if found.peer_urls == self._saved_peer_urls:
             return
         try:
             await asyncio.to_thread(proxy_state.save, self._settings.data_dir, found.peer_urls)
@@ -291,9 +291,9 @@ class ProxyServer(Server):
             # The file is only for the next start: this process continues with its list.
             _main_log.warning("proxy: %s", error)
             return
-        self._saved = found.peer_urls
+        self._saved_peer_urls = found.peer_urls
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_fatal(error)
 
@@ -307,13 +307,13 @@ async def _is_alive(upstream: Pool, endpoint: str) -> bool:
     return True
 
 
-async def _members(upstream: Pool, peer_url: str) -> MemberUrls | None:
+async def _fetch_members(upstream: Pool, peer_url: str) -> MemberUrls | None:
     """Fetch the member list from a peer; return None on any failure."""
     try:
         reply = await get(upstream, peer_url, "/members", MEMBERS_TIMEOUT_S)
         if reply.status != 200:
             raise ConnectionLost(f"status {reply.status}")
-        return read_urls(reply.body)
+        return parse_member_urls(reply.body)
     except (ConnectError, ConnectionLost, ValueError) as error:
         _log.debug("no member list from %s: %s", peer_url, error)
         return None
@@ -327,15 +327,15 @@ async def get(upstream: Pool, url: str, path: str, timeout_s: float) -> Response
     return await upstream.exchange(url, request, timeout_s=timeout_s, max_bytes=MAX_MEMBERS_BYTES)
 
 
-def _advertises(settings: ServerSettings) -> bool:
+def _has_advertised_urls(settings: ServerSettings) -> bool:
     """Return whether client URLs are advertised explicitly; the default may be a member's."""
     return "advertise-client-urls" in settings.given
 
 
-def guards_of(settings: ServerSettings) -> Guards:
+def build_guards(settings: ServerSettings) -> Guards:
     """Build the Host and Origin guards from the host names of this proxy."""
     names = {parse_address(url).host for url in settings.listen_client_urls}
-    if _advertises(settings):
+    if _has_advertised_urls(settings):
         names |= {parse_address(url).host for url in settings.advertise_client_urls}
     names |= {socket.gethostname(), *settings.host_whitelist}
     guards = Guards(names, settings.cors, strict=bool(settings.host_whitelist))
@@ -343,15 +343,15 @@ def guards_of(settings: ServerSettings) -> Guards:
     return guards
 
 
-def read_urls(member_list: bytes) -> MemberUrls:
+def parse_member_urls(member_list: bytes) -> MemberUrls:
     """Parse the URLs from a peer's `/members` response. Raises ValueError."""
-    urls = urls_of(read_members(member_list))
+    urls = collect_member_urls(read_members(member_list))
     if not urls.peer_urls:
         raise ValueError("no member has a peer URL")
     return urls
 
 
-def urls_of(members: Collection[MemberInfo]) -> MemberUrls:
+def collect_member_urls(members: Collection[MemberInfo]) -> MemberUrls:
     peer_urls = {url for member in members for url in member.peer_urls}
     client_urls = {url for member in members for url in member.client_urls}
     return MemberUrls(tuple(sorted(peer_urls)), tuple(sorted(client_urls)))

@@ -18,7 +18,7 @@ from prometheus_client.registry import Collector
 from kvraft.core.histogram import Histogram, exponential_buckets
 
 CONTENT_TYPE: Final = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
-_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
+_BUCKET_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
 
 ZERO_ENDPOINTS: Final = "zero_endpoints"
 FAILED_SENDING: Final = "failed_sending_request"
@@ -26,7 +26,7 @@ FAILED_GETTING: Final = "failed_getting_response"
 
 # Labels are kept indefinitely, so methods that clients invent must not become labels.
 _METHODS: Final = frozenset((b"GET", b"HEAD", b"PUT", b"POST", b"DELETE", b"OPTIONS", b"PATCH"))
-_OTHER: Final = b"OTHER"
+_OTHER_METHOD: Final = b"OTHER"
 
 
 class _MethodStats:
@@ -36,7 +36,7 @@ class _MethodStats:
 
     def __init__(self) -> None:
         self.codes: Counter[bytes] = Counter()
-        self.durations = Histogram(_BOUNDS_S)
+        self.durations = Histogram(_BUCKET_BOUNDS_S)
 
 
 class ProxyMetrics(Collector):
@@ -49,18 +49,18 @@ class ProxyMetrics(Collector):
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
 
-    def handled(self, method: bytes, code: bytes, seconds: float) -> None:
+    def record_handled(self, method: bytes, code: bytes, seconds: float) -> None:
         """Count a member's response; its headers arrived after `seconds`."""
         responses = self._responses.get(method)
         if responses is None:
-            name = method if method in _METHODS else _OTHER
+            name = method if method in _METHODS else _OTHER_METHOD
             responses = self._responses.setdefault(name, _MethodStats())
         responses.codes[code] += 1
         responses.durations.observe(seconds)
 
-    def dropped(self, method: bytes, error: str) -> None:
+    def record_dropped(self, method: bytes, error: str) -> None:
         """Count a failed request or attempt; `error` is one of the labels above."""
-        self._dropped[method if method in _METHODS else _OTHER, error] += 1
+        self._dropped[method if method in _METHODS else _OTHER_METHOD, error] += 1
 
     def exposition(self) -> bytes:
         return generate_latest(self._registry)
@@ -71,8 +71,8 @@ class ProxyMetrics(Collector):
             "Requests that a member has answered.",
             labels=("method", "code"),
         )
-        for method, seen in sorted(self._responses.items()):
-            for code, count in sorted(seen.codes.items()):
+        for method, stats in sorted(self._responses.items()):
+            for code, count in sorted(stats.codes.items()):
                 handled.add_metric((method.decode(), code.decode()), count)
         dropped = CounterMetricFamily(
             "etcd_proxy_dropped",
@@ -86,9 +86,9 @@ class ProxyMetrics(Collector):
             "Time until the head of a member's answer.",
             labels=("method",),
         )
-        bounds = (*map(repr, _BOUNDS_S), "+Inf")
-        for method, seen in sorted(self._responses.items()):
-            buckets = zip(bounds, accumulate(seen.durations.counts), strict=True)
-            durations.add_metric((method.decode(),), list(buckets), seen.durations.total)
+        bounds = (*map(repr, _BUCKET_BOUNDS_S), "+Inf")
+        for method, stats in sorted(self._responses.items()):
+            buckets = zip(bounds, accumulate(stats.durations.counts), strict=True)
+            durations.add_metric((method.decode(),), list(buckets), stats.durations.total)
         # As in etcd, a metric without samples is omitted.
         yield from (family for family in (handled, dropped, durations) if family.samples)

@@ -13,7 +13,7 @@ from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.router import Router, respond_plain_text
-from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext, has_passed
+from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext, is_forwarding_loop
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
 
 CONFIG_PATH: Final = b"/v2/config/local/proxy"
@@ -27,16 +27,16 @@ class ReverseProxy:
 
     def __init__(
         self,
-        parts: ProxyContext,
+        context: ProxyContext,
         *,
         readonly: bool,
-        forwarding: Callable[
+        request_factory: Callable[
             [ProxyContext, Exchange, list[str]], ForwardedRequest
         ] = ForwardedRequest,
     ) -> None:
-        """`forwarding` creates the object that sends a request to one of the given endpoints."""
-        self._parts = parts
-        self._forwarding = forwarding
+        """`request_factory` creates the object that sends a request to one of the given endpoints."""
+        self._context = context
+        self._request_factory = request_factory
         self._readonly = readonly
         self._router: Router[Exchange] = Router()
         self._router.add(CONFIG_PATH, (b"GET",), self._show_endpoints)
@@ -52,14 +52,14 @@ class ReverseProxy:
 
     def forward(self, exchange: Exchange) -> None:
         """Forward a request to a member, or reject it."""
-        parts = self._parts
+        context = self._context
         if self._readonly and exchange.method != b"GET":
             self.serve(exchange)
             return
         if not exchange.client[0]:
-            exchange.client = _client(exchange)
-        endpoints = parts.director.available()
-        if has_passed(exchange.fields, parts.name):
+            exchange.client = _client_address(exchange)
+        endpoints = context.director.available()
+        if is_forwarding_loop(exchange.fields, context.name):
             target = exchange.target.decode("latin-1")
             _log.error("request for %s runs in a circle: an endpoint leads back here", target)
             text = "this request has been here before, an endpoint leads back to this proxy"
@@ -67,10 +67,10 @@ class ReverseProxy:
         elif exchange.body_too_large:
             self._reject(exchange, 413, "failed to read request body: http: request body too large")
         elif not endpoints:
-            parts.metrics.dropped(exchange.method, ZERO_ENDPOINTS)
+            context.metrics.record_dropped(exchange.method, ZERO_ENDPOINTS)
             self._reject(exchange, 503, "zero endpoints currently available")
         else:
-            self._forwarding(parts, exchange, endpoints).start()
+            self._request_factory(context, exchange, endpoints).start()
 
     @staticmethod
     def _reject(exchange: Exchange, status: int, reason: str) -> None:
@@ -78,14 +78,14 @@ class ReverseProxy:
         exchange.respond_message(status, f"proxy: {reason}")
 
     def _show_endpoints(self, exchange: Exchange) -> None:
-        endpoints = self._parts.director.available()
+        endpoints = self._context.director.available()
         respond_plain_text(exchange, go_json({"endpoints": endpoints}) + b"\n")
 
     def _show_metrics(self, exchange: Exchange) -> None:
-        exchange.respond(200, CONTENT_TYPE, self._parts.metrics.exposition())
+        exchange.respond(200, CONTENT_TYPE, self._context.metrics.exposition())
 
 
-def _client(exchange: Exchange) -> tuple[str, int]:
+def _client_address(exchange: Exchange) -> tuple[str, int]:
     """Return the client's address; the caller caches it, as the lookup is slow."""
     peer = exchange.transport.get_extra_info("peername")
     return (str(peer[0]), int(peer[1])) if peer else ("unknown", 0)

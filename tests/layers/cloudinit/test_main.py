@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvraft.layers.cloudinit.cloud_config import substitute, updated, with_value
+from kvraft.layers.cloudinit.cloud_config import address_variables, substitute, update_assignments
 from kvraft.layers.cloudinit.main import main
 
 GUIDE = Path(__file__).with_name("guide.yml")
@@ -516,6 +516,6 @@ def test_substitution(text, result):
 def test_the_environment_file_is_brought_up_to_date():
     before = "FOO=bar\nCOREOS_PUBLIC_IPV4=10.0.0.1\nLAST=x"
     after = "FOO=bar\nCOREOS_PUBLIC_IPV4=203.0.113.29\nLAST=x\nCOREOS_PRIVATE_IPV4=192.168.50.14\n"
-    assert updated(before, with_value(ENVIRON)) == after
-    assert updated(after, with_value(ENVIRON)) == after
-    assert updated("# no end", {}) == "# no end"
+    assert update_assignments(before, address_variables(ENVIRON)) == after
+    assert update_assignments(after, address_variables(ENVIRON)) == after
+    assert update_assignments("# no end", {}) == "# no end"

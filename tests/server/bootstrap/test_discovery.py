@@ -590,7 +590,7 @@ async def test_an_index_that_is_too_old(world):
 
 
 async def test_waits_that_end_without_an_event(world, monkeypatch):
-    monkeypatch.setattr(discovery_limits, "SERVED_WAIT_S", 0.01)
+    monkeypatch.setattr(discovery_limits, "WATCH_TIMEOUT_S", 0.01)
     path = await world.new(2)
 
     async def second_member_comes():

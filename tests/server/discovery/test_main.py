@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from kvraft.server.discovery.main import main, member_config, own_url
+from kvraft.server.discovery.main import embedded_member_settings, main, own_url
 from kvraft.server.discovery.settings import DiscoverySettings, parse
 
 
@@ -15,10 +15,12 @@ def settings(*words):
 
 
 def test_the_embedded_member_is_alone_and_quiet():
-    config = member_config(settings("--embedded", "d"))
+    config = embedded_member_settings(settings("--embedded", "d"))
     assert (config.data_dir, config.listen_peer_urls, config.listen_client_urls) == ("d", (), ())
     assert list(config.initial_cluster) == [config.name]
-    again = member_config(settings("--embedded", "d", "--client-url", "http://127.0.0.1:1"))
+    again = embedded_member_settings(
+        settings("--embedded", "d", "--client-url", "http://127.0.0.1:1")
+    )
     assert again.initial_cluster == config.initial_cluster, "its id must not depend on its port"
     assert again.listen_client_urls == again.advertise_client_urls == ("http://127.0.0.1:1",)
 

@@ -14,33 +14,33 @@ class Clock:
 def test_a_burst_then_the_rate():
     clock = Clock()
     rate = RateLimit(6, clock)
-    assert [rate.allows("10.0.0.1") for _ in range(7)] == [True] * 6 + [False]
-    assert rate.allows("10.0.0.2")
+    assert [rate.try_acquire("10.0.0.1") for _ in range(7)] == [True] * 6 + [False]
+    assert rate.try_acquire("10.0.0.2")
     clock.now_s = 9.9
-    assert not rate.allows("10.0.0.1")
+    assert not rate.try_acquire("10.0.0.1")
     clock.now_s = 20.0
-    assert [rate.allows("10.0.0.1") for _ in range(3)] == [True, True, False]
+    assert [rate.try_acquire("10.0.0.1") for _ in range(3)] == [True, True, False]
     clock.now_s = 1000.0
-    assert [rate.allows("10.0.0.1") for _ in range(7)] == [True] * 6 + [False]
+    assert [rate.try_acquire("10.0.0.1") for _ in range(7)] == [True] * 6 + [False]
 
 
 def test_a_customers_addresses_count_as_one():
     rate = RateLimit(1, Clock())
-    assert rate.allows("2001:db8::1")
-    assert not rate.allows("2001:db8::ffff:2")
-    assert rate.allows("2001:db8:0:1::1")
-    assert rate.allows("::ffff:10.0.0.1")
-    assert not rate.allows("10.0.0.1")
-    assert rate.allows("fe80::1%eth0")
-    assert rate.allows("")
+    assert rate.try_acquire("2001:db8::1")
+    assert not rate.try_acquire("2001:db8::ffff:2")
+    assert rate.try_acquire("2001:db8:0:1::1")
+    assert rate.try_acquire("::ffff:10.0.0.1")
+    assert not rate.try_acquire("10.0.0.1")
+    assert rate.try_acquire("fe80::1%eth0")
+    assert rate.try_acquire("")
 
 
 def test_the_memory_is_bounded(monkeypatch):
     monkeypatch.setattr("kvraft.server.discovery.service.MAX_ADDRESSES", 2)
     rate = RateLimit(1, Clock())
-    assert rate.allows("10.0.0.1")
-    assert rate.allows("10.0.0.2")
-    assert rate.allows("10.0.0.3")
-    assert not rate.allows("10.0.0.3")
-    assert rate.allows("10.0.0.1")
+    assert rate.try_acquire("10.0.0.1")
+    assert rate.try_acquire("10.0.0.2")
+    assert rate.try_acquire("10.0.0.3")
+    assert not rate.try_acquire("10.0.0.3")
+    assert rate.try_acquire("10.0.0.1")
     assert limits.MAX_ADDRESSES > 1000

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.server.discovery.routes import Page, Route, form_value, read_size, route
+from kvraft.server.discovery.routes import Page, Route, form_value, match_route, parse_size
 from tests.server.discovery.world import TOKEN
 
 KEY = f"/_etcd/registry/{TOKEN}"
@@ -55,7 +55,7 @@ KEY = f"/_etcd/registry/{TOKEN}"
     ],
 )
 def test_paths(path, expected):
-    assert route(path) == expected
+    assert match_route(path) == expected
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_the_first_readable_field_counts(form, value):
     ],
 )
 def test_sizes(text, size):
-    assert read_size(text) == size
+    assert parse_size(text) == size
 
 
 @pytest.mark.parametrize(
@@ -111,5 +111,5 @@ def test_sizes(text, size):
 )
 def test_no_sizes(text, problem):
     with pytest.raises(ValueError, match=r".") as raised:
-        read_size(text)
+        parse_size(text)
     assert str(raised.value) == problem

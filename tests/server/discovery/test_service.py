@@ -272,7 +272,7 @@ async def test_a_client_that_leaves_takes_its_wait_along(world, token):
 
 
 async def test_a_wait_ends_some_time(world, token, monkeypatch):
-    monkeypatch.setattr(discovery_limits, "SERVED_WAIT_S", 0.05)
+    monkeypatch.setattr(discovery_limits, "WATCH_TIMEOUT_S", 0.05)
     response = await world.request("GET", f"{token}?wait=true")
     assert (response.status, response.body) == (200, b"")
 
@@ -352,7 +352,7 @@ async def test_bodies_have_a_bound(world, token):
 
 
 async def test_a_body_has_to_come(world, token, monkeypatch):
-    monkeypatch.setattr(discovery_limits, "BODY_S", 0.05)
+    monkeypatch.setattr(discovery_limits, "BODY_TIMEOUT_S", 0.05)
     client = await world.connect()
     client.send("PUT", f"{token}/m", "Content-Length: 9")
     client.writer.write(b"value")

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from kvraft.lib.clock import ManualClock
-from kvraft.server.proxy.director import Director, own_addresses
+from kvraft.server.proxy.director import Director, own_address_predicate
 
 MS = 1_000_000
 A, B, C = "http://a:1", "http://b:1", "http://c:1"
@@ -58,11 +58,11 @@ def test_a_failed_endpoint_is_left_out_for_the_failure_wait():
     assert director.available() == [A]
     fixture.wait_ms(4999)
     assert director.available() == [A]
-    assert director.released() == []
+    assert director.release_expired() == []
     fixture.wait_ms(1)
     assert director.available() == [B, A]
-    assert director.released() == [B]
-    assert director.released() == []
+    assert director.release_expired() == [B]
+    assert director.release_expired() == []
 
 
 def test_a_second_failure_does_not_prolong_the_wait():
@@ -83,7 +83,7 @@ def test_a_refresh_resets_the_marks():
     director.mark_failed(A)
     director.refresh([A])
     assert director.available() == [A]
-    assert director.released() == []
+    assert director.release_expired() == []
 
 
 def test_the_failure_of_an_endpoint_that_is_gone_means_nothing():
@@ -135,7 +135,7 @@ def test_without_endpoints_a_long_interval_becomes_a_second(interval_ms, without
     ],
 )
 def test_own_addresses(listening, advertised, url, own):
-    is_own = own_addresses([listening], [advertised] if advertised else [], ["box"])
+    is_own = own_address_predicate([listening], [advertised] if advertised else [], ["box"])
     assert is_own(url) == own
 
 

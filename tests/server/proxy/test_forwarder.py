@@ -1,7 +1,7 @@
 """Changes of headers on their way through a proxy."""
 
 from kvraft.lib.http.message import encode_end_to_end_headers
-from kvraft.server.proxy.forwarder import for_member, has_passed, without
+from kvraft.server.proxy.forwarder import build_upstream_headers, is_forwarding_loop, remove_headers
 
 Fields = list[tuple[bytes, bytes]]
 
@@ -10,7 +10,7 @@ LAST = [b"X-Forwarded-For: 10.0.0.9", b"Via: 1.1 kvraft-1"]
 
 
 def up(fields, judged=b""):
-    headers = for_member(
+    headers = build_upstream_headers(
         fields, client=b"10.0.0.9", proxy_name=MARK, is_accepted=lambda origin, _: origin == judged
     )
     assert headers.endswith(b"\r\n")
@@ -56,11 +56,11 @@ def test_an_accepted_origin_stays_behind():
 
 
 def test_the_mark_is_found_among_others():
-    assert not has_passed([(b"via", b"1.0 other, 1.1 kvraft-1 (comment)")], MARK)
-    assert has_passed([(b"via", b"1.0 other, 1.1 kvraft-1")], MARK)
-    assert has_passed([(b"Via", b"1.1 kvraft-1"), (b"Via", b"1.1 x")], MARK)
-    assert not has_passed([(b"Via", b"1.1 kvraft-12"), (b"X", b"1.1 kvraft-1")], MARK)
-    assert not has_passed([(b"Via", b",, ,")], MARK)
+    assert not is_forwarding_loop([(b"via", b"1.0 other, 1.1 kvraft-1 (comment)")], MARK)
+    assert is_forwarding_loop([(b"via", b"1.0 other, 1.1 kvraft-1")], MARK)
+    assert is_forwarding_loop([(b"Via", b"1.1 kvraft-1"), (b"Via", b"1.1 x")], MARK)
+    assert not is_forwarding_loop([(b"Via", b"1.1 kvraft-12"), (b"X", b"1.1 kvraft-1")], MARK)
+    assert not is_forwarding_loop([(b"Via", b",, ,")], MARK)
 
 
 def test_responses_are_sorted_by_name():
@@ -77,4 +77,4 @@ def test_responses_lose_headers_of_the_connection():
 def test_responses_lose_headers_that_the_proxy_sets():
     headers = b"access-control-allow-origin: x\r\nDate: now\r\nVary: Accept\r\n"
     ours = b"Access-Control-Allow-Origin: y\r\nVary: Origin\r\n"
-    assert without(headers, ours) == b"Date: now\r\n"
+    assert remove_headers(headers, ours) == b"Date: now\r\n"

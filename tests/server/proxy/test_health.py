@@ -27,14 +27,14 @@ class Fixture:
 
 def test_endpoints_are_checked_only_for_long_waits():
     fixture = Fixture()
-    assert fixture.waits.due() == []
+    assert fixture.waits.due_endpoints() == []
     wait = fixture.enter("a")
     fixture.wait_ms(PROBE_AFTER_MS - 1)
-    assert fixture.waits.due() == []
+    assert fixture.waits.due_endpoints() == []
     fixture.wait_ms(1)
-    assert fixture.waits.due() == [A]
+    assert fixture.waits.due_endpoints() == [A]
     fixture.waits.leave(wait)
-    assert fixture.waits.due() == []
+    assert fixture.waits.due_endpoints() == []
 
 
 def test_many_short_requests_are_no_reason_to_probe():
@@ -43,18 +43,18 @@ def test_many_short_requests_are_no_reason_to_probe():
         wait = fixture.enter("a")
         fixture.wait_ms(PROBE_AFTER_MS // 2)
         fixture.waits.leave(wait)
-    assert fixture.waits.due() == []
+    assert fixture.waits.due_endpoints() == []
 
 
 def test_a_watch_waits_for_ever_at_a_member_that_responds():
     fixture = Fixture()
-    fixture.enter("watch", begun=True)
+    fixture.enter("watch", has_headers=True)
     for _ in range(100):
         fixture.wait_ms(PROBE_STREAM_AFTER_MS - 1)
-        assert fixture.waits.due() == []
+        assert fixture.waits.due_endpoints() == []
         fixture.wait_ms(1)
-        assert fixture.waits.due() == [A]
-        fixture.waits.checked(A, True)
+        assert fixture.waits.due_endpoints() == [A]
+        fixture.waits.record_probe(A, True)
     assert fixture.gave_up == []
 
 
@@ -62,16 +62,16 @@ def test_movable_requests_give_up_first():
     fixture = Fixture()
     fixture.enter("read", retryable=True)
     fixture.enter("write")
-    fixture.enter("watch", begun=True)
+    fixture.enter("watch", has_headers=True)
     fixture.enter("elsewhere", B, retryable=True)
-    fixture.waits.checked(A, False)
+    fixture.waits.record_probe(A, False)
     assert fixture.gave_up == ["read"]
     for _ in range(MAX_FAILED_PROBES - 2):
-        fixture.waits.checked(A, False)
+        fixture.waits.record_probe(A, False)
     assert fixture.gave_up == ["read"]
-    fixture.waits.checked(A, False)
+    fixture.waits.record_probe(A, False)
     assert fixture.gave_up == ["read", "write", "watch"]
-    fixture.waits.checked(A, False)
+    fixture.waits.record_probe(A, False)
     assert fixture.gave_up == ["read", "write", "watch"]
 
 
@@ -80,14 +80,14 @@ def test_one_response_begins_a_new_count():
     fixture.enter("write")
     for _ in range(3):
         for _ in range(MAX_FAILED_PROBES - 1):
-            fixture.waits.checked(A, False)
-        fixture.waits.checked(A, True)
+            fixture.waits.record_probe(A, False)
+        fixture.waits.record_probe(A, True)
     assert fixture.gave_up == []
 
 
 def test_a_silent_member_is_probed_more_often_than_a_quiet_one():
     fixture = Fixture()
-    fixture.enter("watch", begun=True)
-    fixture.waits.checked(A, False)
+    fixture.enter("watch", has_headers=True)
+    fixture.waits.record_probe(A, False)
     fixture.wait_ms(PROBE_AFTER_MS)
-    assert fixture.waits.due() == [A]
+    assert fixture.waits.due_endpoints() == [A]

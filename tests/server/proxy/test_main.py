@@ -173,7 +173,7 @@ async def test_a_bug_in_the_refresh_is_fatal(member, tmp_path, monkeypatch):
     def fail(_text):
         raise failure
 
-    monkeypatch.setattr("kvraft.server.proxy.main.read_urls", fail)
+    monkeypatch.setattr("kvraft.server.proxy.main.parse_member_urls", fail)
     await until(lambda: heard == [failure])
     await proxy.stop()
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.server.proxy.main import MemberUrls, read_urls
+from kvraft.server.proxy.main import MemberUrls, parse_member_urls
 
 
 def test_urls_of_all_members():
@@ -14,7 +14,7 @@ def test_urls_of_all_members():
         b'[{"id":8729200085569202685,"peerURLs":["http://b:2","http://a:2"],"name":"n1",'
         b'"clientURLs":["http://a:1"]},{"id":18446744073709551615,"peerURLs":["http://c:2"]}]\n'
     )
-    assert read_urls(text) == MemberUrls(
+    assert parse_member_urls(text) == MemberUrls(
         ("http://a:2", "http://b:2", "http://c:2"), ("http://a:1",)
     )
 
@@ -40,7 +40,7 @@ def test_urls_of_all_members():
 )
 def test_other_documents_are_rejected(text, reason):
     with pytest.raises(ValueError, match=reason):
-        read_urls(text)
+        parse_member_urls(text)
 
 
 VALUES = st.recursive(
@@ -56,6 +56,6 @@ VALUES = st.recursive(
 @given(VALUES)
 def test_nothing_else_is_raised(document):
     try:
-        read_urls(json.dumps(document).encode())
+        parse_member_urls(json.dumps(document).encode())
     except ValueError:
         pass

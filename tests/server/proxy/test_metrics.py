@@ -15,10 +15,10 @@ def test_metrics_without_a_value_are_left_out():
 
 def test_counters():
     metrics = ProxyMetrics()
-    metrics.handled(b"GET", b"200", 0.1)
-    metrics.handled(b"GET", b"200", 0.1)
-    metrics.handled(b"PUT", b"201", 0.1)
-    metrics.dropped(b"PUT", FAILED_GETTING)
+    metrics.record_handled(b"GET", b"200", 0.1)
+    metrics.record_handled(b"GET", b"200", 0.1)
+    metrics.record_handled(b"PUT", b"201", 0.1)
+    metrics.record_dropped(b"PUT", FAILED_GETTING)
     shown = lines(metrics)
     assert 'etcd_proxy_handled_total{code="200",method="GET"} 2.0' in shown
     assert 'etcd_proxy_handled_total{code="201",method="PUT"} 1.0' in shown
@@ -30,7 +30,7 @@ def test_counters():
 def test_durations():
     metrics = ProxyMetrics()
     for seconds in (0.0005, 0.0006, 2.048, 3.0):
-        metrics.handled(b"GET", b"200", seconds)
+        metrics.record_handled(b"GET", b"200", seconds)
     name = "etcd_proxy_handling_duration_seconds"
     shown = [line for line in lines(metrics) if line.startswith(name)]
     assert len(shown) == 14 + 2
@@ -43,6 +43,6 @@ def test_durations():
 
 def test_methods_that_clients_make_up_share_one_label():
     metrics = ProxyMetrics()
-    metrics.handled(b"BREW", b"405", 0.1)
-    metrics.handled(b"WHEN", b"405", 0.1)
+    metrics.record_handled(b"BREW", b"405", 0.1)
+    metrics.record_handled(b"WHEN", b"405", 0.1)
     assert 'etcd_proxy_handled_total{code="405",method="OTHER"} 2.0' in lines(metrics)
