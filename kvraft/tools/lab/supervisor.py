@@ -268,10 +268,8 @@ class Supervisor:
     async def _wait_for_members(self, count: int, starting: Sequence[asyncio.Task[str]]) -> None:
         """Wait until `count` members have registered, or a host has finished its boot."""
         while not any(task.done() for task in starting):
-            known = json.loads(await asyncio.to_thread(_get_with_retries, self._discovery_url))[
-                "node"
-            ]
-            if len(known.get("nodes", ())) >= count:
+            body = await asyncio.to_thread(_get_with_retries, self._discovery_url)
+            if len(json.loads(body)["node"].get("nodes", ())) >= count:
                 return
             await asyncio.sleep(POLL_S)
 

@@ -52,9 +52,8 @@ _NO_OP_UNITS: Final = """
     systemd-timesyncd.service update-engine.service""".split()
 # The units of CoreOS; a cloud-config adds settings and starts them.
 BUILT_IN_UNITS: Final = {
-    **dict.fromkeys(
-        ("etcd.service", "etcd2.service"), _ETCD_UNIT
-    ),  # the first guides use etcd.service
+    # The first guides use etcd.service.
+    **dict.fromkeys(("etcd.service", "etcd2.service"), _ETCD_UNIT),
     **dict.fromkeys(_NO_OP_UNITS, "[Service]\nExecStart=/bin/sleep infinity\n"),
     "fleet.service": f"[Service]\nExecStart=/usr/bin/fleetd -unit-backend=process "
     f"-api-listen=unix://{f'{ROOT}/run' if ROOT else LAB_RUN_DIR}/fleet.sock\n{_RESTART_OPTIONS}",
@@ -118,9 +117,7 @@ class Manager:
 
     async def start(self, name: str) -> int:
         """Start a unit, and wait until it runs or has failed."""
-        if not name.endswith(
-            _SERVICE_SUFFIX
-        ):  # guides have other units, but nothing in a lab needs them
+        if not name.endswith(_SERVICE_SUFFIX):  # guides have other units; no lab needs them
             self._require_unit_text(name)
             print(f"{name}: has no effect: a lab runs services only", file=sys.stderr)
             return 0
