@@ -76,8 +76,8 @@ class PendingResponses:
         """Register a pending response. `on_timeout` is called, once, if the endpoint is dead.
 
         A `retryable` request may go to another endpoint, so it times out at the first failed probe.
-        The others get the time that a member may take. `has_headers` means that only the body is pending,
-        which may take long.
+        The others get the time that a member may take. `has_headers` means that only the body is
+        pending, which may take long.
         """
         max_failed_probes = 1 if retryable else MAX_FAILED_PROBES
         wait = PendingResponse(
