@@ -34,7 +34,7 @@ class ReverseProxy:
             [ProxyContext, Exchange, list[str]], ForwardedRequest
         ] = ForwardedRequest,
     ) -> None:
-        """`request_factory` creates the object that sends a request to the given endpoints."""
+        """`request_factory` creates the object that sends a request to one of the endpoints."""
         self._context = context
         self._request_factory = request_factory
         self._readonly = readonly
