@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from benchmarks.first_write import POLL_S, first_write_s
+from benchmarks.firstwrite import POLL_S, first_write_s
 from benchmarks.load import key_path, load_keys
 from benchmarks.runner import (
     FLAGS_MANY_KEYS,

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 __version__ = "0.4.0"
 
-_moved.install()
+_moved.MovedModuleImporter().install()
 
 # name -> the module that defines it
 _LAZY = {
@@ -94,12 +94,13 @@ __all__ = [  # noqa: PLE0604
 
 
 def __getattr__(name: str) -> object:
-    module = _LAZY.get(name)
-    if module is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    value: object = getattr(import_module(module), name)
+    if f"kvraft.{name}" in _moved.MOVED:  # it used to appear as a side effect of other imports
+        return import_module(f"kvraft.{name}")
+    if name not in _LAZY:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    value: object = getattr(import_module(_LAZY[name]), name)
     globals()[name] = value
     return value
 

@@ -407,7 +407,13 @@ def current_name(name: str) -> str:
 class MovedModuleImporter:
     """Finder and loader for the old paths."""
 
+    def install(self) -> None:
+        """Go first: another finder would load a second copy of a module in a moved package."""
+        sys.meta_path[:] = [self, *(finder for finder in sys.meta_path if finder is not self)]
+
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if sys.meta_path[0] is not self:  # another hook, such as pytest's, was installed later
+            self.install()
         if not name.startswith(("kvraft", "jepsen_like")) or current_name(name) == name:
             return None
         from importlib.util import find_spec, spec_from_loader
@@ -431,8 +437,3 @@ class MovedModuleImporter:
         """Return the code that `python -m` runs."""
         run = f"run_module({current_name(name)!r}, run_name='__main__', alter_sys=True)"
         return compile(f"from runpy import run_module; {run}", name, "exec")
-
-
-def install() -> None:
-    """Go first: the default finder would load a second copy of a module in a moved package."""
-    sys.meta_path.insert(0, MovedModuleImporter())

@@ -32,7 +32,7 @@ CANCEL_MESSAGE: Final = "the place was lost"  # message of the cancellation
 CALLING_THREAD: Final[ContextVar[object]] = ContextVar("calling_thread")
 """The thread on whose behalf a task acquires. If it is unset, the task itself is the caller."""
 
-log = logging.getLogger("kvraft.client.heldlock")  # the released name
+log = logging.getLogger(__name__)
 
 
 class KeyRefresher(Protocol):

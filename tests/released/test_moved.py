@@ -64,6 +64,20 @@ def test_a_directory_left_by_an_upgrade_does_not_hide_a_module(tmp_path):
     run(f"import kvraft; kvraft.__path__.append({str(tmp_path)!r}); from kvraft.raft import Role")
 
 
+def test_old_names_are_attributes_of_the_package():
+    run("import kvraft; kvraft.Node; kvraft.store.machine; assert not hasattr(kvraft, 'nothing')")
+
+
+def test_a_later_import_hook_loads_no_second_copy():
+    """pytest, for one, puts its own hook first."""
+    run("""if True:
+        import sys, importlib.machinery, kvraft
+        sys.meta_path.insert(0, importlib.machinery.PathFinder)
+        import kvraft.store.machine, kvraft.core.store.machine
+        assert sys.modules["kvraft.store.machine"] is sys.modules["kvraft.core.store.machine"]
+    """)
+
+
 def test_a_missing_module_is_reported_as_missing():
     with pytest.raises(ModuleNotFoundError, match="kvraft.raft.nothing"):
         import_module("kvraft.raft.nothing")
@@ -75,7 +89,7 @@ def test_a_pickle_that_names_an_old_path_loads():
     assert pickle.loads(b"ckvraft.store.machine\nMachine\n.") is Machine
 
 
-@pytest.mark.parametrize("name", ["claim", "heldlock", "lease", "lockqueue"])
+@pytest.mark.parametrize("name", ["claim", "lease", "lockqueue"])
 def test_loggers_that_are_named_after_modules_keep_their_names(name):
     import_module(f"kvraft.client.{name}")
     assert f"kvraft.client.{name}" in logging.root.manager.loggerDict

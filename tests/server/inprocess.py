@@ -12,12 +12,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kvraft.core.storage.limits import WAL_SEGMENT_BYTES
-
 from jepsen_like.cluster.members import free_ports
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.replica.replica import Replica, ReplicaSettings
 from kvraft.core.storage import PosixFiles
+from kvraft.core.storage.wal import WAL_SEGMENT_BYTES
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.embedded.startup import bootstrap_data, open_storage

@@ -49,7 +49,7 @@ def run(kind, *words):
 
 @pytest.mark.parametrize("kind", ["ipv6-dropped", "dead-name-server"])
 def test_a_new_cluster_takes_a_write(kind):
-    said = run(kind, "-m", "benchmarks.first_write", "--here", "--server", "kvraft")
+    said = run(kind, "-m", "benchmarks.firstwrite", "--here", "--server", "kvraft")
     assert "after all listened" in said
 
 

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import setuptools
 
+from tests.support.syntaxtree import parse
+
 ROOT = Path(__file__).parents[3]
 PLAIN_BASES = {"Enum", "IntEnum", "NamedTuple", "Protocol"}  # which mypyc leaves to Python
 
@@ -41,13 +43,13 @@ def test_no_plain_class_derives_from_a_compiled_one(monkeypatch: pytest.MonkeyPa
     compiled = {
         (".".join(path.relative_to(ROOT).with_suffix("").parts), made.name)
         for path in paths
-        for made in classes(ast.parse(path.read_text("utf-8")))
+        for made in classes(parse(path.read_text("utf-8")))
         if not PLAIN_BASES & bases(made)
     }
     assert compiled
     wrong = []
     for path in {*ROOT.glob("kvraft/**/*.py"), *ROOT.glob("kvraft_cli/**/*.py")} - paths:
-        tree = ast.parse(path.read_text("utf-8"))
+        tree = parse(path.read_text("utf-8"))
         derived_from = set().union(*map(bases, classes(tree)))
         wrong += [
             f"{path.relative_to(ROOT)}: {name.name}"
@@ -68,12 +70,13 @@ def test_no_attribute_is_taken_for_what_it_was_before_a_call(
     found = {
         f"{path.relative_to(ROOT)}: {made.name}.{function.name}: {attribute}"
         for path in paths
-        for made in classes(ast.parse(path.read_text("utf-8")))
+        for made in classes(parse(path.read_text("utf-8")))
         for function in made.body
         if isinstance(function, ast.FunctionDef)
         for attribute in read_after_call(function) & varying(made)
     }
-    assert found == {"kvraft/server/http/port.py: Port.pause: _held"}, "this one stays what it is"
+    harmless = "kvraft/server/http/port.py: Port.pause: _paused_connections"  # no call changes it
+    assert found == {harmless}
 
 
 def varying(made: ast.ClassDef) -> set[str]:

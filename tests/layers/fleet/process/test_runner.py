@@ -31,6 +31,7 @@ from tests.layers.fleet.process.units import (
     wait_for_line,
     wait_for_state,
 )
+from tests.support.syntaxtree import parse
 
 pytestmark = pytest.mark.asyncio
 
@@ -167,7 +168,7 @@ async def test_a_start_while_a_unit_ends_follows_the_end(backend, tmp_path):
 
 def late_imports(path):
     """The lines of a file on which functions import something."""
-    tree = ast.parse(Path(path).read_text("utf-8"))
+    tree = parse(Path(path).read_text("utf-8"))
     functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
     nodes = [node for function in functions for node in ast.walk(function)]
     return [node.lineno for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]

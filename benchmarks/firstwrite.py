@@ -1,6 +1,6 @@
 """Time to the first write of new clusters whose names are hard to resolve, beside a real etcd.
 
-    python -m benchmarks.first_write [--kind ipv6-dropped] [--server kvraft]
+    python -m benchmarks.firstwrite [--kind ipv6-dropped] [--server kvraft]
 
 Three members that know each other by name start at once in a network of their own (see
 `benchmarks/network.py`). Measured is the time from there, and from the moment when all of them
@@ -80,7 +80,7 @@ def first_write_s(members: Sequence[Member]) -> tuple[float, float]:
 
 
 def main(arguments: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.first_write")
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.firstwrite")
     parser.add_argument("--kind", choices=network.KINDS, action="append")
     parser.add_argument("--server", choices=SERVERS, action="append")
     parser.add_argument("--here", action="store_true", help=argparse.SUPPRESS)
@@ -93,7 +93,7 @@ def main(arguments: Sequence[str]) -> int:
     failed = False
     for kind in options.kind or network.KINDS:
         for server in options.server or SERVERS:
-            words = [sys.executable, "-m", "benchmarks.first_write", "--here", "--server", server]
+            words = [sys.executable, "-m", "benchmarks.firstwrite", "--here", "--server", server]
             done = subprocess.run(
                 network.command(kind, words), stdout=subprocess.PIPE, text=True, check=False
             )
