@@ -141,7 +141,7 @@ def test_a_member_that_serves_no_client_is_a_failure(monkeypatch: pytest.MonkeyP
 
 
 def test_a_new_member_that_never_gets_a_vote_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LeaderChanges, "_promote", lambda queue: None)
+    monkeypatch.setattr(LeaderChanges, "_promote_learner", lambda queue: None)
     started = situations.at(2100, "start member", member=situations.NEWCOMER)
     run = Run(1, SimConfig(safety_ms=3000), (situations.add(1500, "http://m9:2380"), started))
     assert f"[] did not serve, [{situations.NEWCOMER}] got no vote" in run.execute().failure
