@@ -12,10 +12,9 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
-from kvraft.client.codec import MEMBERS, MemberRecord, list_of, member_of, text_of
+from kvraft.client.codec import JSON, MEMBERS, MemberRecord, list_of, member_of, text_of
 from kvraft.lib.cli.errors import RequestError, bare_failure, require_utf8
 from kvraft.lib.go.gojson import syntax_error
-from kvraft.lib.http.message import JSON
 from kvraft_cli.output import go_json_string
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ from typing import Final
 
 from kvraft.client import codec
 from kvraft.client.codec import (
+    FORM,
     MEMBERS,
     KeysResponse,
     Pairs,
@@ -39,7 +40,7 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import PORTS, Url, UrlError, clean_path, encode_form, parse_url
-from kvraft.lib.http.message import FORM, Receive, Response, basic_auth
+from kvraft.lib.http.message import Receive, Response, basic_auth
 
 MAX_REDIRECTS: Final = 10  # for one request; the same as etcdctl
 

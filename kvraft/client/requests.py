@@ -12,8 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
-from kvraft.client.codec import KEYS, NEW_ONLY
-from kvraft.lib.http.message import FORM, JSON
+from kvraft.client.codec import FORM, JSON, KEYS, NEW_ONLY
 
 STREAM_HEADER: Final = "X-Kvraft-Stream"
 COMPLETE: Final = "complete"

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from kvraft.client.codec import FORM
 from kvraft.lib.cli.errors import (
     ClusterUnavailable,
     DeadlineExceeded,
@@ -14,7 +15,6 @@ from kvraft.lib.cli.errors import (
 )
 from kvraft.lib.cli.http import Transport
 from kvraft.lib.cli.url import parse_url
-from kvraft.lib.http.message import FORM
 from kvraft_cli.session import Session
 from tests.cli.conftest import closed_url
 from tests.lib.cli.test_http import no_tls

@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-FORM: Final = "application/x-www-form-urlencoded"
-JSON: Final = "application/json"
 MAX_RESPONSE_BYTES: Final = 1 << 30  # of one body: a tree of several million keys fits
 MAX_RESPONSE_HEAD_BYTES: Final = 1 << 20  # the same as for the headers of a request
 MAX_ERROR_BODY_BYTES: Final = 64 << 10  # what is read of a response that only explains an error

@@ -21,6 +21,7 @@ from urllib.parse import quote as escape
 from urllib.parse import unquote, urlencode, urlsplit
 
 from kvraft.client.codec import (
+    FORM,
     INDEX_HEADER,
     REDIRECTS,
     ErrorBody,
@@ -36,7 +37,6 @@ from kvraft.client.codec import (
 )
 from kvraft.lib.http.client_connection import Connection
 from kvraft.lib.http.message import (
-    FORM,
     ConnectError,
     ConnectionLost,
     ReadTimeout,

@@ -11,6 +11,7 @@ import os
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from kvraft.client.codec import JSON
 from kvraft.layers.fleet import requirements
 from kvraft.layers.fleet.ctl.driver import DriverError, NoFleetd, UnitStatus, Write
 from kvraft.layers.fleet.model import DESIRED_STATES, DesiredState, Fleet, Machine, Unit, UnitState
@@ -18,7 +19,6 @@ from kvraft.layers.fleet.records import text_field
 from kvraft.layers.fleet.unit_file import Option, UnitFile
 from kvraft.lib.cli.errors import RequestError, TransportError
 from kvraft.lib.cli.url import Url, encode_form
-from kvraft.lib.http.message import JSON
 
 if TYPE_CHECKING:
     from kvraft.layers.fleet.ctl.tunnel import Tunnel
