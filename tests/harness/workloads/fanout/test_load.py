@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from itertools import pairwise
 
 import pytest
@@ -43,4 +44,4 @@ def test_all_watchers_receive_all_events(capsys: pytest.CaptureFixture[str], see
     text = capsys.readouterr().out
     assert status == 0, text
     assert "400 watchers at 4 observers" in text
-    assert text.endswith("verdict: passed\n")
+    assert re.search(r"\| verdict +\| passed +\|", text), text
