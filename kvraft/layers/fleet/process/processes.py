@@ -39,6 +39,7 @@ TRIGGER_PREFIX: Final = "MONITOR_"
 """The prefix of the variables that describe the unit whose exit triggered this one."""
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _KILL_INTERVAL_S: Final = 0.005
+_EXEC_TIMEOUT_S: Final = 5.0  # loading a program takes a millisecond, or seconds from a slow disk
 
 _OUTPUT_DESCRIPTORS: Final = (1, 2)  # the descriptors of stdout and stderr
 
@@ -83,11 +84,32 @@ def kill_by_environment(matches: Callable[[bytes], bool]) -> bool:
 def _find_by_environment(matches: Callable[[bytes], bool]) -> Iterator[int]:
     for pid in all_pids():
         try:
-            with open(f"/proc/{pid}/environ", "rb") as file:
-                if matches(file.read()) and pid != os.getpid():
-                    yield pid
+            if matches(_read_environment(pid)) and pid != os.getpid():
+                yield pid
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             continue
+
+
+def _read_environment(pid: int) -> bytes:
+    """Read a process's environment. It is empty during execve(2), so wait for that to finish."""
+    if environ := _read_proc_file(pid, "environ"):
+        return environ
+    deadline_s = time.monotonic() + _EXEC_TIMEOUT_S
+    while _is_in_exec(pid) and time.monotonic() < deadline_s:
+        time.sleep(_KILL_INTERVAL_S)
+    return _read_proc_file(pid, "environ")
+
+
+def _is_in_exec(pid: int) -> bool:
+    """True if a process is busy, and has an address space but no code in it yet."""
+    fields = _read_proc_file(pid, "stat").rpartition(b")")[2].split()
+    state, size, code_start = fields[0], fields[20], fields[23]  # 3, 23 and 26 in proc(5)
+    return state in b"RD" and size != b"0" and code_start == b"0"
+
+
+def _read_proc_file(pid: int, name: str) -> bytes:
+    with open(f"/proc/{pid}/{name}", "rb") as file:
+        return file.read()
 
 
 class OrphanedProcesses:

@@ -9,7 +9,7 @@ import sys
 from contextlib import aclosing
 from importlib.util import find_spec
 from pathlib import Path
-from subprocess import PIPE
+from subprocess import PIPE, Popen
 from unittest.mock import Mock
 
 import pytest
@@ -233,6 +233,18 @@ async def test_a_unit_is_found_again_with_its_output_and_ends_in_order(backend, 
         "while nobody looked",
         "stopping",
     ]
+
+
+async def test_a_process_is_found_while_its_program_is_loaded(tmp_path, monkeypatch):
+    """Popen returns in the middle of execve(2), when /proc shows an empty environment."""
+    mark = str(tmp_path)
+    for _ in range(50):
+        child = Popen(["/bin/sleep", "1000"], env={processes.MARK_VARIABLE: mark})  # noqa: ASYNC220
+        monkeypatch.setattr(processes, "all_pids", Mock(return_value=[child.pid]))
+        found = processes.find_marked(mark)
+        child.kill()
+        child.wait()
+        assert found == [child.pid]
 
 
 @pytest.mark.parametrize("restarted", [False, True])
