@@ -55,14 +55,23 @@ def page(context, cluster) -> Iterator[object]:
 def visit(page, url: str) -> None:
     """Load a page, again if other tests have set up or removed a network meanwhile: Chromium then
     gives up whatever it loads."""
-    for _ in range(NETWORKS):
+    _load(page, lambda: page.goto(url))
+
+
+def reload(page) -> None:
+    _load(page, page.reload)
+
+
+def _load(page, navigate) -> None:
+    for attempts_left in reversed(range(NETWORKS)):
         try:
-            page.goto(url)
-            return
+            navigate()
+            break
         except Exception as error:
-            if "ERR_NETWORK_CHANGED" not in str(error):
+            if "ERR_NETWORK_CHANGED" not in str(error) or not attempts_left:
                 raise
-    page.goto(url)
+    # A page that has lost a script reloads itself, and ignores the keyboard until then.
+    page.wait_for_selector("body[data-begun]", state="attached")
 
 
 def row(page, name):

@@ -15,6 +15,7 @@ from tests.server.webui.conftest import (
     log_in,
     open_key,
     protect,
+    reload,
     row,
     three_members,
     visit,
@@ -34,7 +35,7 @@ def test_directories_are_opened_and_a_value_is_shown(page, cluster):
     expect(page.locator("#value")).to_have_text('{\n  "a": 12345678901234567890,\n  "b": []\n}')
     page.get_by_label("as it is stored").check()
     expect(page.locator("#value")).to_have_text('{"a":12345678901234567890,"b":[]}')
-    page.reload()
+    reload(page)
     expect(page.locator("#value")).to_contain_text("12345678901234567890")
 
 
@@ -42,7 +43,7 @@ def test_directories_are_opened_and_a_value_is_shown(page, cluster):
 def test_a_file_that_is_lost_on_the_way_is_loaded_again(page, cluster):
     cluster.client().set("/a", "1")
     page.route("**/ui/tree.js", lambda route: route.abort(), times=1)
-    page.reload()
+    reload(page)
     expect(row(page, "a")).to_be_visible()
 
 
@@ -145,7 +146,7 @@ def test_an_address_means_what_stands_in_it(page, cluster):
         ("#//x/../live", "live"),
     ):
         visit(page, f"{cluster.urls[0]}/ui/{address}")
-        page.reload()
+        reload(page)
         expect(page.locator("#value")).to_have_text(f"value of {name}")
     visit(page, f"{cluster.urls[0]}/ui/#live")
     page.goto("about:blank")
@@ -260,7 +261,7 @@ def test_names_and_values_stay_text(page, cluster):
     for name in odd:
         row(page, name).click()
         expect(page.locator("#value")).to_have_text(f"{HOSTILE} {name}")
-        page.reload()
+        reload(page)
         expect(page.locator("#value")).to_have_text(f"{HOSTILE} {name}")
     assert page.title() == "kvraft"
     assert page.locator("img").count() == 0
@@ -314,7 +315,7 @@ def test_a_member_dies_and_then_the_one_that_is_asked(page, cluster):
 def test_a_password_is_asked_for(page, cluster):
     cluster.client().set("/secret/a", "1")
     protect(page, cluster)
-    page.reload()
+    reload(page)
     log_in(page, "root", "wrong")
     expect(page.get_by_role("dialog")).to_contain_text("The name or the password is wrong.")
     log_in(page, "root", "pw")
@@ -329,7 +330,7 @@ def test_who_may_read_one_directory_only_sees_that(page, cluster):
     client.set("/secret", "1")
     protect(page, cluster)
     visit(page, f"{cluster.urls[0]}/ui/#/app/")
-    page.reload()
+    reload(page)
     log_in(page, "alice", "pw")
     open_key(page, "colour")
     expect(page.locator("#value")).to_have_text("blue")
@@ -444,7 +445,7 @@ def test_observers_stand_below_those_that_they_follow(page):
     tree = [observer(1, "a"), observer(2, "b", 1200), observer(3, "c"), observer(2, "d")]
     told = {"observers": [*tree, observer(1, HOSTILE)], "more": 7}
     page.route("**/v2/stats/observers", lambda route: route.fulfill(json=told))
-    page.reload()
+    reload(page)
     page.set_viewport_size({"width": 390, "height": 700})
     page.get_by_role("button", name="Observers 12").press("Enter")
     region = page.get_by_role("region", name="Observers")
@@ -473,7 +474,7 @@ def test_machines_units_and_subnets_are_tables(page, cluster):
     state = {"activeState": "active", "subState": "running"}
     client.set(f"{fleet}/states/web.service/{machine}", json.dumps(state))
     client.set("/coreos.com/network/subnets/10.1.2.0-24", '{"PublicIP": "192.168.0.10"}')
-    page.reload()
+    reload(page)
     cells = page.get_by_role("cell")
     page.get_by_role("button", name="Machines 1").click()
     expect(cells).to_have_text(["0682a8f2", "192.168.0.10", "role=worker"])

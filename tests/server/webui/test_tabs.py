@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvraft.testing import Cluster
-from tests.server.webui.conftest import PATIENCE_MS, open_key, row, visit
+from tests.server.webui.conftest import PATIENCE_MS, open_key, reload, row, visit
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
@@ -48,7 +48,7 @@ def test_a_tab_without_shared_workers_has_a_stream_while_somebody_looks(page, cl
     client = cluster.client()
     client.set("/a", "1")
     page.add_init_script("delete window.SharedWorker")
-    page.reload()
+    reload(page)
     open_key(page, "a")
     expect(page.locator("#value")).to_have_text("1")
     wait_for_streams(page, 1)
