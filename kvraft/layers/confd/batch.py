@@ -69,8 +69,8 @@ class Batch(ExitStack):
             # A store that has just lost its keys must not empty a file, or remove all files.
             if len(values) < resource.min_keys:
                 raise CallerError(
-                    f"only {len(values)} of at least {resource.min_keys} keys under "
-                    f"{', '.join(resource.store_keys)}: {resource.dest} kept"
+                    f"min_keys is {resource.min_keys}, but found {len(values)} under "
+                    f"{', '.join(resource.store_keys)}; {resource.dest} is unchanged"
                 )
             if not resource.each:
                 self._stage(resource, resource.dest, render(resource.src, Keys(values)))
@@ -78,7 +78,8 @@ class Batch(ExitStack):
                 self._add_each(resource, matches, Keys(values))
             else:
                 raise CallerError(
-                    f"no key matches {resource.each}, and min_keys is set: {resource.dest} kept"
+                    f"no key matches {resource.each}, and min_keys is set; {resource.dest} is "
+                    "unchanged"
                 )
 
     def try_each(self, act: Callable[[Change], object], may_fail: bool = False) -> None:
@@ -121,7 +122,7 @@ class Batch(ExitStack):
         if resource.prune:
             manifest.gone = manifest.old - self._owners.keys()
             for dest in sorted(manifest.gone):
-                self.changes.append(Change(resource, dest, [f"{dest} has lost its key"]))
+                self.changes.append(Change(resource, dest, [f"the key of {dest} was deleted"]))
         self._manifests.append(manifest)
 
     def _claim(self, key: str, resource: Resource, manifest: Manifest) -> str:
@@ -129,10 +130,14 @@ class Batch(ExitStack):
         dest = dest_for_key(key, resource.dest)
         if dest in self._owners:
             clash = f"{dest} is already written for {self._owners[dest]}"
-            raise KeySkipped(f"no file for the key {quote(key)}: {clash}, so rename one of them")
+            raise KeySkipped(f"skipping the key {quote(key)}: {clash}; rename one of the keys")
         if dest not in manifest.old and os.path.lexists(dest):
             # Retry, since no key changes when the operator moves that file away.
-            raise KeySkipped(f"{dest} kept: it was not made for the key {key}", RETRY_S)
+            raise KeySkipped(
+                f"skipping the key {quote(key)}: {dest} was not created by this resource; move "
+                "the file away",
+                RETRY_S,
+            )
         self._owners[dest] = f"the key {quote(key)} of {resource.file}"
         manifest.new.add(dest)
         return dest

@@ -103,7 +103,7 @@ class Commands:
 
         with self._lock:
             if self._ended and is_check:
-                raise CommandError("the program ends")
+                raise CommandError("kvraft-confd is shutting down")
             process = subprocess.Popen(
                 [SHELL, "-c", command],
                 stdin=subprocess.DEVNULL,

@@ -41,7 +41,7 @@ def _read_lines(path: str) -> list[str]:
 def explain(resource: Resource, backend: Backend) -> tuple[str, bool]:
     """Report the keys that the template sees and lacks, and whether it can be rendered."""
     values: dict[str, str] = {}
-    text = [f"{resource.file}: {resource.src} makes {resource.dest}\n"]
+    text = [f"{resource.file}: {resource.src} renders {resource.dest}\n"]
     complete = True
     for key in resource.store_keys:
         try:
@@ -95,4 +95,4 @@ def _path_and_ancestors(path: str) -> Iterable[str]:
 
 def _hint(missing: str, names: Iterable[str]) -> str:
     near = difflib.get_close_matches(missing, set(names), n=1)
-    return f": is it {near[0]}?" if near else ""
+    return f"; did you mean {near[0]}?" if near else ""

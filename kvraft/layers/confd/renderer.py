@@ -1,4 +1,4 @@
-"""Renders a template with the keys that it sees.
+"""Renders a template with the keys of its resource.
 
 Templates whose names end with `.j2` are written in Jinja2, and have confd's functions, too:
 
@@ -6,8 +6,8 @@ Templates whose names end with `.j2` are written in Jinja2, and have confd's fun
     server {{ pair.value }};
     {% endfor %}
 
-In them an unknown name is an error, not an empty text, and the last line keeps its end. They run in
-a sandbox: a template cannot reach the program around it.
+In these templates an undefined name is an error, and the trailing newline is kept. They run in a
+sandbox, so a template cannot access the rest of the process.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def render_jinja(
     except jinja2.TemplateSyntaxError as error:
         raise RenderingError(f"template: {name}:{error.lineno}: {error.message}") from None
     except UnicodeDecodeError as error:
-        reason = "a template that it includes is not UTF-8; save it in that encoding"
+        reason = "an included template is not valid UTF-8; save it as UTF-8"
         raise RenderingError(f"template: {name}:{_template_line(error)}: {reason}") from None
     except Exception as error:  # a template can raise any exception
         raise RenderingError(f"template: {name}:{_template_line(error)}: {error}") from None

@@ -55,9 +55,9 @@ class ResourceError(CallerError):
 
 
 class Resource(NamedTuple):
-    """How to make one file, or one for `each` key.
+    """The definition of one file, or of one file per key with `each`.
 
-    Without `uid`, `gid` or `mode`, the new file takes them from the present one, or the defaults.
+    Without `uid`, `gid` or `mode`, the new file takes them from the existing file, or the defaults.
     """
 
     file: str
@@ -152,7 +152,7 @@ def load(path: str, confdir: str, prefix: str) -> Resource:
         raise ResourceError(f"Cannot process template resource {path} - {reason}") from None
     table = document.table("template")
     for name in document.unused():
-        reason = "ignored; a file has one resource, and all of it stands below [template]"
+        reason = "ignored; a file defines one resource, with all settings under [template]"
         log.warning("%s: %s", path, document.error(name, reason))
     for text in table.ignored(_SUGGESTIONS):
         log.warning("%s: %s", path, text)
@@ -173,10 +173,10 @@ def build(path: str, document: Table, templates: str, prefix: str = "") -> Resou
         hint = "" if "template" in document else ": there is no [template] table"
         raise TomlError(f"empty src template{hint}")
     if not table.string("dest"):
-        raise TomlError("empty dest: say which file is to be written")
+        raise TomlError("empty dest: set it to the path of the file to write")
     pattern = _parse_each(table)
     if (pattern or table.string("reload_group")) and FILE_FIELD.search(table.string("reload_cmd")):
-        raise table.error("reload_cmd", "it runs once for many files: leave out {{.dest}}")
+        raise table.error("reload_cmd", "the command runs once for several files; remove {{.dest}}")
     return Resource(
         file=path,
         src=clean(f"{templates}/{src}"),
@@ -208,9 +208,9 @@ def _parse_each(table: Table) -> str:
         raise table.error("dest", "{{.name}} is allowed in the file name, but not in a directory")
     if bool(text) != bool(NAME_FIELD.search(name)):
         example = "/etc/nginx/conf.d/{{.name}}.conf"
-        raise table.error("dest", f'with each, and only then, it is like "{example}"')
+        raise table.error("dest", f'use each together with a name placeholder, as in "{example}"')
     if table.boolean("prune") and not text:
-        raise table.error("prune", "it removes files that were made with each")
+        raise table.error("prune", "requires each")
     try:
         translate(text)
     except PatternError as error:
@@ -255,7 +255,9 @@ def _parse_duration_s(table: Table, name: str) -> float | None:
 def _parse_lock_key(table: Table) -> str:
     text = table.string("reload_lock")
     if text and not posixpath.basename(clean("/" + text)):
-        raise table.error("reload_lock", f'{quote(text)} is no key, such as "/locks/nginx"')
+        raise table.error(
+            "reload_lock", f'{quote(text)} is not a key; expected a path such as "/locks/nginx"'
+        )
     return clean("/" + text) if text else ""
 
 
@@ -283,9 +285,12 @@ def dest_for_key(key: str, dest: str) -> str:
     name = base(key)
     path = NAME_FIELD.sub(lambda _: name, dest)
     if not _SAFE_NAME.fullmatch(name):
-        reason = "its name may have letters, digits and _.@%+=:,- with no dot or dash in front"
+        reason = (
+            "a file name may contain only letters, digits and _.@%+=:,- and must not start "
+            "with a dot or dash"
+        )
     elif len(base(path).encode()) > MAX_NAME_BYTES:
         reason = f"the file name would be longer than {MAX_NAME_BYTES} bytes"
     else:
         return path
-    raise KeySkipped(f"no file for the key {quote(key)}: {reason}")
+    raise KeySkipped(f"skipping the key {quote(key)}: {reason}")

@@ -36,39 +36,39 @@ _EXIT_USAGE: Final = 2
 
 USAGE: Final = """\
 Usage: kvraft-confd [OPTION]...
-Writes configuration files from templates and the keys of a store, and reloads what reads them.
+Renders configuration files from templates and keys, and reloads the services that read them.
 
-  kvraft-confd -onetime -node http://127.0.0.1:2379             write all files once
-  kvraft-confd -watch -node http://127.0.0.1:2379               and again whenever keys change
+  kvraft-confd -onetime -node http://127.0.0.1:2379             render all files once
+  kvraft-confd -watch -node http://127.0.0.1:2379               render whenever keys change
   kvraft-confd -onetime -noop -diff -node http://10.0.0.1:2379  show what would change
 
-Where the keys are
-  -backend etcd|env|file    a store, variables, or YAML files (default etcd)
-  -node URL[,URL ...]       members of the store; may be repeated (default http://127.0.0.1:4001)
-  -srv-domain, -srv-record, -scheme    look the members up in the DNS instead
-  -client-cert, -client-key, -client-ca-keys FILE    for https
-  -basic-auth, -username, -password    if the store wants them
-  -file PATH                a file or folder for -backend file; may be repeated
-  -filter PATTERN           which files of a folder (default *)
-  -prefix KEY               replaces the prefix of every template resource
-When
-  -onetime                  once, then end; status 1 if a file could not be made
-  -watch                    whenever a key changes
-  -interval DURATION        else render at this interval (default 600s)
-How
-  -confdir DIR              where conf.d and templates are (default /etc/confd)
-  -config-file FILE         more settings, in TOML (default /etc/confd/confd.toml)
-  -noop                     change no file, run no command
-  -sync-only                write files, but run no check_cmd and reload_cmd
-  -keep-stage-file          leave the rendered file beside its destination
-  -log-level LEVEL          panic, fatal, error, warn, info or debug (default info)
+Source of keys:
+  -backend etcd|env|file    a store, environment variables or YAML files (default: etcd)
+  -node URL[,URL ...]       client URLs of the store; repeatable (default: http://127.0.0.1:4001)
+  -srv-domain, -srv-record, -scheme    discover the members through DNS SRV records
+  -client-cert, -client-key, -client-ca-keys FILE    client certificate, key and CA bundle for TLS
+  -basic-auth, -username, -password    authenticate to the store
+  -file PATH                file or directory for -backend file; repeatable
+  -filter PATTERN           read only the matching files of a directory (default: *)
+  -prefix KEY               override the prefix of every template resource
+Mode:
+  -onetime                  run once and exit, with status 1 if a file could not be updated
+  -watch                    run whenever a key changes
+  -interval DURATION        polling interval without -onetime or -watch (default: 600s)
+Options:
+  -confdir DIR              directory that contains conf.d and templates (default: /etc/confd)
+  -config-file FILE         settings file in TOML (default: /etc/confd/confd.toml)
+  -noop                     dry run: change no file and run no command
+  -sync-only                write files, but skip check_cmd and reload_cmd
+  -keep-stage-file          keep the staged file next to its destination
+  -log-level LEVEL          panic, fatal, error, warn, info or debug (default: info)
   -version, -help
 Not in confd:
-  -diff                     with -noop: print what would change
-  -exit-code                with -onetime -noop: status 2 if something would change
-  -explain FILE             show the keys that the template of this resource sees
-  -exec COMMAND             with -watch: start this once all files are made, and end with it
-  -exec-signal SIGNAL       what it gets whenever files have changed, such as HUP
+  -diff                     with -noop, print the pending changes
+  -exit-code                with -onetime -noop, exit with status 2 if changes are pending
+  -explain FILE             list the keys that are available to this resource's template
+  -exec COMMAND             with -watch, start COMMAND once all files exist, and exit when it exits
+  -exec-signal SIGNAL       signal to send to COMMAND when files change, such as HUP
   -exec-kill-after DURATION time from SIGTERM to SIGKILL for its processes (default: 10s)
 """
 
@@ -180,7 +180,7 @@ def _read_seconds(text: str) -> float:
 def _read_signal(text: str) -> int:
     name = f"SIG{text.upper().removeprefix('SIG')}"
     if name not in signal.Signals.__members__:
-        raise FlagValueError("it is a name such as HUP or USR1")
+        raise FlagValueError("expected a signal name such as HUP or USR1")
     return signal.Signals[name]
 
 
@@ -225,20 +225,20 @@ def _validate(settings: ConfdSettings) -> ConfdSettings:
     """Validate the settings, and resolve the store's addresses. Raises FlagValueError."""
     if settings.backend not in BACKENDS:
         raise FlagValueError(
-            f"Invalid backend {quote(settings.backend)}: it is one of {', '.join(BACKENDS)}"
+            f"Invalid backend {quote(settings.backend)}: must be one of {', '.join(BACKENDS)}"
         )
     if settings.log_level.lower() not in LEVELS:
         raise FlagValueError(f"not a valid level: {quote(settings.log_level)}")
     if not settings.interval:
-        raise FlagValueError("the interval is at least 1 second")
+        raise FlagValueError("the interval must be at least 1 second")
     if settings.diff and not settings.noop:
-        raise FlagValueError("-diff shows what -noop would change: give both")
+        raise FlagValueError("-diff requires -noop")
     if settings.exit_code and not (settings.noop and settings.onetime):
-        raise FlagValueError("-exit-code goes with -onetime -noop")
+        raise FlagValueError("-exit-code requires -onetime and -noop")
     if settings.exec and (settings.onetime or settings.noop or not settings.watch):
-        raise FlagValueError("-exec goes with -watch, and not with -onetime or -noop")
+        raise FlagValueError("-exec requires -watch, and cannot be combined with -onetime or -noop")
     if settings.exec_signal and not settings.exec:
-        raise FlagValueError("-exec-signal is for the program of -exec: give both")
+        raise FlagValueError("-exec-signal requires -exec")
     domain = settings.srv_domain
     return settings._replace(
         node=tuple(url_list(",".join(settings.node))) or (DEFAULT_NODE,),

@@ -107,7 +107,7 @@ def _open_own(path: str, flags: int) -> int:
         raise file_error("open", path, error) from None
     if not _is_own_file(os.fstat(handle)):
         os.close(handle)
-        raise FileError(f"open {path}: it belongs to somebody else; remove it")
+        raise FileError(f"open {path}: the file is owned by another user; remove it")
     return handle
 
 

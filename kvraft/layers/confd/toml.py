@@ -64,7 +64,7 @@ class Table:
             hint = "write it in quotes" if isinstance(value, int | float) else ""
             raise self._mismatch(name, value, "a Go string", hint)
         if "\0" in value:
-            raise self.error(name, "a zero byte, which no path and no command can have")
+            raise self.error(name, "must not contain a NUL byte")
         return value
 
     def integer(self, name: str, default: int) -> int:
@@ -112,7 +112,7 @@ class Table:
                 get_close_matches(name, {*self._used, *known}, 1)
             )
             advice = f"; did you mean {near}?" if near else ""
-            texts.append(str(self.error(name, f"ignored, as there is no such setting{advice}")))
+            texts.append(str(self.error(name, f"unknown setting ignored{advice}")))
         return texts
 
     def _get(self, name: str, default: object) -> object:
@@ -139,7 +139,7 @@ def parse(data: bytes) -> Table:
         text = data.removeprefix(_UTF8_BOM).decode()
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise TomlError(f"line {line}: not UTF-8; save the file in that encoding") from None
+        raise TomlError(f"line {line}: invalid UTF-8; save the file as UTF-8") from None
     text = text.replace("\r\n", "\n")
     try:
         return Table(tomllib.loads(text), text)

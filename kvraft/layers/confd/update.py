@@ -23,7 +23,7 @@ from kvraft.layers.confd.resource import Group, Resource, check_group
 from kvraft.layers.confd.staged_file import ReloadMarker
 from kvraft.lib.go.template import TemplateError
 
-LOCK_TTL_S: Final = 30  # how long others may have to wait for a machine that has died
+LOCK_TTL_S: Final = 30  # how long a crashed machine can block other machines
 
 
 class HeldLock(Protocol):
@@ -101,7 +101,7 @@ class Updater:
         if self._try_update(group, listings, None if needs_lock else _no_lock):
             return
         if self._lock is None:
-            raise CallerError(f"{first.file}: reload_lock needs the backend etcd")
+            raise CallerError(f"{first.file}: reload_lock requires -backend etcd")
         log.info("Waiting for the lock %s", first.reload_lock)
         with self._lock(first.reload_lock, LOCK_TTL_S) as held:
             # The keys may have changed while others had the lock.

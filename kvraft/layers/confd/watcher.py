@@ -1,15 +1,15 @@
-"""`-watch`: one thread for each group of resources makes its files whenever their keys change.
+"""`-watch`: one thread per group of resources renders its files whenever their keys change.
 
-So neither a slow command nor a slow look-up delays another group. `Progress` says when the next
+So neither a slow command nor a slow lookup delays another group. `Progress` tracks when the next
 run is due:
 
-    Progress(0, now_s)                          at once
+    Progress(0, now_s)                          immediately
     after_change(p, change, now_s)              now, unless the last run has seen that change
-    after_change(p, change, now_s, debounce_s)  so much later, however many changes follow
+    after_change(p, change, now_s, debounce_s)  after `debounce_s`, however many changes follow
     after_run(p, index, None, now_s)            after the next change
-    after_run(p, index, retry_s, now_s)         so much later, as the run has failed
+    after_run(p, index, retry_s, now_s)         after `retry_s`, because the run failed
 
-Invariant: whatever fails in between, a run that begins after the last change succeeds in the end.
+Invariant: despite any failures, a run that starts after the last change eventually succeeds.
 """
 
 from __future__ import annotations

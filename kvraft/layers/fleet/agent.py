@@ -89,8 +89,8 @@ class TrustedRegistry:
     def _log_orphans(self, unknown: frozenset[str]) -> None:
         if not unknown <= self._logged_orphans:
             _log.error(
-                "the registry is empty, or another one than before: what it does not know runs on "
-                "(%s). Start these units again to keep them; to end them everywhere: "
+                "the registry is empty or was replaced; units that it does not list keep running "
+                "(%s). Start these units again to keep them; to stop them on all machines: "
                 "kvraftctl set %s %s",
                 ", ".join(sorted(unknown)),
                 self._replaces_key,
@@ -109,7 +109,7 @@ class TrustedRegistry:
                 staged.fill(registry.encode(), None, None, None)
                 staged.replace()
         except (FileError, OSError) as error:
-            _log.warning("the id of the registry is not kept: %s", error)
+            _log.warning("cannot save the registry ID: %s", error)
 
 
 def _is_placed(unit: Unit | None) -> bool:
@@ -204,7 +204,7 @@ class Agent:
             while tasks := self._due_tasks(fleet):
                 await self._execute(tasks)
         except (BackendError, OSError) as error:
-            _log.error("units cannot be looked after (trying again): %s", error)
+            _log.error("cannot reconcile units (will retry): %s", error)
 
     async def observe(self, states: Mapping[str, RunState], queried_s: float) -> None:
         """Record the units' states; `queried_s` is the time just before they were queried."""
@@ -219,9 +219,11 @@ class Agent:
             self.loaded |= await self._backend.units()
             self.has_scanned = True
         except (BackendError, OSError) as error:
-            _log.error("units are left behind: %s", error)
+            _log.error("cannot stop all units before exiting: %s", error)
             return False
-        tasks = [Task(Action.UNLOAD, name, "the agent ends") for name in sorted(self.loaded)]
+        tasks = [
+            Task(Action.UNLOAD, name, "the agent is shutting down") for name in sorted(self.loaded)
+        ]
         await self._run_tasks(tasks)
         deadline_s = asyncio.get_running_loop().time() + LEAVE_TIMEOUT_S
         while (
@@ -229,7 +231,7 @@ class Agent:
         ):
             await asyncio.wait(self._running_tasks.values(), timeout=left_s)
         if self.loaded:
-            _log.error("left behind while they end: %s", ", ".join(sorted(self.loaded)))
+            _log.error("exiting while units are still stopping: %s", ", ".join(sorted(self.loaded)))
         await self.close()
         return not self.loaded
 
@@ -271,7 +273,7 @@ class Agent:
                 if name in local_states and local_states[name].at_rest and await self._has_run(name)
             }
             self.launched |= reconciler.previously_started(self._machine, units, local_states)
-            _log.info("units of an earlier life are here: %s", ", ".join(sorted(found)))
+            _log.info("found units from a previous run: %s", ", ".join(sorted(found)))
         return {name: "" for name in reported - found.keys() if not states[name].at_rest}
 
     async def _has_run(self, name: str) -> bool:
@@ -299,7 +301,7 @@ class Agent:
         """Return starts for units that stopped with another unit, which now runs again."""
         steady = (self.launched & self.assigned.keys()) - self._running_tasks.keys() - changing
         return [
-            Task(Action.START, name, f"it ended with {min(others)}, which runs again")
+            Task(Action.START, name, f"it stopped with {min(others)}, which is running again")
             for name, others in self._bound_units.restartable().items()
             if name in steady
             and others & self.loaded.keys() <= steady
@@ -321,7 +323,7 @@ class Agent:
                 found[unit.name] = f"{blocked} cannot start yet"
         for name, reason in found.items():
             if reason not in ("", NOT_YET_REPORTED) and self.blocked_units.get(name) != reason:
-                _log.info("%s waits: %s", name, reason)
+                _log.info("%s is waiting to start: %s", name, reason)
         self.blocked_units = {name: reason for name, reason in found.items() if reason}
 
     def _started_with(self, name: str) -> Iterable[str]:
@@ -417,6 +419,6 @@ class Agent:
         """Record a failure; a repeated failure is logged once."""
         before = self._failures.get(task.name)
         if before is None or before.text != text:
-            _log.error("could not %s %s: %s", task.action, task.name, text, exc_info=error)
+            _log.error("cannot %s %s: %s", task.action, task.name, text, exc_info=error)
         retry_s = asyncio.get_running_loop().time() + RECONCILE_INTERVAL_S
         self._failures[task.name] = _Failure(task, text, retry_s)

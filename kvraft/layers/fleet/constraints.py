@@ -113,17 +113,17 @@ class Placement:
             return reason
         for peer in unit.needs.peers:
             if peer not in placed_units and peer not in companions:
-                return f"{peer}, which it has to be with, is not here"
+                return f"does not have {peer}, which MachineOf requires"
         if rival := self._conflicting_unit(unit, machine):
             return f"conflicts with {rival}"
         if unit.needs.is_global:  # it is wherever it fits, see `place_global_units`
             return ""
         if successor := self._replacing_unit(unit, machine):
-            return f"gives way to {successor}"
+            return f"has {successor}, which replaces this unit"
         if self._machines[machine].is_leaving:
             return "is leaving the fleet"
         if DRAIN in self._machines[machine].metadata and unit.target != machine:
-            return "is being emptied"
+            return "is being drained"
         return ""
 
     def load(self, machine: str, more: int = 0) -> float:
@@ -245,10 +245,10 @@ def _unmet_requirement(unit: Unit, machine: Machine) -> str:
     """Return the requirement that the machine fails regardless of its units; "" for none."""
     needs = unit.needs
     if needs.machine_id and not machine.has_id(needs.machine_id):
-        return f"needs the machine {needs.machine_id}"
+        return f"does not match MachineID={needs.machine_id}"
     for key, values in needs.metadata.items():
         if machine.metadata.get(key) not in values:
-            return f"needs {' or '.join(f'{key}={value}' for value in sorted(values))}"
+            return f"lacks metadata {' or '.join(f'{key}={value}' for value in sorted(values))}"
     return ""
 
 

@@ -133,13 +133,13 @@ class Engine:
             try:
                 if await self._is_newest_version():
                     async with self._lease:
-                        _log.info("this engine leads")
+                        _log.info("this engine is the leader")
                         self.metrics.leader_since_s = time.time()
                         await self._lead()
             except LockLost as error:
-                _log.warning("this engine leads no more: %s", error)
+                _log.warning("this engine lost leadership: %s", error)
             except ClientError as error:
-                self._warn_once("this engine cannot lead", error)
+                self._warn_once("cannot acquire engine leadership", error)
             finally:
                 self.metrics.leader_since_s = 0.0
             await asyncio.sleep(self._interval_s)
@@ -183,7 +183,7 @@ class Engine:
         try:
             index = await self._registry.assign_id()
         except ClientError as error:
-            self._warn_once("cannot give the registry an id", error)
+            self._warn_once("cannot assign an ID to the registry", error)
         else:
             await _wait_at_most(self._interval_s, self._cache.wait_for_index(index))
 
@@ -219,7 +219,7 @@ class Engine:
                 if self._lease.held:
                     await self._registry.remove_content(file_hash, version)
             except ClientError as error:
-                self._warn_once(f"cannot remove the content {file_hash}", error)
+                self._warn_once(f"cannot remove the unused unit file {file_hash}", error)
 
     # --- tasks ----------------------------------------------------------------------------------
 
@@ -246,7 +246,7 @@ class Engine:
                     break
                 self.metrics.done[kind] += 1
                 self._logged_errors.pop(f"cannot {kind} {task.unit}", None)
-                verb = "goes to" if is_schedule else "leaves"
+                verb = "scheduled to" if is_schedule else "unscheduled from"
                 _log.info(
                     "%s %s %s: %s", task.unit, verb, task.machine[:SHORT_ID_LENGTH], task.reason
                 )

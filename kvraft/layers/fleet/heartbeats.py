@@ -96,7 +96,7 @@ class Heartbeats:
             except (DidNotHappen, OutcomeUnknown):
                 self._unreachable = True  # the other writes would only time out as well
             except ClientError as error:
-                self._rejections.update(f"the registry refuses what this machine reports: {error}")
+                self._rejections.update(f"cannot publish unit states to the registry: {error}")
 
     async def _set(self, key: str, heartbeat: Heartbeat) -> None:
         sent_s = self._clock()

@@ -59,7 +59,7 @@ def local_machine_id(given: str = "") -> str:
                 f"unable to determine local machine ID: {error}; {_MISSING_ID_ADVICE}"
             ) from None
     if not _ID_PATTERN.fullmatch(text):
-        what = f"{quote(text)} in {source} is none" if text else f"{source} is empty"
+        what = f"{quote(text)} in {source} is not a valid ID" if text else f"{source} is empty"
         raise NoMachineId(f"unable to determine local machine ID: {what}; {_MISSING_ID_ADVICE}")
     return text
 
@@ -153,10 +153,13 @@ class Registration:
             stored_value = (await self._store.get(self._key, quorum=True)).value
             if stored_value != self._written_value:
                 advice = (
-                    "each machine needs its own: run systemd-machine-id-setup, or set machine_id"
+                    "each machine needs a unique ID: run systemd-machine-id-setup, or set "
+                    "machine_id"
                 )
                 _log.error(
-                    "another machine has this one's id, and says %s; %s", stored_value, advice
+                    "another machine has the same ID, and is registered as %s; %s",
+                    stored_value,
+                    advice,
                 )
 
     async def _write(self, value: str) -> None:
@@ -165,7 +168,7 @@ class Registration:
             try:
                 await self._lease.set(self._key, value)
             except ClientError as error:
-                failures.update(f"this machine cannot be registered (trying again): {error}")
+                failures.update(f"cannot register this machine (will retry): {error}")
                 await asyncio.sleep(RETRY_S)
             else:
                 self._written_value = value
@@ -185,7 +188,10 @@ class Registration:
         try:
             await self._lease.revoke()
         except ClientError as error:
-            _log.warning("this machine stays registered for a while: %s", error)
+            _log.warning(
+                "cannot deregister this machine, so it stays listed until its TTL expires: %s",
+                error,
+            )
 
     def close(self) -> None:
         """Leave the key to the next daemon, or to its TTL."""

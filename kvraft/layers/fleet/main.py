@@ -36,7 +36,7 @@ from kvraft.lib.program.process import start_refused
 SYSTEMD_RUNTIME_DIR: Final = (
     "/run/systemd/system"  # exists if systemd is the init system, see sd_booted(3)
 )
-_NO_SYSTEMD_ADVICE: Final = "-unit-backend=process does without"
+_NO_SYSTEMD_ADVICE: Final = "use -unit-backend=process to run units without systemd"
 MAX_CONFIG_BYTES: Final = 1 << 20  # a config file has a few hundred bytes
 
 _log = logs.logger("fleet")
@@ -76,7 +76,7 @@ def open_backend(
     has_systemd = os.path.isdir(booted)
     if kind == BackendKind.SYSTEMD and not has_systemd:
         raise NoBackend(
-            f"systemd does not run this machine: {booted} is missing; {_NO_SYSTEMD_ADVICE}"
+            f"this machine was not booted with systemd: {booted} is missing; {_NO_SYSTEMD_ADVICE}"
         )
     if kind == BackendKind.PROCESS or not has_systemd:
         from kvraft.layers.fleet.process.backend import DEFAULT_PRESENT_UNITS, ProcessBackend
@@ -173,11 +173,11 @@ class FleetServer(Server):
                 raise KvraftError(config.text.strip())
             self._components = prepare(config)
         except KvraftError as error:
-            _log.error("the settings stay as they were: %s", error)
+            _log.error("cannot reload the settings, keeping the previous ones: %s", error)
             return
         logs.set_levels(_log_level(config))
         logs.emit(line for line in config.log_messages if line.level > logging.INFO)
-        _log.info("the settings have been read again")
+        _log.info("reloaded the settings")
         self._stop_daemon.set()
 
     async def stop(self) -> None:

@@ -22,9 +22,9 @@ from kvraft.layers.fleet.unit_file import UnitFile
 class LocalState(Enum):
     """The state of a unit on this machine."""
 
-    MISSING = "not there"
-    OUTDATED = "there with other content"
-    LOADED = "there, and not started"
+    MISSING = "not loaded"
+    OUTDATED = "loaded with outdated content"
+    LOADED = "loaded but not started"
     LAUNCHED = "started by an agent"
 
 
@@ -46,7 +46,7 @@ class Task(NamedTuple):
     file: UnitFile | None = None
 
 
-NOT_YET_REPORTED: Final = "the registry does not show yet that it is here"
+NOT_YET_REPORTED: Final = "its state is not in the registry yet"
 """Blocks every start for a few milliseconds."""
 
 _NEXT_ACTION: Final[Mapping[LocalState, Mapping[DesiredState, Action | None]]] = {
@@ -86,7 +86,7 @@ def next_tasks(
     """
     desired = {unit.name: unit for unit in units}
     tasks = [
-        Task(Action.UNLOAD, name, "it does not belong here any more")
+        Task(Action.UNLOAD, name, "no longer scheduled to this machine")
         for name in loaded
         if name not in desired
     ]
@@ -97,7 +97,9 @@ def next_tasks(
         action = _NEXT_ACTION[found][unit.desired]
         if action is not None:
             file = unit.file if action is Action.LOAD else None
-            tasks.append(Task(action, name, f"{found.value}, wanted {unit.desired}", file))
+            tasks.append(
+                Task(action, name, f"{found.value}, desired state is {unit.desired}", file)
+            )
     return sorted(tasks, key=lambda task: (_ACTION_ORDER[task.action], task.name))
 
 
@@ -118,7 +120,7 @@ def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]
     """
     for other in leaving:
         if _are_in_conflict(fleet, unit, other):
-            return f"{other} has not ended yet"
+            return f"{other} has not stopped yet"
     if unit.needs.is_global:
         return ""
     own = fleet.states.get((unit.name, machine))
@@ -126,7 +128,7 @@ def start_blocker(fleet: Fleet, machine: str, unit: Unit, leaving: Iterable[str]
         return NOT_YET_REPORTED
     for other in fleet.machines:
         if other != machine and (unit.name, other) in fleet.states:
-            return f"it has not ended yet on {other[:SHORT_ID_LENGTH]}"
+            return f"it has not stopped yet on {other[:SHORT_ID_LENGTH]}"
     return ""
 
 

@@ -120,7 +120,7 @@ def decode_job_hash(text: str) -> str:
     except (TypeError, ValueError):
         found = b""
     if len(found) != _HASH_BYTES:
-        raise InvalidRecord("its UnitHash is no list of 20 bytes")
+        raise InvalidRecord("its UnitHash is not a list of 20 bytes")
     return found.hex()
 
 
@@ -158,7 +158,7 @@ def decode_state(unit: str, text: str) -> UnitState:
     machine = fields.get("machineState")
     machine_id = text_field(machine, "ID") if isinstance(machine, dict) else ""
     if not machine_id:
-        raise InvalidRecord("it names no machine")
+        raise InvalidRecord("it has no machine ID")
     names = ("loadState", "activeState", "subState", "unitHash")
     load, active, sub, file_hash = (text_field(fields, name) for name in names)
     return UnitState(unit, machine_id, load, active, sub, file_hash)
@@ -184,7 +184,7 @@ def _decode_object(text: str) -> dict[str, Any]:
     except (ValueError, RecursionError):
         value = None
     if not isinstance(value, dict):
-        raise InvalidRecord("it is no JSON object")
+        raise InvalidRecord("it is not a JSON object")
     return value
 
 

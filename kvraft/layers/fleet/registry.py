@@ -86,13 +86,13 @@ class Registry:
         """
         job = await self._read_job(name)
         if job.object is None:
-            raise UnknownUnit(f"there is no unit {name}")
+            raise UnknownUnit(f"unit {name} does not exist")
         try:
             index = await self._delete(job.object)
         except KeyNotFound:
-            raise UnknownUnit(f"there is no unit {name}") from None
+            raise UnknownUnit(f"unit {name} does not exist") from None
         except CompareFailed:
-            raise WriteConflict(f"somebody else has just changed {name}; try again") from None
+            raise WriteConflict(f"another client has just changed {name}; try again") from None
         with suppress(ClientError):  # the rest is not a unit, see `_remove_leftovers`
             index = max(index, await self._remove_leftovers(job))
             await self._store.delete_dir(self._keys.job(name))
@@ -155,7 +155,7 @@ class Registry:
                     return job.last_index
                 if not is_current:
                     if file is None or content is None:
-                        raise UnknownUnit(f"there is no unit {name}")
+                        raise UnknownUnit(f"unit {name} does not exist")
                     if job.object is None:
                         await self._remove_leftovers(job)
                         job = _Job()
@@ -167,9 +167,9 @@ class Registry:
                 continue  # another client has written: redo both writes
             except (DidNotHappen, ReadFailed) as error:
                 if partly_written:
-                    raise OutcomeUnknown(f"{name} is written only in part: {error}") from error
+                    raise OutcomeUnknown(f"{name} was only partly written: {error}") from error
                 raise
-        raise WriteConflict(f"others keep changing {name}; try again")
+        raise WriteConflict(f"other clients keep changing {name}; try again")
 
     def _content_entry(self, file: UnitFile) -> tuple[str, str]:
         return self._keys.content(file.hash), records.encode_content(file)

@@ -50,7 +50,7 @@ class RegistryCache:
 
     def fleet(self) -> Fleet:
         """Return the latest state of the fleet, as an immutable snapshot."""
-        assert self.changes, "an unknown fleet is no empty one: await reached(0) first"
+        assert self.changes, "the fleet has not been read yet: await reached(0) first"
         if self._fleet is None:
             self._fleet = self.view.fleet()
         return self._fleet
@@ -99,7 +99,7 @@ class RegistryCache:
                     await self._follow(changes)
             except ClientError as error:
                 if self._reachable is not False:
-                    _log.warning("the store refuses to show the fleet (trying again): %s", error)
+                    _log.warning("cannot read the fleet from the store (will retry): %s", error)
                 self._mark_unreachable()
             await asyncio.sleep(RETRY_S)
 
@@ -137,7 +137,7 @@ class RegistryCache:
             self.changes += 1
             self._fleet = None
             skipped = self.view.skipped.items()
-            self._skipped_keys.update(*(f"{key} is skipped: {reason}" for key, reason in skipped))
+            self._skipped_keys.update(*(f"skipping {key}: {reason}" for key, reason in skipped))
         self._updated.set()
         self._updated = asyncio.Event()
 

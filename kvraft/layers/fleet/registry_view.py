@@ -192,7 +192,7 @@ class RegistryView:
         self._units_by_hash[file_hash].add(name)
         file = self._files.get(file_hash)
         if file is None:
-            raise records.InvalidRecord(f"its content, unit/{file_hash}, is missing or damaged")
+            raise records.InvalidRecord(f"its content, unit/{file_hash}, is missing or corrupt")
         desired = self._value(self._keys.job(name, "target-state"))
         self._units[name] = Unit(
             name,

@@ -1,7 +1,7 @@
 """Plans the engine's changes, so that every unit runs on a machine that can run it.
 
     for task in plan(fleet):
-        ...  # Unschedule("web.service", "a1b2", "needs role=web"), Schedule("web.service", ...)
+        ...  # Unschedule("web.service", "a1b2", reason), Schedule("web.service", ...)
 
 A unit keeps its machine as long as it can run there. Otherwise it moves to the eligible machine
 with the fewest units, and its followers (MachineOf=) move in the same plan. If no machine is
@@ -165,7 +165,7 @@ class _Planner:
     def tasks(self) -> list[Schedule | Unschedule]:
         """Return the difference between the placement and the fleet."""
         found: list[Schedule | Unschedule] = [
-            Unschedule(name, unit.target, "is to be inactive")
+            Unschedule(name, unit.target, "desired state is inactive")
             for name, unit in self._fleet.units.items()
             if unit.desired is DesiredState.INACTIVE and unit.target
         ]
@@ -203,12 +203,15 @@ class _Planner:
 
     def _reason_to_leave(self, unit: Unit, place: str) -> str:
         if not place:
-            return f"is to be {unit.desired}"
+            return f"desired state is {unit.desired}"
         if place in self._absent or self._is_still_stopping(unit, place):
             return ""
         if place not in self._machines:
             leaving = place in self._fleet.machines
-            return f"{place[:SHORT_ID_LENGTH]} {'leaves the fleet' if leaving else 'is gone'}"
+            return (
+                f"{place[:SHORT_ID_LENGTH]} "
+                f"{'is leaving the fleet' if leaving else 'is unreachable'}"
+            )
         return self._placement.rejection_reason(unit, place)
 
     def _is_still_stopping(self, unit: Unit, place: str) -> bool:
@@ -246,7 +249,7 @@ class _Planner:
                 continue
             group = self._colocated_group(name)
             if self._move_group(group):
-                self._reasons |= dict.fromkeys(group, f"{place[:SHORT_ID_LENGTH]} is being emptied")
+                self._reasons |= dict.fromkeys(group, f"{place[:SHORT_ID_LENGTH]} is being drained")
                 return
 
     def balance(self, max_moves: int) -> list[Move]:
@@ -372,7 +375,7 @@ class LostMachines:
         """Return a log line for each absent machine that has units."""
         units = Counter(unit.target for unit in fleet.units.values())
         return {
-            name: f"{name[:SHORT_ID_LENGTH]} silent for {now_s - since_s + self._ttl_s:.0f}s, "
+            name: f"{name[:SHORT_ID_LENGTH]} unreachable for {now_s - since_s + self._ttl_s:.0f}s, "
             + self._describe_outlook(units[name], self._move_due_s(since_s) - now_s)
             for name, since_s in self._silent_since_s.items()
             if units[name]
@@ -382,7 +385,7 @@ class LostMachines:
         what = "1 unit" if units == 1 else f"{units} units"
         if self._too_many_lost():
             lost, total = len(self._silent_since_s), len(self._silent_since_s) + len(self._present)
-            return f"{what} stay{'s' * (units == 1)}: {lost} of {total} machines are silent"
+            return f"{what} stay{'s' * (units == 1)}: {lost} of {total} machines are unreachable"
         return f"{what} move{'s' * (units == 1)} in {left_s:.0f}s"
 
     def _move_due_s(self, since_s: float) -> float:

@@ -39,37 +39,37 @@ DEFAULT_CONFIG_FILE: Final = "/etc/fleet/fleet.conf"
 
 USAGE: Final = """\
 Usage: kvraft-fleetd [OPTION]...
-Runs the units that a fleet gives to this machine, and takes part in giving them out.
+Runs the units that are scheduled to this machine, and schedules units while it is the leader.
 
-  -config FILE     settings, one name=value a line (default /etc/fleet/fleet.conf, if it is there)
+  -config FILE     settings file, one name=value per line (default: /etc/fleet/fleet.conf)
   -version, -help
 
-Settings, in the file as etcd_servers=..., as a variable FLEET_ETCD_SERVERS, or as a flag:
-  -etcd-servers URLS             where the store is, comma separated
-                                 (default http://127.0.0.1:2379,http://127.0.0.1:4001)
-  -etcd-cafile, -etcd-certfile, -etcd-keyfile FILE    for https
-  -etcd-username, -etcd-password TEXT                 if the store wants them
-  -etcd-key-prefix KEY           the fleet's keys (default /_coreos.com/fleet/)
-  -etcd-request-timeout SECONDS  for one server to answer (default 1.0)
-  -agent-ttl TIME                how long a silent machine counts as alive (default 30s)
-  -engine-reconcile-interval SECONDS    how often the fleet is looked at (default 2.0)
-  -metadata TEXT                 what this machine is, such as role=web,disk=ssd
-  -public-ip ADDRESS             what people and other machines reach it by
-  -units-directory DIR           where units are kept (default /run/fleet/units/)
-  -systemd-user                  run units in the session of this user
-  -disable-engine                run units, but never give them out
-  -token-limit NUMBER            units on one page of the API (default 100)
-  -verbosity LEVEL               from 1 on: log details
+Settings (etcd_servers=... in the file, FLEET_ETCD_SERVERS in the environment, or a flag):
+  -etcd-servers URLS             comma-separated client URLs of the store
+                                 (default: http://127.0.0.1:2379,http://127.0.0.1:4001)
+  -etcd-cafile, -etcd-certfile, -etcd-keyfile FILE    CA bundle, client certificate and key for TLS
+  -etcd-username, -etcd-password TEXT                 credentials for the store
+  -etcd-key-prefix KEY           prefix of the fleet's keys (default: /_coreos.com/fleet/)
+  -etcd-request-timeout SECONDS  timeout of a request to one member (default: 1.0)
+  -agent-ttl TIME                how long a machine is alive after a heartbeat (default: 30s)
+  -engine-reconcile-interval SECONDS    interval between scheduling passes (default: 2.0)
+  -metadata TEXT                 metadata of this machine, such as role=web,disk=ssd
+  -public-ip ADDRESS             IP address to publish for this machine
+  -units-directory DIR           directory for unit files (default: /run/fleet/units/)
+  -systemd-user                  run units in this user's systemd instance
+  -disable-engine                run units, but never schedule them
+  -token-limit NUMBER            page size of API responses (default: 100)
+  -verbosity LEVEL               log debug messages if LEVEL is 1 or higher
 Not in fleet:
-  -unit-backend KIND             systemd, process (without systemd), or auto (default)
-  -present-units NAMES           with -unit-backend process: what units may depend on beside each
-                                 other, such as postgresql.service,*.timer
-  -machine-id ID                 instead of that in /etc/machine-id
+  -unit-backend KIND             systemd, process (without systemd) or auto (default: auto)
+  -present-units NAMES           external units that -unit-backend process treats as running,
+                                 such as postgresql.service,*.timer
+  -machine-id ID                 machine ID to use instead of /etc/machine-id
   -api-listen ADDRESS            serve the API on unix:///PATH or http://HOST:PORT
-  -move-after TIME               how long a machine may be silent before its units move
-  -max-lost PERCENT              move nothing if more of the machines vanish at once
-  -weighted                      give a machine with metadata weight=2 twice the units
-  -log-tail LINES                keep the last lines of a unit that fails in the store for an hour
+  -move-after TIME               reschedule the units of a machine that is unreachable this long
+  -max-lost PERCENT              reschedule nothing if a larger share of machines is lost at once
+  -weighted                      schedule twice as many units to a machine with metadata weight=2
+  -log-tail LINES                keep this many log lines of a failed unit in the store for an hour
 """
 
 _OBSOLETE_FLAGS: Final = ("disable-watches", "enable-grpc", "verify-units", "authorized-keys-file")
@@ -207,7 +207,7 @@ def _read_file(flags: FlagSet, load: Callable[[str], bytes]) -> None:
         flag = name.replace("_", "-")
         place = f"{path or DEFAULT_CONFIG_FILE}:{number}: {name}"
         if flag not in known:
-            _add_warning(flags.lines, f"{place} is no setting and is ignored")
+            _add_warning(flags.lines, f"{place} is not a known setting and is ignored")
         elif flag not in given:
             _set_flag(flags, flag, value, place)
 
@@ -227,7 +227,7 @@ def _decode_config(data: bytes) -> str:
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        raise ValueError(f"it is no UTF-8 text (at byte {error.start}); save it as such") from None
+        raise ValueError(f"invalid UTF-8 at byte {error.start}; save the file as UTF-8") from None
 
 
 def _parse_settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str, str]]:
@@ -242,10 +242,10 @@ def _parse_settings(text: str, lines: list[LogLine]) -> Iterator[tuple[int, str,
             continue
         name, equals, value = line.partition("=")
         if not equals:
-            advice = "a setting is written as name=value"
+            advice = "expected name=value"
             raise FlagValueError(f"iniparser: syntax error at ':{number}': {advice}")
         if section:
-            _add_warning(lines, f"{name.strip()} is ignored: it stands in the section {section}")
+            _add_warning(lines, f"{name.strip()} is ignored: it is inside the section {section}")
             continue
         yield number, name.strip(), _unquote(value.strip())
 
@@ -297,15 +297,15 @@ def _validate(given: FleetSettings) -> FleetSettings:
     """Validate the settings, and clamp them to their limits. Raises FlagValueError."""
     if not MIN_AGENT_TTL_S <= given.ttl <= MAX_AGENT_TTL_S:
         span = f"{MIN_AGENT_TTL_S}s to {MAX_AGENT_TTL_S}s"
-        raise FlagValueError(f"agent_ttl is {given.agent_ttl}; it may be {span}")
+        raise FlagValueError(f"agent_ttl is {given.agent_ttl}; the allowed range is {span}")
     if given.max_lost > _ALL_PERCENT:
-        raise FlagValueError(f"max_lost is a percentage, not {given.max_lost}")
+        raise FlagValueError(f"max_lost must be a percentage up to 100, not {given.max_lost}")
     for server in given.etcd_servers:
         if not server.startswith(("http://", "https://")):
             reason = f"{quote(server)} does not begin with http:// or https://"
             raise FlagValueError(f"Failed creating Server: etcd_servers: {reason}")
     if not given.etcd_servers:
-        raise FlagValueError("Failed creating Server: etcd_servers names no server")
+        raise FlagValueError("Failed creating Server: etcd_servers is empty")
     return given._replace(
         unit_backend=BackendKind(given.unit_backend),
         token_limit=max(1, given.token_limit),

@@ -93,7 +93,7 @@ class StateReporter:
             try:
                 await self.report()
             except (BackendError, OSError) as error:
-                failures.update(f"states of units are not known (trying again): {error}")
+                failures.update(f"cannot read unit states (will retry): {error}")
             else:
                 failures.update()
             with suppress(TimeoutError):
@@ -104,7 +104,7 @@ class StateReporter:
         """Query all states, and report the changes."""
         self._agent.step_done.clear()
         if not self._agent.has_scanned:
-            return  # what an earlier daemon has reported still holds
+            return  # the states that a previous daemon reported are still valid
         self._compare_with_registry()
         before, queried_s = self.states, asyncio.get_running_loop().time()
         try:
@@ -173,4 +173,4 @@ class StateReporter:
             text = "\n".join(line.rstrip("\n") for line in lines)[-MAX_TAIL_CHARS:]
             await self._store.set(self._keys.tail(name), text, ttl=TAIL_TTL_S)
         except (BackendError, ClientError) as error:
-            _log.warning("the last lines of %s are not kept: %s", name, error)
+            _log.warning("cannot store the last log lines of %s: %s", name, error)

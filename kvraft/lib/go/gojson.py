@@ -41,7 +41,9 @@ def load(text: str) -> object:
     try:
         value: object = json.loads(text)
     except (RecursionError, ValueError):
-        raise JsonError("it is nested too deeply, or has too long a number") from None
+        raise JsonError(
+            "the JSON is nested too deeply, or contains a number that is too long"
+        ) from None
     return value
 
 

@@ -105,7 +105,7 @@ def wait_for_units() -> list[str]:
     for name in filter(_READINESS_CHECKS.__contains__, started):
         while not _is_ready(name):
             if time.monotonic() > deadline_s:
-                raise ProgramFailed(f"{name} does not answer\n{asyncio.run(_journal_tail(name))}")
+                raise ProgramFailed(f"{name} is not responding\n{asyncio.run(_journal_tail(name))}")
             time.sleep(POLL_S)
     deadline_s = time.monotonic() + USER_UNITS_TIMEOUT_S
     while True:

@@ -45,13 +45,15 @@ def request(name: str, command: str, host: str = "") -> dict[str, Any]:
             connection.connect(_socket_address(name))
             supervisor, user = peer_credentials(connection)
             if user != os.getuid():
-                raise CallerError(f"user {user} has taken the name {name}: give another --name")
+                raise CallerError(
+                    f"the lab name {name} is in use by user {user}; choose another --name"
+                )
             connection.sendall(json.dumps([command, host]).encode() + b"\n")
             line = connection.makefile().readline()
         except OSError:
             line = ""
         if not line:
-            raise NoLab(f"no lab of the name {name} runs; `kvraft lab up` starts one")
+            raise NoLab(f"no lab named {name} is running; start one with `kvraft lab up`")
         response: dict[str, Any] = json.loads(line)
         response["supervisor"] = supervisor
     if response.get("refused"):

@@ -293,7 +293,9 @@ def rm(argv: Sequence[str]) -> int:
     ):
         if container.is_running():
             if "-f" not in argv:
-                raise CallerError(f"Cannot remove {container.name}: it runs; stop it before")
+                raise CallerError(
+                    f"Cannot remove {container.name}: the container is running; stop it first"
+                )
             _terminate(container, signal.SIGKILL)
         remove_container(container)
         print(container.name)
@@ -352,7 +354,7 @@ def main() -> None:
     verb, argv = sys.argv[1:2], sys.argv[2:]
     command = _COMMANDS.get(verb[0]) if verb else None
     if command is None:
-        sys.exit(f"docker: this one knows {', '.join(sorted(_COMMANDS))}")
+        sys.exit(f"docker: the lab's stub supports only {', '.join(sorted(_COMMANDS))}")
     try:
         sys.exit(command(argv))
     except CallerError as error:

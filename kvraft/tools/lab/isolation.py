@@ -146,7 +146,7 @@ class Loopback(Isolation):
         kill_matching(f"{self.directory}/hosts/{host.name}/")
 
     def set_link(self, host: Host, *, connected: bool) -> None:
-        raise CallerError("without namespaces there is no cable to pull; `kill` works")
+        raise CallerError("cannot disconnect a host without network namespaces; use `kill` instead")
 
 
 def supervisor_command() -> list[str]:
@@ -165,7 +165,9 @@ def free_network() -> str:
         network = f"127.17.{number}"
         with suppress(OSError), socket.create_server((f"{network}.1", DISCOVERY_PORT)):
             return network
-    raise CallerError(f"port {DISCOVERY_PORT} is taken at all addresses that a lab may have")
+    raise CallerError(
+        f"port {DISCOVERY_PORT} is in use on every loopback address available to a lab"
+    )
 
 
 def kill_matching(mark: str) -> None:

@@ -86,10 +86,13 @@ def main() -> None:
     parser.add_argument("-o", "--output", default="short")
     parser.add_argument("--no-pager", action="store_true")
     parser.add_argument(
-        *_IGNORED_FLAGS, dest="ignored", action="store_true", help="changes nothing here"
+        *_IGNORED_FLAGS,
+        dest="ignored",
+        action="store_true",
+        help="accepted for compatibility; has no effect",
     )
     args = parser.parse_args()
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a closed pipe is not an error
     try:
         with suppress(KeyboardInterrupt):
             _print_journals(args)

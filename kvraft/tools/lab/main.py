@@ -23,22 +23,22 @@ from kvraft.tools.lab import control, isolation, plan, programs
 
 MAX_HOSTS: Final = 50  # each takes some 150 MB, and the network has enough addresses
 _DESCRIPTION: Final = """\
-Hosts on this machine, each with a network, a disk and processes of its own, that begin as
-a cloud-config says: a cluster, the fleet, the network between containers.
-Everything is in memory and gone at the end.
+Simulate a CoreOS cluster on this machine, with the store, fleet and flannel. Each host has its
+own network, filesystem and processes, and boots from a cloud-config.
+All state is in memory, and `kvraft lab down` discards it.
 """
 _EXAMPLES: Final = """\
 examples:
   kvraft lab up                            three central hosts and two workers
   kvraft lab up --central 1 --workers 0    a single host
-  kvraft lab up cloud-config.yml           with a document of your own
-  kvraft lab enter worker1                 a shell there
+  kvraft lab up cloud-config.yml           boot from your own cloud-config
+  kvraft lab enter worker1                 open a shell on a host
   kvraft lab enter central1 fleetctl list-machines
-  kvraft lab kill central2                 cut its power; `start` switches it on again
-  kvraft lab cut worker1                   pull its network cable; `heal` puts it back
+  kvraft lab kill central2                 power off a host; `start` boots it again
+  kvraft lab cut worker1                   disconnect a host; `heal` reconnects it
   kvraft lab down
 
-In place of the URL https://discovery.etcd.io/<token> a host gets that of the lab's own service.
+The URL https://discovery.etcd.io/<token> is replaced with the lab's own discovery URL.
 """
 
 _INHERITED_VARIABLES: Final = ("PATH", "HOME", "LANG", "TMPDIR")  # not the settings of servers
@@ -56,23 +56,33 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     named = argparse.ArgumentParser(add_help=False)
-    named.add_argument("--name", default="lab", help="of the lab, if there are several")
-    up = commands.add_parser("up", parents=[named], help="start it; returns when all of it answers")
-    up.add_argument("--central", type=int, default=3, metavar="N", help="hosts with the store (3)")
-    up.add_argument("--workers", type=int, default=2, metavar="N", help="other hosts (2)")
-    up.add_argument("document", nargs="?", help="cloud-config of all hosts")
-    up.add_argument("for_workers", nargs="?", help="that of the workers, if it is another")
-    commands.add_parser("down", parents=[named], help="end it; nothing is left")
-    commands.add_parser("status", parents=[named], help="its hosts, and how they fare")
-    commands.add_parser("logs", parents=[named], help="what they said when they were switched on")
+    named.add_argument("--name", default="lab", help="name of the lab (default: lab)")
+    up = commands.add_parser("up", parents=[named], help="start a lab and wait until it is ready")
+    up.add_argument(
+        "--central",
+        type=int,
+        default=3,
+        metavar="N",
+        help="number of hosts that run a member (default: 3)",
+    )
+    up.add_argument(
+        "--workers", type=int, default=2, metavar="N", help="number of worker hosts (default: 2)"
+    )
+    up.add_argument("document", nargs="?", help="cloud-config for all hosts")
+    up.add_argument("for_workers", nargs="?", help="separate cloud-config for the workers")
+    commands.add_parser("down", parents=[named], help="stop the lab and discard its state")
+    commands.add_parser("status", parents=[named], help="list the hosts and their states")
+    commands.add_parser("logs", parents=[named], help="print the boot logs of the hosts")
     for command, about in (
-        ("kill", "cut the power of a host"),
-        ("start", "switch it on again; returns when all of it answers"),
-        ("cut", "pull the network cable of a host"),
-        ("heal", "put it back"),
+        ("kill", "power off a host"),
+        ("start", "power on a host and wait until it is ready"),
+        ("cut", "disconnect a host from the network"),
+        ("heal", "reconnect a host to the network"),
     ):
         commands.add_parser(command, parents=[named], help=about).add_argument("host")
-    enter = commands.add_parser("enter", parents=[named], help="a shell on a host, or a command")
+    enter = commands.add_parser(
+        "enter", parents=[named], help="open a shell or run a command on a host"
+    )
     enter.add_argument("host")
     enter.add_argument("argv", nargs=argparse.REMAINDER, metavar="COMMAND ...")
     # `kvraft lab --workers 1` starts one, too, and so does `kvraft lab cloud-config.yml`.
@@ -82,7 +92,10 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     args = parser.parse_args(["up", *argv] if is_up else argv)
     if args.command == "up":
         if args.central < 1 or args.workers < 0 or args.central + args.workers > MAX_HOSTS:
-            parser.error(f"--central is 1 at least, and there are {MAX_HOSTS} hosts at most")
+            parser.error(
+                "--central must be at least 1, --workers at least 0, and their sum at most "
+                f"{MAX_HOSTS}"
+            )
     return args
 
 
@@ -123,8 +136,8 @@ def up(args: argparse.Namespace) -> None:
         with suppress(control.NoLab):  # the other lab is still starting
             control.request(args.name, "status")  # raises for another user's
         raise CallerError(
-            f"there is a lab of the name {args.name}: end it with `kvraft lab down`, or give this "
-            "one another --name"
+            f"a lab named {args.name} is already running; stop it with `kvraft lab down`, or "
+            "choose another --name"
         ) from None
     # Opened here, since the supervisor may be in another network and see other users.
     kernel = user_gate.open_netlink()
@@ -159,11 +172,11 @@ def up(args: argparse.Namespace) -> None:
             isolation.remove_lab(directory)
         raise
     if last is None:
-        raise CallerError(f"the lab cannot start: {process.stderr.read().decode().strip()}")
+        raise CallerError(f"cannot start the lab: {process.stderr.read().decode().strip()}")
     if last["problem"]:
         raise CallerError(last["problem"])
     if not namespaces:
-        print("no namespaces are allowed here: hosts share this machine's network and disk")
+        print("namespaces are unavailable: hosts share this machine's network and disk")
     print_hosts(last["hosts"])
     _print_warnings(last["broken"])
 
@@ -181,7 +194,7 @@ def _new_directory(name: str) -> str:
     try:
         os.mkdir(directory, 0o700)
     except FileExistsError:
-        raise CallerError(f"{directory} is another user's: give this lab another --name") from None
+        raise CallerError(f"{directory} is owned by another user; choose another --name") from None
     return directory
 
 

@@ -154,7 +154,7 @@ class HostProcess:
     async def power_on(self) -> str:
         """Boot the host; return "" once all units are ready, or the error."""
         if self._boot_state != "off":
-            return f"{self.host.name} is on"
+            return f"{self.host.name} is already running"
         self._boot_state = "starting"
         os.makedirs(self.disk, exist_ok=True)
         self._process = process = await asyncio.create_subprocess_exec(
@@ -169,8 +169,8 @@ class HostProcess:
         process.stdin.close()
         line = await process.stdout.readline()
         if self._process is not process:
-            return f"{self.host.name}: it was switched off"
-        response = json.loads(line or b'{"problem": "it has ended", "broken": []}')
+            return f"{self.host.name}: powered off during boot"
+        response = json.loads(line or b'{"problem": "the host exited during boot", "broken": []}')
         problem: str = response["problem"]
         self.broken = response["broken"]
         self._boot_state = "failed" if problem else "ready"
@@ -179,7 +179,9 @@ class HostProcess:
     def warnings(self) -> list[str]:
         """Return a warning for each unit that should run and does not."""
         log = f"kvraft lab enter {self.host.name} journalctl -u"
-        return [f"{self.host.name}: {name} does not run; see {log} {name}" for name in self.broken]
+        return [
+            f"{self.host.name}: {name} is not running; see {log} {name}" for name in self.broken
+        ]
 
     async def power_off(self) -> None:
         """Cut the power: no process of the host can react."""
@@ -239,7 +241,7 @@ class Supervisor:
     async def _execute(self, command: str, name: str) -> dict[str, Any]:
         machine, shared = self._machines.get(name), self._isolation.is_shared
         if machine is None and name:
-            return {"refused": f"{name} is none of {', '.join(self._machines)}"}
+            return {"refused": f"unknown host {name}; choose one of {', '.join(self._machines)}"}
         if machine is not None:
             if command == "kill":
                 await machine.power_off()
@@ -358,7 +360,9 @@ def _get_with_retries(url: str) -> str:
                 get(url, url[url.index("/", len("http://")) :], BOOT_TIMEOUT_S)
             ) as connection:
                 if connection.response.status >= 300:
-                    raise ConnectionLost(f"{url} answers with status {connection.response.status}")
+                    raise ConnectionLost(
+                        f"{url} responded with status {connection.response.status}"
+                    )
                 return connection.read_all(BOOT_TIMEOUT_S, MAX_ERROR_BODY_BYTES).decode()
         except (ConnectError, ConnectionLost):
             if time.monotonic() > deadline_s:

@@ -119,7 +119,7 @@ class Manager:
         """Start a unit, and wait until it runs or has failed."""
         if not name.endswith(_SERVICE_SUFFIX):  # guides have other units; no lab needs them
             self._require_unit_text(name)
-            print(f"{name}: has no effect: a lab runs services only", file=sys.stderr)
+            print(f"{name}: ignored: a lab runs only services", file=sys.stderr)
             return 0
         if self._directory == HOST_STATE_DIR:  # the fleet has loaded its own
             await self._load(name)
@@ -247,7 +247,7 @@ async def run(argv: list[str]) -> int:
             print(error, file=sys.stderr)
             codes.append(error.code)
         except (KvraftError, OSError, TimeoutError) as error:
-            print(f"{name}: {str(error) or 'it takes too long'}", file=sys.stderr)
+            print(f"{name}: {str(error) or 'timed out'}", file=sys.stderr)
             codes.append(_EXIT_FAILURE)
     return max(codes)
 
@@ -311,7 +311,7 @@ def _read(path: str) -> str:
 
 def main() -> None:
     """Run the command and exit. Options, which scripts often pass, are ignored."""
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a reader that ends early is no error
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # a closed pipe is not an error
     try:
         sys.exit(asyncio.run(run([word for word in sys.argv[1:] if not word.startswith("-")])))
     except SystemctlError as error:

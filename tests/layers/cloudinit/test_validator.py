@@ -55,12 +55,13 @@ HEADER = "#cloud-config\n"
         ("coreos:\n  units:\n- name: a\n", "4: error: did not find expected key"),
         (
             "coreos:\n  units:\n  - name: a\n\t  command: start\n",
-            "5: error: a tab indents this line, where YAML wants blanks",
+            "5: error: this line is indented with a tab; use spaces",
         ),
         (
             "write_files:\n- {path: /a, permissions: 416}\n- {path: /a, permissions: 0640}\n",
             (
-                "3: warning: permissions 416 are r----xrw-: others may do what the owner may not; "
+                "3: warning: permissions 416 are r----xrw-: other users have more access than the "
+                "owner; "
                 "if 416 is meant as a decimal number, write '0640'"
             ),
         ),

@@ -48,7 +48,7 @@ def test_names(name):
 @pytest.mark.parametrize("name", ["..", ".a", "-rf", "a b", "a;b", "$(a)", "a\nb", "'", "\udc80"])
 def test_names_that_could_be_commands_are_refused(name):
     """Names get into shell commands; writing a key must not mean running a command."""
-    with pytest.raises(CallerError, match="no file for the key "):
+    with pytest.raises(CallerError, match="skipping the key "):
         dest_for_key(f"/sites/{name}", "/etc/{{.name}}.conf")
 
 
@@ -100,7 +100,9 @@ def test_a_file_comes_and_goes_with_its_key(tmp_path):
 def test_a_key_takes_no_file_that_was_made_by_hand(tmp_path):
     wanted = sites(tmp_path)
     (tmp_path / "out" / "a.conf").write_text("mine")
-    with pytest.raises(KvraftError, match="a.conf kept: it was not made for the key /sites/a$"):
+    with pytest.raises(
+        KvraftError, match='key "/sites/a": .*a.conf was not created by this resource'
+    ):
         make(wanted, {"/sites/a/port": "1", "/sites/b/port": "2"})
     assert files(tmp_path) == {"a.conf": "mine", "b.conf": "b 2"}
     make(wanted, {"/sites/b/port": "2"})
@@ -117,7 +119,7 @@ def test_files_stay_unless_they_are_to_be_pruned(tmp_path):
 
 def test_too_few_keys_remove_nothing(tmp_path):
     make(sites(tmp_path), {"/sites/a/port": "1", "/sites/b/port": "2"})
-    with pytest.raises(KvraftError, match="only 1 of at least 2 keys under /sites"):
+    with pytest.raises(KvraftError, match="min_keys is 2, but found 1 under /sites"):
         make(sites(tmp_path, min_keys=2), {"/sites/b/port": "3"})
     assert files(tmp_path) == {"a.conf": "a 1", "b.conf": "b 2"}
 
@@ -133,7 +135,7 @@ def test_one_bad_key_holds_up_no_other(tmp_path):
     assert files(tmp_path) == {"a.conf": "a 1", "b.conf": "b 3"}
     assert reloads(tmp_path) == 2
     missing, refused, unnamed = str(caught.value).split("; ")
-    assert unnamed.startswith('no file for the key "/sites/.."')
+    assert unnamed.startswith('skipping the key "/sites/.."')
     assert missing.endswith("key does not exist: /sites/a/port")
     assert refused.endswith("c.conf: Config check failed: exit status 1")
 
@@ -179,7 +181,7 @@ def test_a_missing_directory_has_no_keys(tmp_path, keys, group):
     wanted, rest = sites(tmp_path, keys=keys, reload_group=group), {"/global/domain": "org"}
     make(wanted, rest)
     make(wanted, rest | {"/sites/a/port": "1"})
-    with pytest.raises(KvraftError, match="conf kept$"):
+    with pytest.raises(KvraftError, match="conf is unchanged$"):
         make(wanted._replace(min_keys=1), rest)
     assert files(tmp_path) == {"a.conf": "a 1"}
     make(wanted, rest)
@@ -201,7 +203,7 @@ def test_a_skipped_key_does_not_block_its_group(tmp_path, names, retry_s):
 
 def test_a_skipped_key_does_not_hide_a_failed_reload(tmp_path):
     wanted = sites(tmp_path, reload_retry_s=60)._replace(reload_cmd="exit 3")
-    with pytest.raises(RunError, match="^exit status 3; no file for") as caught:
+    with pytest.raises(RunError, match="^exit status 3; skipping the key") as caught:
         make(wanted, {"/sites/a/port": "1", "/sites/*/port": "2"})
     assert (type(caught.value), caught.value.retry_s) == (RunError, 60)
 

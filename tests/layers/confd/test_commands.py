@@ -96,6 +96,6 @@ def test_the_end_of_the_program_kills_checks(tmp_path):
     commands.end()
     thread.join()
     assert errors == ["signal: killed"]
-    with pytest.raises(CommandError, match="the program ends"):
+    with pytest.raises(CommandError, match="kvraft-confd is shutting down"):
         commands.check("true", "", "", None)
     commands.reload("true", "", None)  # the new file is already in place

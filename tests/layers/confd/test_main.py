@@ -153,7 +153,7 @@ def test_a_missing_key_has_a_neighbour(tmp_path):
     store = FakeStore({"/a/name": "x", "/a/port": "1"})
     text, is_complete = explain(resource(tmp_path, '{{getv "/a/nmae"}}'), store)
     assert not is_complete
-    assert text.endswith("key does not exist: /a/nmae: is it /a/name?\n")
+    assert text.endswith("key does not exist: /a/nmae; did you mean /a/name?\n")
     text, is_complete = explain(resource(tmp_path, keys=("/a/prot",)), store)
     assert not is_complete
-    assert "100: Key not found (/a/prot) [1]: is it /a/port?\n" in text
+    assert "100: Key not found (/a/prot) [1]; did you mean /a/port?\n" in text

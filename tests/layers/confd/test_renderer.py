@@ -86,7 +86,9 @@ def test_jinja_includes_come_from_the_same_directory(tmp_path):
         part.write_text('{{ getv("/app/name") }}', encoding)
         assert render_jinja(path, "{% include 'part.j2' %}!", VALUES) == "shop!"
     part.write_text("shop", "utf-16")
-    with pytest.raises(RenderingError, match="includes is not UTF-8; save it in that encoding"):
+    with pytest.raises(
+        RenderingError, match="included template is not valid UTF-8; save it as UTF-8"
+    ):
         render_jinja(path, "{% include 'part.j2' %}!", VALUES)
     for name in ("../part.j2", "/etc/hostname"):
         with pytest.raises(RenderingError, match=f"a.j2:1: '?{name}"):

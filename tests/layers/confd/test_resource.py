@@ -86,10 +86,16 @@ def test_durations_have_the_syntax_of_all_programs(text, seconds):
         ('mode = "0x100000000"', "value out of range"),
         ('reload_retry = "soon"', 'line 4: reload_retry: "soon": expected a duration such as'),
         ('check_cmd_timeout = "0s"', "must be above zero"),
-        ('reload_lock = "/"', 'line 4: reload_lock: "/" is no key'),
-        ('each = "/sites/*"', 'line 3: dest: with each, and only then, it is like "/etc/nginx'),
-        ("prune = true", "line 4: prune: it removes files that were made with each"),
-        ('reload_group = "a"\nreload_cmd = "x {{.dest}}"', "line 5: reload_cmd: it runs once"),
+        ('reload_lock = "/"', 'line 4: reload_lock: "/" is not a key'),
+        (
+            'each = "/sites/*"',
+            'line 3: dest: use each together with a name placeholder, as in "/etc/nginx',
+        ),
+        ("prune = true", "line 4: prune: requires each"),
+        (
+            'reload_group = "a"\nreload_cmd = "x {{.dest}}"',
+            "line 5: reload_cmd: the command runs once",
+        ),
     ],
 )
 def test_refused(text, message):
@@ -104,7 +110,7 @@ def test_errors_name_the_file(tmp_path):
         ("src = 'a'", "empty src template: there is no [template] table"),
         ("[template]\nsrc = 'a'", "empty dest"),
         ("[template", "line 1: "),
-        ("[template]\nsrc = 'a'\ndest = '{{.name}}'", "line 3: dest: with each, and only then"),
+        ("[template]\nsrc = 'a'\ndest = '{{.name}}'", "line 3: dest: use each together with"),
         ("[template]\nsrc = 'a'\ndest = '{{.name}}/a'\neach = '*'", "line 3: dest: {{.name}} is"),
         ("[template]\nsrc = 'a'\ndest = '{{.name}}'\neach = '['", 'line 4: each: "[": syntax'),
     ]:
@@ -133,8 +139,8 @@ def test_ignored_settings_are_named(tmp_path, caplog):
         f"[template]\n{LEAST}owner = 'nginx'\nchekc_cmd = 'x'\nx = 1\n[template2]\na = 1"
     )
     load(str(file), str(tmp_path), "")
-    ignored = "ignored, as there is no such setting"
-    alone = "ignored; a file has one resource, and all of it stands below [template]"
+    ignored = "unknown setting ignored"
+    alone = "ignored; a file defines one resource, with all settings under [template]"
     assert caplog.messages == [
         f"{file}: line 7: template2: {alone}",
         f"{file}: line 5: chekc_cmd: {ignored}; did you mean check_cmd?",

@@ -70,7 +70,7 @@ def test_nodes_may_share_a_flag_as_they_share_a_variable():
 
 def test_unknown_names_in_the_file_are_reported():
     (remark,) = read(file='prefix = "/a"\nnode = "http://a:1"').remarks
-    assert remark.startswith("/etc/confd/confd.toml: line 2: node: ignored")
+    assert remark.startswith("/etc/confd/confd.toml: line 2: node: unknown setting ignored")
     assert remark.endswith("; did you mean nodes?")
 
 
@@ -103,14 +103,19 @@ def test_which_dns_name_is_queried():
         (["-backend=consul"], None, 1, 'Invalid backend "consul"'),
         (["-log-level=bogus"], None, 1, 'not a valid level: "bogus"'),
         (["-interval=0"], None, 1, "at least 1 second"),
-        (["-diff"], None, 1, "give both"),
-        (["-noop", "-exit-code"], None, 1, "-onetime -noop"),
-        (["-exec=x"], None, 1, "-exec goes with -watch"),
-        (["-exec=x", "-watch", "-onetime"], None, 1, "and not with -onetime or -noop"),
-        (["-exec=x", "-watch", "-noop"], None, 1, "and not with -onetime or -noop"),
+        (["-diff"], None, 1, "-diff requires -noop"),
+        (["-noop", "-exit-code"], None, 1, "requires -onetime and -noop"),
+        (["-exec=x"], None, 1, "-exec requires -watch"),
+        (["-exec=x", "-watch", "-onetime"], None, 1, "cannot be combined with -onetime or -noop"),
+        (["-exec=x", "-watch", "-noop"], None, 1, "cannot be combined with -onetime or -noop"),
         (["-exec-kill-after=soon"], None, 2, "expected a duration such as"),
-        (["-exec-signal=HUP"], None, 1, "give both"),
-        (["-exec-signal=HOP"], None, 2, 'invalid value "HOP" for flag -exec-signal: it is a name'),
+        (["-exec-signal=HUP"], None, 1, "-exec-signal requires -exec"),
+        (
+            ["-exec-signal=HOP"],
+            None,
+            2,
+            'invalid value "HOP" for flag -exec-signal: expected a signal name',
+        ),
         ([], "a = [", 1, "/etc/confd/confd.toml: line 1: "),
         ([], "\nnoop = 1", 1, "/etc/confd/confd.toml: line 2: noop: toml: cannot load"),
         ([], "interval = -1", 1, "/etc/confd/confd.toml: line 1: interval: parse error"),

@@ -151,7 +151,7 @@ def test_a_reload_marker_of_another_user_does_not_count(tmp_path, monkeypatch):
     ReloadMarker(dest).set()
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     assert not ReloadMarker(dest).is_set()
-    with pytest.raises(FileError, match="belongs to somebody else; remove it"):
+    with pytest.raises(FileError, match="is owned by another user; remove it"):
         ReloadMarker(dest).set()
 
 

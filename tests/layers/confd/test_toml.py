@@ -45,7 +45,7 @@ def test_what_is_missing_is_empty():
         (b'\n[template\nsrc = "a"', "line 2: Expected"),
         (b'a = 1\nb = "x', "line 2: "),
         (b"a = 1\na = 2\n", "line 2: Cannot overwrite a value"),
-        (b"a = 1\nb = '\xff'", "line 2: not UTF-8"),
+        (b"a = 1\nb = '\xff'", "line 2: invalid UTF-8"),
         (b"a = " + b"[" * 5000, "nested too deeply"),
         (b"a = 1\nmode = 0644  # all may read\n", '^line 2: .*; write mode = "0644"$'),
         (b"dest = /etc/nginx.conf\r\n", '^line 1: .*; write dest = "/etc/nginx.conf"$'),
@@ -64,7 +64,7 @@ def test_bad_syntax_names_the_line(data, message):
     ("call", "message"),
     [
         (lambda t: t.string("mode"), "line 2: mode: toml: .* type int64 into a Go string"),
-        (lambda t: t.string("zero"), "line 7: zero: a zero byte"),
+        (lambda t: t.string("zero"), "line 7: zero: must not contain a NUL byte"),
         (lambda t: t.integer("uid", 0), "line 3: uid: toml: .* string into a Go integer"),
         (lambda t: t.integer("noop", 0), "line 4: noop: toml: .* bool into a Go integer"),
         (lambda t: t.boolean("uid"), "line 3: uid: toml: .* string into a Go bool"),

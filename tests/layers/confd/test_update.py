@@ -48,7 +48,7 @@ def test_a_file_is_made_and_its_service_reloaded_once(tmp_path):
         ("", {"check_cmd": "exit 3"}, "^Config check failed: exit status 3$"),
         ("", {"check_cmd": "{{"}, "^Config check failed: template: checkcmd:1: "),
         ("", {"check_cmd": "sleep 9", "check_timeout_s": 0.01}, "check failed: killed after"),
-        ("", {"min_keys": 2}, "^only 1 of at least 2 keys under /a: .*/out kept$"),
+        ("", {"min_keys": 2}, "^min_keys is 2, but found 1 under /a; .*/out is unchanged$"),
     ],
 )
 def test_a_failure_leaves_everything_as_it_was(template, settings, message, tmp_path):
@@ -115,7 +115,7 @@ def test_one_machine_at_a_time_with_the_keys_of_its_turn(tmp_path):
     with pytest.raises(LockLost):
         updater.make((wanted,), [store.read(["/a"])])
     assert (tmp_path / "out").read_text() == "newer"
-    with pytest.raises(KvraftError, match="reload_lock needs the backend etcd"):
+    with pytest.raises(KvraftError, match="reload_lock requires -backend etcd"):
         Updater(store, None, Commands(), RunSettings()).make((wanted,), old)
 
 

@@ -50,10 +50,13 @@ def test_the_range_of_subnets_may_be_narrower():
         ("", "unexpected end of JSON input"),
         ("tru", "unexpected end of JSON input"),
         ('{"Network": 10.5.0.0/16}', "invalid character '.' after object key:value pair"),
-        ("[" * 30_000 + "]" * 30_000, "it is nested too deeply, or has too long a number"),
-        (" " * 70_000, "it has more than 65536 characters"),
+        (
+            "[" * 30_000 + "]" * 30_000,
+            "the JSON is nested too deeply, or contains a number that is too long",
+        ),
+        (" " * 70_000, "it is longer than 65536 characters"),
         ("[1]", "json: cannot unmarshal array into Go value of type subnet.Config"),
-        ("{}", 'Network is missing: write for example {"Network": "10.5.0.0/16"}'),
+        ("{}", 'Network is missing; example: {"Network": "10.5.0.0/16"}'),
     ],
 )
 def test_wrong_documents_are_refused_in_known_words(text, message):
@@ -73,7 +76,7 @@ STRING = "json: cannot unmarshal string into Go"
         ('"Network": "10.5.0.0"', "invalid CIDR address: 10.5.0.0"),
         ('"Network": "10.5.0/16"', "invalid CIDR address: 10.5.0/16"),
         ('"Network": 5', "invalid CIDR address: 5"),
-        ('"Network": "fd00::/48"', "Network fd00::/48 is IPv6; this network has IPv4 subnets only"),
+        ('"Network": "fd00::/48"', "Network fd00::/48 is IPv6; only IPv4 is supported"),
         ('"Network": "10.5.0.0/29"', "Network is too small. Minimum useful network prefix is /28"),
         ('"SubnetLen": 31', "SubnetLen must be less than /31"),
         ('"SubnetLen": 17', "Network must be able to accommodate at least four subnets"),

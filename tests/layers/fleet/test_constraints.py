@@ -20,7 +20,7 @@ from tests.layers.fleet.fleets import read_fleet
             machine 76543210
             x.service MachineID=01234567
             """,
-            {"76543210": "needs the machine 01234567"},
+            {"76543210": "does not match MachineID=01234567"},
         ),
         (
             """
@@ -31,9 +31,9 @@ from tests.layers.fleet.fleets import read_fleet
             x.service MachineMetadata=role=web MachineMetadata=disk=ssd MachineMetadata=role=cache
             """,
             {
-                "m2": "needs role=cache or role=web",
-                "m3": "needs disk=ssd",
-                "m4": "needs role=cache or role=web",
+                "m2": "lacks metadata role=cache or role=web",
+                "m3": "lacks metadata disk=ssd",
+                "m4": "lacks metadata role=cache or role=web",
             },
         ),
         (
@@ -43,7 +43,7 @@ from tests.layers.fleet.fleets import read_fleet
             web.service on m1
             x.service MachineOf=web.service
             """,
-            {"m2": "web.service, which it has to be with, is not here"},
+            {"m2": "does not have web.service, which MachineOf requires"},
         ),
         (
             """
@@ -52,7 +52,7 @@ from tests.layers.fleet.fleets import read_fleet
             log.service Global=true MachineMetadata=log=yes
             x.service MachineOf=log.service
             """,
-            {"m2": "log.service, which it has to be with, is not here"},
+            {"m2": "does not have log.service, which MachineOf requires"},
         ),
         (
             """
@@ -74,7 +74,7 @@ from tests.layers.fleet.fleets import read_fleet
             friend.service on m2 Replaces=x*
             x.service on m3 Replaces=friend*
             """,
-            {"m1": "gives way to new.service"},
+            {"m1": "has new.service, which replaces this unit"},
         ),
         (
             """
@@ -91,7 +91,7 @@ from tests.layers.fleet.fleets import read_fleet
             machine m2 drain=now
             x.service on m1
             """,
-            {"m2": "is being emptied"},
+            {"m2": "is being drained"},
         ),
         (
             """

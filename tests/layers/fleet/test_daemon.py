@@ -138,7 +138,7 @@ async def test_a_bad_unit_does_not_affect_others(world, one, caplog):
     assert one.backend.calls.count("start good.service") == 1
     messages = [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
     assert sorted(messages) == [
-        "could not load bad.service: no ExecStart",
+        "cannot load bad.service: no ExecStart",
         "could not start worse.service: no",
     ]
 
@@ -590,7 +590,7 @@ async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwis
     await asyncio.sleep(60)
     assert [host.backend.calls for host in hosts] == [[], []]
     messages = {
-        record.getMessage() for record in caplog.records if "runs on" in record.getMessage()
+        record.getMessage() for record in caplog.records if "keep running" in record.getMessage()
     }
     assert len(messages) == 2
     # Submitted again, they run where they are.

@@ -246,8 +246,10 @@ async def test_units_of_a_silent_machine_wait_also_for_a_new_leader(site, caplog
     await site.kill(leader)
     moved_s = await site.placed(("1.service", "2.service"), "a") - began_s
     assert 115 < moved_s < 125
-    lines = [record.getMessage() for record in caplog.records if "silent" in record.message]
-    assert lines[0] == "b silent for 30s, 1 unit moves in 90s"
+    lines = [
+        record.getMessage() for record in caplog.records if "unreachable for" in record.message
+    ]
+    assert lines[0] == "b unreachable for 30s, 1 unit moves in 90s"
     assert len(lines) == 2, "once by each leader"
 
 

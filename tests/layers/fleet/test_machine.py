@@ -39,7 +39,7 @@ async def test_the_id_is_that_of_the_machine_or_given(tmp_path, monkeypatch):
         local_machine_id()
     file.write_text("0682a8f2b6f04ae5a1bbdc6ce4a49a65\n")
     assert local_machine_id() == "0682a8f2b6f04ae5a1bbdc6ce4a49a65"
-    with pytest.raises(NoMachineId, match='"a/b" in FLEET_MACHINE_ID is none'):
+    with pytest.raises(NoMachineId, match='"a/b" in FLEET_MACHINE_ID is not a valid ID'):
         local_machine_id("a/b")
 
 
@@ -126,5 +126,6 @@ async def test_two_machines_with_one_id_are_told_apart(store, caplog):
         await until(lambda: "the other one" not in store.nodes[KEY].value)
     (lines,) = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert lines.getMessage().startswith(
-        "another machine has this one's id, and says the other one; each machine needs its own"
+        "another machine has the same ID, and is registered as the other one; each machine "
+        "needs a unique ID"
     )

@@ -48,7 +48,7 @@ def test_units_outlive_daemons_and_machines(tmp_path):
         before = pids(two, spread[two.name])
         two.kill()
         two.start()
-        machines.until("it finds its unit", lambda _fleet: "of an earlier life" in two.log())
+        machines.until("it finds its unit", lambda _fleet: "from a previous run" in two.log())
         assert pids(two, spread[two.name]) == before != []
 
         three.kill()

@@ -109,7 +109,7 @@ async def test_bad_settings_leave_the_old_ones(world, caplog):
     assert world.host.ready()
     await world.host.stop()
     messages = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    kept = "the settings stay as they were"
+    kept = "cannot reload the settings, keeping the previous ones"
     reason = 'agent_ttl: invalid value "soon": time: invalid duration "soon"'
     assert messages == [f"{kept}: {world.file}:4: {reason}", f"{kept}: no systemd"]
 
@@ -156,7 +156,7 @@ async def test_a_machine_that_cannot_run_units_is_rejected(world):
 
 
 async def test_systemd_is_rejected_where_it_does_not_run(tmp_path):
-    with pytest.raises(NoBackend, match="systemd does not run this machine: .*=process"):
+    with pytest.raises(NoBackend, match="this machine was not booted with systemd: .*=process"):
         open_backend(BackendKind.SYSTEMD, str(tmp_path), "a1", booted=str(tmp_path / "none"))
 
 

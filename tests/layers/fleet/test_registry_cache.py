@@ -94,4 +94,4 @@ async def test_a_key_that_is_no_record_is_logged_once(store, live, caplog):
         await store.set(KEYS.machine("m2"), records.encode_machine(Machine("m2")))
     await live.wait_for_index(store.index)
     (record,) = caplog.records
-    assert record.getMessage() == f"{KEYS.machine('m1')} is skipped: it is no JSON object"
+    assert record.getMessage() == f"skipping {KEYS.machine('m1')}: it is not a JSON object"

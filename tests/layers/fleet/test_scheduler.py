@@ -40,9 +40,9 @@ SCENARIOS = {
         d.service loaded
         """,
         """
-        b.service to m2: is to be launched
-        c.service to m1: is to be launched
-        d.service to m2: is to be loaded
+        b.service to m2: desired state is launched
+        c.service to m1: desired state is launched
+        d.service to m2: desired state is loaded
         """,
     ),
     "global units count, too": (
@@ -52,7 +52,7 @@ SCENARIOS = {
         log.service Global=true MachineMetadata=log=yes
         a.service
         """,
-        "a.service to m2: is to be launched",
+        "a.service to m2: desired state is launched",
     ),
     "a unit that is to be nowhere leaves": (
         """
@@ -62,8 +62,8 @@ SCENARIOS = {
         c.service inactive
         """,
         """
-        a.service from m1: is to be inactive
-        b.service from gone: is to be inactive
+        a.service from m1: desired state is inactive
+        b.service from gone: desired state is inactive
         """,
     ),
     "a unit with an unknown wanted state is left alone": (
@@ -82,8 +82,8 @@ SCENARIOS = {
         c.service on m2
         """,
         """
-        a.service from m1: m1 is gone
-        a.service to m2: m1 is gone
+        a.service from m1: m1 is unreachable
+        a.service to m2: m1 is unreachable
         """,
     ),
     "a machine that no longer suits is left, whatever becomes of the unit": (
@@ -94,9 +94,9 @@ SCENARIOS = {
         b.service on m1 MachineMetadata=role=db
         """,
         """
-        a.service from m1: needs role=web
-        a.service to m2: needs role=web
-        b.service from m1: needs role=db
+        a.service from m1: lacks metadata role=web
+        a.service to m2: lacks metadata role=web
+        b.service from m1: lacks metadata role=db
         """,
     ),
     "a follower moves with its leader": (
@@ -108,17 +108,17 @@ SCENARIOS = {
         c.service on m1
         """,
         """
-        a.service from m1: b.service, which it has to be with, is not here
-        a.service to m2: b.service, which it has to be with, is not here
-        b.service from m1: needs role=web
-        b.service to m2: needs role=web
+        a.service from m1: does not have b.service, which MachineOf requires
+        a.service to m2: does not have b.service, which MachineOf requires
+        b.service from m1: lacks metadata role=web
+        b.service to m2: lacks metadata role=web
         """,
     ),
     "a follower leaves when its leader is stopped": (
         "machine m1 \n a.service on m1 MachineOf=b.service \n b.service inactive on m1",
         """
-        a.service from m1: b.service, which it has to be with, is not here
-        b.service from m1: is to be inactive
+        a.service from m1: does not have b.service, which MachineOf requires
+        b.service from m1: desired state is inactive
         """,
     ),
     "a leader goes where its followers can be, too": (
@@ -130,9 +130,9 @@ SCENARIOS = {
         c.service MachineOf=b.service MachineMetadata=role=web
         """,
         """
-        a.service to m2: is to be launched
-        b.service to m2: is to be launched
-        c.service to m2: is to be launched
+        a.service to m2: desired state is launched
+        b.service to m2: desired state is launched
+        c.service to m2: desired state is launched
         """,
     ),
     "two leaders of one follower come together": (
@@ -144,9 +144,9 @@ SCENARIOS = {
         c.service MachineOf=a.service MachineOf=b.service
         """,
         """
-        a.service to m1: is to be launched
-        b.service to m1: is to be launched
-        c.service to m1: is to be launched
+        a.service to m1: desired state is launched
+        b.service to m1: desired state is launched
+        c.service to m1: desired state is launched
         """,
     ),
     "of units that conflict the first by name stays": (
@@ -171,8 +171,8 @@ SCENARIOS = {
         a@3.service Conflicts=a@*
         """,
         """
-        a@1.service to m1: is to be launched
-        a@2.service to m2: is to be launched
+        a@1.service to m1: desired state is launched
+        a@2.service to m2: desired state is launched
         """,
     ),
     "a unit stays where its rival leaves": (
@@ -181,7 +181,7 @@ SCENARIOS = {
         a.service on m1 MachineMetadata=role=web
         b.service on m1 Conflicts=a.service
         """,
-        "a.service from m1: needs role=web",
+        "a.service from m1: lacks metadata role=web",
     ),
     "units that avoid each other are together only if they have to": (
         """
@@ -194,8 +194,8 @@ SCENARIOS = {
         b@2.service on m2
         """,
         """
-        a@2.service to m2: is to be launched
-        a@3.service to m1: is to be launched
+        a@2.service to m2: desired state is launched
+        a@3.service to m1: desired state is launched
         """,
     ),
     "a unit takes the place of the one that it replaces": (
@@ -210,9 +210,9 @@ SCENARIOS = {
         old2.service on m3 Replaces=new*
         """,
         """
-        new.service to m1: is to be launched
-        old.service from m1: needs role=db
-        old.service to m3: needs role=db
+        new.service to m1: desired state is launched
+        old.service from m1: lacks metadata role=db
+        old.service to m3: lacks metadata role=db
         """,
     ),
     "who is replaced needs a machine that suits": (
@@ -222,7 +222,7 @@ SCENARIOS = {
         new.service on m1 Replaces=old.service
         old.service on m1 MachineMetadata=role=db
         """,
-        "old.service from m1: gives way to new.service",
+        "old.service from m1: has new.service, which replaces this unit",
     ),
     "units that replace each other stay": (
         """
@@ -233,7 +233,7 @@ SCENARIOS = {
         """,
         "",
     ),
-    "one unit after another leaves a machine that is being emptied": (
+    "one unit after another leaves a machine that is being drained": (
         """
         machine m1 drain=yes role=web
         machine m2
@@ -244,10 +244,10 @@ SCENARIOS = {
         log.service Global=true
         """,
         """
-        b.service from m1: m1 is being emptied
-        b.service to m2: m1 is being emptied
-        c.service from m1: m1 is being emptied
-        c.service to m2: m1 is being emptied
+        b.service from m1: m1 is being drained
+        b.service to m2: m1 is being drained
+        c.service from m1: m1 is being drained
+        c.service to m2: m1 is being drained
         """,
     ),
     "who has to be with one that is left alone stays, too": (
@@ -288,7 +288,7 @@ def test_units_stay_on_a_machine_that_is_silent_for_now():
         d.service inactive on m1
         """
     )
-    assert as_lines(plan(fleet, absent={"m1"})) == ["d.service from m1: is to be inactive"]
+    assert as_lines(plan(fleet, absent={"m1"})) == ["d.service from m1: desired state is inactive"]
     silent_but_listed = read_fleet("machine m1 \n a.service on m1 \n b.service")
     assert plan(silent_but_listed, absent={"m1"}) == []
 
@@ -558,7 +558,7 @@ def test_units_move_after_a_time():
     both, one = fleet("a1b2 b", web="a1b2", db="a1b2"), fleet("b", web="a1b2", db="a1b2")
     lost.update(both, NOBODY, 0)
     assert lost.update(one, NOBODY, 99) == {"a1b2"}
-    assert lost.log_lines(one, 100) == {"a1b2": "a1b2 silent for 31s, 2 units move in 89s"}
+    assert lost.log_lines(one, 100) == {"a1b2": "a1b2 unreachable for 31s, 2 units move in 89s"}
     assert lost.update(one, NOBODY, 188) == {"a1b2"}
     assert not lost.update(one, NOBODY, 189)
     assert not lost.update(one, NOBODY, 1000), "who is given up is not waited for again"
@@ -587,7 +587,7 @@ def test_too_many_at_once_are_no_dead_machines():
     assert lost.update(fleet("d", **units), NOBODY, 10) == {"a", "b", "c"}
     assert lost.update(fleet("d", **units), NOBODY, 1000) == {"a", "b", "c"}
     assert lost.log_lines(fleet("d", **units), 1000)["a"] == (
-        "a silent for 1029s, 1 unit stays: 3 of 4 machines are silent"
+        "a unreachable for 1029s, 1 unit stays: 3 of 4 machines are unreachable"
     )
     assert not lost.update(fleet("b d", **units), NOBODY, 1001), "half of them may be dead"
 
@@ -605,6 +605,8 @@ def test_machines_that_could_not_be_heard_are_not_silent():
     lost = LostMachines(ttl_s=30)
     lost.update(fleet("a b", web="a"), NOBODY, 0)
     assert lost.update(fleet("", web="a"), NOBODY, 300, uptime_s=0) == {"a", "b"}
-    assert lost.log_lines(fleet("", web="a"), 300) == {"a": "a silent for 30s, 1 unit moves in 15s"}
+    assert lost.log_lines(fleet("", web="a"), 300) == {
+        "a": "a unreachable for 30s, 1 unit moves in 15s"
+    }
     assert lost.update(fleet("b", web="a"), NOBODY, 314, uptime_s=14) == {"a"}
     assert not lost.update(fleet("b", web="a"), NOBODY, 315, uptime_s=15)

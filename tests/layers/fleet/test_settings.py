@@ -76,13 +76,13 @@ def test_settings_that_fleet_ignores_are_ignored_and_logged():
     assert (found.engine_reconcile_interval, found.metadata) == (2.0, {})
     interval = f"{DEFAULT_CONFIG_FILE}:2: engine_reconcile_interval"
     assert notes(found) == [
-        f"{DEFAULT_CONFIG_FILE}:1: bogus_option is no setting and is ignored",
+        f"{DEFAULT_CONFIG_FILE}:1: bogus_option is not a known setting and is ignored",
         (
             f'{interval}: invalid value "abc": expected a duration such as 500ms, 30s, 1h30m or '
             "1d; it is ignored"
         ),
         'flag "-enable-grpc" is no longer supported - ignoring.',
-        "metadata is ignored: it stands in the section [more]",
+        "metadata is ignored: it is inside the section [more]",
     ]
 
 
@@ -101,13 +101,13 @@ def test_a_flag_counts_before_a_variable_and_that_before_the_file():
     ("text", "reason"),
     [
         ("agent_ttl=30", '/etc/fleet/fleet.conf:1: agent_ttl: invalid value "30": time: missing '),
-        ("agent_ttl=1s", "agent_ttl is 1s; it may be 2s to 86400s"),
+        ("agent_ttl=1s", "agent_ttl is 1s; the allowed range is 2s to 86400s"),
         ("\nmetadata", "iniparser: syntax error at ':2'"),
         ('etcd_servers=["127.0.0.1:2379"]', 'Failed creating Server: etcd_servers: "127.0.0.1:2'),
-        ("etcd_servers=[]", "Failed creating Server: etcd_servers names no server"),
+        ("etcd_servers=[]", "Failed creating Server: etcd_servers is empty"),
         ("unit_backend=docker", 'unit_backend: invalid value "docker"'),
-        ("max_lost=101", "max_lost is a percentage, not 101"),
-        (FILE.encode("utf-16"), "it is no UTF-8 text (at byte 0); save it as such"),
+        ("max_lost=101", "max_lost must be a percentage up to 100, not 101"),
+        (FILE.encode("utf-16"), "invalid UTF-8 at byte 0; save the file as UTF-8"),
     ],
 )
 def test_a_bad_file_is_rejected_by_name(text, reason):

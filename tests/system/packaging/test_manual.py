@@ -29,8 +29,9 @@ PAGES: Final = [*sorted((DOCS / "operations").glob("*.md")), DOCS / "members.md"
 FLAG: Final = re.compile(r"(?<![\w-])--([a-z][a-z0-9-]*)")
 KVRAFT: Final = re.compile(r"(?:^|[;&|]\s*|\s)(?:/opt/kvraft/bin/)?kvraft(?=\s|$)")
 TOOLS: Final = tuple(tools.COMMANDS)
+ETCD_3_FLAGS: Final = ("listen-metrics-urls", "config-file", "log-level")  # named as unsupported
 # In running text a flag may also be one of these programs'.
-OTHERS: Final = frozenset(("no-block", "roles", "enable-v2", "embedded"))
+OTHERS: Final = frozenset(("no-block", "roles", "enable-v2", "embedded", *ETCD_3_FLAGS))
 
 
 def command_lines(page: Path) -> Iterator[str]:
@@ -107,7 +108,7 @@ def test_files_exist(page: Path) -> None:
 
 
 def test_blocks_say_where_they_are_typed() -> None:
-    place = re.compile(r"# (?:anywhere|on each|on 10\.0\.0\.[1-4])\n")
+    place = re.compile(r"# (?:anywhere|on each|on each client machine|on 10\.0\.0\.[1-4])\n")
     for page in sorted((DOCS / "operations").glob("*.md")):
         for block in re.findall(r"^```sh\n(.*?)^```$", page.read_text(), re.DOTALL | re.MULTILINE):
             assert place.match(block), f"{page.name}: {block}"
@@ -135,7 +136,7 @@ def test_units_and_files_are_documented() -> None:
 def test_the_settings_of_fleetd_and_their_defaults() -> None:
     known = {}  # name -> default as it is typed; empty if it has none
     for entry in re.split(r"^  (?=-)", FLEETD_USAGE, flags=re.MULTILINE)[1:]:
-        default = re.search(r"\(default (\S+)\)", entry)
+        default = re.search(r"\(default: (\S+)\)", entry)
         for name in re.findall(r"(?<!\S)-([a-z-]+)", re.split(r"  |\n", entry)[0]):
             known[name.replace("-", "_")] = default[1].removesuffix(".0") if default else ""
     page = (DOCS / "fleet.md").read_text()
@@ -150,16 +151,16 @@ def test_the_settings_of_fleetd_and_their_defaults() -> None:
 
 
 def test_the_speeds_in_the_readme_are_those_of_the_builds_it_installs() -> None:
-    text = (DOCS / "benchmarks.md").read_text().partition("### The plain build")[2]
-    row = r"^\| (\d.*?) +\| (.+?) +\| +(\d+) \| +(\S+) \| +(\S+) \|"
+    text = (DOCS / "benchmarks.md").read_text()
+    row = r"^\| (\d[^|]*) \| ([^|]+) \| (\d+) \| \S+ \| \S+ \| ([\d.]+) \| ([\d.]+) \|"
     cells = re.findall(row, text, re.MULTILINE)
-    plain = {" ".join(case): ratio for *case, ratio, _ in cells}
-    compiled = {" ".join(case): ratio for *case, _, ratio in cells}
+    plain = {" ".join(case): ratio for *case, _, ratio in cells}
+    compiled = {" ".join(case): f"{float(ratio):.1f}" for *case, ratio, _ in cells}
     builds = (compiled, plain)
     readme = (ROOT / "README.md").read_text()
     rows = [
-        [f"{build['3, at leader PUT 32']} to {build['3, at follower PUT 32']}" for build in builds],
-        [build["3, at leader PUT 1"] for build in builds],
+        [f"{build['3, leader PUT 32']} to {build['3, follower PUT 32']}" for build in builds],
+        [build["3, leader PUT 1"] for build in builds],
         [build["1 GET 32"] for build in builds],
     ]
     shown = re.findall(r"^  \| .*(?:write|read).* \| (.+) \| (.+) \|$", readme, re.MULTILINE)

@@ -53,7 +53,7 @@ def test_pull(capsys):
 def test_nothing_is_done_to_what_is_not_there_or_runs():
     with pytest.raises(CallerError, match="Cannot kill container: No such container: no"):
         docker.kill(["no"])
-    with pytest.raises(CallerError, match="it runs"):
+    with pytest.raises(CallerError, match="the container is running"):
         docker.rm(["web"])
     docker.rm(["old"])
     assert [each.name for each in docker.list_containers()] == ["web"]

@@ -106,7 +106,7 @@ def lab(request, tmp_path):
 def test_a_host_from_its_start_to_its_end(lab):
     shown = lab.run("up", "--central", "1", "--workers", "0")
     assert "central1  172.17.8.101  ready" in shown.replace("127.17.0", "172.17.8"), shown
-    assert "is a lab of the name" in lab.run("up")
+    assert "is already running" in lab.run("up")
     owner = 65534 if lab.python[0] == AS_NOBODY[0] else os.getuid()
     places = re.findall(r"(127\.\S+?)(?:$|:(\d+)|(?= ))", shown, re.MULTILINE)
     for host, port in places:  # without namespaces the host's own address is another one
@@ -131,7 +131,7 @@ def test_a_host_from_its_start_to_its_end(lab):
     assert lab.run("enter", "central1", "etcdctl", "get", "/a") == "1\n", "its disk is still there"
     assert "role=edited" in lab.run("enter", "central1", "fleetctl", "list-machines")
     assert "systemctl start etcd2.service" in lab.run("logs")
-    assert "none of central1" in lab.run("kill", "central2")
+    assert "choose one of central1" in lab.run("kill", "central2")
     assert lab.run("down") == ""
     assert "no lab" in lab.run("status")
 
@@ -163,5 +163,5 @@ def test_the_place_of_a_lab_that_another_user_has_taken():
     with control.bind_socket(name) as listening, pytest.MonkeyPatch.context() as patch:
         listening.listen()
         patch.setattr(control, "peer_credentials", lambda _: (os.getpid(), os.getuid() + 1))
-        with pytest.raises(CallerError, match=f"has taken the name {name}"):
+        with pytest.raises(CallerError, match=f"the lab name {name} is in use by user"):
             control.request(name, "enter", "central1")

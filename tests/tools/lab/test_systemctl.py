@@ -52,7 +52,7 @@ async def test_what_is_no_service_changes_nothing(tmp_path, monkeypatch, capsys)
     async with backend_in(tmp_path) as backend:
         manager = Manager(backend, systemctl.HOST_STATE_DIR)
         assert await manager.start("docker-tcp.socket") == 0
-        assert "docker-tcp.socket: has no effect" in capsys.readouterr().err
+        assert "docker-tcp.socket: ignored" in capsys.readouterr().err
         with pytest.raises(SystemctlError, match="not found"):
             await manager.start("other.socket")
 

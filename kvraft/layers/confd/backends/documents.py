@@ -58,14 +58,16 @@ def parse(path: str, data: bytes) -> dict[str, str]:
     except DocumentError as error:
         raise BackendError(f"{path}: {error}") from None
     if isinstance(root, reader.Sequence) or (isinstance(root, Scalar) and root.value is not None):
-        raise BackendError(f"{path}: the document is no map, so its values have no keys")
+        raise BackendError(f"{path}: the top level of the document must be a map")
     found = {}
     left = MAX_KEYS_CHARS
     for key, value in flatten(root):
         found[key] = value
         left -= len(key)
         if left < 0:
-            raise BackendError(f"{path}: its keys have more than {MAX_KEYS_CHARS} characters")
+            raise BackendError(
+                f"{path}: the total length of its keys exceeds {MAX_KEYS_CHARS} characters"
+            )
     return found
 
 

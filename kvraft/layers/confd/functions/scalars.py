@@ -144,7 +144,7 @@ def _quotient(first: int, second: int) -> int:
 def _sequence(first: int, last: int) -> Slice:
     if last - first >= MAX_SEQUENCE:
         raise FunctionError(
-            f"{first} to {last} are more than {MAX_SEQUENCE} numbers, the most that seq makes"
+            f"the range {first} to {last} exceeds the limit of {MAX_SEQUENCE} numbers"
         )
     return Slice(INTEGERS, range(first, last + 1))
 

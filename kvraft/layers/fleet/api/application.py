@@ -92,7 +92,7 @@ class OutputHandlers:
             lines = self._backend.journal(name, count, output=output)
             return web.Response(text="".join([f"{line}\n" async for line in lines]))
         if len(self._followers) >= MAX_FOLLOWERS:
-            message = f"{MAX_FOLLOWERS} clients follow journals here already"
+            message = f"cannot follow the journal: the limit of {MAX_FOLLOWERS} clients is reached"
             raise RequestRejected(HTTPStatus.TOO_MANY_REQUESTS, message)
         response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "text/plain; charset=utf-8"})
         with contextlib.suppress(TimeoutError):
@@ -123,7 +123,7 @@ class OutputHandlers:
 
 def _parse_line_count(text: str) -> int:
     if not _NUMBER.fullmatch(text) or int(text) > MAX_JOURNAL_LINES:
-        raise CallerError(f"lines: a number up to {MAX_JOURNAL_LINES} is needed")
+        raise CallerError(f"lines must be a number up to {MAX_JOURNAL_LINES}")
     return int(text)
 
 
@@ -181,7 +181,7 @@ class RegistryHandlers:
         if api_response.changes:
             if _has_disconnected(request):  # other clients may have made newer changes since
                 raise RequestRejected(
-                    HTTPStatus.REQUEST_TIMEOUT, "the client has gone: nothing is done"
+                    HTTPStatus.REQUEST_TIMEOUT, "the client disconnected; nothing was changed"
                 )
             # Complete the changes even if the client disconnects: none may stay half-done.
             change = asyncio.create_task(self._execute(api_response.changes))
@@ -201,7 +201,7 @@ class RegistryHandlers:
         """Return the last log lines of a unit that failed on any machine."""
         text = await self._registry.tail(request.match_info["name"])
         if text is None:
-            raise RequestRejected(HTTPStatus.NOT_FOUND, "no last lines are kept of this unit")
+            raise RequestRejected(HTTPStatus.NOT_FOUND, "no log lines are stored for this unit")
         return web.Response(text=text)
 
     async def _check_store(self) -> None:
@@ -252,7 +252,7 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
             names.check(unit)  # on every route: the name becomes part of keys and paths
         return await handler(request)
     except web.HTTPRequestEntityTooLarge:
-        message = f"the body has more than {MAX_BODY_BYTES} bytes"
+        message = f"the request body exceeds {MAX_BODY_BYTES} bytes"
         rejection: CallerError = RequestRejected(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, message)
     except KvraftError as error:
         rejection = _translate_error(error)
@@ -270,7 +270,7 @@ def _translate_error(error: KvraftError) -> CallerError:
         )
     if isinstance(error, ClientError) and not isinstance(error, EtcdError):
         return RequestRejected(HTTPStatus.SERVICE_UNAVAILABLE, STORE_UNREACHABLE)
-    _log.error("a request could not be served: %s", error)
+    _log.error("cannot serve a request: %s", error)
     return RequestRejected(HTTPStatus.INTERNAL_SERVER_ERROR, str(error))
 
 
@@ -306,14 +306,14 @@ class FleetMetrics(Collector):
         engine = self._engine
         yield GaugeMetricFamily(
             "fleet_engine_leader_start_time",
-            "When this engine began to lead, in seconds since 1970; 0 while another one leads.",
+            "Unix time at which this engine became the leader; 0 if it is not the leader.",
             engine.leader_since_s,
         )
         yield CounterMetricFamily(
-            "fleet_engine_reconcile_count", "Passes of this engine over the fleet.", engine.passes
+            "fleet_engine_reconcile_count", "Reconciliation passes of this engine.", engine.passes
         )
         for name, text, counts in (
-            ("task_count", "Tasks that this engine has carried out.", engine.done),
+            ("task_count", "Tasks that this engine has completed.", engine.done),
             ("task_failure_count", "Tasks of this engine that have failed.", engine.failed),
         ):
             tasks = CounterMetricFamily(f"fleet_engine_{name}", text, labels=["type"])
@@ -321,7 +321,7 @@ class FleetMetrics(Collector):
                 tasks.add_metric([kind], count)
             yield tasks
         yield GaugeMetricFamily(
-            "fleet_store_connected", "1 if the store answers.", self._cache.connected
+            "fleet_store_connected", "1 if the store is reachable.", self._cache.connected
         )
         if self._cache.changes:
             yield from self._fleet_metrics()
@@ -330,19 +330,19 @@ class FleetMetrics(Collector):
         fleet = self._cache.fleet()
         yield GaugeMetricFamily(
             "fleet_picture_age_seconds",
-            "For how long nothing was heard from the store.",
+            "Seconds since the last response from the store.",
             self._cache.age_s(),
         )
-        yield GaugeMetricFamily("fleet_machines", "Machines that take part.", len(fleet.machines))
+        yield GaugeMetricFamily("fleet_machines", "Registered machines.", len(fleet.machines))
         yield _count_gauge(
             "fleet_units",
-            "Units, by how far they are wanted.",
+            "Units by desired state.",
             "desired",
             (str(unit.desired or "unknown") for unit in fleet.units.values()),
         )
         yield _count_gauge(
             "fleet_unit_states",
-            "Units on machines, by what systemd says of them.",
+            "Units on machines by systemd active state.",
             "active",
             (state.active for state in fleet.states.values()),
         )

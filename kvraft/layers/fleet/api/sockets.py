@@ -99,7 +99,9 @@ def _listeners(listen: str, environ: Mapping[str, str]) -> Iterator[dict[str, An
         except urls.UrlError as error:
             raise CannotListen(f"{error} (unix:///PATH or http://HOST:PORT)") from None
         if address.scheme != "http":
-            raise CannotListen(f"{listen}: the API speaks http only; TLS needs a proxy before it")
+            raise CannotListen(
+                f"{listen}: the API does not support TLS; use http:// behind a reverse proxy"
+            )
         yield {"host": address.host or None, "port": address.port}
 
 
@@ -129,4 +131,4 @@ def _remove_dead_socket(path: str) -> None:
             return
         except BlockingIOError:
             pass  # its backlog is full, so it is alive
-    raise CannotListen(f"{UNIX_SCHEME}{path}: another process serves there already")
+    raise CannotListen(f"{UNIX_SCHEME}{path}: another process is already listening on this socket")

@@ -180,16 +180,16 @@ class ApiDriver:
         except RequestError as error:
             if isinstance(error, TransportError) and error.dialing:
                 raise NoFleetd(
-                    f"no kvraft-fleetd answers: {error.text}; {_connection_advice(error)}"
+                    f"cannot connect to kvraft-fleetd: {error.text}; {_connection_advice(error)}"
                 ) from None
-            text = f"no answer from the kvraft-fleetd at {self._endpoint}: {error.text}"
+            text = f"no response from kvraft-fleetd at {self._endpoint}: {error.text}"
             raise DriverError(text) from None
 
 
 def _connection_advice(error: TransportError) -> str:
     if PERMISSION_DENIED in error.text:
-        return "it may be there for root, or another user"
-    return "start one there with --api-listen, or say with --endpoint where one is"
+        return "run as root, or as the owner of the socket"
+    return "start the daemon with --api-listen, or set --endpoint to its address"
 
 
 def _decode_response(response: Response) -> dict[str, Any]:
@@ -202,7 +202,7 @@ def _decode_response(response: Response) -> dict[str, Any]:
     except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):
-        raise DriverError("the answer is not that of a fleetd: no JSON object")
+        raise DriverError("the response is not a JSON object; check that --endpoint is a fleetd")
     return found
 
 

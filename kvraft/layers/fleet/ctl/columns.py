@@ -74,7 +74,7 @@ def print_list(
     names = _parse_fields(flags.text("fields"), columns)
     kind = flags.text("output")
     if kind not in ("table", "json"):
-        raise Failure(f"Unknown output {quote(kind)}: it is table or json\n", BAD_ARGUMENTS)
+        raise Failure(f"Unknown output {quote(kind)}: use table or json\n", BAD_ARGUMENTS)
     rows = read()
     if kind == "json":
         context.stdout.write(json.dumps([to_json(row) for row in rows], indent=2) + "\n")

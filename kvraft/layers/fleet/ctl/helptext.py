@@ -9,7 +9,7 @@ from kvraft.layers.fleet.ctl.columns import format_table
 from kvraft.layers.fleet.ctl.table import COMMANDS, GLOBAL_FLAGS, PROGRAM, SUMMARY, VERSION
 from kvraft.lib.cli.flags import BOOL, HELP, Command, Flag
 
-_EXTENSIONS_TITLE: Final = "FURTHER COMMANDS, which the original does not have"
+_EXTENSIONS_TITLE: Final = "ADDITIONAL COMMANDS (not in fleet 1.0)"
 
 
 def program_help() -> str:
@@ -19,7 +19,10 @@ def program_help() -> str:
         ("VERSION", [VERSION]),
         ("COMMANDS", _command_lines(command for command in COMMANDS if not command.ours)),
         (_EXTENSIONS_TITLE, _command_lines(command for command in COMMANDS if command.ours)),
-        ("GLOBAL OPTIONS, also as variables: FLEETCTL_ENDPOINT=...", _flag_lines(GLOBAL_FLAGS)),
+        (
+            "GLOBAL OPTIONS (or environment variables, such as FLEETCTL_ENDPOINT)",
+            _flag_lines(GLOBAL_FLAGS),
+        ),
         ("HELP", [f"{PROGRAM} help COMMAND"]),
     )
 

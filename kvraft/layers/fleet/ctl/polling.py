@@ -61,7 +61,7 @@ def on_driver_error(prefix: str) -> Iterator[None]:
 def single_unit(arguments: Sequence[str]) -> str:
     """Return the name of a command's only unit argument. Raises Failure."""
     if len(arguments) != 1:
-        raise Failure("Give one unit\n", OWN_USAGE)
+        raise Failure("Specify one unit\n", OWN_USAGE)
     return names.complete(arguments[0])
 
 
@@ -139,7 +139,7 @@ class Poller:
                     and now_s >= max(responded_s, warned_s) + PROGRESS_INTERVAL_S
                 ):
                     warned_s = now_s
-                    context.warn(f"the fleet does not answer: {error}")
+                    context.warn(f"cannot reach the fleet: {error}")
             else:
                 responded_s = context.now_s()
                 yield fleet
@@ -177,7 +177,7 @@ def _print_arrived(
     for name in units:
         unit = fleet.units.get(name)
         if unit is None:
-            raise _wait_failure([f"unit {name} has been destroyed meanwhile"])
+            raise _wait_failure([f"unit {name} was destroyed during the wait"])
         reached = fleet.current_state(unit)
         if (unit.desired if reached is None else reached) not in goals:
             others.append(name)
@@ -190,7 +190,9 @@ def _print_arrived(
         context.echo(f"Unit {name} {reached or ''}" + (f" on {where}" if where else ""))
         for state in states_of(fleet, unit):
             if state.load != "loaded":
-                context.warn(f"{name} cannot run there: {state.load}; see `status {name}`")
+                context.warn(
+                    f"{name} cannot run on that machine: {state.load}; see `status {name}`"
+                )
     return others
 
 
@@ -209,7 +211,7 @@ def wait_for_state(context: Context, name: str, word: str, timeout_s: float) -> 
         if is_in_state_everywhere(fleet, unit, word):
             return
         now = ", ".join(f"{state.active} {state.sub}" for state in states_of(fleet, unit))
-        progress.show(f"{name} is {now or 'on no machine'}")
+        progress.show(f"{name} is {now or 'not scheduled'}")
     progress.show("")
     raise wait_failed(context, name, f"not {word} after {timeout_s:g} s")
 
@@ -288,9 +290,9 @@ def describe(fleet: Fleet, unit: Unit) -> str:
         state = fleet.states.get((unit.name, unit.target))
         return f"on {where}, " + (f"{state.active} ({state.sub})" if state else "not loaded yet")
     if not fleet.machines:
-        return "waits for a machine: there is none"
+        return "not scheduled: the fleet has no machines"
     reasons = _format_rejections(fleet, unit)
-    return "no machine can have it:" + reasons if reasons else "waits for an engine to place it"
+    return "not eligible for any machine:" + reasons if reasons else "waiting to be scheduled"
 
 
 def _format_rejections(fleet: Fleet, unit: Unit) -> str:

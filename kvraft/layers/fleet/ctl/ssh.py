@@ -73,7 +73,7 @@ def _tunnel_command(ssh_options: SshOptions, options: Sequence[str], *words: str
     except UrlError:
         host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal():
-        raise SshError(f"--tunnel {ssh_options.tunnel}: give HOST or HOST:PORT")
+        raise SshError(f"--tunnel {ssh_options.tunnel}: expected HOST or HOST:PORT")
     return [PROGRAM, *_common_options(ssh_options, int(port)), *options, "--", host, *words]
 
 
@@ -111,7 +111,7 @@ def machine_of_unit(fleet: Fleet, word: str) -> Machine:
         raise SshError("global units unsupported")
     machine = fleet.machines.get(unit.target)
     if machine is None:
-        raise SshError(f"unit {unit.name} is on no machine")
+        raise SshError(f"unit {unit.name} is not scheduled to a machine")
     return machine
 
 
@@ -126,5 +126,5 @@ def machine_or_unit(fleet: Fleet, word: str) -> Machine:
     if not found:
         raise SshError("could not find matching unit or machine")
     if len(found) > 1:
-        raise SshError(f"{word} is both a machine and a unit: give --machine or --unit")
+        raise SshError(f"{word} is both a machine and a unit; use --machine or --unit")
     return found[0]

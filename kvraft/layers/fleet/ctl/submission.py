@@ -72,7 +72,7 @@ def read_bytes(path: str) -> bytes | None:
     except OSError as error:
         raise UnitSourceError(f"{path}: {(error.strerror or str(error)).lower()}") from None
     if len(data) > MAX_BYTES:
-        raise UnitSourceError(f"{path}: larger than {MAX_BYTES} bytes, which no store takes")
+        raise UnitSourceError(f"{path}: larger than {MAX_BYTES} bytes, the limit for a unit file")
     return data
 
 
@@ -95,10 +95,10 @@ def decode(data: bytes, path: str) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise UnitSourceError(
-            f"not UTF-8: save it as UTF-8 (byte {error.start})", f"{path}:{line}"
+            f"invalid UTF-8 at byte {error.start}; save the file as UTF-8", f"{path}:{line}"
         ) from None
     if "\0" in text:
-        raise UnitSourceError("it has zero bytes: save it as UTF-8", path)
+        raise UnitSourceError("the file contains NUL bytes; save it as UTF-8", path)
     return _TRAILING_SPACE.sub("", text)
 
 

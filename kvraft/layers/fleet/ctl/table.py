@@ -1,7 +1,7 @@
-"""All commands of fleetctl: names, summaries, flags, and where the code of each is.
+"""All commands of fleetctl: names, summaries, flags, and the function that implements each.
 
-Pure data. The code of a command is imported when it is run, so that a list does not pay for what
-starts units. Flags, also global ones, may appear anywhere on the line.
+Pure data. A command's code is imported only when it runs, which keeps startup fast. Flags,
+including global ones, may appear anywhere on the command line.
 """
 
 from __future__ import annotations
@@ -23,26 +23,30 @@ GLOBAL_FLAGS: Final = (
     Flag(
         ("endpoint",),
         STRING,
-        "where the fleet is reached: the socket or URL of a fleetd, or with --driver=etcd the URLs "
-        "of the store, separated by commas",
+        "socket or URL of a fleetd; with --driver=etcd, comma-separated client URLs of the store",
         DEFAULT_ENDPOINT,
     ),
     Flag(
         ("driver",),
         STRING,
-        "`API` to ask a fleetd, `etcd` to ask the store itself (default: what the port of the "
-        "endpoint says)",
+        "`API` to connect to a fleetd, or `etcd` to connect to the store (default: chosen by the "
+        "endpoint's port)",
     ),
-    Flag(("etcd-key-prefix",), STRING, "where the fleet is in the store", "/_coreos.com/fleet/"),
-    Flag(("request-timeout",), SECONDS, "seconds for one request", "3.0"),
-    Flag(("cert-file",), STRING, "certificate that identifies this client to HTTPS servers"),
-    Flag(("key-file",), STRING, "key of that certificate"),
-    Flag(("ca-file",), STRING, "CA certificates that HTTPS servers are verified with"),
-    Flag(("tunnel",), STRING, "reach the fleet by ssh through this host[:port]"),
-    Flag(("ssh-username",), STRING, "user on the machines", "core"),
-    Flag(("ssh-timeout",), SECONDS, "seconds for an ssh connection to come about", "10.0"),
-    Flag(("strict-host-key-checking",), BOOL, "refuse machines with another key", "true"),
-    Flag(("known-hosts-file",), STRING, "the keys of known machines", "~/.fleetctl/known_hosts"),
+    Flag(
+        ("etcd-key-prefix",),
+        STRING,
+        "prefix of the fleet's keys in the store",
+        "/_coreos.com/fleet/",
+    ),
+    Flag(("request-timeout",), SECONDS, "request timeout in seconds", "3.0"),
+    Flag(("cert-file",), STRING, "client certificate for mutual TLS"),
+    Flag(("key-file",), STRING, "private key of the client certificate"),
+    Flag(("ca-file",), STRING, "CA bundle for verifying server certificates"),
+    Flag(("tunnel",), STRING, "connect through an SSH tunnel to this host[:port]"),
+    Flag(("ssh-username",), STRING, "user name for SSH connections", "core"),
+    Flag(("ssh-timeout",), SECONDS, "SSH connection timeout in seconds", "10.0"),
+    Flag(("strict-host-key-checking",), BOOL, "verify SSH host keys", "true"),
+    Flag(("known-hosts-file",), STRING, "file of known SSH host keys", "~/.fleetctl/known_hosts"),
     Flag(("version", "v"), BOOL, "print the version"),
     HELP,
 )
@@ -55,49 +59,46 @@ LEGACY_FLAGS: Final = (
     Flag(("etcd-cafile",), STRING, ""),
 )
 
-_FULL: Final = Flag(("full", "l"), BOOL, "do not shorten ids and hashes")
-_NO_LEGEND: Final = Flag(("no-legend",), BOOL, "leave out the line with the names of the columns")
+_FULL: Final = Flag(("full", "l"), BOOL, "do not shorten IDs and hashes")
+_NO_LEGEND: Final = Flag(("no-legend",), BOOL, "omit the column headers")
 _OUTPUT: Final = Flag(
-    ("output",), STRING, "print a `table`, or all that is known as `json`", "table"
+    ("output",), STRING, "output format: `table`, or `json` with all fields", "table"
 )
 
 
-_REPLACE: Final = Flag(
-    ("replace",), BOOL, "give a unit that is known the content of the local file"
-)
-_NO_BLOCK: Final = Flag(("no-block",), BOOL, "do not wait")
+_REPLACE: Final = Flag(("replace",), BOOL, "replace a submitted unit with the local file")
+_NO_BLOCK: Final = Flag(("no-block",), BOOL, "return without waiting for the units")
 _ATTEMPTS: Final = Flag(
-    ("block-attempts",), INT, "wait for so many times 2 seconds, 0: as long as it takes", "0"
+    ("block-attempts",), INT, "wait at most this many 2-second intervals; 0 for no limit", "0"
 )
-_SIGN: Final = Flag(("sign",), BOOL, "without effect: units are not signed any more")
+_SIGN: Final = Flag(("sign",), BOOL, "deprecated; has no effect")
 _START_FLAGS: Final = (_NO_BLOCK, _ATTEMPTS, _REPLACE, _SIGN)
 _STOP_FLAGS: Final = (_NO_BLOCK, _ATTEMPTS)
 _UNIT_ARGUMENTS: Final = "UNIT..."
 _UNIT_ARGUMENT_HELP: Final = (
-    "A UNIT is the path of a unit file, or the name of a unit; .service may be left out. An\n"
-    "instance such as web@1 is made from the file web@.service, or from that unit in the fleet.\n"
-    "What the fleet has already stays as it is, unless --replace."
+    "A UNIT is the path of a unit file, or the name of a unit; .service may be omitted. An\n"
+    "instance such as web@1 is created from the file web@.service, or from the submitted "
+    "template.\n"
+    "A unit that is already submitted is replaced only with --replace."
 )
 
 
 def _list_flags(fields: str, shown: str) -> tuple[Flag, ...]:
-    summary = f"columns, separated by commas; there are {fields}"
+    summary = f"comma-separated columns to print, from: {fields}"
     return (Flag(("fields",), STRING, summary, shown), _FULL, _NO_LEGEND, _OUTPUT)
 
 
-_SSH_PORT: Final = Flag(("ssh-port",), INT, "the port of ssh on the machines", "22")
-_ONE_MACHINE: Final = Flag(("machine",), STRING, "only on this machine, by the beginning of its id")
-_WAIT: Final = Flag(("wait",), SECONDS, "how long each may take to become active", "30s")
+_SSH_PORT: Final = Flag(("ssh-port",), INT, "SSH port of the machines", "22")
+_ONE_MACHINE: Final = Flag(("machine",), STRING, "show only the machine with this ID prefix")
+_WAIT: Final = Flag(("wait",), SECONDS, "timeout for each unit to become active", "30s")
 
 
 COMMANDS: Final[tuple[Command, ...]] = (
-    Command(
-        "cat", "units:cat", "print a unit as the fleet has it", "UNIT", examples=("cat web@1",)
-    ),
+    Command("cat", "units:cat", "print a submitted unit file", "UNIT", examples=("cat web@1",)),
     Command(
         "destroy",
         "units:destroy",
-        "stop units and forget them",
+        "stop units and remove them from the cluster",
         _UNIT_ARGUMENTS,
         _STOP_FLAGS,
         examples=("destroy web@1 web@2",),
@@ -112,24 +113,24 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "list-unit-files",
         "lists:unit_files",
-        "list the units that the fleet knows",
+        "list submitted units",
         flags=_list_flags(
             "unit, hash, dstate, state, target, global, desc", "unit,hash,dstate,state,target"
         ),
-        description="DSTATE is how far a unit is wanted, STATE how far it is.",
+        description="DSTATE is the desired state of a unit, and STATE is its current state.",
         examples=("list-unit-files", "list-unit-files --fields=unit,desc"),
     ),
     Command(
         "list-units",
         "lists:units",
-        "list how units fare on their machines",
+        "list unit states",
         flags=_list_flags("unit, machine, load, active, sub, hash", "unit,machine,active,sub"),
         examples=("list-units", "list-units --output=json"),
     ),
     Command(
         "load",
         "units:load",
-        "give units to machines without starting them, submitting them if necessary",
+        "schedule units without starting them, submitting them if necessary",
         _UNIT_ARGUMENTS,
         _START_FLAGS,
         _UNIT_ARGUMENT_HELP,
@@ -138,7 +139,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "restart",
         "units:restart",
-        "stop units and start them again, one after the other",
+        "restart units one at a time",
         _UNIT_ARGUMENTS,
         (_ATTEMPTS,),
         examples=("restart web@1 web@2",),
@@ -146,7 +147,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "start",
         "units:start",
-        "have units run somewhere, submitting and loading them if necessary",
+        "start units, submitting and loading them if necessary",
         _UNIT_ARGUMENTS,
         _START_FLAGS,
         _UNIT_ARGUMENT_HELP,
@@ -155,7 +156,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "stop",
         "units:stop",
-        "stop units, which stay on their machines",
+        "stop units, but keep them scheduled",
         _UNIT_ARGUMENTS,
         _STOP_FLAGS,
         examples=("stop web@1",),
@@ -163,7 +164,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "submit",
         "units:submit",
-        "let the fleet know units without giving them to machines",
+        "upload units to the cluster without scheduling them",
         _UNIT_ARGUMENTS,
         _START_FLAGS,
         _UNIT_ARGUMENT_HELP,
@@ -172,37 +173,38 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "unload",
         "units:unload",
-        "stop units and take them from their machines",
+        "stop and unschedule units",
         _UNIT_ARGUMENTS,
         _STOP_FLAGS,
         examples=("unload web@1",),
     ),
-    Command("verify", "about:verify", "without effect: units are not signed any more", "UNIT"),
+    Command("verify", "about:verify", "deprecated; has no effect", "UNIT"),
     Command("version", "about:version", "print the version"),
     Command(
         "status",
         "machines:status",
-        "show what systemd says of units",
+        "show the systemd status of units",
         "UNIT...",
         (_ONE_MACHINE, _SSH_PORT),
-        "The exit status is that of `systemctl status`: 0 for a unit that runs, 3 for one that\n"
-        "does not. It ends with the first that does not. A global unit is shown on all machines.",
+        "The exit status is that of `systemctl status`: 0 if a unit is running, 3 if it is not.\n"
+        "Output stops at the first unit that is not running. A global unit is shown on all "
+        "machines.",
         ("status web@1 web@2", "status --machine=0682a8f2 everywhere"),
     ),
     Command(
         "journal",
         "machines:journal",
-        "show what a unit has put out",
+        "show the journal of a unit",
         "UNIT",
         (
-            Flag(("lines", "n"), INT, "how many lines", "10"),
-            Flag(("follow", "f"), BOOL, "go on with new lines"),
-            Flag(("output",), STRING, "a format of journalctl: short, cat, json, ...", "short"),
-            Flag(("sudo",), BOOL, "ask as root"),
+            Flag(("lines", "n"), INT, "number of log lines to show", "10"),
+            Flag(("follow", "f"), BOOL, "keep printing new lines"),
+            Flag(("output",), STRING, "journalctl output format: short, cat, json, ...", "short"),
+            Flag(("sudo",), BOOL, "run journalctl with sudo"),
             _ONE_MACHINE,
             _SSH_PORT,
         ),
-        "Of a global unit it shows the lines of all machines, each behind the machine's id.",
+        "For a global unit, the lines of all machines are shown, prefixed with the machine ID.",
         (
             "journal -f web@1",
             "journal --lines=100 --output=cat web@1",
@@ -212,75 +214,78 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "ssh",
         "machines:ssh",
-        "run a command on a machine, or a shell",
+        "run a command or open a shell on a machine",
         "MACHINE|UNIT [COMMAND...]",
         (
-            Flag(("machine",), STRING, "the machine, by the beginning of its id"),
-            Flag(("unit",), STRING, "the machine that has this unit"),
-            Flag(("forward-agent", "A"), BOOL, "let the machine use the local ssh-agent"),
+            Flag(("machine",), STRING, "connect to the machine with this ID prefix"),
+            Flag(("unit",), STRING, "connect to the machine that has this unit"),
+            Flag(("forward-agent", "A"), BOOL, "forward the local ssh-agent to the machine"),
             _SSH_PORT,
         ),
-        "The exit status is that of the command, or 255 if there is no connection.",
+        "The exit status is that of the command, or 255 if the connection fails.",
         ("ssh web@1", "ssh 0682a8f2 docker ps", "ssh --unit=web@1 -- ls -l /run"),
         verbatim=True,
     ),
-    Command("fd-forward", "machines:fd_forward", "join stdin and stdout with a socket", "SOCKET"),
+    Command(
+        "fd-forward", "machines:fd_forward", "connect stdin and stdout to a Unix socket", "SOCKET"
+    ),
     Command(
         "why",
         "placement:why",
-        "say for each machine why it has a unit, or has it not",
+        "explain why a unit is or is not scheduled to each machine",
         "UNIT",
-        description="The exit status is 1 for a unit that is on no machine.",
+        description="The exit status is 1 if the unit is not scheduled.",
         examples=("why web@3",),
         ours=True,
     ),
     Command(
         "drain",
         "placement:drain",
-        "let all units leave a machine, and keep new ones away",
+        "move all units off a machine, and stop scheduling to it",
         "MACHINE",
         (
-            Flag(("undo",), BOOL, "let the machine take units again"),
-            Flag(("timeout",), SECONDS, "give up when no unit has left for so long", "2m"),
+            Flag(("undo",), BOOL, "allow scheduling to the machine again"),
+            Flag(("timeout",), SECONDS, "fail if no unit has moved for this long", "2m"),
         ),
-        "Units leave one by one; global ones stay. The exit status is 1 if some cannot leave.",
+        "Units move one at a time; global units stay. The exit status is 1 if a unit cannot move.",
         ("drain 0682a8f2", "drain --undo 0682a8f2"),
         ours=True,
     ),
     Command(
         "rebalance",
         "placement:rebalance",
-        "move units from the fullest machines to the emptiest, one by one",
+        "move units from the most loaded to the least loaded machines, one at a time",
         flags=(
-            Flag(("dry-run",), BOOL, "only say which"),
-            Flag(("max",), INT, "move no more units than this", "5"),
+            Flag(("dry-run",), BOOL, "print the moves without making them"),
+            Flag(("max",), INT, "maximum number of units to move", "5"),
             _WAIT,
         ),
-        description="It ends with exit status 1 at the first unit that does not stay active.",
+        description="The command exits with status 1 at the first unit that does not stay active.",
         examples=("rebalance --dry-run", "rebalance --max=1"),
         ours=True,
     ),
     Command(
         "roll",
         "jobs:roll",
-        "give units new content, one after the other",
+        "perform a rolling update of units",
         "UNIT...",
         (_WAIT,),
-        "Each is replaced by the file of its name, or of its template, and has to become active\n"
-        "and to stay so for 5 seconds before the next one is. It ends with exit status 1 at the\n"
-        "first that does not, and the others keep what they have.",
+        "Each unit is replaced with its local file or template, and must stay active for 5 "
+        "seconds\n"
+        "before the next unit is replaced. At the first failure the command exits with status 1,\n"
+        "and leaves the remaining units unchanged.",
         ("roll web@{1..3}.service",),
         ours=True,
     ),
     Command(
         "run",
         "jobs:run",
-        "start a unit, wait until it has ended, and show its last lines",
+        "start a unit, wait until it exits, and show its last log lines",
         "UNIT",
         (
-            Flag(("rm",), BOOL, "destroy it afterwards"),
-            Flag(("timeout",), SECONDS, "how long it may take", "24h"),
-            Flag(("lines", "n"), INT, "how many lines", "10"),
+            Flag(("rm",), BOOL, "destroy the unit afterwards"),
+            Flag(("timeout",), SECONDS, "maximum time to wait for the unit to exit", "24h"),
+            Flag(("lines", "n"), INT, "number of log lines to show", "10"),
             _SSH_PORT,
         ),
         "The exit status is that of the unit's main process.",
@@ -290,38 +295,45 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command(
         "wait",
         "jobs:wait",
-        "wait until units are active, or what else is asked for",
+        "wait until units reach a state",
         "UNIT...",
         (
-            Flag(("for",), STRING, "active, inactive, failed, running, exited, ...", "active"),
-            Flag(("timeout",), SECONDS, "how long", "30s"),
+            Flag(
+                ("for",),
+                STRING,
+                "state to wait for: active, inactive, failed, running, exited, ...",
+                "active",
+            ),
+            Flag(("timeout",), SECONDS, "maximum time to wait", "30s"),
         ),
-        "The exit status is 1 if that does not come about in time.",
+        "The exit status is 1 on timeout.",
         ("wait web@1 --for active --timeout 30s",),
         ours=True,
     ),
     Command(
         "tail",
         "jobs:tail",
-        "show the last lines of a unit that has failed, also if its machine is gone",
+        "show the last log lines of a failed unit, even if its machine is unreachable",
         "UNIT",
-        description="Machines keep them for an hour if their fleetd has --log-tail.",
+        description=(
+            "The lines are stored for an hour if the machine's fleetd runs with --log-tail."
+        ),
         examples=("tail web@1",),
         ours=True,
     ),
     Command(
         "lint",
         "lint:lint",
-        "say what is wrong with unit files",
+        "check unit files for mistakes",
         "FILE...",
-        description="The exit status is 1 if anything is. No fleet is asked.",
+        description="The exit status is 1 if a mistake is found. No cluster is needed.",
         examples=("lint *.service *.timer",),
         ours=True,
     ),
     Command(
         "completion",
         "about:completion",
-        "print a script that lets a shell complete commands and flags",
+        "print a shell completion script",
         "bash|zsh|fish",
         examples=("completion bash > /etc/bash_completion.d/kvraft-fleetctl",),
         ours=True,

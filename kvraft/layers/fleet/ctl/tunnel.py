@@ -70,7 +70,7 @@ class Tunnel:
             if not connected:
                 self.close()
         if not connected:
-            raise ssh.SshError(f"no connection to {settings.tunnel}")
+            raise ssh.SshError(f"cannot connect to {settings.tunnel}")
 
     def close(self) -> None:
         self._ssh.terminate()  # the network may be gone, and no request is in flight

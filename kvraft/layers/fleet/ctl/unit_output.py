@@ -145,7 +145,7 @@ class OutputReader:
         command_line = self._command_on_machine(fleet, unit, command)
         code = self._run(command_line, write)
         if code == ssh.EXIT_CONNECTION_FAILED and command_line[0] == ssh.PROGRAM:
-            self._context.warn(f"Unable to SSH to remote host: {unit.name} is there")
+            self._context.warn(f"Unable to SSH to remote host: {unit.name} is on that host")
         return code
 
     def _command_on_machine(
@@ -163,8 +163,8 @@ class OutputReader:
             raise Failure("Could not determine address of machine.\n", BAD_ARGUMENTS)
         if machine.is_in_lab and LAB_VARIABLE not in self._context.environ:
             # Outside of the lab another machine may have the address.
-            advice = "ask from there: kvraft lab enter central1 fleetctl ..."
-            raise Failure(f"{machine.public_ip} is a host of a lab; {advice}\n", BAD_ARGUMENTS)
+            advice = "run the command inside the lab: kvraft lab enter central1 fleetctl ..."
+            raise Failure(f"{machine.public_ip} is a lab host; {advice}\n", BAD_ARGUMENTS)
         port = self._flags.number("ssh-port")
         try:
             return ssh.command(
@@ -189,7 +189,7 @@ class OutputReader:
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             raise Failure(
-                f"{command[0]}: {reason}; install it, or see PATH\n", COMMAND_NOT_FOUND
+                f"{command[0]}: {reason}; install it, or check PATH\n", COMMAND_NOT_FOUND
             ) from None
         return code if code >= 0 else SIGNAL_EXIT_BASE - code
 

@@ -98,7 +98,7 @@ def _tokenize(line: str) -> Iterator[tuple[str, bool]]:
     while at < len(line):
         piece = _WORD_PIECE.match(line, at)
         if piece is None:
-            raise CommandLineError(f"a quotation mark is missing behind {line[at : at + 20]}")
+            raise CommandLineError(f"missing closing quote after {line[at : at + 20]}")
         if piece.lastgroup == "blank":
             if word is not None:
                 yield _finish_word(word, line[raw:at])
@@ -138,13 +138,13 @@ def _parse_command(words: list[str], specifiers: Mapping[str, str]) -> list[Comm
     )
     if not program or ("/" in program and not program.startswith("/")):
         raise CommandLineError(
-            f"{program or words[0]} is neither the path of a program from / on nor its name alone"
+            f"{program or words[0]} is neither an absolute path nor a plain executable name"
         )
     marks = prefixes.replace("!!", "", 1)  # for kernels before 4.3
     if len(set(marks)) < len(marks) or ("+" in prefixes and "!" in prefixes):
-        raise CommandLineError(f"{prefixes} in front of {program} contradicts itself")
+        raise CommandLineError(f"conflicting prefixes {prefixes} before {program}")
     if "@" in marks and not others:
-        raise CommandLineError(f"behind @{program} the name is missing that it is to be told")
+        raise CommandLineError(f"@{program} must be followed by the value for argv[0]")
     return [
         Command(
             (program, *others),

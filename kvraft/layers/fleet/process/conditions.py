@@ -127,7 +127,7 @@ def _is_group(text: str) -> bool:
 def _satisfies_comparison(text: str, number: int) -> bool:
     found = _COMPARISON.fullmatch(text.strip())
     if found is None:
-        raise ValueError("no comparison such as >=4")
+        raise ValueError("expected a comparison such as >=4")
     return bool(_OPERATORS[found[1] or ">="](number, parse_size(found[2] + found[3])))
 
 
@@ -143,14 +143,14 @@ def parse_size(text: str) -> int:
     """Parse a number of bytes, such as `4G`. Raises ValueError."""
     found = _SIZE.fullmatch(text)
     if found is None:
-        raise ValueError("no number of bytes such as 512M")
+        raise ValueError("expected a size such as 512M")
     return int(found[1]) << 10 * "_KMGTPE".index(found[2] or "_")
 
 
 def require_absolute_path(text: str) -> str:
     """Validate an absolute path. Raises ValueError."""
     if not text.startswith("/"):
-        raise ValueError("no path from / on")
+        raise ValueError("not an absolute path")
     return text
 
 

@@ -21,9 +21,9 @@ from kvraft.layers.fleet.unit_file import Option, UnitFile
 class Support(StrEnum):
     """How the process backend treats a directive."""
 
-    SUPPORTED = "obeyed"
-    IGNORED = "harmless to ignore"
-    REJECTED = "refused"
+    SUPPORTED = "supported"
+    IGNORED = "ignored"
+    REJECTED = "rejected"
 
 
 class Group(NamedTuple):
@@ -37,7 +37,7 @@ class Group(NamedTuple):
 
 
 _SUPPORTED, _IGNORED, _REJECTED = Support
-_USE_SYSTEMD_ADVICE: Final = "give the unit to machines with systemd, by MachineMetadata="
+_USE_SYSTEMD_ADVICE: Final = "select systemd machines with MachineMetadata="
 
 GROUPS: Final = (
     # --- systemd.unit(5)
@@ -48,7 +48,7 @@ GROUPS: Final = (
         _SUPPORTED,
         "Requires Requisite Wants BindsTo BindTo PartOf Conflicts Before After OnFailure "
         "OnSuccess PropagatesStopTo StopPropagatedFrom",
-        "on units of the same machine",
+        "within one machine",
     ),
     Group(
         "Unit",
@@ -84,40 +84,40 @@ GROUPS: Final = (
         "AssertSecurity AssertCapability AssertACPower AssertCPUFeature "
         "AssertControlGroupController AssertOSRelease AssertMemoryPressure AssertCPUPressure "
         "AssertIOPressure",
-        "test it in ExecCondition=",
+        "use ExecCondition=",
     ),
     Group(
         "Unit",
-        "Starts and stops by other units or people",
+        "Activation control",
         _REJECTED,
         "Upholds StopWhenUnneeded RefuseManualStart RefuseManualStop "
         "OnSuccessJobMode=replace|fail OnFailureJobMode=replace|fail OnFailureIsolate",
-        "let the fleet start and stop the unit",
+        "use fleetctl start and stop",
     ),
     Group(
         "Unit",
-        "Directories of PrivateTmp= shared with another unit",
+        "Shared namespaces",
         _REJECTED,
         "JoinsNamespaceOf",
         "use BindPaths=",
     ),
     Group(
         "Unit",
-        "Time limits of jobs",
+        "Job timeouts",
         _REJECTED,
         "JobTimeoutSec=0|infinity JobRunningTimeoutSec=0|infinity",
         "use TimeoutStartSec=",
     ),
     Group(
         "Unit",
-        "Actions on the machine",
+        "Machine actions",
         _REJECTED,
         "JobTimeoutAction=none FailureAction=none SuccessAction=none StartLimitAction=none",
         _USE_SYSTEMD_ADVICE,
     ),
     Group(
         "Unit",
-        "What has no effect on a fleet's services",
+        "Miscellaneous",
         _IGNORED,
         "Documentation SourcePath DefaultDependencies CollectMode AllowIsolate IgnoreOnIsolate "
         "PropagatesReloadTo PropagateReloadTo ReloadPropagatedFrom PropagateReloadFrom "
@@ -136,7 +136,7 @@ GROUPS: Final = (
     ),
     Group(
         "Service",
-        "Restarts and time limits",
+        "Restarts, timeouts",
         _SUPPORTED,
         "Restart RestartSec RestartPreventExitStatus RestartForceExitStatus SuccessExitStatus "
         "TimeoutStartSec TimeoutStopSec TimeoutSec RuntimeMaxSec RuntimeRandomizedExtraSec "
@@ -144,7 +144,7 @@ GROUPS: Final = (
     ),
     Group(
         "Service",
-        "What needs systemd's sockets or bus",
+        "Sockets, watchdog",
         _REJECTED,
         "Sockets OpenFile USBFunctionDescriptors USBFunctionStrings WatchdogSec=0|infinity "
         "ExitType=main RestartMode=normal",
@@ -152,21 +152,21 @@ GROUPS: Final = (
     ),
     Group(
         "Service",
-        "Other ends of a time limit",
+        "Timeout modes",
         _REJECTED,
         "TimeoutStartFailureMode=terminate TimeoutStopFailureMode=terminate",
         "use KillSignal=",
     ),
     Group(
         "Service",
-        "Actions on the machine",
+        "Machine actions",
         _REJECTED,
         "StartLimitAction=none FailureAction=none",
         _USE_SYSTEMD_ADVICE,
     ),
     Group(
         "Service",
-        "What has no effect on a fleet's services",
+        "Miscellaneous",
         _IGNORED,
         "ExecReload ExecReloadPost ReloadSignal BusName PIDFile GuessMainPID "
         "NonBlocking FileDescriptorStoreMax FileDescriptorStorePreserve TimeoutAbortSec "
@@ -175,19 +175,19 @@ GROUPS: Final = (
     # --- systemd.exec(5)
     Group(
         "Service",
-        "Who a program is, and where it runs",
+        "Process identity",
         _SUPPORTED,
         "User Group SupplementaryGroups WorkingDirectory RootDirectory UMask NoNewPrivileges "
         "CapabilityBoundingSet AmbientCapabilities",
     ),
     Group(
         "Service",
-        "Environment, input and output",
+        "Environment, I/O",
         _SUPPORTED,
         "Environment EnvironmentFile PassEnvironment UnsetEnvironment ExecSearchPath "
         "StandardInput StandardOutput StandardError SyslogIdentifier SyslogLevelPrefix "
         "IgnoreSIGPIPE",
-        "input comes from null or file:",
+        "input must be null or file:",
     ),
     Group(
         "Service",
@@ -199,32 +199,32 @@ GROUPS: Final = (
     ),
     Group(
         "Service",
-        "Limits of a process",
+        "Resource limits",
         _SUPPORTED,
         "LimitCPU LimitFSIZE LimitDATA LimitSTACK LimitCORE LimitRSS LimitNOFILE LimitAS "
         "LimitNPROC LimitMEMLOCK LimitSIGPENDING LimitMSGQUEUE LimitNICE LimitRTPRIO LimitRTTIME",
     ),
     Group(
         "Service",
-        "Users and rights that systemd makes",
+        "Security contexts",
         _REJECTED,
         "DynamicUser PAMName SecureBits SELinuxContext AppArmorProfile "
         "SmackProcessLabel KeyringMode=inherit Personality",
-        "create a user, and name it in User=",
+        "create a user and set User=",
     ),
     Group(
         "Service",
-        "Parts of the disk that a program does not see, or cannot change",
+        "Filesystem sandboxing",
         _SUPPORTED,
         "MountAPIVFS BindPaths BindReadOnlyPaths TemporaryFileSystem ReadOnlyPaths "
         "ReadOnlyDirectories InaccessiblePaths InaccessibleDirectories PrivateTmp PrivateDevices "
         "PrivateMounts ProtectSystem ProtectHome ProtectKernelTunables ProtectKernelModules "
         "ProtectKernelLogs ProtectControlGroups ProtectClock ReadWritePaths ReadWriteDirectories",
-        "by root only, and not together with RootDirectory=",
+        "requires root; incompatible with RootDirectory=",
     ),
     Group(
         "Service",
-        "Other views of the disk",
+        "Images, mounts",
         _REJECTED,
         "RootImage RootImageOptions RootEphemeral RootHash RootHashSignature RootVerity "
         "RootImagePolicy MountImagePolicy ExtensionImagePolicy MountImages ExtensionImages "
@@ -234,7 +234,7 @@ GROUPS: Final = (
     ),
     Group(
         "Service",
-        "Other views of the machine",
+        "Other sandboxing",
         _REJECTED,
         "PrivateNetwork NetworkNamespacePath PrivateIPC IPCNamespacePath PrivateUsers PrivatePIDs "
         "PrivateBPF UserNamespacePath ProtectHostname RestrictNamespaces RestrictAddressFamilies "
@@ -244,7 +244,7 @@ GROUPS: Final = (
     ),
     Group(
         "Service",
-        "Credentials and terminals",
+        "Credentials",
         _REJECTED,
         "LoadCredential LoadCredentialEncrypted SetCredential SetCredentialEncrypted "
         "ImportCredential StandardInputText StandardInputData",
@@ -252,18 +252,18 @@ GROUPS: Final = (
     ),
     Group(
         "Service",
-        "How quickly a program runs, and how it is logged",
+        "Scheduling, logging",
         _IGNORED,
         "Nice CPUAffinity OOMScoreAdjust CoredumpFilter TimerSlackNSec IOSchedulingClass "
         "IOSchedulingPriority CPUSchedulingPolicy CPUSchedulingPriority CPUSchedulingResetOnFork "
         "NUMAPolicy NUMAMask MemoryKSM SyslogFacility SyslogLevel LogLevelMax "
         "LogRateLimitIntervalSec LogRateLimitBurst LogExtraFields LogFilterPatterns LogNamespace "
         "LimitLOCKS",
-        "it runs and logs as other programs do",
+        "the defaults apply",
     ),
     Group(
         "Service",
-        "What only belongs to something refused, or cleans up",
+        "Terminals, cleanup",
         _IGNORED,
         "ExecPaths SystemCallErrorNumber SystemCallLog TTYPath TTYReset TTYVHangup "
         "TTYVTDisallocate TTYRows TTYColumns UtmpIdentifier UtmpMode RemoveIPC TimeoutCleanSec "
@@ -272,17 +272,15 @@ GROUPS: Final = (
     # --- systemd.kill(5)
     Group(
         "Service",
-        "How processes are ended",
+        "Termination",
         _SUPPORTED,
         "KillMode KillSignal SendSIGHUP SendSIGKILL FinalKillSignal",
     ),
-    Group(
-        "Service", "Signals of systemd's own restarts", _IGNORED, "RestartKillSignal WatchdogSignal"
-    ),
+    Group("Service", "Restart signals", _IGNORED, "RestartKillSignal WatchdogSignal"),
     # --- systemd.resource-control(5)
     Group(
         "Service",
-        "Shares and limits of control groups",
+        "Cgroup limits",
         _IGNORED,
         "Slice Delegate DelegateSubgroup DisableControllers CPUAccounting CPUWeight "
         "StartupCPUWeight CPUShares StartupCPUShares CPUQuota CPUQuotaPeriodSec AllowedCPUs "
@@ -297,21 +295,21 @@ GROUPS: Final = (
         "BlockIODeviceWeight BlockIOReadBandwidth BlockIOWriteBandwidth IPAccounting "
         "ManagedOOMSwap ManagedOOMMemoryPressure ManagedOOMMemoryPressureLimit "
         "ManagedOOMMemoryPressureDurationSec ManagedOOMPreference CoredumpReceive",
-        "other programs on the machine may run slower",
+        "resource use is not limited",
     ),
     Group(
         "Service",
-        "Filters of control groups",
+        "Cgroup filters",
         _REJECTED,
         "DeviceAllow DevicePolicy=auto IPAddressAllow IPAddressDeny IPIngressFilterPath "
         "IPEgressFilterPath BPFProgram SocketBindAllow SocketBindDeny RestrictNetworkInterfaces "
         "NFTSet",
-        "filter on the machine, or in a container",
+        "use a firewall or a container",
     ),
     # --- systemd.unit(5), [Install]
-    Group("Install", "Units that pull this one in", _SUPPORTED, "WantedBy RequiredBy"),
-    Group("Install", "Units that keep this one up", _REJECTED, "UpheldBy", "use Restart="),
-    Group("Install", "What systemctl enable needs", _IGNORED, "Alias Also DefaultInstance"),
+    Group("Install", "Reverse dependencies", _SUPPORTED, "WantedBy RequiredBy"),
+    Group("Install", "Automatic restarts", _REJECTED, "UpheldBy", "use Restart="),
+    Group("Install", "Enablement", _IGNORED, "Alias Also DefaultInstance"),
 )
 
 _FALSE_VALUES: Final = frozenset(("", "no", "n", "0", "false", "f", "off"))

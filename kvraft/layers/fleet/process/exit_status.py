@@ -96,7 +96,7 @@ def signal_number(text: str) -> int:
     elif f"SIG{name}" in signal.Signals.__members__:
         number = signal.Signals[f"SIG{name}"]
     else:
-        raise ValueError("no signal has this name")
+        raise ValueError("unknown signal name")
     if number not in signal.valid_signals():
-        raise ValueError("no signal has this number")
+        raise ValueError("unknown signal number")
     return int(number)

@@ -116,7 +116,7 @@ def _recover(unit: UnitDirectory) -> bool:
         _spawn(unit, found=True)
         return True
     if not processes.kill_marked(unit.path):
-        raise BackendError(f"{unit.name}: processes of its last run cannot be killed")
+        raise BackendError(f"{unit.name}: cannot kill the processes of its previous run")
     execution.remove_private_tmp(before.private)
     ended = before._replace(state=State.DEAD, result=Result.SUCCESS, private="")
     unit.write(STATUS, ended.to_json())
@@ -145,11 +145,15 @@ def _spawn(unit: UnitDirectory, trigger: Mapping[str, str] = {}, *, found: bool 
                 check=False,
             )
         except subprocess.TimeoutExpired as error:
-            raise BackendError(f"{unit.name} has no runner: {error}") from error
+            raise BackendError(
+                f"cannot start the runner process of {unit.name}: {error}"
+            ) from error
         if ended.returncode:
             errors.seek(0)
             last = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
-            raise BackendError(f"{unit.name} has no runner: {last or ended.returncode}")
+            raise BackendError(
+                f"cannot start the runner process of {unit.name}: {last or ended.returncode}"
+            )
 
 
 def _find_blocked_units(
@@ -179,7 +183,7 @@ def _reason_without_plan(unit: UnitDirectory) -> str:
     """Return why a unit that has no plan cannot start."""
     if not unit.is_loaded():
         return f"Unit {unit.name} not found."
-    return unit.read(REJECTION) or f"Unit {unit.name} has no plan."
+    return unit.read(REJECTION) or f"Unit {unit.name} is not loaded properly."
 
 
 def _is_left_running(unit: UnitDirectory, before: Status) -> bool:

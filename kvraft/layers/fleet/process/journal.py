@@ -182,7 +182,7 @@ class OutputPipes:
         self._poll.register(pipe, select.POLLIN)
 
     def read(self, pipe: int) -> bool:
-        """Read what has arrived; False if there was nothing, or this is no pipe of a program."""
+        """Read the available output; False if there was none, or this is not a process's pipe."""
         source = self._sources.get(pipe)
         if source is None:
             return False

@@ -48,7 +48,9 @@ def mounts(values: Values, plan: Plan) -> tuple[Mount, ...]:
     if not found:
         return ()
     if plan.root:
-        raise BackendError("RootDirectory= cannot be combined here with other views of the disk")
+        raise BackendError(
+            "RootDirectory= cannot be combined with filesystem sandboxing without systemd"
+        )
     for managed in plan.folders:
         found.setdefault(managed.path, Mount(MountKind.WRITABLE, managed.path))
     return tuple(found[path] for path in sorted(found))
@@ -111,7 +113,7 @@ def _path_list_mounts(values: Values) -> Iterator[Mount]:
         options = [option for option in text.split(",") if option]
         for option in options:
             if option not in ("ro", "rw") and not option.startswith(_TMPFS_OPTIONS):
-                raise BackendError(f"TemporaryFileSystem={word}: the option {option} is not known")
+                raise BackendError(f"TemporaryFileSystem={word}: unknown option {option}")
         path = _normalize_path(values, "TemporaryFileSystem", path)
         yield Mount(MountKind.TMPFS, path, options=",".join(options))
 

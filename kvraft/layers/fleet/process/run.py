@@ -111,7 +111,7 @@ class Run:
         if state is not State.EXITED and not self._plan.oneshot:
             state = State.RUNNING
         self._status = before._replace(state=state, runner=os.getpid())
-        self._log(f"{self._plan.name}: Found again, after its runner was killed.")
+        self._log(f"{self._plan.name}: Adopted after its runner process was killed.")
         self._save_status()
         self._deadline_s = self._deadline_of(state)
         main = before.main
@@ -314,7 +314,7 @@ class Run:
             self._record_exit(pid, UNKNOWN_EXIT)
             succeeded = self._status.state in ENDING or _may_fail(self._plan, main)
             if not succeeded:
-                self._log(f"{self._plan.name}: Main process has ended, and nobody saw how.")
+                self._log(f"{self._plan.name}: Main process exited with an unknown status.")
                 self._record_failure(Result.LOST)
             if pid == self._control_pid:
                 self._control_pid = 0
@@ -409,7 +409,7 @@ class Run:
             execution.make_directories(self._plan)
             self._status = self._status._replace(private=execution.make_private_tmp(self._plan))
         except (OSError, KeyError) as error:
-            self._log(f"{self._plan.name}: Failed to make its directories: {error}")
+            self._log(f"{self._plan.name}: Failed to create directories: {error}")
             self._record_failure(Result.RESOURCES)
             return Event.BROKEN
         return self._run_commands(_EXEC_CONDITION)

@@ -225,7 +225,7 @@ def _with_timeouts(plan: Plan, values: Values) -> Plan:
 def _with_exit(plan: Plan, values: Values) -> Plan:
     restart = values.choice("Restart", tuple(Restart), Restart.NO)
     if plan.oneshot and restart in (Restart.ALWAYS, Restart.ON_SUCCESS):
-        raise BackendError(f"Restart={restart} would never let a unit with Type=oneshot end")
+        raise BackendError(f"Restart={restart} is not allowed with Type=oneshot")
     last_signal = values.parse_last(
         "FinalKillSignal", exit_status.signal_number, int(signal.SIGKILL)
     )
@@ -298,7 +298,9 @@ def _managed_directories(values: Values, host: Host) -> Iterator[ManagedDirector
                 removed = "always"
         for word in values.words(directive):
             if word.startswith("/") or ".." in word.split("/") or ":" in word:
-                raise BackendError(f"{directive}={word}: no path below {root(host)}")
+                raise BackendError(
+                    f"{directive}={word}: expected a relative path under {root(host)}"
+                )
             yield ManagedDirectory(
                 f"{root(host)}/{word}", f"{kind.upper()}_DIRECTORY", mode, removed
             )

@@ -44,7 +44,7 @@ REJECTION: Final = "refusal"
 STATUS: Final = "status.json"
 _FILE_MODE: Final = 0o644
 _DIRECTORY_MODE: Final = 0o755
-_PIPE_MODE: Final = 0o600  # who can write to it can stop the unit
+_PIPE_MODE: Final = 0o600  # write access allows stopping the unit
 _TEMPORARY_SUFFIX: Final = ".new"
 _OWN_FILES: Final = frozenset(
     f"{UNIT} {PLAN} {RELATIONS} {REJECTION} {STATUS} control journal journal.1 errors".split()
@@ -213,7 +213,7 @@ class UnitDirectory:
 
     def rejection(self) -> str:
         """Return why the unit can never run here; "" if it can."""
-        return "" if self.can_run() else self.read(REJECTION) or "it has no plan"
+        return "" if self.can_run() else self.read(REJECTION) or "the unit is not loaded properly"
 
     def is_planned(self) -> bool:
         """True if this release has translated or rejected the unit file."""

@@ -109,9 +109,7 @@ class Values:
     def choice(self, name: str, known: tuple[str, ...], default: str) -> str:
         value = self.last_raw(name) or default
         if value not in known:
-            raise BackendError(
-                f"{name}={value} needs systemd; without it there are {', '.join(known)}"
-            )
+            raise BackendError(f"{name}={value} needs systemd: use one of {', '.join(known)}")
         return value
 
     def words(self, name: str) -> tuple[str, ...]:
@@ -157,13 +155,13 @@ class Values:
 def parse_boolean(text: str) -> bool:
     """Parse `yes`, `no` and their synonyms. Raises ValueError."""
     if text.lower() not in _BOOLEANS:
-        raise ValueError("neither yes nor no")
+        raise ValueError("expected yes or no")
     return _BOOLEANS[text.lower()]
 
 
 def _parse_mode(text: str) -> int:
     if not re.fullmatch(r"[0-7]{1,4}", text):
-        raise ValueError("no mode such as 0755")
+        raise ValueError("expected an octal mode such as 0755")
     return int(text, 8)
 
 
@@ -178,7 +176,7 @@ def parse_timespan(text: str) -> float | None:
         total_s += float(part[1]) * _SECONDS[part[2]]
         at = part.end()
     if not at or at < len(text):
-        raise ValueError(f"{text} is no span of time such as 1min 30s")
+        raise ValueError(f"{text} is not a time span such as 1min 30s")
     return total_s
 
 
@@ -238,5 +236,5 @@ def _parse_capabilities(values: Iterable[str], default: frozenset[int]) -> froze
 def _capability_number(word: str) -> int:
     name = word.upper().removeprefix("CAP_")
     if name not in _CAPABILITIES:
-        raise ValueError(f"there is no capability {word}")
+        raise ValueError(f"unknown capability {word}")
     return _CAPABILITIES.index(name)

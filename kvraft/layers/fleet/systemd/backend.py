@@ -116,7 +116,7 @@ class SystemdBackend:
 
     async def load(self, name: str, file: UnitFile) -> None:
         if not _is_runnable_name(name):
-            raise BackendError(f"{name} cannot be loaded: no unit that runs has such a name")
+            raise BackendError(f"cannot load {name}: not the name of a runnable unit")
         paths = [self._files.path(name)]
         async with self._change_lock:
             self._stopping.discard(name)
@@ -128,7 +128,7 @@ class SystemdBackend:
             except (OSError, SystemdError) as error:
                 with contextlib.suppress(SystemdError):
                     await self._forget(name)
-                raise BackendError(f"{name} cannot be loaded: {error}") from error
+                raise BackendError(f"cannot load {name}: {error}") from error
 
     async def unload(self, name: str) -> None:
         """See `UnitBackend.unload`. Units without a file here belong to the machine."""
@@ -234,7 +234,10 @@ async def last_change_s(name: str, user: bool) -> float:
     text, _ = await _systemctl(user, "show", f"--property={_STATE_CHANGE_PROPERTY}", "--", name)
     since_us = text.strip().removeprefix(f"{_STATE_CHANGE_PROPERTY}=")
     if not since_us.isdecimal():
-        raise BackendError(f"systemctl does not say since when {name} is so: {text.strip()}")
+        raise BackendError(
+            f"cannot read the time of the last state change of {name} from systemctl: "
+            f"{text.strip()}"
+        )
     return int(since_us) / 1_000_000
 
 
@@ -246,7 +249,7 @@ async def _systemctl(user: bool, *words: str) -> tuple[str, int]:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
                 text, _ = await process.communicate()
         except TimeoutError:
-            reason = f"systemctl {words[0]} {words[-1]} has not ended in {STATUS_TIMEOUT_S:.0f} s"
+            reason = f"systemctl {words[0]} {words[-1]} timed out after {STATUS_TIMEOUT_S:.0f} s"
             raise BackendError(reason) from None
     return text.decode(errors="replace"), process.returncode or 0
 
@@ -264,7 +267,7 @@ async def unit_journal(
             async for line in process.stdout:
                 yield line.decode(errors="replace").removesuffix("\n")
         except ValueError:
-            reason = f"{name} has put out a line of more than {MAX_LINE_BYTES} bytes"
+            reason = f"{name} logged a line longer than {MAX_LINE_BYTES} bytes"
             raise BackendError(reason) from None
 
 
@@ -276,7 +279,7 @@ async def _subprocess(*command: str) -> AsyncIterator[Process]:
             *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, limit=MAX_LINE_BYTES
         )
     except OSError as error:
-        raise BackendError(f"{command[0]} cannot be run: {error.strerror}") from None
+        raise BackendError(f"cannot run {command[0]}: {error.strerror}") from None
     try:
         yield process
     finally:

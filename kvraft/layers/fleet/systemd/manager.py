@@ -67,7 +67,7 @@ class Manager:
             async with asyncio.timeout(CALL_TIMEOUT_S):
                 reply = await bus.call(message)
         except TimeoutError:
-            reason = f"systemd has not answered {method} in {CALL_TIMEOUT_S:.0f} s"
+            reason = f"systemd did not respond to {method} within {CALL_TIMEOUT_S:.0f} s"
             raise SystemdError(reason) from None
         except (OSError, EOFError) as error:
             raise SystemdError(f"the connection to systemd broke during {method}") from error
@@ -95,8 +95,8 @@ class Manager:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 return await self._dbus_fast.aio.MessageBus(bus_address=address).connect()
         except (OSError, EOFError, self._dbus_fast.DBusFastError) as error:
-            reason = str(error) or "no answer"
-            raise SystemdError(f"cannot reach systemd by way of {address}: {reason}") from error
+            reason = str(error) or "no response"
+            raise SystemdError(f"cannot reach systemd at {address}: {reason}") from error
 
 
 async def _wait_for_disconnect(bus: Any) -> None:
@@ -113,11 +113,11 @@ def bus_address(user: bool, environ: Mapping[str, str]) -> str:
         return address
     if directory := environ.get("XDG_RUNTIME_DIR"):
         return f"unix:path={directory}/bus"
-    raise SystemdError("there is no bus of this user: set DBUS_SESSION_BUS_ADDRESS")
+    raise SystemdError("cannot find this user's D-Bus session; set DBUS_SESSION_BUS_ADDRESS")
 
 
 def _call_error(code: str, body: list[Any]) -> SystemdError:
     reason = str(body[0]) if body else code
     if code in _NOT_PERMITTED:
-        reason += " Run as root, or with systemd-user for the units of this user."
+        reason += " Run as root, or set -systemd-user to run units as this user."
     return SystemdError(reason, code)

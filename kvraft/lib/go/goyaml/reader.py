@@ -21,7 +21,7 @@ MAX_DEPTH: Final = 100  # of nested lists and maps, aliases included; ten is usu
 CHARS_PER_VALUE: Final = 1024  # longer text counts as several values: an alias repeats it for free
 
 _MERGE: Final = "<<"
-_NO_BLANK: Final = "a no-break space stands where YAML wants a blank"
+_NO_BLANK: Final = "found a no-break space; use an ordinary space"
 # Web pages and word processors put such a non-ASCII space before or after a key.
 _NO_BREAK: Final = re.compile("[ -]*+([^\\s:#]++:)?\xa0")
 # JSON writes a character beyond U+FFFF as two escapes; YAML does not.
@@ -84,14 +84,14 @@ def decode(data: bytes) -> str:
     except UnicodeDecodeError as error:
         name = encoding[:6].rstrip("-").upper()
         line = data.count(b"\n", 0, error.start) + 1
-        raise DocumentError(f"this is not {name}; save the file as UTF-8", line) from None
+        raise DocumentError(f"invalid {name}; save the file as UTF-8", line) from None
 
 
 def read(text: str, yaml: Any, max_values: int) -> Document:
     """Read the first document, with PyYAML as `yaml`. Raises DocumentError."""
     if invalid := _INVALID.search(text):
         line = text.count("\n", 0, invalid.start()) + 1
-        raise DocumentError(f"YAML has no character {quote(invalid[0])}", line)
+        raise DocumentError(f"YAML does not allow the character {quote(invalid[0])}", line)
     if text.lstrip()[:1] in ("{", "["):
         text = _SURROGATE_PAIR.sub(_join_surrogates, text)
     builder = _Builder(yaml, max_values)
@@ -124,7 +124,7 @@ def _document_error(error: Any, text: str) -> DocumentError:
         if _NO_BREAK.match(line):
             return DocumentError(_NO_BLANK, number)
     if "\t" in indentation and re.search("token|tab", reason):
-        reason = "a tab indents this line, where YAML wants blanks"
+        reason = "this line is indented with a tab; use spaces"
     elif reason.endswith("start any token"):
         reason = f"{quote(text[mark.index])} cannot begin a value without quotes"
     elif begun and begun.line < mark.line and "block" not in error.context:
@@ -222,7 +222,9 @@ class _Builder:
     def _alias(self, event: Any, line: int) -> None:
         known = self._anchors.get(event.anchor)
         if known is None:
-            raise DocumentError(f"no anchor &{event.anchor} stands before this *", line)
+            raise DocumentError(
+                f"the anchor &{event.anchor} is not defined before this alias", line
+            )
         if isinstance(known, _OpenCollection):
             raise DocumentError(f"the value of &{event.anchor} contains itself", line)
         self._count(known.size, known.height, line)
@@ -263,4 +265,4 @@ def _pairs(ended: _OpenCollection) -> Iterator[tuple[Scalar, Node]]:
         elif isinstance(key, Scalar):
             yield key, value
         else:
-            raise DocumentError("a key is one word", key.line)
+            raise DocumentError("a key must be a scalar", key.line)

@@ -65,7 +65,7 @@ def tagged(tag: str, text: str) -> Value:
         try:
             data = b64decode("".join(text.split()), validate=True)
         except ValueError as error:
-            raise BadScalar(f"!!binary is no base64: {error}") from None
+            raise BadScalar(f"!!binary is not valid base64: {error}") from None
         return data.decode("utf-8", "surrogateescape")
     if kind not in ("int", "float", "bool", "null"):
         return text
@@ -73,7 +73,7 @@ def tagged(tag: str, text: str) -> Value:
     if kind == "float" and type(value) is int:
         value = float(value)
     if {int: "int", float: "float", bool: "bool", type(None): "null"}.get(type(value)) != kind:
-        raise BadScalar(f"{text} is no !!{kind}")
+        raise BadScalar(f"{text} is not a valid !!{kind}")
     return value
 
 

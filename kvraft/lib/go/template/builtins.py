@@ -1,7 +1,7 @@
-"""The functions that every template has: comparison, `index`, `slice`, `len`, escaping, printing.
+"""The built-in template functions: comparison, `index`, `slice`, `len`, escaping, printing.
 
-`and` and `or` are in `evaluation`, as they compute no operand after the one that decides. confd's
-own functions are in `confd/functions`. Texts of errors are Go's.
+`and` and `or` are in `evaluation`, because they short-circuit. confd's own functions are in
+`confd/functions`. Error messages are Go's.
 """
 
 from __future__ import annotations

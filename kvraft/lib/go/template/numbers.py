@@ -1,4 +1,4 @@
-"""Numbers as Go writes and reads them: 64-bit integers, floats, and the texts of its errors.
+"""Formats and parses 64-bit integers and floats as Go does, with Go's error messages.
 
 `verbs` adds widths, signs and padding.
 """

@@ -197,7 +197,7 @@ class PipelineParser:
 
     def _parenthesized(self) -> Pipeline:
         if self._parentheses == MAX_PARENTHESES:
-            self._cursor.fail(f"more than {MAX_PARENTHESES} parentheses within each other")
+            self._cursor.fail(f"more than {MAX_PARENTHESES} nested parentheses")
         self._parentheses += 1
         pipeline = self.pipeline("parenthesized pipeline", Kind.RIGHT)
         self._parentheses -= 1

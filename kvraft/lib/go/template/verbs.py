@@ -1,10 +1,10 @@
-"""Writes one value for one verb of `printf`. Values in the text of a template are written by `%v`.
+"""Formats one value for one verb of `printf`. Values in the text of a template use `%v`.
 
-A verb that does not fit the value gives an error inside the text, `%!d(string=x)`: printing never
-ends a rendering. `printf` reads the format strings.
+A verb that does not match the value's type puts an error into the output, `%!d(string=x)`:
+formatting never aborts a rendering. `printf` parses the format strings.
 
-Verbs for the address of a value (`%p`) or the bits of a float (`%b`, `%x`) are not there: to a
-template they are unknown verbs.
+The verbs for the address of a value (`%p`) and the bits of a float (`%b`, `%x`) are not
+implemented, and are treated as unknown verbs.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def _format_value(value: object, verb: str, style: Style) -> str:
             return _format_map(value, verb, style)
         case Struct():
             return _format_struct(value, verb, style)
-    raise TypeError(f"{value!r} is no value that a template can have")
+    raise TypeError(f"{value!r} is not a template value")
 
 
 def _format_bad_verb(value: object, verb: str, style: Style) -> str:

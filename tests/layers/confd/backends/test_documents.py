@@ -53,10 +53,10 @@ def test_maps_and_lists_are_paths():
     ("data", "message"),
     [
         (b"a: 1\nb: ]", "a.yaml: line 2: did not find expected node content"),
-        (b"- a", "a.yaml: the document is no map"),
-        (b"a", "a.yaml: the document is no map"),
+        (b"- a", "a.yaml: the top level of the document must be a map"),
+        (b"a", "a.yaml: the top level of the document must be a map"),
         (b"a: &a [*a]", "a.yaml: line 1: the value of &a contains itself"),
-        ("a: é".encode("latin-1"), "a.yaml: line 1: this is not UTF-8"),
+        ("a: é".encode("latin-1"), "a.yaml: line 1: invalid UTF-8"),
     ],
 )
 def test_bad_documents(data, message):
@@ -70,7 +70,7 @@ def test_a_file_does_not_fill_the_memory(monkeypatch):
     text = "a: &a [1, 1, 1, 1]\nb: &b [*a, *a, *a, *a]\nc: [*b, *b, *b, *b]"
     with pytest.raises(BackendError, match="line 3: the document has more than 50 values"):
         parse("a.yaml", text.encode())
-    with pytest.raises(BackendError, match="its keys have more than 5000 characters"):
+    with pytest.raises(BackendError, match="the total length of its keys exceeds 5000 characters"):
         parse("a.yaml", f"{'k' * 1000}: [1, 1, 1, 1, 1, 1]".encode())
 
 

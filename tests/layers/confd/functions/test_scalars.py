@@ -135,5 +135,5 @@ def test_quotient_and_remainder_belong_together(first, second):
 
 def test_sequences_have_a_bound():
     assert text_of(call("seq", 1, 3)) == "[1 2 3]"
-    with pytest.raises(FunctionError, match=f"more than {MAX_SEQUENCE} numbers"):
+    with pytest.raises(FunctionError, match=f"exceeds the limit of {MAX_SEQUENCE} numbers"):
         call("seq", 1, MAX_SEQUENCE + 1)

@@ -192,7 +192,7 @@ async def test_a_body_is_limited(world):
     body = io.BytesIO(b" " * (MAX_BODY_BYTES + 1))
     status, text = await world.send("PUT", UNIT, data=body)
     assert status == 413
-    assert json.loads(text)["error"]["message"] == "the body has more than 1048576 bytes"
+    assert json.loads(text)["error"]["message"] == "the request body exceeds 1048576 bytes"
 
 
 # --- what only ours can tell --------------------------------------------------------------------
@@ -220,8 +220,8 @@ async def test_status_with_the_exit_status_of_systemctl(world):
         ("?lines=2", 200, "short 0\nshort 1\n"),
         ("?lines=1&output=cat&follow=false", 200, "cat 0\n"),
         ("?lines=0", 200, ""),
-        ("?lines=-1", 400, "lines: a number up to 10000 is needed"),
-        ("?lines=10001", 400, "lines: a number up to 10000 is needed"),
+        ("?lines=-1", 400, "lines must be a number up to 10000"),
+        ("?lines=10001", 400, "lines must be a number up to 10000"),
         ("?output=odd", 500, "there is no output odd"),
         ("?output=odd&follow=true", 200, "there is no output odd\n"),
     ],

@@ -270,7 +270,10 @@ def test_units_that_are_rejected(name, body, status, message):
         ("{bad", "invalid character 'b' looking for beginning of object key string"),
         ("", "EOF"),
         ('{"name":', "unexpected end of JSON input"),
-        ("[" * 10_000 + "]" * 10_000, "it is nested too deeply, or has too long a number"),
+        (
+            "[" * 10_000 + "]" * 10_000,
+            "the JSON is nested too deeply, or contains a number that is too long",
+        ),
         ("[]", "json: cannot unmarshal array into Go value of type Unit"),
         (
             '{"name":1}',

@@ -47,7 +47,7 @@ async def test_a_socket_left_by_a_killed_daemon_is_replaced_and_one_in_use_is_no
         left.bind(path)
     async with served(f"unix://{path}"):
         assert await send(path) == "hello"
-        with pytest.raises(CannotListen, match="fleet.sock: another process serves there"):
+        with pytest.raises(CannotListen, match="fleet.sock: another process is already listening"):
             await serve(an_application(), f"unix://{path}", {})
         assert await send(path) == "hello"
 
@@ -119,7 +119,7 @@ def test_sockets_for_others_are_left_alone(environ):
     ("listen", "reason"),
     [
         ("/run/fleet.sock", "URL scheme must be http or https: /run/fleet.sock (unix:///PATH"),
-        ("https://127.0.0.1:0", "https://127.0.0.1:0: the API speaks http only"),
+        ("https://127.0.0.1:0", "https://127.0.0.1:0: the API does not support TLS"),
         ("http://127.0.0.1", 'URL address does not have the form "host:port"'),
         ("unix:///nosuch/fleet.sock", "unix:///nosuch/fleet.sock: No such file or directory"),
     ],

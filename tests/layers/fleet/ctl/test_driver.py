@@ -90,8 +90,8 @@ def test_requests_that_change_units():
     ("status", "body", "output"),
     [
         (404, "404 page not found\n", "googleapi: got HTTP response code 404 with body: 404 page"),
-        (200, "<html>", "the answer is not that of a fleetd"),
-        (200, "[]", "the answer is not that of a fleetd"),
+        (200, "<html>", "the response is not a JSON object"),
+        (200, "[]", "the response is not a JSON object"),
         (503, '{"error":{"code":503,"message":"no etcd"}}', "googleapi: Error 503: no etcd"),
     ],
 )
@@ -108,8 +108,8 @@ def test_a_response_that_is_none(status, body, output):
 def test_a_socket_that_is_not_there(tmp_path):
     path = f"{tmp_path}/fleet.sock"
     output = (
-        f"no kvraft-fleetd answers: dial unix {path}: connect: no such file or directory; "
-        "start one there with --api-listen, or say with --endpoint where one is\n"
+        f"cannot connect to kvraft-fleetd: dial unix {path}: connect: no such file or directory; "
+        "start the daemon with --api-listen, or set --endpoint to its address\n"
     )
     for words, doing in (
         (["list-units"], "Error retrieving list of units from repository: "),
@@ -128,7 +128,7 @@ def test_a_socket_of_another_user():
 
     transport = Transport(ssl.create_default_context, 1.0, rejected)
     driver = ApiDriver(transport, parse_url("http://x"), "unix:///x", 1.0)
-    with pytest.raises(NoFleetd, match="permission denied; it may be there for root"):
+    with pytest.raises(NoFleetd, match="permission denied; run as root"):
         driver.fleet("machines")
 
 
@@ -136,7 +136,7 @@ def test_a_fleetd_that_hangs_up(tmp_path):
     endpoint = f"unix://{tmp_path}/fleet.sock"
     with serving_once(f"{tmp_path}/fleet.sock", b""):
         ran = run(f"--endpoint={endpoint}", "list-units")
-    output = f"no answer from the kvraft-fleetd at {endpoint}: EOF\n"
+    output = f"no response from kvraft-fleetd at {endpoint}: EOF\n"
     assert ran.err == "Error retrieving list of units from repository: " + output
 
 

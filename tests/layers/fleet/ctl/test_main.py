@@ -121,7 +121,7 @@ def test_json_has_all_that_is_known():
     assert machine == {"machine": "a" * 32, "ip": "10.0.0.1", "metadata": {"role": "web"}}
     assert fleetctl(FakeFleet(), "list-units", "--output=json").out == "[]\n"
     rejected = fleetctl(fleet, "list-units", "--output=yaml")
-    assert rejected == (1, "", 'Unknown output "yaml": it is table or json\n')
+    assert rejected == (1, "", 'Unknown output "yaml": use table or json\n')
 
 
 def test_a_fleet_that_does_not_respond():
@@ -153,4 +153,4 @@ def test_a_script_that_the_shell_reads(shell):
 
 def test_an_unknown_shell():
     ran = fleetctl(FakeFleet(), "completion", "csh")
-    assert ran == (2, "", "Give one shell: bash, zsh, fish\n")
+    assert ran == (2, "", "Specify one shell: bash, zsh, fish\n")

@@ -79,7 +79,7 @@ def test_hosts_of_tunnels(tunnel, host, port):
 
 @pytest.mark.parametrize("tunnel", [":22", "gate:ssh", "gate:"])
 def test_a_tunnel_to_nowhere(tunnel):
-    with pytest.raises(SshError, match="give HOST or HOST:PORT"):
+    with pytest.raises(SshError, match="expected HOST or HOST:PORT"):
         ssh.forward(ACCESS._replace(tunnel=tunnel), "/tmp/x/sock", "/run/fleet.sock")
 
 
@@ -91,15 +91,15 @@ def test_a_tunnel_to_nowhere(tunnel):
         (ssh.machine_by_id, "zz", "machine does not exist"),
         (ssh.machine_of_unit, "web@1", "90c1e40c"),
         (ssh.machine_of_unit, "nosuch", "unit does not exist"),
-        (ssh.machine_of_unit, "idle", "unit idle.service is on no machine"),
-        (ssh.machine_of_unit, "lost", "unit lost.service is on no machine"),
+        (ssh.machine_of_unit, "idle", "unit idle.service is not scheduled to a machine"),
+        (ssh.machine_of_unit, "lost", "unit lost.service is not scheduled to a machine"),
         (ssh.machine_of_unit, "everywhere", "global units unsupported"),
         (ssh.machine_or_unit, "web@1", "90c1e40c"),
         (ssh.machine_or_unit, "72b", "72bda158"),
         (
             ssh.machine_or_unit,
             "90c1",
-            "90c1 is both a machine and a unit: give --machine or --unit",
+            "90c1 is both a machine and a unit; use --machine or --unit",
         ),
         (ssh.machine_or_unit, "72", "could not find matching unit or machine"),
         (ssh.machine_or_unit, "everywhere", "could not find matching unit or machine"),
@@ -164,6 +164,6 @@ def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
 
 def test_no_tunnel(fake_ssh):
     fake_ssh.write_text("#!/bin/sh\nexit 255\n")
-    reason = "failed initializing SSH client: no connection to gate"
+    reason = "failed initializing SSH client: cannot connect to gate"
     output = f"Unable to initialize client: {reason}\n"
     assert run("--tunnel=gate", "list-machines") == (1, "", output)

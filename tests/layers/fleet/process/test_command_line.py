@@ -62,10 +62,10 @@ def test_prefixes(line, command):
     [
         ("bin/a", "neither"),
         ("-", "neither"),
-        ("@/bin/a", "name is missing"),
-        ("+!/bin/a", "contradicts itself"),
-        ("--/bin/a", "contradicts itself"),
-        ("/bin/a 'b", "quotation mark"),
+        ("@/bin/a", "must be followed by the value"),
+        ("+!/bin/a", "conflicting prefixes"),
+        ("--/bin/a", "conflicting prefixes"),
+        ("/bin/a 'b", "missing closing quote"),
     ],
 )
 def test_bad_command_lines_are_rejected(line, reason):

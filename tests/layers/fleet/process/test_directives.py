@@ -22,10 +22,7 @@ from kvraft.layers.fleet.process.values import Values
 from kvraft.layers.fleet.unit_file import Option, parse
 from tests.layers.fleet.process.units import service
 
-SLOWER = (
-    "CPUShares= in [Service] has no effect without systemd: "
-    "other programs on the machine may run slower"
-)
+SLOWER = "CPUShares= in [Service] has no effect without systemd: resource use is not limited"
 
 
 def test_each_directive_is_in_one_group():
@@ -114,7 +111,7 @@ def test_the_manual_shows_this_table():
 
 
 PAGE = Path(__file__).parents[4] / "docs" / "units.md"
-_HEAD = "| | Without systemd | Directives |\n|---|---|---|\n"
+_HEAD = "| Topic | Without systemd | Directives |\n|---|---|---|\n"
 _ALL = re.compile(r"<!-- directives -->\n.*?<!-- end of directives -->\n", re.DOTALL)
 
 

@@ -102,23 +102,31 @@ REJECTED = [
     ("a@.service", ["ExecStart=/bin/true"], "template"),
     ("a.service", ["Type=simple"], "no ExecStart="),
     ("a.service", ["ExecStop=/bin/true"], "no ExecStart="),
-    ("a.service", ["Type=oneshot", "ExecStart=/bin/true", "Restart=always"], "never let"),
-    ("a.service", ["ExecStart=/bin/true", "UMask=9"], "UMask=9: no mode"),
-    ("a.service", ["ExecStart=/bin/true", "LimitAS=many"], "LimitAS=many: no number of bytes"),
-    ("a.service", ["ExecStart=/bin/true", "CapabilityBoundingSet=FLY"], "no capability FLY"),
-    ("a.service", ["ExecStart=/bin/true", "WorkingDirectory=x"], "no path from / on"),
+    (
+        "a.service",
+        ["Type=oneshot", "ExecStart=/bin/true", "Restart=always"],
+        "not allowed with Type=oneshot",
+    ),
+    ("a.service", ["ExecStart=/bin/true", "UMask=9"], "UMask=9: expected an octal mode"),
+    ("a.service", ["ExecStart=/bin/true", "LimitAS=many"], "LimitAS=many: expected a size"),
+    ("a.service", ["ExecStart=/bin/true", "CapabilityBoundingSet=FLY"], "unknown capability FLY"),
+    ("a.service", ["ExecStart=/bin/true", "WorkingDirectory=x"], "not an absolute path"),
     ("a.service", ["ExecStart=/bin/true", "StandardInput=tty"], "StandardInput=tty needs systemd"),
-    ("a.service", ["ExecStart=/bin/true", "StateDirectory=../x"], "no path below /var/lib"),
-    ("a.service", ["ExecStart=/bin/true", "DynamicUser=yes"], "DynamicUser=yes .* in User="),
+    (
+        "a.service",
+        ["ExecStart=/bin/true", "StateDirectory=../x"],
+        "expected a relative path under /var/lib",
+    ),
+    ("a.service", ["ExecStart=/bin/true", "DynamicUser=yes"], "DynamicUser=yes .* set User="),
     ("a.service", ["Type=forking", "ExecStart=/bin/true"], "Type=forking needs systemd"),
     ("a.service", ["ExecStart=/bin/true", "ExecStart=/bin/true"], "needs Type=oneshot"),
     ("a.service", ["ExecStart=bin/true"], "ExecStart=bin/true: .* is neither"),
     ("a.service", ["ExecStart=/bin/true", "TimeoutStopSec=soon"], "TimeoutStopSec=soon: "),
-    ("a.service", ["ExecStart=/bin/true", "KillSignal=HELLO"], "no signal has this name"),
+    ("a.service", ["ExecStart=/bin/true", "KillSignal=HELLO"], "unknown signal name"),
     ("a.service", ["ExecStart=/bin/true", "KillSignal=99999"], "KillSignal"),
-    ("a.service", ["ExecStart=/bin/true", "RemainAfterExit=maybe"], "neither yes nor no"),
+    ("a.service", ["ExecStart=/bin/true", "RemainAfterExit=maybe"], "expected yes or no"),
     ("a.service", ["ExecStart=/bin/true", "StartLimitBurst=x"], "StartLimitBurst=x"),
-    ("a.service", ["ExecStart=/bin/true", 'Environment="A=1'], "quotation mark"),
+    ("a.service", ["ExecStart=/bin/true", 'Environment="A=1'], "missing closing quote"),
 ]
 
 
@@ -213,10 +221,10 @@ def test_rights_that_go_with_a_view():
     ("lines", "reason"),
     [
         (["PrivateTmp=yes", "RootDirectory=/srv"], "RootDirectory= cannot be combined"),
-        (["TemporaryFileSystem=/t:exec"], "the option exec is not known"),
+        (["TemporaryFileSystem=/t:exec"], "unknown option exec"),
         (["BindPaths=/a:/b:deep"], "deep is neither rbind nor norbind"),
-        (["ReadOnlyPaths=a"], "ReadOnlyPaths=a: no path from / on"),
-        (["ProtectSystem=maybe"], "ProtectSystem=maybe: neither yes nor no"),
+        (["ReadOnlyPaths=a"], "ReadOnlyPaths=a: not an absolute path"),
+        (["ProtectSystem=maybe"], "ProtectSystem=maybe: expected yes or no"),
     ],
 )
 def test_impossible_mounts_are_rejected(lines, reason):
@@ -259,7 +267,7 @@ def test_spans_of_time(text, seconds):
 
 @pytest.mark.parametrize("text", ["", "soon", "5 apples", "-1", "5s x"])
 def test_bad_spans_of_time(text):
-    with pytest.raises(ValueError, match="no span of time"):
+    with pytest.raises(ValueError, match="not a time span"):
         parse_timespan(text)
 
 

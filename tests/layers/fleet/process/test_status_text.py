@@ -164,7 +164,7 @@ def test_signals_by_name_and_number():
         assert signal_number(text) == number
         assert signal_number(signal_name(number)) == number
     for text in ("HELLO", "0", "99", "RTMIN+99"):
-        with pytest.raises(ValueError, match="no signal has this"):
+        with pytest.raises(ValueError, match="unknown signal"):
             signal_number(text)
 
 

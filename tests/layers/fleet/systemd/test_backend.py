@@ -130,7 +130,7 @@ async def test_a_name_that_no_running_unit_has_leaves_nothing(backend):
     bad = ("x.snapshot", "a@.service", "../a.service", "a@b.mount")
     await load(backend, HELLO, SLEEPER)
     for name in bad:
-        with pytest.raises(BackendError, match="cannot be loaded: "):
+        with pytest.raises(BackendError, match="cannot load .*: "):
             await backend.load(name, SLEEPER)
     assert await backend.units() == {HELLO: SLEEPER.hash}
     states = await backend.states([HELLO, *bad])

@@ -174,7 +174,7 @@ def test_units_continue_when_fleetd_is_killed_and_belong_to_the_next_one(fleet, 
     machine = fleet.machines[IDS[0]]
     before = machine.systemctl("show", "-P", "InvocationID", unit)
     machine.systemctl("kill", "--signal=KILL", "fleet.service")
-    found = f"units of an earlier life are here: {unit}"
+    found = f"found units from a previous run: {unit}"
     measured("a new fleetd finds its units", lambda: found in machine.journal("fleet.service"))
     assert fleet.places()[unit] == [IDS[0]]
     assert machine.systemctl("show", "-P", "InvocationID", unit) == before != "\n"

@@ -42,7 +42,9 @@ async def test_since_when_a_unit_is_what_it_is(programs):
     programs("systemctl", 'echo "StateChangeTimestampMonotonic=${#5}500000"')
     assert await backend.last_change_s("a.service", True) == 9.5
     programs("systemctl", "echo nothing")
-    with pytest.raises(BackendError, match=r"since when a\.service is so: nothing"):
+    with pytest.raises(
+        BackendError, match=r"last state change of a\.service from systemctl: nothing"
+    ):
         await backend.last_change_s("a.service", False)
 
 
@@ -56,12 +58,12 @@ async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
 async def test_a_line_without_an_end_is_rejected(programs, monkeypatch):
     monkeypatch.setattr(backend, "MAX_LINE_BYTES", 100)
     programs("journalctl", "while :; do printf 0123456789; done")
-    with pytest.raises(BackendError, match=r"a\.service has put out a line of more than 100 bytes"):
+    with pytest.raises(BackendError, match=r"a\.service logged a line longer than 100 bytes"):
         await read()
 
 
 async def test_a_missing_program_is_named(programs):
-    with pytest.raises(BackendError, match="systemctl cannot be run: No such file"):
+    with pytest.raises(BackendError, match="cannot run systemctl: No such file"):
         await backend.unit_status("a.service", False)
 
 
@@ -92,7 +94,7 @@ async def test_a_user_without_a_bus_hears_what_is_missing():
 
 async def test_a_bus_that_is_not_there_is_named(tmp_path, monkeypatch):
     monkeypatch.setenv("DBUS_SYSTEM_BUS_ADDRESS", f"unix:path={tmp_path}/none")
-    with pytest.raises(SystemdError, match=f"by way of unix:path={tmp_path}/none: .*No such file"):
+    with pytest.raises(SystemdError, match=f"systemd at unix:path={tmp_path}/none: .*No such file"):
         await Manager(False).call("Reload")
 
 
@@ -103,7 +105,7 @@ async def test_a_bus_that_says_nothing_is_not_waited_for_forever(tmp_path, monke
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(path)
         server.listen()
-        with pytest.raises(SystemdError, match="no answer"):
+        with pytest.raises(SystemdError, match="no response"):
             await Manager(False).call("Reload")
 
 

@@ -68,22 +68,22 @@ def test_lines():
 def test_wrong_documents():
     for text, reason in (
         ("a:\n  b: 1\n c: 2", "line 3: did not find expected key"),
-        ("a:\n\tb: 1", "line 2: a tab indents this line, where YAML wants blanks"),
+        ("a:\n\tb: 1", "line 2: this line is indented with a tab; use spaces"),
         (
             "a: [1\n\nb: 2",
             "line 3: did not find expected ',' or ']' while parsing a flow sequence of line 1",
         ),
-        ("a:\xa01", "line 1: a no-break space stands where YAML wants a blank"),
-        ("a:\n  b:\xa01", "line 2: a no-break space stands where YAML wants a blank"),
-        ("a:\n  \xa0b: 1", "line 2: a no-break space stands where YAML wants a blank"),
-        ("a: 1\nb:\xa01\nc: 1", "line 2: a no-break space stands where YAML wants a blank"),
-        ("a: 1\nb: \0", 'line 2: YAML has no character "\\x00"'),
-        ("a:\n- *b", "line 2: no anchor &b stands before this *"),
+        ("a:\xa01", "line 1: found a no-break space; use an ordinary space"),
+        ("a:\n  b:\xa01", "line 2: found a no-break space; use an ordinary space"),
+        ("a:\n  \xa0b: 1", "line 2: found a no-break space; use an ordinary space"),
+        ("a: 1\nb:\xa01\nc: 1", "line 2: found a no-break space; use an ordinary space"),
+        ("a: 1\nb: \0", 'line 2: YAML does not allow the character "\\x00"'),
+        ("a:\n- *b", "line 2: the anchor &b is not defined before this alias"),
         ("a: &b [*b]", "line 1: the value of &b contains itself"),
         ("a: 1\n<<: 2", "line 2: << takes a map, or a list of maps"),
-        ("a: 1\n? [b]\n: 2", "line 2: a key is one word"),
+        ("a: 1\n? [b]\n: 2", "line 2: a key must be a scalar"),
         ("a: @b", 'line 1: "@" cannot begin a value without quotes'),
-        ("a:\n- !!int b", "line 2: b is no !!int"),
+        ("a:\n- !!int b", "line 2: b is not a valid !!int"),
     ):
         assert refusal(text) == reason
 
@@ -112,8 +112,8 @@ def test_files_as_they_are_saved():
         assert decode(text.encode(encoding)) == text, encoding
     assert decode(b"") == ""
     for data, reason in (
-        (text.encode("latin-1"), "line 1: this is not UTF-8; save the file as UTF-8"),
-        (text.encode("utf-16")[:-1], "line 2: this is not UTF-16; save the file as UTF-8"),
+        (text.encode("latin-1"), "line 1: invalid UTF-8; save the file as UTF-8"),
+        (text.encode("utf-16")[:-1], "line 2: invalid UTF-16; save the file as UTF-8"),
     ):
         with pytest.raises(DocumentError) as refused:
             decode(data)

@@ -136,7 +136,7 @@ def test_parentheses_nest_within_a_bound():
     fits = "(" * MAX_PARENTHESES + "1" + ")" * MAX_PARENTHESES
     parse("t", f"{{{{{fits}}}}}", FUNCTIONS)
     assert refusal(f"{{{{({fits})}}}}") == (
-        f"template: t:1: more than {MAX_PARENTHESES} parentheses within each other"
+        f"template: t:1: more than {MAX_PARENTHESES} nested parentheses"
     )
 
 

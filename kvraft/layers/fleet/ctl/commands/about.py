@@ -30,7 +30,7 @@ def verify(context: Context, _flags: Flags, _arguments: Sequence[str]) -> int:
 def completion(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     make = scripts.SHELLS.get(arguments[0]) if len(arguments) == 1 else None
     if make is None:
-        raise Failure(f"Give one shell: {', '.join(scripts.SHELLS)}\n", OWN_USAGE)
+        raise Failure(f"Specify one shell: {', '.join(scripts.SHELLS)}\n", OWN_USAGE)
     commands = [
         scripts.CompletedCommand(
             command.name,

@@ -50,9 +50,9 @@ _MAIN_EXIT: Final = re.compile(
 def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     word = flags.text("for")
     if word not in STATES:
-        raise Failure(f"--for {word}: it is one of {', '.join(sorted(STATES))}\n", OWN_USAGE)
+        raise Failure(f"--for {word}: must be one of {', '.join(sorted(STATES))}\n", OWN_USAGE)
     if not arguments:
-        raise Failure("Give the units to wait for\n", OWN_USAGE)
+        raise Failure("Specify the units to wait for\n", OWN_USAGE)
     for name in map(names.complete, arguments):
         wait_for_state(context, name, word, flags.seconds("timeout"))
     return SUCCESS
@@ -60,11 +60,11 @@ def wait(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     name = single_unit(arguments)
-    with on_driver_error(f"Error reading the last lines of {name}"):
+    with on_driver_error(f"Error reading the stored log lines of {name}"):
         lines = context.driver.tail(name)
     if lines is None:
-        text = "it has not failed within the hour, or its fleetd has no --log-tail"
-        raise Failure(f"No lines are kept of {name}: {text}\n", EXIT_NOT_REACHED)
+        text = "it has not failed in the last hour, or its fleetd runs without --log-tail"
+        raise Failure(f"No log lines are stored for {name}: {text}\n", EXIT_NOT_REACHED)
     context.echo(lines.removesuffix("\n"))
     return SUCCESS
 
@@ -75,7 +75,7 @@ def tail(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
 def roll(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     """Replace the content of units one at a time, as long as each stays active."""
     if not arguments:
-        raise Failure("Give the units to replace\n", OWN_USAGE)
+        raise Failure("Specify the units to replace\n", OWN_USAGE)
     for argument in arguments:
         name = names.complete(argument)
         if (file := _new_content(context, argument, replace=True)) is None:
@@ -104,13 +104,13 @@ def wait_until_steady(context: Context, flags: Flags, name: str, timeout_s: floa
     for fleet in Poller(context, STEADY_S).poll("units", "states", only=[name]):
         progress.show("")
         if not is_in_state_everywhere(fleet, require_unit(fleet, name), "active"):
-            raise wait_failed(context, name, "active no more")
-        progress.show(f"{name} is active; for {STEADY_S:g} s it has to stay so")
+            raise wait_failed(context, name, "no longer active")
+        progress.show(f"{name} is active; checking that it stays active for {STEADY_S:g} s")
     progress.show("")
     later = _main_pids(context, flags, name)
     if any(later.get(machine, process) != process for machine, process in processes.items()):
         # machines report their units once a second, and a restart is quicker
-        text = f"{name} has died and was started again within {STEADY_S:g} s\n"
+        text = f"{name} exited and was restarted within {STEADY_S:g} s\n"
         raise Failure(text, EXIT_NOT_REACHED)
 
 
@@ -135,11 +135,14 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     before = fleet.units.get(name)
     if before is not None and before.desired is not DesiredState.INACTIVE:
         raise Failure(
-            f"{name} is {before.desired} already: fleetctl destroy {name}\n", BAD_ARGUMENTS
+            f"{name} is already {before.desired}; first run: fleetctl destroy {name}\n",
+            BAD_ARGUMENTS,
         )
     file = _new_content(context, arguments[0], replace=False)
     if requirements.read(file or require_unit(fleet, name).file).is_global:
-        raise Failure(f"{name} would run on every machine: leave out Global\n", BAD_ARGUMENTS)
+        raise Failure(
+            f"{name} would run on every machine; remove Global= to run it as a job\n", BAD_ARGUMENTS
+        )
     with on_driver_error(f"Error changing {name}"):
         if file is None:
             context.driver.set_desired_state(name, DesiredState.LAUNCHED)
@@ -182,7 +185,7 @@ def _wait_until_ended(context: Context, name: str, timeout_s: float) -> None:
             progress.show("")
             return
     progress.show("")
-    raise wait_failed(context, name, f"not over after {timeout_s:g} s")
+    raise wait_failed(context, name, f"not finished after {timeout_s:g} s")
 
 
 def _exit_status(fleet: Fleet, name: str, status: str) -> int:

@@ -39,7 +39,7 @@ class Finding(NamedTuple):
 def lint(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     """Print all findings as FILE:LINE: TEXT."""
     if not arguments:
-        raise Failure("Give the files to check\n", OWN_USAGE)
+        raise Failure("Specify the files to check\n", OWN_USAGE)
     clean = True
     for path in arguments:
         for line, text in _lint_file(path):
@@ -59,7 +59,7 @@ def _lint_file(path: str) -> list[Finding]:
     try:
         text = text_of(name)
         if text is None:
-            return [Finding(WHOLE_FILE, "there is no such file")]
+            return [Finding(WHOLE_FILE, "no such file")]
         found = findings(name, text, text_of)
     except submission.UnitSourceError as error:
         return [Finding(WHOLE_FILE, str(error))]
@@ -90,7 +90,9 @@ def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[F
     except unit_file.UnitFileError as error:
         return [Finding(error.line, str(error))]
     if not file.options:
-        return [Finding(WHOLE_FILE, "it has no options: a section in brackets comes first")]
+        return [
+            Finding(WHOLE_FILE, "the file has no options; start with a section such as [Service]")
+        ]
     try:
         requirements.check(file)
     except requirements.RequirementsError as error:
@@ -104,10 +106,10 @@ def findings(name: str, text: str, other: Callable[[str], str | None]) -> list[F
 def _suspicious_options(file: UnitFile) -> Iterator[tuple[str, str]]:
     """Yield the options of [X-Fleet] that have no effect, or a surprising one."""
     for option in requirements.unknown_options(file):
-        yield option, f"{option}: fleet knows no such option in [{SECTION}]"
+        yield option, f"{option}: unknown option in [{SECTION}]"
     for section in dict.fromkeys(option.section for option in file.options):
         if section != SECTION and section.lower() == SECTION.lower():
-            yield f"[{section}]", f"[{section}] has to be written [{SECTION}]"
+            yield f"[{section}]", f"[{section}] must be spelled [{SECTION}]"
     fleet = [option for option in file.options if option.section == SECTION]
     commented = [option for option in fleet if _TRAILING_COMMENT.search(option.value)]
     for _, option, value in commented:
@@ -117,24 +119,27 @@ def _suspicious_options(file: UnitFile) -> Iterator[tuple[str, str]]:
     file = UnitFile(tuple(option for option in fleet if option not in commented))
     for value in file.values(SECTION, "Global"):
         if not _is_boolean(value):
-            yield "Global", f"Global={value}: this counts as false; write true or false"
+            yield "Global", f"Global={value}: this value is treated as false; write true or false"
     needs = requirements.read(file)
     for pair in file.values(SECTION, "MachineMetadata"):
         if not pair.startswith('"') and (pair.count("=") != 1 or not all(pair.split("="))):
-            yield "MachineMetadata", f"MachineMetadata={pair}: it has no effect; write KEY=VALUE"
+            yield "MachineMetadata", f"MachineMetadata={pair}: ignored; write KEY=VALUE"
     for peer in needs.peers:
         if not _is_complete(peer):
-            yield "MachineOf", f"MachineOf={peer}: no unit is called so; write {peer}.service"
+            yield "MachineOf", f"MachineOf={peer}: not a full unit name; write {peer}.service"
     for option, globs in (("Conflicts", needs.conflicts), ("Replaces", needs.replaces)):
         for glob in globs:
             try:
                 translate(glob.pattern)
             except PatternError:
-                yield option, f"{option}={glob.pattern}: this pattern fits nothing"
+                yield option, f"{option}={glob.pattern}: this pattern cannot match any unit"
                 continue
             if not _is_complete(glob.pattern):
                 advice = f"write {glob.pattern}.service or {glob.pattern}*"
-                yield option, f"{option}={glob.pattern}: it has to fit a whole name; {advice}"
+                yield (
+                    option,
+                    f"{option}={glob.pattern}: the pattern must match a full unit name; {advice}",
+                )
 
 
 def _is_boolean(value: str) -> bool:
@@ -160,7 +165,7 @@ def _check_activated_unit(
     if text is None and own.instance:
         text = other(names.split(partner).template)
     if text is None:
-        return [Finding(WHOLE_FILE, f"it starts {partner}, which is not beside it")]
+        return [Finding(WHOLE_FILE, f"it starts {partner}, which is not in the same directory")]
     try:
         theirs = requirements.read(unit_file.parse(text), partner)
     except unit_file.UnitFileError:
@@ -171,7 +176,8 @@ def _check_activated_unit(
     return [
         Finding(
             WHOLE_FILE,
-            f"{partner} may be on another machine: write MachineOf={partner} into [{SECTION}]",
+            f"{partner} may be scheduled to another machine; add MachineOf={partner} to "
+            f"[{SECTION}]",
         )
     ]
 

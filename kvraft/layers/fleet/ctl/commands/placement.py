@@ -38,30 +38,34 @@ def why(context: Context, _flags: Flags, arguments: Sequence[str]) -> int:
     for line in reasons(fleet, unit):
         context.echo(line)
     if unit.needs.avoids:
-        _warn_of_leader(context, fleet, "heeds Avoid")
+        _warn_of_leader(context, fleet, "supports Avoid")
     return SUCCESS if unit.target or unit.needs.is_global else EXIT_NOT_REACHED
 
 
 def reasons(fleet: Fleet, unit: Unit) -> list[str]:
     """Explain a unit's placement: a line per machine, or one line if no machine is relevant."""
     if unit.desired not in (DesiredState.LOADED, DesiredState.LAUNCHED):
-        return [f"nobody has asked for it: fleetctl start {unit.name}"]
+        return [f"the unit is inactive; run: fleetctl start {unit.name}"]
     if not fleet.machines:
         return ["the fleet has no machines"]
     found = []
     rejections = constraints.rejection_reasons(fleet, unit)
     if unit.target and unit.target not in fleet.machines:
-        found.append(f"{unit.target[:SHORT_ID_LENGTH]} has it, and is gone")
+        found.append(f"{unit.target[:SHORT_ID_LENGTH]} has the unit, but is unreachable")
     for machine in sorted(fleet.machines):
         state = fleet.states.get((unit.name, machine))
         if machine == unit.target or (unit.needs.is_global and state):
-            text = f"has it: {state.active} {state.sub}" if state else "has it, and is to start it"
+            text = (
+                f"has the unit: {state.active} {state.sub}"
+                if state
+                else "has the unit, but has not started it yet"
+            )
         elif reason := rejections.get(machine):
             text = reason
         elif unit.target:
-            text = "could take it"
+            text = "is eligible"
         else:
-            text = "can take it: the engine has not given it out yet"
+            text = "is eligible; the engine has not scheduled the unit yet"
         found.append(f"{machine[:SHORT_ID_LENGTH]} {text}")
     return found
 
@@ -70,7 +74,10 @@ def _warn_of_leader(context: Context, fleet: Fleet, what: str) -> None:
     """Warn if the leading engine is not kvraft's, since only that one has the feature."""
     leader = fleet.machines.get(fleet.leader)
     if leader and not leader.is_kvraft:
-        context.warn(f"{leader.id[:SHORT_ID_LENGTH]} leads: only kvraft-fleetd {what}")
+        context.warn(
+            f"{leader.id[:SHORT_ID_LENGTH]} is the engine leader and runs fleetd; only "
+            f"kvraft-fleetd {what}"
+        )
 
 
 # --- drain ------------------------------------------------------------------------------
@@ -78,7 +85,7 @@ def _warn_of_leader(context: Context, fleet: Fleet, what: str) -> None:
 
 def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     if len(arguments) != 1:
-        raise Failure("Give one machine: fleetctl list-machines shows them\n", OWN_USAGE)
+        raise Failure("Specify one machine; see fleetctl list-machines\n", OWN_USAGE)
     fleet = read_fleet(context)
     try:
         machine = ssh.machine_by_id(fleet, arguments[0])
@@ -88,9 +95,9 @@ def drain(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     with on_driver_error(f"Error changing the metadata of {machine.id[:SHORT_ID_LENGTH]}"):
         context.driver.set_metadata(machine.id, constraints.DRAIN, None if undo else "true")
     if undo:
-        context.echo(f"{machine.id[:SHORT_ID_LENGTH]} takes units again")
+        context.echo(f"{machine.id[:SHORT_ID_LENGTH]} accepts units again")
         return SUCCESS
-    _warn_of_leader(context, fleet, "moves units away")
+    _warn_of_leader(context, fleet, "supports drain")
     return _wait_until_empty(context, machine, Poller(context, flags.seconds("timeout")))
 
 
@@ -112,7 +119,8 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
         left |= here
         if not left:
             context.echo(
-                f"{machine.id[:SHORT_ID_LENGTH]} is empty; drain --undo lets it take units again"
+                f"{machine.id[:SHORT_ID_LENGTH]} is drained; run drain --undo to schedule units "
+                "to it again"
             )
             return SUCCESS
         progress.show(f"{machine.id[:SHORT_ID_LENGTH]} still has {', '.join(sorted(left))}")
@@ -122,7 +130,9 @@ def _wait_until_empty(context: Context, machine: Machine, poller: Poller) -> int
 
 def _format_stuck_units(fleet: Fleet, machine: str, left: Sequence[str]) -> str:
     """List the units left on a machine, with the reasons why other machines reject them."""
-    lines = [f"{machine[:SHORT_ID_LENGTH]} is not empty, and gets nothing new until drain --undo:"]
+    lines = [
+        f"{machine[:SHORT_ID_LENGTH]} still has units, and accepts no new units until drain --undo:"
+    ]
     for name in left:
         rejections = constraints.rejection_reasons(fleet, fleet.units[name])
         others = [f"{each[:SHORT_ID_LENGTH]} {reason}" for each, reason in rejections.items()]
@@ -145,7 +155,7 @@ def rebalance(context: Context, flags: Flags, _arguments: Sequence[str]) -> int:
         where = f"{move.source[:SHORT_ID_LENGTH]} to {move.target[:SHORT_ID_LENGTH]}"
         state = fleet.states.get((move.unit, move.source))
         if state is None or state.active != "active":
-            context.echo(f"{move.unit} stays: it does not run, and would be started again")
+            context.echo(f"{move.unit} skipped: it is not running, and a move would start it")
             continue
         context.echo(f"{move.unit} from {where}")
         if not flags.boolean("dry-run"):

@@ -40,7 +40,7 @@ def test_tail(fleet):
     assert fleetctl(fleet, "tail", "a") == (0, "one\ntwo\n", "")
     ran = fleetctl(fleet, "tail", "b")
     assert (ran.code, ran.out) == (1, "")
-    assert ran.err.startswith("No lines are kept of b.service: ")
+    assert ran.err.startswith("No log lines are stored for b.service: ")
 
 
 def test_units_are_replaced_one_by_one(fleet, files):
@@ -85,7 +85,7 @@ def test_a_version_that_dies_soon_replaces_one_unit_only(fleet, files, monkeypat
     monkeypatch.setattr(fleet, "sleep", sleep_and_die)
     assert fleetctl(fleet, "roll", *names) == (
         *(1, ""),
-        "web@1.service is active no more: on aaaaaaaa.../10.0.0.1, failed (failed)\n",
+        "web@1.service is no longer active: on aaaaaaaa.../10.0.0.1, failed (failed)\n",
     )
     assert fleet.units[names[1]].file == before
 
@@ -101,7 +101,7 @@ def test_a_version_that_is_started_again_and_again(fleet, files, monkeypatch):
     monkeypatch.setattr(fleet, "local_status", status)
     assert fleetctl(fleet, "roll", "web.service") == (
         *(1, ""),
-        "web.service has died and was started again within 5 s\n",
+        "web.service exited and was restarted within 5 s\n",
     )
 
 
@@ -127,7 +127,11 @@ def test_a_job(fleet, files, end, main, code):
 def test_a_job_for_all_machines(fleet, files):
     (files / "job.service").write_text("[Service]\nExecStart=/bin/job\n[X-Fleet]\nGlobal=yes\n")
     ran = fleetctl(fleet, "run", "job.service")
-    assert ran == (1, "", "job.service would run on every machine: leave out Global\n")
+    assert ran == (
+        1,
+        "",
+        "job.service would run on every machine; remove Global= to run it as a job\n",
+    )
     assert not fleet.units
 
 
@@ -136,7 +140,7 @@ def test_a_job_that_no_machine_can_have(fleet, files):
         "[Service]\nExecStart=/bin/job\n[X-Fleet]\nMachineMetadata=role=db\n"
     )
     ran = fleetctl(fleet, "run", "job.service", "--timeout=10s")
-    why = "job.service: no machine can have it:\n  aaaaaaaa..., bbbbbbbb...: "
+    why = "job.service: not eligible for any machine:\n  aaaaaaaa..., bbbbbbbb...: "
     assert ran.err.startswith(why), "before the time is over"
 
 
@@ -146,7 +150,7 @@ def test_a_job_that_does_not_end(fleet, files):
     assert ran == (
         1,
         "",
-        "job.service is not over after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n",
+        "job.service is not finished after 10 s: on aaaaaaaa.../10.0.0.1, active (running)\n",
     )
     ran = fleetctl(fleet, "run", "job.service")
-    assert ran.err == "job.service is launched already: fleetctl destroy job.service\n"
+    assert ran.err == "job.service is already launched; first run: fleetctl destroy job.service\n"

@@ -22,7 +22,11 @@ def nothing(_name):
         ("web.service", SERVICE, []),
         ("web.service", "\ufeff[Service]\r\nExecStart=/bin/true  \r\n[X-Fleet]\r\nGlobal=true", []),
         ("web", SERVICE, [(0, 'unit name must contain "."')]),
-        ("web.service", "", [(0, "it has no options: a section in brackets comes first")]),
+        (
+            "web.service",
+            "",
+            [(0, "the file has no options; start with a section such as [Service]")],
+        ),
         (
             "web.service",
             "[Service]\nExecStart /bin/true\n",
@@ -40,30 +44,36 @@ def nothing(_name):
         (
             "a.service",
             FLEET + "Global=ture\n",
-            [(4, "Global=ture: this counts as false; write true or false")],
+            [(4, "Global=ture: this value is treated as false; write true or false")],
         ),
-        ("a.service", FLEET + "Foo=1\n", [(4, "Foo: fleet knows no such option in [X-Fleet]")]),
+        ("a.service", FLEET + "Foo=1\n", [(4, "Foo: unknown option in [X-Fleet]")]),
         (
             "a.service",
             SERVICE + "[X-fleet]\nGlobal=true\n",
-            [(3, "[X-fleet] has to be written [X-Fleet]")],
+            [(3, "[X-fleet] must be spelled [X-Fleet]")],
         ),
         (
             "a.service",
             FLEET + "MachineMetadata=role\nMachineMetadata=a=b\n",
-            [(4, "MachineMetadata=role: it has no effect; write KEY=VALUE")],
+            [(4, "MachineMetadata=role: ignored; write KEY=VALUE")],
         ),
         (
             "a@.service",
             FLEET + "MachineOf=web@%i\n",
-            [(4, "MachineOf=web@%i: no unit is called so; write web@%i.service")],
+            [(4, "MachineOf=web@%i: not a full unit name; write web@%i.service")],
         ),
         (
             "a@.service",
             FLEET + "Conflicts=a@*.service %p@* %n\nConflicts=nginx\nConflicts=a[.service\n",
             [
-                (4, "Conflicts=a[.service: this pattern fits nothing"),
-                (4, "Conflicts=nginx: it has to fit a whole name; write nginx.service or nginx*"),
+                (4, "Conflicts=a[.service: this pattern cannot match any unit"),
+                (
+                    4,
+                    (
+                        "Conflicts=nginx: the pattern must match a full unit name; write "
+                        "nginx.service or nginx*"
+                    ),
+                ),
             ],
         ),
     ],
@@ -75,13 +85,18 @@ def test_findings(name, text, expected):
 @pytest.mark.parametrize(
     ("name", "timer", "service", "expected"),
     [
-        ("a.timer", "", None, "it starts a.service, which is not beside it"),
-        ("a.timer", "Unit=b.service", None, "it starts b.service, which is not beside it"),
+        ("a.timer", "", None, "it starts a.service, which is not in the same directory"),
+        (
+            "a.timer",
+            "Unit=b.service",
+            None,
+            "it starts b.service, which is not in the same directory",
+        ),
         (
             "a.timer",
             "",
             SERVICE,
-            "a.service may be on another machine: write MachineOf=a.service into [X-Fleet]",
+            "a.service may be scheduled to another machine; add MachineOf=a.service to [X-Fleet]",
         ),
         ("a.timer", "[X-Fleet]\nMachineOf=a.service", SERVICE, None),
         ("a.timer", "", FLEET + "MachineOf=a.timer", None),
@@ -135,8 +150,8 @@ def test_files_as_people_save_them(tmp_path, monkeypatch):
     ran = fleetctl(FakeFleet(), "lint", *(f"{tmp_path}/{name}" for name in names))
     assert ran.code == 1
     assert ran.out.replace(f"{tmp_path}/", "").splitlines() == [
-        "bad.service:4: Globl: fleet knows no such option in [X-Fleet]",
-        "latin.service: not UTF-8: save it as UTF-8 (byte 22)",
-        "none.service: there is no such file",
+        "bad.service:4: Globl: unknown option in [X-Fleet]",
+        "latin.service: invalid UTF-8 at byte 22; save the file as UTF-8",
+        "none.service: no such file",
     ]
     assert fleetctl(FakeFleet(), "lint", str(good)) == (0, "", "")

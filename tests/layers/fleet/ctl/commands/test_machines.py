@@ -91,7 +91,9 @@ def test_a_machine_of_a_lab_is_called_from_there_only(tools, fleet, capfd):
     for words in (["status", "far@1"], ["journal", "far@1"], ["ssh", "far@1", "ls"]):
         ran = run(fleet, *words)
         assert ran.code == 1
-        assert ran.err.startswith("10.0.0.2 is a host of a lab; ask from there: kvraft lab enter")
+        assert ran.err.startswith(
+            "10.0.0.2 is a lab host; run the command inside the lab: kvraft lab enter"
+        )
         assert capfd.readouterr().out == ""
     environ = {"FLEET_MACHINE_ID": HERE, "KVRAFT_LAB_ROOT": ""}
     assert fleetctl(fleet, "ssh", "far@1", "ls", environ=environ).code == 0
@@ -138,7 +140,7 @@ def test_one_machine_of_several_that_cannot_be_read(tools, fleet, monkeypatch):
         255,
         "0682a8f2 | everywhere.service 10 short false",
     )
-    assert ran.err == "Unable to SSH to remote host: everywhere.service is there\n"
+    assert ran.err == "Unable to SSH to remote host: everywhere.service is on that host\n"
 
 
 def test_journal_there(tools, fleet, capfd):
@@ -197,13 +199,16 @@ def test_a_host_that_is_not_reached(tools, fleet, monkeypatch):
     monkeypatch.setenv("EXIT", "255")
     ran = run(fleet, "status", "far@1")
     assert ran.code == 255
-    assert ran.err == "Unable to SSH to remote host: far@1.service is there\n"
+    assert ran.err == "Unable to SSH to remote host: far@1.service is on that host\n"
 
 
 def test_no_ssh(fleet, monkeypatch):
     monkeypatch.setenv("PATH", "/nonexistent")
     ran = run(fleet, "ssh", "far@1", "ls")
-    assert (ran.code, ran.err) == (127, "ssh: no such file or directory; install it, or see PATH\n")
+    assert (ran.code, ran.err) == (
+        127,
+        "ssh: no such file or directory; install it, or check PATH\n",
+    )
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ def test_why_a_unit_waits(fleet):
     ran = fleetctl(fleet, "why", "web@3")
     assert ran.out.splitlines() == [
         "aaaaaaaa conflicts with web@1.service",
-        "bbbbbbbb needs role=web",
+        "bbbbbbbb lacks metadata role=web",
         "cccccccc conflicts with web@2.service",
     ]
     assert ran.code == 1
@@ -34,9 +34,9 @@ def test_why_a_unit_is_where_it_is(fleet):
     fleet.run("web.service", "MachineMetadata=role=web\n")
     ran = fleetctl(fleet, "why", "web")
     assert ran.out.splitlines() == [
-        "aaaaaaaa has it: failed failed",
-        "bbbbbbbb needs role=web",
-        "cccccccc could take it",
+        "aaaaaaaa has the unit: failed failed",
+        "bbbbbbbb lacks metadata role=web",
+        "cccccccc is eligible",
     ]
     assert ran.code == 0
 
@@ -44,7 +44,7 @@ def test_why_a_unit_is_where_it_is(fleet):
 def test_why_no_machine_runs_a_unit(fleet):
     fleet.run("web.service")
     fleet.set_desired_state("web.service", DesiredState.INACTIVE)
-    output = "nobody has asked for it: fleetctl start web.service\n"
+    output = "the unit is inactive; run: fleetctl start web.service\n"
     assert fleetctl(fleet, "why", "web").out == output
 
 
@@ -52,8 +52,8 @@ def test_why_no_machine_runs_a_unit(fleet):
     ("words", "output", "code"),
     [
         (["why", "nosuch"], "Unit nosuch.service does not exist.\n", 1),
-        (["why"], "Give one unit\n", 2),
-        (["drain"], "Give one machine: fleetctl list-machines shows them\n", 2),
+        (["why"], "Specify one unit\n", 2),
+        (["drain"], "Specify one machine; see fleetctl list-machines\n", 2),
         (["drain", "x"], "x: machine does not exist\n", 1),
     ],
 )
@@ -68,10 +68,10 @@ def test_a_machine_is_emptied(fleet):
     assert ran.out.splitlines() == [
         "a.service is on bbbbbbbb.../10.0.0.2",
         "d.service is on cccccccc...",
-        "aaaaaaaa is empty; drain --undo lets it take units again",
+        "aaaaaaaa is drained; run drain --undo to schedule units to it again",
     ]
     assert ran.code == 0
-    assert fleetctl(fleet, "drain", "--undo", "aaaa").out == "aaaaaaaa takes units again\n"
+    assert fleetctl(fleet, "drain", "--undo", "aaaa").out == "aaaaaaaa accepts units again\n"
     fleet.run("e.service")
     assert fleet.units["e.service"].target == A
 
@@ -80,9 +80,15 @@ def test_another_engine_leads(fleet):
     fleet.leader = B
     fleet.machines[C] = replace(fleet.machines[C], capabilities={WEIGHTED: False})
     ran = fleetctl(fleet, "drain", "aaaa")
-    assert ran.err == "bbbbbbbb leads: only kvraft-fleetd moves units away\n"
+    assert (
+        ran.err
+        == "bbbbbbbb is the engine leader and runs fleetd; only kvraft-fleetd supports drain\n"
+    )
     fleet.run("a.service", "Avoid=b*\n")
-    assert fleetctl(fleet, "why", "a").err == "bbbbbbbb leads: only kvraft-fleetd heeds Avoid\n"
+    assert (
+        fleetctl(fleet, "why", "a").err
+        == "bbbbbbbb is the engine leader and runs fleetd; only kvraft-fleetd supports Avoid\n"
+    )
     fleet.leader = C
     assert fleetctl(fleet, "why", "a").err == ""
 
@@ -103,8 +109,11 @@ def test_a_unit_that_cannot_leave(fleet):
     fleet.run("a.service", f"MachineID={A}\n")
     ran = fleetctl(fleet, "drain", "aaaa", "--timeout=1s")
     assert ran.err.splitlines() == [
-        "aaaaaaaa is not empty, and gets nothing new until drain --undo:",
-        f"  a.service: bbbbbbbb needs the machine {A}; cccccccc needs the machine {A}",
+        "aaaaaaaa still has units, and accepts no new units until drain --undo:",
+        (
+            f"  a.service: bbbbbbbb does not match MachineID= {A}; cccccccc does not match "
+            f"MachineID= {A}"
+        ),
     ]
     assert ran.code == 1
 
@@ -130,5 +139,5 @@ def test_a_unit_that_has_ended_is_not_started_again(fleet):
         fleet.run(name)
     fleet.machines |= {machine.id: machine for machine in new}
     (line,) = fleetctl(fleet, "rebalance").out.splitlines()
-    assert line.endswith(" stays: it does not run, and would be started again")
+    assert line.endswith(" skipped: it is not running, and a move would start it")
     assert {unit.target for unit in fleet.units.values()} == {A}

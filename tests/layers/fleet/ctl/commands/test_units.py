@@ -55,11 +55,13 @@ def test_one_that_its_machine_rejects(fleet):
     fleet.ends["web.service"] = ("bad-setting", "inactive", "dead")
     ran = fleetctl(fleet, "start", "web")
     assert "web.service launched on aaaaaaaa" in ran.out
-    assert ran.err == "web.service cannot run there: bad-setting; see `status web.service`\n"
+    assert (
+        ran.err == "web.service cannot run on that machine: bad-setting; see `status web.service`\n"
+    )
 
 
 def test_one_that_no_machine_can_have(fleet):
-    why = "no machine can have it:\n  aaaaaaaa...: conflicts with web@1.service\n"
+    why = "not eligible for any machine:\n  aaaaaaaa...: conflicts with web@1.service\n"
     ran = fleetctl(fleet, "start", "--block-attempts=2", "web@1", "web@2", terminal=True)
     assert ran.code == 1
     assert f"web@2.service: {why}" in ran.err
@@ -80,7 +82,7 @@ def test_a_global_one_that_no_machine_can_have(fleet):
     ran = fleetctl(fleet, "start", "all")
     assert (ran.code, ran.err) == (
         0,
-        "all.service: no machine can have it:\n  aaaaaaaa...: needs role=db\n",
+        "all.service: not eligible for any machine:\n  aaaaaaaa...: lacks metadata role=db\n",
     )
 
 
@@ -150,9 +152,9 @@ def test_one_unit_however_it_was_saved(data):
 @pytest.mark.parametrize(
     ("data", "reason", "place"),
     [
-        (CLEAN.encode("utf-16"), "not UTF-8", "web.service:1"),
-        (CLEAN.encode("utf-16-le"), "zero bytes", "web.service"),
-        (CLEAN.encode() + b"Description=caf\xe9\n", "not UTF-8", "web.service:7"),
+        (CLEAN.encode("utf-16"), "invalid UTF-8", "web.service:1"),
+        (CLEAN.encode("utf-16-le"), "NUL bytes", "web.service"),
+        (CLEAN.encode() + b"Description=caf\xe9\n", "invalid UTF-8", "web.service:7"),
         (b"[Service]\n\nExecStart\n", "unexpected newline", "web.service:3: ExecStart"),
         (b"[Service] x\n", "found garbage", "web.service:1: [Service] x"),
     ],
