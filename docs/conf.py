@@ -33,6 +33,7 @@ include_patterns = [
     "CONTRIBUTING.md",
     "THREAT_MODEL.md",
     "jepsen_like/README.md",
+    "benchmarks/README.md",
 ]
 # The first two keep Sphinx from looking through all that is installed or built here.
 exclude_patterns = [".*", "build", "docs/_*/**"]
