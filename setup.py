@@ -1,9 +1,9 @@
-"""What setup.cfg cannot say; everything else stands there.
+"""The build steps that setup.cfg cannot express.
 
-With KVRAFT_COMPILED=1 in the environment mypyc makes one library of the modules that each request
-passes through, beside the source of all of them. It needs a C compiler and a minute. With
-KVRAFT_COMPILED=core it takes the modules that decide, without optimising them: a quick proof that
-they mean the same when they are compiled.
+With KVRAFT_COMPILED=1 in the environment, mypyc compiles the modules on the request path into one
+library, which is installed next to the sources. That needs a C compiler and takes a minute.
+KVRAFT_COMPILED=core compiles only the core modules, without optimization: a quick check that they
+behave the same when compiled.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
-# A link to a file of the repository leads nowhere on a package index, which gets its name instead.
+# Relative links are dead on a package index, so the description shows the file name instead.
 LINK: Final = re.compile(r"\[([^\]]+)\]\((?!\w+://)([^)#]+)[^)]*\)")
 
 WANTED: Final = os.environ.get("KVRAFT_COMPILED") in ("1", "core")
-ABOUT: Final = frozenset(("egg_info", "dist_info"))  # commands that tell of it and build nothing
+ABOUT: Final = frozenset(("egg_info", "dist_info"))  # metadata commands; they build nothing
 CORE: Final = """
     kvraft/lib/limits kvraft/core/histogram kvraft/core/ids kvraft/core/raft/*
     kvraft/lib/go/json_encoding kvraft/lib/go/paths kvraft/core/store/* kvraft/core/storage/record
@@ -47,18 +47,18 @@ COMPILED: Final = f"""
     kvraft/server/api/params kvraft/server/api/request_metrics kvraft/server/api/service
     kvraft/server/api/streams
 """.split()
-# Programs derive exceptions of their own from these classes, which no compiled class allows.
+# Applications subclass these exceptions, and compiled classes cannot be subclassed.
 PLAIN: Final = "kvraft/core/store/machine.py"
-# Enough for the cores of most machines, and each takes 0.25 GB of memory to compile.
+# Enough for the cores of most machines; each bundle takes 0.25 GB of memory to compile.
 BUNDLES: Final = 8
-# What is not installed while this is built is taken for any type: the tests check all types.
+# Packages that are missing at build time are typed as Any; the tests run the full type check.
 FLAGS: Final = ("--config-file=", "--ignore-missing-imports", "--follow-untyped-imports")
 
 
 def extensions(place: str) -> list[Extension]:
-    """The library, if it is asked for; its C source goes into `place`."""
+    """Return the compiled library, if requested; its C source is written to `place`."""
     asked = WANTED and not ABOUT.intersection(sys.argv)
-    if not asked or find_spec("mypyc") is None:  # pip first asks what to install for a build
+    if not asked or find_spec("mypyc") is None:  # pip first queries the build requirements
         return []
     from mypyc.build import mypycify
 
@@ -72,21 +72,21 @@ def extensions(place: str) -> list[Extension]:
     )
     made[0].sources = bundles(made[0].sources, place)
     for extension in made:
-        # Python's own flags ask for all warnings, which takes three times as long. Functions that
-        # nobody else may call are called directly.
+        # Python's default flags enable all warnings, which triples the compile time. Functions
+        # private to the library are called directly.
         flags = ["-Wno-all", "-fvisibility=hidden"]
         extension.extra_compile_args = [*extension.extra_compile_args, *flags]
     return made
 
 
 def compiler() -> str:
-    """The version that the tests ran with: what mypy 2.5.0 compiles crashes while it runs."""
+    """Return the tested mypy version: code compiled by mypy 2.5.0 crashes at run time."""
     pinned = Path(__file__).with_name("constraints.txt").read_text("utf-8")
     return next(line for line in pinned.splitlines() if line.startswith("mypy=="))
 
 
 def bundles(sources: list[str], place: str) -> list[str]:
-    """A few files of equal length that include all of these: each reads the large headers once."""
+    """Bundle the sources into a few files of similar size, so each parses the headers once."""
     longest_first = sorted(sources, key=os.path.getsize, reverse=True)
     made = []
     for number in range(BUNDLES):
@@ -97,7 +97,7 @@ def bundles(sources: list[str], place: str) -> list[str]:
 
 
 class SideBySide(build_ext):
-    """Compiles the library's C files on all cores, where setuptools takes one after the other."""
+    """Compiles the library's C files in parallel; setuptools compiles them sequentially."""
 
     def build_extension(self, extension: Extension) -> None:
         def compiled(source: str) -> list[str]:
@@ -134,7 +134,7 @@ class WithOldPaths(build_py):
 
 readme = Path(__file__).with_name("README.md").read_text("utf-8")
 with tempfile.TemporaryDirectory(prefix="kvraft-build-") as place:
-    # In ./build modules that no longer exist would wait for the next wheel.
+    # Not ./build: deleted modules would remain there and end up in the next wheel.
     setup(
         long_description=LINK.sub(r"\1 (\2)", readme),
         ext_modules=extensions(place),

@@ -1,7 +1,7 @@
-"""How the manual is made of the pages (`make docs`).
+"""Sphinx configuration of the manual (`make docs`).
 
-The source directory is the whole repository, so that a link from one file to another is the same
-on a page that GitHub shows and in the manual. Nothing is fetched from a network.
+The source directory is the whole repository, so that relative links work both on GitHub and in the
+manual. The build needs no network.
 """
 
 from __future__ import annotations
@@ -32,22 +32,23 @@ include_patterns = [
     "CHANGELOG.md",
     "CONTRIBUTING.md",
     "THREAT_MODEL.md",
+    "benchmarks/README.md",
     "jepsen_like/README.md",
     "benchmarks/README.md",
 ]
-# The first two keep Sphinx from looking through all that is installed or built here.
+# The first two keep Sphinx from scanning virtual environments and build output.
 exclude_patterns = [".*", "build", "docs/_*/**"]
 
 # --- pages -------------------------------------------------------------------------------
 
-myst_heading_anchors = 4  # the anchors that GitHub makes, too
+myst_heading_anchors = 4  # the same anchors as on GitHub
 highlight_language = "text"
 
 # --- appearance --------------------------------------------------------------------------
 
 html_theme = "furo"
 html_title = f"kvraft {version}"
-html_extra_path = ["_extra"]  # the redirection from the root
+html_extra_path = ["_extra"]  # the redirect from the root
 html_show_sphinx = False
 html_copy_source = False
 html_theme_options = {"navigation_with_keys": True}
@@ -69,12 +70,12 @@ python_maximum_signature_line_length = 88
 def mark_literal_blocks(
     app: Sphinx, what: str, name: str, obj: object, options: object, lines: list[str]
 ) -> None:
-    """Let an indented passage of a docstring be shown as it is written.
+    """Render the indented passages of a docstring as literal blocks.
 
-    Our docstrings hold no reStructuredText; what is indented there is a drawing or code.
+    Our docstrings are not reStructuredText; an indented passage is a diagram or code.
     """
     if lines and lines[0].startswith(("Alias for field number", "Create new instance of")):
-        lines.clear()  # Python's own words on named tuples say nothing
+        lines.clear()  # the generated docstrings of named tuples are useless
     marked: list[str] = []
     literal = False
     for line in lines:
@@ -94,7 +95,7 @@ _FOLDER: Final = re.compile(r"\]\(([\w./-]+)\)")
 
 
 def point_at_pages(app: Sphinx, name: str, source: list[str]) -> None:
-    """A link to a folder goes to its README, as on GitHub."""
+    """Point each link to a directory at its README, as on GitHub."""
     here = Path(app.env.doc2path(name)).parent
 
     def page_of(match: re.Match[str]) -> str:
@@ -107,6 +108,6 @@ def point_at_pages(app: Sphinx, name: str, source: list[str]) -> None:
 
 
 def setup(app: Sphinx) -> None:
-    """Connect the two small helpers."""
+    """Register the two hooks."""
     app.connect("autodoc-process-docstring", mark_literal_blocks)
     app.connect("source-read", point_at_pages)

@@ -1,4 +1,4 @@
-"""etcd v2 reborn: a replicated key-value store.
+"""A distributed key-value store built on Raft, compatible with the etcd v2 API.
 
 The names below are imported when they are first used, so that `import kvraft` costs nothing in
 programs that need only one of them.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from kvraft import _moved
 
-TYPE_CHECKING = False  # as typing's own; importing that costs several times what all else does
+TYPE_CHECKING = False  # importing `typing` would take several times as long as the rest
 if TYPE_CHECKING:
     from kvraft.client.client import Client as Client
     from kvraft.client.errors import AuthError as AuthError

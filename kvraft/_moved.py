@@ -408,7 +408,9 @@ class MovedModuleImporter:
     """Finder and loader for the old paths."""
 
     def install(self) -> None:
-        """Go first: another finder would load a second copy of a module in a moved package."""
+        """Install this finder first: another would load a second copy of a module in a moved
+        package.
+        """
         sys.meta_path[:] = [self, *(finder for finder in sys.meta_path if finder is not self)]
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:

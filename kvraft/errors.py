@@ -22,7 +22,7 @@ from __future__ import annotations
 
 
 class KvraftError(Exception):
-    """Anything this package raises on purpose."""
+    """Base class of all errors that this package raises deliberately."""
 
     def __reduce__(self) -> tuple[object, ...]:
         # The default calls the class with `args`, which fails if `__init__` has other parameters.
@@ -30,11 +30,11 @@ class KvraftError(Exception):
 
 
 class CallerError(KvraftError):
-    """The request is invalid or cannot be met; the state is unchanged."""
+    """The request is invalid or cannot be fulfilled; the state is unchanged."""
 
 
 class PeerError(KvraftError):
-    """A peer sent what no correct peer sends."""
+    """A peer violated the protocol."""
 
 
 class OverloadError(KvraftError):
@@ -50,11 +50,12 @@ class Locked(StorageError):
 
 
 class BadPermissions(StorageError):
-    """A file or directory is open to others."""
+    """A file or directory is accessible to other users."""
 
     def __init__(self, path: str, mode: int, wanted: int) -> None:
         super().__init__(
-            f"{path} has mode {mode:04o}, which lets other users in; run: chmod {wanted:o} {path}"
+            f"{path} has mode {mode:04o}, which gives other users access; run: chmod {wanted:o}"
+            f" {path}"
         )
         self.path = path
 
@@ -80,8 +81,8 @@ class DataLost(StorageError):
 
     def __init__(self, acknowledged: int, last: int) -> None:
         super().__init__(
-            f"this member acknowledged log entries up to {acknowledged}, but its log ends at "
-            f"{last}: its data were lost, or replaced by an older copy"
+            f"this member acknowledged log entries up to {acknowledged}, but its log ends at"
+            f" {last}: its data was lost or replaced by an older copy"
         )
 
 

@@ -23,7 +23,7 @@ DEV = "dev"
 LAB = "lab"
 """The subcommand that runs the hosts of a cloud-config on this machine."""
 
-_HINT = '"kvraft dev" starts a cluster to try things out, "kvraft --help" explains all flags'
+_HINT = '"kvraft dev" starts a development cluster; "kvraft --help" lists all flags'
 
 
 def main(argv: list[str] | None = None) -> None:
@@ -49,7 +49,7 @@ def main(argv: list[str] | None = None) -> None:
 
 def _serve(words: list[str]) -> NoReturn:
     """Run a server, or check its settings; exits the process."""
-    gc.disable()  # imported modules are no garbage: scanning them takes a tenth of the startup
+    gc.disable()  # imports create no garbage, and scanning them takes 10% of the startup
     from kvraft.lib.program import logs, process
     from kvraft.server.bootstrap import settings as server_settings
 
@@ -61,7 +61,7 @@ def _serve(words: list[str]) -> NoReturn:
             print(f"hint: {_suggestion(words) or _HINT}", file=sys.stderr)
         sys.exit(status)
     if sys.flags.optimize:
-        sys.exit("kvraft: run without -O: the assertions guard the data")
+        sys.exit("kvraft: cannot run with -O: assertions protect the data; run Python without -O")
     if outcome.check:
         from kvraft.tools.admin import check
 

@@ -45,7 +45,7 @@ def test_a_word_that_is_no_command(
     assert "is not a valid flag" in said("dve")
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert said("dve", "--nodes", "1") == 'hint: did you mean "kvraft dev --nodes 1"?'
-    assert said("zzz").startswith('hint: "kvraft dev" starts a cluster')
+    assert said("zzz").startswith('hint: "kvraft dev" starts a development cluster')
 
 
 # An interpreter with this in its environment writes the name of each module that it loads.

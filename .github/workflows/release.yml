@@ -1,4 +1,4 @@
-# A tag like v0.2.0 publishes what `make release` makes. Started by hand, it only keeps the files.
+# A tag like v0.2.0 publishes the output of `make release`. A manual run only stores the artifacts.
 name: release
 
 on:
@@ -12,7 +12,7 @@ permissions:
 jobs:
   release:
     runs-on: ubuntu-24.04
-    # What is compiled needs this system's C library or a newer one, and must run on Debian 12.
+    # The compiled build needs the build system's C library or a newer one, and must run on Debian 12.
     container: debian:12
     timeout-minutes: 60
     steps:
@@ -30,7 +30,7 @@ jobs:
           path: dist
       - if: github.ref_type == 'tag'
         run: |
-          ls "dist/kvraft-${GITHUB_REF_NAME#v}.tar.gz" # the tag has to be the version of the program
+          ls "dist/kvraft-${GITHUB_REF_NAME#v}.tar.gz" # the tag must match the package version
           gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --generate-notes
         env:
           GH_TOKEN: ${{ github.token }}

@@ -1,5 +1,5 @@
-# Each change, and every night what takes too long for that. The container is what the tests are written
-# for: Debian, whose etcd they compare with, and root, who may break networks and disks.
+# Tests every change, and runs the slow tests nightly. The tests need Debian, to compare with its etcd,
+# and root, to inject network and disk faults.
 name: test
 
 on:
@@ -24,7 +24,7 @@ jobs:
       - run: apt-get update -qq && apt-get install -qq -y git make python3-dev python3-venv
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # clusters of released versions, which the tests upgrade, come from there
+          fetch-depth: 0 # the upgrade tests check out earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run --strict
       - if: github.event_name == 'schedule'

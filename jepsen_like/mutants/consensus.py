@@ -188,24 +188,26 @@ DEADLOCK: Final = f"{REGRESSIONS}::test_long_log_of_a_low_term_against_short_log
 
 MUTANTS: Final = (
     define(
-        "answer before sync", "A single member answers before its own log is on disk.",
+        "answer before sync", "A single member responds before its log is on disk.",
         _respond_before_sync,
         SimRuns(
             ROUGH._replace(
                 members=1, faults=("power",), fault_every_ms=1000, think_ms=5, clients=8
             ),
-            "Violation: (member 1 (applies|recovered less)|answered, yet in no log)",
+            "Violation: (member 1 (applies|recovered less)|acknowledged, yet in no log)",
         ),
         ProcessRun("power cut of one", 1, "the model says|no order|acknowledged|began after"),
     ),
     define(
-        "own log counted early", "The leader's vote for its own entries counts before its sync.",
+        "own log counted early",
+        "The leader counts its own entries towards the quorum before it has synced them.",
         _own_log_counted_early,
         OneTest(f"{REGRESSIONS}::test_single_member_early_acknowledgement", r"commit == 2"),
         origin="single-member early ack",
     ),
     define(
-        "skip the own-term commit rule", "Entries of earlier terms are committed by counting.",
+        "skip the own-term commit rule",
+        "Entries of earlier terms are committed by counting replicas.",
         _skip_own_term_rule,
         SimRuns(
             ROUGH._replace(
@@ -230,19 +232,19 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "vote for a shorter log", "Votes do not compare logs.",
+        "vote for a shorter log", "A member grants its vote without comparing logs.",
         _vote_for_shorter_log,
-        SimRuns(ROUGH, "applies Entry|committed entry|data were lost|differs from what is"),
+        SimRuns(ROUGH, "applies Entry|committed entry|data was lost|differs from what is"),
         scenario("election_needs_the_better_log", "entries up to 4 differ"),
     ),
     define(
-        "promise before sync", "Votes and acceptances leave before they are durable.",
+        "promise before sync", "Votes and append replies are sent before they are durable.",
         _send_before_sync,
-        SimRuns(ROUGH, "promises what it has not saved|data were lost|applies Entry"),
+        SimRuns(ROUGH, "promises what it has not saved|data was lost|applies Entry"),
     ),
     define(
         "vote in a known term before sync",
-        "A vote leaves before it is on the disk if its term is there already.",
+        "A vote is sent before it is durable if its term is already on disk.",
         _known_term_vote_before_sync,
         SimRuns(
             ROUGH._replace(
@@ -261,23 +263,23 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "vote not persisted", "A vote is forgotten in a restart.",
+        "vote not persisted", "A restart loses the member's vote.",
         _vote_not_persisted,
         SimRuns(ROUGH, "recovered less than its storage had confirmed"),
     ),
     define(
-        "heartbeat beyond match", "The commit index is told beyond what the follower has.",
+        "heartbeat beyond match", "A heartbeat carries a commit index beyond the follower's log.",
         _heartbeat_beyond_match,
-        SimRuns(ROUGH, "data were lost"),
+        SimRuns(ROUGH, "data was lost"),
     ),
     define(
-        "commit clipped", "A member that has lost acknowledged entries goes on without them.",
+        "commit clipped", "A member that has lost acknowledged entries keeps running without them.",
         _commit_clipped,
         OneTest(f"{REGRESSIONS}::test_commit_beyond_the_log_after_data_loss", "DID NOT RAISE"),
         origin="commit beyond the log after data loss",
     ),
     define(
-        "read without a round", "The leader answers reads without asking a majority.",
+        "read without a round", "The leader serves quorum reads without confirming its leadership.",
         _read_without_round,
         # With check-quorum a leader that is cut off steps down almost before it is overtaken.
         SimRuns(
@@ -292,13 +294,13 @@ MUTANTS: Final = (
     ),
     define(
         "second snapshot forgotten",
-        "A snapshot that comes while another is being installed counts as installed.",
+        "A snapshot that arrives while another is being installed counts as installed.",
         _second_snapshot_forgotten,
-        OneTest(f"{REGRESSIONS}::test_two_quick_snapshots", "compacted what is not applied"),
+        OneTest(f"{REGRESSIONS}::test_two_quick_snapshots", "compacted an unapplied entry"),
         origin="two quick snapshots",
     ),
     define(
-        "lower-term pre-vote ignored", "A pre-vote of a lower term gets no answer.",
+        "lower-term pre-vote ignored", "A pre-vote of a lower term gets no response.",
         _lower_term_pre_vote_ignored,
         OneTest(DEADLOCK, "nobody leads", (True, True)),
         OneTest(f"{REGRESSIONS}::test_pre_vote_from_a_lower_term_ignored", "sent"),
@@ -306,8 +308,8 @@ MUTANTS: Final = (
     ),
     define(
         "lower-term append ignored",
-        "An append of a lower term gets no answer, so that whoever has run ahead is never taken "
-        "back.",
+        "An append of a lower term gets no response, so a member with a higher term never "
+        "rejoins.",
         _lower_term_append_ignored,
         SimRuns(
             CALM._replace(pre_vote=False),
@@ -317,7 +319,8 @@ MUTANTS: Final = (
         origin="lower-term append ignored under CheckQuorum",
     ),
     define(
-        "refusal shows no term", "A candidate learns no term from a refused pre-vote.",
+        "refusal shows no term",
+        "A rejected pre-vote does not report the voter's term to the candidate.",
         _rejection_shows_no_term,
         OneTest(DEADLOCK, "nobody leads", (True, True)),
         scenario("prevote_from_a_lower_term", "expect 1 term 3"),
@@ -325,8 +328,8 @@ MUTANTS: Final = (
     ),
     define(
         "refusal tells no commit",
-        "A removed member with the longer log refuses its vote, and does not tell that the "
-        "removal is committed.",
+        "A removed member with the longer log rejects a vote without reporting that its removal "
+        "is committed.",
         _rejection_carries_no_commit,
         OneTest(
             f"{REGRESSIONS}::test_removed_member_with_the_longer_log_blocks_the_last_voter",

@@ -119,18 +119,18 @@ def _count_all_voter_peers(core: RaftCore) -> None:
         core.send_pending = bool(core.progress)
 
 
-FORKED: Final = "applies Entry|data were lost|differs from what is committed"
+FORKED: Final = "applies Entry|data was lost|differs from what is committed"
 LOST_ENTRY: Final = "a committed entry differs|lacks a committed entry"
 
 MUTANTS: Final = (
     define(
-        "learner counts", "Commits count what learners have.",
+        "learner counts", "Learners count towards the commit quorum.",
         _learner_counts,
         SimRuns(CALM, FORKED, script=situations.CUT_OFF_WITH_A_LEARNER),
         scenario("membership_learner_counts_for_nothing", "expect 1 commit"),
     ),
     define(
-        "count a removed member", "Commits count what removed members have acknowledged.",
+        "count a removed member", "Removed members count towards the commit quorum.",
         _removed_member_counts,
         SimRuns(
             CALM._replace(members=4), FORKED, script=situations.CUT_OFF_WITH_A_REMOVED_MEMBER
@@ -139,7 +139,7 @@ MUTANTS: Final = (
     ),
     define(
         "membership change before own-term commit",
-        "A fresh leader changes the membership, though an older change may still be undone.",
+        "A new leader changes the membership while an earlier change may still be undone.",
         _change_before_own_commit,
         SimRuns(
             CHANGING._replace(
@@ -154,17 +154,18 @@ MUTANTS: Final = (
         origin="membership change by a fresh leader",
     ),
     define(
-        "change repeated", "A repeated membership change is taken for a new one.",
+        "change repeated", "A retried membership change is treated as a new one.",
         _change_repeated,
         SimRuns(
             CHANGING._replace(
                 faults=("loss", "duplicate", "clog", "reorder"), fault_every_ms=150
             ),
-            "was answered with|entries made|made .* times",
+            "returned .*, but was applied|entries made|made .* times",
         ),
     ),
     define(
-        "removed member leaves at once", "Nobody else may know for good that it is removed.",
+        "removed member leaves at once",
+        "A removed member exits before the remaining members durably know of its removal.",
         _leaves_at_once,
         SimRuns(
             CALM._replace(members=2, clients=2, think_ms=400),

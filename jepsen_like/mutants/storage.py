@@ -154,7 +154,8 @@ FUZZ: Final = "tests/core/storage/test_fuzz.py"
 
 MUTANTS: Final = (
     define(
-        "cut at first bad crc", "Damage in the middle is taken for a torn end.",
+        "cut at first bad crc",
+        "Corruption in the middle of the log is treated as a torn last record.",
         _cut_at_first_bad_crc,
         SimRuns(ROUGH._replace(faults=("bit flip", "kill")), "recovered less"),
     ),
@@ -165,12 +166,12 @@ MUTANTS: Final = (
         ProcessRun("power cut of everybody", 3, "nothing was changed|^(order|replay|reads): "),
     ),
     define(
-        "no directory sync", "New names are never synced.",
+        "no directory sync", "Directories are never synced after a file is created.",
         _no_directory_sync,
         SimRuns(ROUGH, "refuses its undamaged disk|recovered less"),
     ),
     define(
-        "failed sync repeated", "A failed sync is tried again and believed.",
+        "failed sync repeated", "A failed sync is retried, and the retry is trusted.",
         _failed_sync_repeated,
         SimRuns(
             ROUGH._replace(
@@ -180,7 +181,7 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "sync without space believed", "What a full disk refused to sync counts as durable.",
+        "sync without space believed", "Data whose sync failed on a full disk counts as durable.",
         _sync_without_space_believed,
         SimRuns(
             ROUGH._replace(
@@ -190,13 +191,14 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "goes on without its files", "A member writes into a log that was taken away from it.",
+        "goes on without its files", "A member keeps writing to a log whose files were removed.",
         _continues_without_its_files,
         OneTest("tests/core/storage/test_missing_files.py::test_a_log_without_a_name_is_noticed",
                 "DID NOT"),
     ),
     define(
-        "state before snapshot", "A received snapshot's commit index is durable before it.",
+        "state before snapshot",
+        "A received snapshot's commit index becomes durable before the snapshot does.",
         _state_before_snapshot,
         power_cuts("received ahead of the log", "entries up to .* were committed"),
         origin="hard state saved, snapshot not",
@@ -208,31 +210,33 @@ MUTANTS: Final = (
         origin="WAL snapshot record without file",
     ),
     define(
-        "one temporary file", "Two receptions of one snapshot write to the same file.",
+        "one temporary file", "Two transfers of one snapshot write to the same file.",
         _one_temporary_file,
         OneTest(f"{DATADIR}::test_two_writers_of_one_snapshot_do_not_share_a_file", ""),
         origin="two quick snapshots",
     ),
     define(
         "chain from the first segment",
-        "Checksums are proved from the beginning of the log on, which a purge has removed.",
+        "Checksums are verified from the first segment, which a purge has removed.",
         _chain_from_the_first_segment,
         power_cuts("purge", "the chain does not begin"),
         origin="checksum across purged segments",
     ),
     define(
-        "many writes in one sync", "A batch is many writes that one sync follows.",
+        "many writes in one sync", "A batch is written as many records, followed by one sync.",
         _many_writes_in_one_sync,
-        OneTest(f"{BUGS_OF_OTHERS}::test_torn_multi_write_append", "yet a whole one follows"),
+        OneTest(f"{BUGS_OF_OTHERS}::test_torn_multi_write_append", "followed by a valid one"),
         origin="torn multi-write append",
     ),
     define(
-        "chain of a refused write", "What a full disk refused leaves its trace in the checksums.",
+        "chain of a refused write",
+        "A write that failed on a full disk still advances the checksum chain.",
         _chain_of_a_refused_write,
         OneTest(f"{FUZZ}::test_a_power_cut_soon_after_a_full_disk_takes_nothing", "refused"),
     ),
     define(
-        "purged up to the newest snapshot", "The log that an older snapshot needs is removed.",
+        "purged up to the newest snapshot",
+        "The log entries that an older snapshot needs are removed.",
         _purged_up_to_the_newest_snapshot,
         OneTest(
             f"{FUZZ}::test_a_damaged_snapshot_is_done_without_where_there_is_another",
@@ -240,7 +244,8 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "directories of a killed start", "Names that a killed start has made are never synced.",
+        "directories of a killed start",
+        "Directories created by an interrupted start are never synced.",
         _directories_of_a_killed_start,
         OneTest(
             f"{DATADIR}::test_directories_that_a_killed_start_has_made_outlast_a_power_cut",

@@ -1,6 +1,6 @@
-"""A histogram as plain numbers, cheap to feed on a hot path.
+"""A histogram as plain numbers, cheap to update on a hot path.
 
-Knows nothing of names, labels or formats. Invariant: the counts of the buckets add up to the
+It has no names, labels or output format. Invariant: the counts of the buckets add up to the
 number of observations.
 """
 

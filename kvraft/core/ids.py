@@ -1,8 +1,8 @@
 """The ids of members and clusters, bit for bit those of etcd 2.3.
 
 An id is 64 bits cut from a SHA-1 sum, so that every member computes the same ids from the same
-flags without talking to the others. Once made they are stored and never computed again. 0 is
-no id. In text they are hexadecimal without leading zeros; they sort as numbers, not as text.
+flags without any communication. Ids are stored once computed, and never recomputed. 0 is not a
+valid id. In text they are hexadecimal without leading zeros; they sort as numbers, not as text.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ _HEX: Final = re.compile(r"[0-9A-Fa-f]+")
 
 
 class IdError(ValueError):
-    """A text is not the hexadecimal form of a 64-bit number."""
+    """A string is not the hexadecimal form of a 64-bit number."""
 
 
 def member_id(peer_urls: Iterable[str], token: str, unix_seconds: int | None = None) -> int:
     """The id of a member with these peer URLs.
 
-    Initial members take the cluster's token and no time, so that all agree. A member added at
-    run time takes an empty token and the time, so that it gets another id than a removed
-    member had at the same address.
+    Initial members take the cluster's token and no time, so that all agree. A member added at run
+    time takes an empty token and the time, so that it gets a different id from a removed member at
+    the same address.
     """
     text = "".join(sorted(peer_urls)) + token
     if unix_seconds is not None:
@@ -43,7 +43,8 @@ def first_request_id(member: int, incarnation: int) -> int:
 
     Each start of each member needs its own ids, because an outcome goes to the request that waits
     for that id. Taken from a hash, all 64 bits differ between starts. With a few bits of the member
-    id as a prefix, two members that share those bits would count alike when they start together.
+    id as a prefix, two members that share those bits would use the same ids when they start
+    together.
     """
     return _hash_to_id(b"requests %x %x" % (member, incarnation))
 

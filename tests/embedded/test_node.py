@@ -204,10 +204,10 @@ async def test_a_used_machine_is_not_used_again() -> None:
     node = Node(state_machine=Adder())
     await node.start()
     await node.stop()
-    with pytest.raises(StartFailed, match="function that makes a new one"):
+    with pytest.raises(StartFailed, match="function that creates a new one"):
         await node.start()
     async with Node() as other:
-        with pytest.raises(ValueError, match="without a state_machine"):
+        with pytest.raises(ValueError, match="has no state_machine"):
             await other.submit(b"1")
 
 
@@ -238,7 +238,7 @@ def test_bad_arguments_are_named(options: dict[str, object], text: str) -> None:
     ("options", "text"),
     [
         ({"size": 0}, "size: "),
-        ({"client_urls": ["http://127.0.0.1:0"]}, "client_urls: 1 of them for 3 members"),
+        ({"client_urls": ["http://127.0.0.1:0"]}, "client_urls: got 1 URLs for 3 members"),
         ({"client_urls": [], "sockets": False}, "client_urls: "),
         ({"peer_urls": ["http://127.0.0.1:0"] * 3}, "peer_urls: "),
         ({"data_dir": "/x", "peer_sockets": True}, "peer_urls: "),
@@ -264,7 +264,7 @@ async def test_a_machine_without_a_readable_state_keeps_its_log(
     await node.start()
     for _ in range(40):
         await node.submit(b"1")
-    assert "Careless.snapshot() of the state machine gave str where bytes belong" in caplog.text
+    assert "Careless.snapshot() of the state machine returned str instead of bytes" in caplog.text
     await node.kill()
     Careless.fixed = True
     await node.start()

@@ -1,8 +1,8 @@
 """Users and roles, and their documents in requests and in the store.
 
 A request's document is read as Go reads JSON: names of fields in any case, unknown ones ignored,
-`null` for "not given", and all after the first value ignored. Lists distinguish "not given" (None,
-shown as `null`) from empty. (etcd-2.3.8.md, sections 22.2 to 22.5.)
+`null` for "not given", and anything after the first value ignored. Lists distinguish "not given"
+(None, shown as `null`) from empty. (etcd-2.3.8.md, sections 22.2 to 22.5.)
 
 Invariant: nothing here changes a user or a role: a change returns a new one, or raises AuthError.
 """
@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from kvraft.errors import CallerError
 from kvraft.lib.go.json_encoding import escape
 
-ROOT: Final = "root"  # the user that has to exist, and the role that may do everything
+ROOT: Final = "root"  # the required user, and the role with all permissions
 GUEST: Final = "guest"  # the role of requests without credentials
 
 RECORDS: Final = b"/2"

@@ -1,8 +1,8 @@
 """Consensus: one member's Raft state machine, pure and synchronous.
 
 Start with `core`, which owns the state and lists the rules; `election` and `replication` are its
-message handlers. This module exports the names that a driver needs. Nothing in the package knows
-time, disks, networks or the meaning of entries.
+message handlers. This module exports the names that a driver needs. The package uses no clock, disk
+or network, and treats entries as opaque.
 
 Paper: D. Ongaro, J. Ousterhout, In Search of an Understandable Consensus Algorithm (extended).
 Thesis: D. Ongaro, Consensus: Bridging Theory and Practice.

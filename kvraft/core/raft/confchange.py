@@ -24,14 +24,14 @@ def validation_error(membership: Membership, change: ConfChange) -> str | None:
     known = member in voters or member in learners
     if kind in (ConfChangeKind.ADD_VOTER, ConfChangeKind.ADD_LEARNER):
         if kind == ConfChangeKind.ADD_LEARNER and not voters:
-            return f"{member:x} would have nobody to learn from"
-        return f"{member:x} is a member already" if known else None
+            return f"{member:x} cannot be a learner: the cluster has no voter"
+        return f"{member:x} is already a member" if known else None
     if not known:
         return f"{member:x} is not a member"
     if kind == ConfChangeKind.PROMOTE and member in voters:
-        return f"{member:x} is a voter already"
+        return f"{member:x} is already a voter"
     if kind == ConfChangeKind.REMOVE and voters == (member,) and learners:
-        return f"{member:x} is the last voter, and others depend on it"
+        return f"{member:x} is the last voter, and the learners need a leader"
     return None
 
 

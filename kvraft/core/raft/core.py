@@ -97,7 +97,7 @@ LEADER: Final = Role.LEADER
 
 
 class Randomness(Protocol):
-    """A random.Random, for instance; it must not repeat itself after a restart."""
+    """A random.Random, for instance; its sequence must differ after a restart."""
 
     def randrange(self, start: int, stop: int, /) -> int:
         """A number from [start, stop)."""
@@ -182,9 +182,9 @@ class RaftCore:
         self.term = hard_state.term  # the latest term seen
         self.vote = hard_state.vote  # the candidate voted for in `term`; 0: none
         self.commit = max(hard_state.commit, base_index)  # the highest index known to be committed
-        assert self.commit <= self.log.last, "known as committed, but lost from this log"
-        assert base_index <= applied <= self.commit, "applied what is not known as committed"
-        assert self.log.last_term() <= self.term, "a log of later terms than the hard state"
+        assert self.commit <= self.log.last, "the commit index is beyond the end of the log"
+        assert base_index <= applied <= self.commit, "the applied index is out of range"
+        assert self.log.last_term() <= self.term, "the log has a later term than the hard state"
         self.delivered = applied  # the last entry given to the driver for applying
         self.applied = applied  # the last entry that the driver has reported as applied
         self.log.applied(applied)
@@ -279,7 +279,7 @@ class RaftCore:
         if self.role is not LEADER:
             raise NotLeader(self.leader)
         if self.transferee:
-            raise TransferInProgress("the leader is handing over")
+            raise TransferInProgress("a leadership transfer is in progress")
 
     def propose(self, payloads: Sequence[bytes]) -> int:
         """Append one entry per payload and return the index of the first.
@@ -293,7 +293,7 @@ class RaftCore:
         if last > commit:
             waiting = log.size_between(commit, last) + sum(map(len, payloads))
             if waiting > self.settings.max_uncommitted_bytes:
-                raise UncommittedFull("too many bytes wait for a majority")
+                raise UncommittedFull("too many uncommitted bytes")
         log.append_payloads(self.term, payloads)
         if self.progress:
             self.send_pending = True
@@ -325,7 +325,7 @@ class RaftCore:
         """
         log, match = self.log, self.progress[learner].match
         if match < log.first - 1 or match == 0 or not self.is_active(learner):
-            raise NotCaughtUp(f"{learner:x} has not been heard of, or needs a snapshot")
+            raise NotCaughtUp(f"{learner:x} is unreachable or needs a snapshot")
         entries, size = log.last - match, log.size_between(match, log.last)
         if entries > limits.PROMOTE_LAG_ENTRIES or size > limits.PROMOTE_LAG_BYTES:
             raise NotCaughtUp(f"{learner:x} is {entries} entries, {size} bytes behind")
@@ -349,7 +349,7 @@ class RaftCore:
         if self.role is not LEADER:
             raise NotLeader(self.leader)
         if to == self.member_id:
-            raise Refused("the leader cannot hand over to itself")
+            raise Refused("the leader cannot transfer leadership to itself")
         if to:
             progress = self.progress.get(to)
             if progress is None or to not in self.membership.voters:
@@ -378,7 +378,7 @@ class RaftCore:
     # --- input: membership, snapshots, applying --------------------------------------------
 
     def apply_conf_change(self, change: ConfChange) -> Membership:
-        """Put a committed membership change into force; the driver calls this as it applies it."""
+        """Activate a committed membership change; the driver calls this when applying it."""
         membership = confchange.apply(self.membership, change)
         if change.kind == ConfChangeKind.REMOVE:
             # Otherwise only the removed member might know that its removal is committed.
@@ -437,7 +437,7 @@ class RaftCore:
 
     def snapshot_taken(self, meta: SnapshotMeta) -> None:
         """Record a durable local snapshot, which may now be sent to followers."""
-        assert meta.index <= self.applied, "a snapshot of what is not applied"
+        assert meta.index <= self.applied, "the snapshot covers unapplied entries"
         if self.snapshot is None or meta.index > self.snapshot.index:
             self.snapshot = meta
 
@@ -449,7 +449,7 @@ class RaftCore:
 
     def snapshot_restored(self, meta: SnapshotMeta) -> None:
         """Record that the driver has restored its state from a received snapshot."""
-        assert self.delivered <= meta.index <= self.commit, "a snapshot of the past"
+        assert self.delivered <= meta.index <= self.commit, "the snapshot's index is out of range"
         self.applied = self.delivered = meta.index
         self.snapshot = meta
         if self.installing == meta:
@@ -462,7 +462,7 @@ class RaftCore:
         """Record that the driver has applied all entries up to `index`."""
         if index <= self.applied:
             return
-        assert index <= self.delivered, "applied more than was handed out"
+        assert index <= self.delivered, "applied an entry that was not delivered"
         self.applied = index
         if self.log.configs:
             self.log.applied(index)

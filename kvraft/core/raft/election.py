@@ -1,12 +1,12 @@
 """Elections: pre-vote, votes, stickiness, and the transitions between roles.
 
-Plain functions over the state of a RaftCore, which owns the state and calls them. They know
-nothing of replication beyond what a new leader must set up, and nothing of storage: a
-candidate's own vote is counted when the core learns that it is durable.
+Plain functions over the state of a RaftCore, which owns the state and calls them. They touch
+replication only to initialize a new leader, and never touch storage: a candidate's own vote is
+counted when the core learns that it is durable.
 
-Invariants: at most one vote per term, and it is durable before its message leaves; the term
-never falls, and rises only for a real candidate, a real leader, or an own election that a
-majority would support; a member outside its own voters never campaigns, nor does one with a
+Invariants: at most one vote per term, and it is durable before its message is sent; the term never
+decreases, and increases only for a real candidate, a real leader, or this member's election if a
+majority would support it; a member that is not a voter never campaigns, nor does one with a
 committed membership change that it has not applied.
 
 Paper: 5.2, 5.4.1. Thesis: 9.6 (pre-vote), 4.2.3 (stickiness), 3.10 (transfer).
@@ -65,7 +65,7 @@ def set_leader(core: RaftCore, leader: int) -> None:
 
 def _enter_role(core: RaftCore, term: int, role: Role, leader: int) -> None:
     if term != core.term:
-        assert term > core.term, "the term would fall"
+        assert term > core.term, "the term would decrease"
         core.term = term
         core.vote = 0
     core.role = role

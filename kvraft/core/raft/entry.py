@@ -1,7 +1,7 @@
-"""The durable vocabulary of consensus: entries, the hard state, membership and its changes.
+"""The persistent types of Raft: entries, the hard state, membership and its changes.
 
-These values are written to disk and sent to peers, so their shape is a format. Nothing here
-knows how they are stored or sent, and an entry's payload is opaque.
+These values are written to disk and sent to peers, so their shape is a format. Storage and
+transport are defined elsewhere, and an entry's payload is opaque.
 
 Invariants: indexes start at 1 and have no gaps; terms never decrease along a log; the two
 tuples of a membership are sorted and disjoint.
@@ -95,14 +95,14 @@ def decode_conf_change(data: bytes) -> ConfChange:
     try:
         fields = msgpack.unpackb(data, use_list=False, max_ext_len=0)
     except (ValueError, msgpack.exceptions.UnpackException) as error:
-        raise CorruptEntry(f"membership change is not readable: {error}") from error
+        raise CorruptEntry(f"cannot decode the membership change: {error}") from error
     if type(fields) is not tuple or len(fields) != 3:
         raise CorruptEntry("membership change does not have three fields")
     kind, member, context = fields
     if type(kind) is not int or not 0 <= kind <= ConfChangeKind.UPDATE:
         raise CorruptEntry(f"membership change of unknown kind {kind!r}")
     if type(member) is not int or not 0 < member <= MAX_ID:
-        raise CorruptEntry(f"membership change of impossible member {member!r}")
+        raise CorruptEntry(f"membership change with invalid member id {member!r}")
     if type(context) is not bytes:
         raise CorruptEntry("membership change with a context that is not bytes")
     return ConfChange(kind, member, context)

@@ -11,7 +11,7 @@ class ProposalRefused(Exception):
 
 
 class NotLeader(ProposalRefused):
-    """Only a leader can do this. `leader` is the one known here, 0 for none."""
+    """Only a leader can do this. `leader` is the known leader, 0 for none."""
 
     def __init__(self, leader: int) -> None:
         super().__init__(f"not the leader; the leader is {leader:x}" if leader else "no leader")
@@ -23,7 +23,7 @@ class TransferInProgress(ProposalRefused):
 
 
 class UncommittedFull(ProposalRefused):
-    """Too many bytes wait for a majority already."""
+    """The uncommitted entries have reached their size limit."""
 
 
 class ConfChangePending(ProposalRefused):

@@ -58,7 +58,7 @@ def _violation(member: int, what: str) -> InvariantViolation:
 
 
 def check(core: RaftCore, entries: bool = True) -> None:
-    """Raise InvariantViolation unless this core agrees with itself.
+    """Raise InvariantViolation unless this core's state is consistent.
 
     `entries` may be False if the log's entries are those of an earlier check.
     """
@@ -69,15 +69,15 @@ def check(core: RaftCore, entries: bool = True) -> None:
         raise _violation(me, "applied beyond commit")
     if core.installing is None:
         if core.delivered > log.durable:
-            raise _violation(me, "handed out what is not durable")
+            raise _violation(me, "delivered an entry that is not durable")
         if log.first - 1 > core.applied:
-            raise _violation(me, "compacted what is not applied")
+            raise _violation(me, "compacted an unapplied entry")
     if not log.durable <= log.persisting_index <= log.last:
-        raise _violation(me, "marks of the log out of order")
+        raise _violation(me, "durable, persisting and last index out of order")
     if len(log.sizes) != len(log.entries) + 1:
-        raise _violation(me, "sizes do not fit the entries")
+        raise _violation(me, "sizes do not match the entries")
     if log.last != log.first + len(log.entries) - 1:
-        raise _violation(me, "indexes do not fit the entries")
+        raise _violation(me, "indexes do not match the entries")
     if log.last_term() > core.term:
         raise _violation(me, "an entry of a later term")
     if entries:
@@ -93,7 +93,7 @@ def check(core: RaftCore, entries: bool = True) -> None:
 def _check_non_leader(core: RaftCore) -> None:
     me = core.member_id
     if core.progress:
-        raise _violation(me, "progress without leading")
+        raise _violation(me, "a non-leader tracks progress")
     if core.leader == me:
         raise _violation(me, "follows itself")
     if core.role is Role.FOLLOWER:
@@ -103,7 +103,7 @@ def _check_non_leader(core: RaftCore) -> None:
     if core.leader:
         raise _violation(me, "a candidate with a leader")
     if me not in core.membership.voters:
-        raise _violation(me, "a candidate that is no voter")
+        raise _violation(me, "a candidate that is not a voter")
 
 
 def _check_entries(core: RaftCore) -> None:
@@ -114,7 +114,7 @@ def _check_entries(core: RaftCore) -> None:
         if entry.index != index:
             raise _violation(core.member_id, f"entry {index} out of place")
         if entry.term < term:
-            raise _violation(core.member_id, f"the term falls at entry {index}")
+            raise _violation(core.member_id, f"the term decreases at entry {index}")
         term = entry.term
         index += 1
 
@@ -125,7 +125,7 @@ def _check_changes(core: RaftCore) -> None:
     if configs != sorted(configs):
         raise _violation(me, "changes out of order")
     if core.installing is None and not core.applied < configs[0] <= configs[-1] <= log.last:
-        raise _violation(me, "a change is noted that is applied or not there")
+        raise _violation(me, "a pending change is applied or missing")
     if len(configs) > 1 and core.commit < configs[-2]:
         raise _violation(me, "two uncommitted changes")
 
@@ -138,17 +138,17 @@ def _check_leader(core: RaftCore) -> None:
         raise _violation(me, "a leader without its own vote")
     voters, learners = core.membership
     if me not in voters:
-        raise _violation(me, "a leader that is no voter")
+        raise _violation(me, "a leader that is not a voter")
     if core.progress.keys() != {*voters, *learners} - {me}:
         raise _violation(me, "progress of the wrong members")
     if log.term_at(core.term_start_index) not in (core.term, -1):
-        raise _violation(me, "the first entry is not its own")
+        raise _violation(me, "the leader's first entry has another term")
     if reads is None:
-        raise _violation(me, "a leader that takes no reads")
+        raise _violation(me, "a leader without a read queue")
     if core.commit < core.term_start_index and (
         reads.rounds or any(index >= core.term_start_index for index in log.configs)
     ):
-        raise _violation(me, "a change or read before an own commit")
+        raise _violation(me, "a change or read before the term's first commit")
     for progress in core.progress.values():
         if progress.match >= progress.next:
             raise _violation(me, "next does not follow match")
@@ -157,18 +157,18 @@ def _check_leader(core: RaftCore) -> None:
         if progress.next > log.last + 1:
             raise _violation(me, "next is beyond the log")
         if sum([size for _, size in progress.inflight]) != progress.inflight_bytes:
-            raise _violation(me, "the window does not add up")
+            raise _violation(me, "in-flight bytes do not match the window")
 
 
 def check_delta(before: CoreState, after: CoreState) -> None:
     """Raise InvariantViolation unless a core may go from one state to the other."""
     me = after.member
     if after.term < before.term:
-        raise _violation(me, "the term fell")
+        raise _violation(me, "the term decreased")
     if after.commit < before.commit:
-        raise _violation(me, "the commit index fell")
+        raise _violation(me, "the commit index decreased")
     if after.applied < before.applied:
-        raise _violation(me, "the applied index fell")
+        raise _violation(me, "the applied index decreased")
     if before.term != after.term:
         return
     if before.vote not in (0, after.vote):
@@ -212,7 +212,7 @@ def _check_pair(one: RaftCore, other: RaftCore) -> None:
     """Check Log Matching, and that the committed entries of two cores are equal (Paper 5.3)."""
     me, a, b = one.member_id, one.log, other.log
     if one.applied == other.applied and one.membership != other.membership:
-        raise _violation(me, f"{other.member_id:x} counts others")
+        raise _violation(me, f"{other.member_id:x} has a different membership")
     first = max(a.first, b.first)
     agreed = min(a.last, b.last)
     committed = min(one.commit, other.commit)

@@ -8,11 +8,11 @@ from typing import Final
 MAX_APPEND_BYTES: Final = 1 << 20  # one append: amortises a frame, does not delay heartbeats
 MAX_INFLIGHT_APPENDS: Final = 512  # in-flight appends per follower; as etcd 2.3
 MAX_INFLIGHT_BYTES: Final = 16 << 20  # in-flight bytes per follower: 512 full appends are too many
-MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects before memory suffers
-MAX_APPLY_ENTRIES: Final = 512  # committed entries per round: a few ms of the loop's time
-MAX_APPLY_BYTES: Final = 16 << 20  # and so many bytes, for the same reason
+MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects writes, to limit memory
+MAX_APPLY_ENTRIES: Final = 512  # committed entries per Ready: a few ms of the loop's time
+MAX_APPLY_BYTES: Final = 16 << 20  # committed bytes per Ready, for the same reason
 
 # --- consensus, bookkeeping --------------------------------------------------------------
 PROMOTE_LAG_ENTRIES: Final = 1000  # a learner this close catches up within a heartbeat or two
-PROMOTE_LAG_BYTES: Final = 4 << 20  # and a thousand large values would not be a heartbeat's work
+PROMOTE_LAG_BYTES: Final = 4 << 20  # 1,000 large values would take longer than that
 MAX_WAITING_READS: Final = 4096  # batches of forwarded reads on a leader; more are sent again

@@ -1,7 +1,7 @@
 """The in-memory part of the replicated log.
 
-Tracks entries, their sizes and how far they are durable. It knows nothing of roles, peers or commit
-rules, and does no I/O: its owner reports which entries are durable.
+Tracks entries, their sizes and how far they are durable. It is independent of roles, peers and
+commit rules, and does no I/O: its owner reports which entries are durable.
 
 Invariants:
 - entries are contiguous: `entries[i].index == first + i`, `last == first + len(entries) - 1`,
@@ -73,7 +73,7 @@ class RaftLog:
         return self.entries[-1].term if self.entries else self.base_term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log with such an end is at least as up to date as this one (Paper 5.4.1)."""
+        """True if a log ending there is at least as up to date as this one (Paper 5.4.1)."""
         own_term = self.last_term()
         return last_term > own_term or (last_term == own_term and last_index >= self.last)
 

@@ -246,7 +246,7 @@ def from_wire(number: object, fields: Sequence[Any]) -> Message:
             continue
         if number == _SNAPSHOT and position == _META_FIELD:
             continue
-        raise MalformedMessage(f"field {position} of kind {number} is not acceptable")
+        raise MalformedMessage(f"field {position} of kind {number} is invalid")
     if values[0] == 0 or values[1] == 0:
         raise MalformedMessage("a message needs a receiver and a sender")
     if number == _APPEND:
@@ -264,7 +264,7 @@ def _decode_entries(raw: Any, index: int, term: int, message_term: int) -> list[
     if type(raw) not in (list, tuple):
         raise MalformedMessage("entries are not a sequence")
     if term > message_term:
-        raise MalformedMessage("an append from an earlier term than what it follows")
+        raise MalformedMessage("an append's term is below that of its previous entry")
     entries: list[Entry] = []
     add = entries.append
     for item in raw:
@@ -280,7 +280,7 @@ def _decode_entries(raw: Any, index: int, term: int, message_term: int) -> list[
             or not term <= entry_term <= message_term
             or not 0 <= kind <= 1
         ):
-            raise MalformedMessage(f"entry {index} is not acceptable")
+            raise MalformedMessage(f"entry {index} is invalid")
         term = entry_term
         add(make_entry((term, index, kind, data)))
     return entries
@@ -288,17 +288,17 @@ def _decode_entries(raw: Any, index: int, term: int, message_term: int) -> list[
 
 def _decode_snapshot_meta(raw: Any, message_term: int) -> SnapshotMeta:
     if type(raw) not in (list, tuple) or len(raw) != 3:
-        raise MalformedMessage("a snapshot's description does not have three fields")
+        raise MalformedMessage("a snapshot's metadata does not have three fields")
     index, term, membership = raw
     if type(index) is not int or not 0 < index <= MAX_ID:
-        raise MalformedMessage("a snapshot of an impossible index")
+        raise MalformedMessage("invalid snapshot index")
     if type(term) is not int or not 0 < term <= message_term:
-        raise MalformedMessage("a snapshot of an impossible term")
+        raise MalformedMessage("invalid snapshot term")
     if type(membership) not in (list, tuple) or len(membership) != 2:
         raise MalformedMessage("a membership does not have two parts")
     voters, learners = (_decode_member_ids(part) for part in membership)
     if not voters or not set(voters).isdisjoint(learners):
-        raise MalformedMessage("an impossible membership")
+        raise MalformedMessage("invalid membership")
     return SnapshotMeta(index, term, Membership(voters, learners))
 
 

@@ -1,7 +1,7 @@
 """A leader's replication state for one other member, which limits what it may send there.
 
-Bookkeeping only: `replication` decides, and this class keeps the indexes consistent. It does not
-know the log.
+Bookkeeping only: `replication` decides, and this class keeps the indexes consistent. It has no
+access to the log.
 
 States: PROBE (the match index is unknown: one append, then a pause until a reply to it or to a
 heartbeat), REPLICATE (appends are pipelined within a window), SNAPSHOT (nothing is sent until the
@@ -21,7 +21,7 @@ from typing import Final
 
 
 class ProgressState(IntEnum):
-    """A leader's way of sending to a member."""
+    """The mode in which a leader replicates to a member."""
 
     PROBE = 0
     REPLICATE = 1
@@ -74,7 +74,7 @@ class Progress:
         self.inflight_bytes = 0
 
     def may_send(self) -> bool:
-        """Whether an append may be sent now."""
+        """True if an append may be sent now."""
         if self.state is REPLICATE:
             return len(self.inflight) < self.max_count and self.inflight_bytes < self.max_bytes
         return self.state is PROBE and not self.paused

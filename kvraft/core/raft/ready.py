@@ -17,7 +17,7 @@ from kvraft.core.raft.message import Message
 
 
 class Role(IntEnum):
-    """The part a member plays in its term."""
+    """A member's role in its term."""
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
@@ -46,7 +46,7 @@ class ReadState(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """The work that a driver has to do next."""
+    """The driver's next work."""
 
     messages: list[Message]
     persist: Persist | None

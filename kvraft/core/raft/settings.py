@@ -32,7 +32,7 @@ class RaftSettings(NamedTuple):
         if self.heartbeat_ticks < 1:
             raise ValueError("heartbeat_ticks must be at least 1")
         if self.election_ticks <= self.heartbeat_ticks:
-            raise ValueError("election_ticks must be more than heartbeat_ticks")
+            raise ValueError("election_ticks must be greater than heartbeat_ticks")
         for name in (
             "max_append_bytes",
             "max_inflight_appends",

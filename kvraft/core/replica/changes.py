@@ -72,7 +72,7 @@ class ChangeRequest(NamedTuple):
     context: bytes
     auth_index: int = 0
     auth_records: int = 0
-    """Its `Authorization`; the first release does not know these fields."""
+    """Its `Authorization`; release 0.1.0 lacks these fields."""
 
 
 class ChangeReply(NamedTuple):
@@ -302,7 +302,7 @@ class _QueuedChange:
         self.change = change
         self.context = context
         self.queued_ns = queued_ns
-        self.confirming = False  # a round of heartbeats is under way
+        self.confirming = False  # a heartbeat round is in progress
         self.confirmed = False  # that round has ended
         self.held = False  # until the next tick
         self.wait_ticks = SAFETY_WAIT_TICKS

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 class CheckReport(NamedTuple):
     """The sender's store has this digest after the entry `at`, which is the CHECK `number`.
 
-    `version` names the program: another one may write the same data differently.
+    `version` is the sender's release: another release may encode the same data differently.
     """
 
     to: int

@@ -16,7 +16,7 @@ STAMP_INTERVAL_MS: Final = 20  # how stale log time may be for a write while key
 SYNC_INTERVAL_MS: Final = 500  # how often the leader expires keys; as etcd 2.3
 
 # --- peers -------------------------------------------------------------------------------
-MAX_INCOMING_SNAPSHOTS: Final = 2  # received, but not installed yet: the present and the next
+MAX_INCOMING_SNAPSHOTS: Final = 2  # received, but not installed yet: the current and the next
 DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full disk
 
 # --- storage -----------------------------------------------------------------------------
@@ -27,14 +27,14 @@ SNAPSHOT_RETRY_S: Final = 1  # first delay after a snapshot failed on a full dis
 SNAPSHOT_MAX_RETRY_S: Final = 60  # longest delay: each attempt reads a store of maybe gigabytes
 
 # --- backups -----------------------------------------------------------------------------
-PURGE_INTERVAL_S: Final = 30  # how often old files are looked for; as etcd 2.3
+PURGE_INTERVAL_S: Final = 30  # how often old files are purged; as etcd 2.3
 
 # --- observability -----------------------------------------------------------------------
 CLOCK_DIFFERENCE_S: Final = 1.0  # a larger one between members logs a warning, as etcd 2.3
 CLOCK_SKEW_S: Final = 0.25  # above the usual skew of synchronized clocks and message delay
 LOG_TIME_MIN_LAG_S: Final = 0.05  # a restart drops a smaller lag, so that jitter does not add up
-LOG_TIME_LAG_S: Final = 30.0  # longer than messages are late; beyond it the wall clock was wrong
+LOG_TIME_LAG_S: Final = 30.0  # exceeds any message delay; beyond it the wall clock was wrong
 
 # --- membership --------------------------------------------------------------------------
 MAX_WAITING_CHANGES: Final = 64  # pending membership changes of one member's clients
-MAX_QUEUED_CHANGES: Final = 256  # on a leader, from all members; each takes a commit to work off
+MAX_QUEUED_CHANGES: Final = 256  # on a leader, from all members; each needs its own commit

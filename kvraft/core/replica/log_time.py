@@ -60,7 +60,7 @@ class LogTime:
         return self._log_ns + elapsed_ns
 
     def tick(self) -> None:
-        """Make up for a slow clock, and choose how fast to go until the next tick."""
+        """Compensate for a slow clock, and choose the rate until the next tick."""
         ticked_ns, self._last_tick_ns = self._last_tick_ns, self._clock.monotonic_ns()
         gain_ns = min(self._behind_ns, (self._last_tick_ns - ticked_ns) // _SLEW_DIVISOR)
         self._set(self.now_ns() + gain_ns)

@@ -40,8 +40,9 @@ class ChangeKind(Enum):
 
 
 class MemberChange(NamedTuple):
-    """A change of one member. `member_id` is 0 for ADD, where the service makes the id;
-    `peer_urls` are unchecked, and empty for REMOVE."""
+    """A change of one member. `member_id` is 0 for ADD, where the service generates the id;
+    `peer_urls` are unchecked, and empty for REMOVE.
+    """
 
     kind: ChangeKind
     member_id: int

@@ -50,7 +50,7 @@ class ReadQueue:
         self.waiting.append((now_ns, done))
 
     def wants_round(self) -> bool:
-        """Whether a round should be started now."""
+        """True if a round should be started now."""
         if not self.waiting or self._round or self._wait_for_tick:
             return False
         return not self.batching.should_wait(len(self.waiting))

@@ -151,8 +151,8 @@ class ReadyLoop:
 
     def _persist(self, persist: Persist) -> None:
         if not persist.sync:
-            # A commit index alone promises nothing to anyone: it is written with the next
-            # batch, or with the next tick.
+            # A commit index alone need not be durable: it is written with the next batch, or with
+            # the next tick.
             self._unsaved_hard_state = persist.hard_state
             self._persisted(persist)
             return
@@ -181,7 +181,7 @@ class ReadyLoop:
             return
         if error is not None:
             raise error
-        assert took_s is not None, "a job that has not raised says how long it took"
+        assert took_s is not None, "a successful job returns its duration"
         self._listener.saved(persist, took_s)
         if self._replica.disk_full:
             self._replica.disk_full = False
@@ -283,7 +283,7 @@ class SnapshotTask:
     def _on_opened(self, writer: SnapshotWriter | None, error: BaseException | None) -> None:
         if self._handle_error(error):
             return
-        assert writer is not None, "a job that has not raised gives one"
+        assert writer is not None, "a successful job returns a writer"
         self._writer = writer
         self._write_next_chunk(None, None)
 

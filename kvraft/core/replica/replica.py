@@ -534,7 +534,7 @@ class Replica:
         return SnapshotJob(meta, self.store.snapshot().chunks(store_limits.SNAPSHOT_CHUNK_NODES))
 
     def snapshot_done(self, meta: SnapshotMeta) -> None:
-        """Compact the log behind a durable snapshot, keeping a tail for slow followers."""
+        """Compact the log up to a durable snapshot, keeping a tail for slow followers."""
         self._snapshot_running = False
         if meta.index <= self.snapshot_index:
             return  # a newer one was received from the leader meanwhile

@@ -13,20 +13,20 @@ from kvraft.errors import Corrupt, ForeignData
 
 DATA_DIR: Final = "DATA-DIR"
 REPLACE: Final = (
-    "While other members run: kvraftctl member remove ID (of this one, see kvraftctl member list),"
-    f" move {DATA_DIR} away, and add it again as a new member: kvraftctl member add NAME PEER-URL,"
-    " then start it with --initial-cluster-state existing. If it was the only member: kvraft"
-    " restore BACKUP-FILE --data-dir NEW-DIR"
+    "If other members are running, replace this member: run kvraftctl member remove ID (kvraftctl"
+    f" member list shows the ID), move {DATA_DIR} away, run kvraftctl member add NAME PEER-URL,"
+    " then start the member with --initial-cluster-state existing. If it was the only member, run"
+    " kvraft restore BACKUP-FILE --data-dir NEW-DIR"
 )
-DAMAGED: Final = f"nothing was changed; to see all of it: kvraft verify {DATA_DIR}. {REPLACE}"
+DAMAGED: Final = f"nothing was changed; for details, run kvraft verify {DATA_DIR}. {REPLACE}"
 
 
 def file_gone(path: str) -> str:
     """Return the advice for a file that was removed or replaced while the member had it open."""
     return (
-        f"{path} was removed, renamed or replaced while this member ran: the next start would not"
-        " find what is written now, so it ends. If the data directory was moved, put it back and"
-        f" start the member again. {REPLACE.replace(DATA_DIR, 'what is left of its data')}"
+        f"{path} was removed, renamed or replaced while this member was running; exiting, because"
+        " new writes would be lost at the next start. If the data directory was moved, move it"
+        f" back and restart the member. {REPLACE.replace(DATA_DIR, 'its remaining data')}"
     )
 
 

@@ -34,7 +34,7 @@ from kvraft.lib.files import FileReader, unreadable_error
 
 FORMAT: Final = 1
 SUFFIX: Final = ".backup"
-_ADVICE: Final = "this file cannot be used: download the backup again, or take an older one"
+_ADVICE: Final = "download the backup again, or use an older one"
 _TAG_BYTES: Final = len(MAGIC) + 1
 
 
@@ -119,7 +119,7 @@ class BackupReader(FrameReader):
         end = yield from self.payloads(BackupFrameKind.CHUNK, digest.update)
         expected = [end.chunks, end.total_bytes, digest.digest()]
         if end.kind != BackupFrameKind.END or unpack(end.payload) != expected:
-            raise self.corrupt("the end does not fit the chunks")
+            raise self.corrupt("the trailer does not match the chunks")
 
     def _read_header(self) -> None:
         kind, payload = self.next()
@@ -127,12 +127,12 @@ class BackupReader(FrameReader):
             version, cluster, member, fields, etcd_index, created, program = unpack(payload)
             meta = decode_meta(fields)
         except (TypeError, ValueError) as error:
-            raise self.corrupt(f"unknown header: {error}") from error
+            raise self.corrupt(f"invalid header: {error}") from error
         if (kind, version) != (BackupFrameKind.HEADER, FORMAT):
-            raise self.corrupt("backup of another format; use the version that made it")
+            raise self.corrupt("unsupported backup format; use the kvraft version that wrote it")
         for number in (cluster, member, etcd_index, created):
             if type(number) is not int or number < 0:
-                raise self.corrupt(f"header with {number!r} where a number belongs")
+                raise self.corrupt(f"invalid header: expected a number, got {number!r}")
         numbers = cast("list[int]", [cluster, member, etcd_index, created])
         self.info = BackupInfo(numbers[0], numbers[1], meta, numbers[2], numbers[3], str(program))
 
@@ -151,7 +151,7 @@ def open_state(files: FileReader, path: str) -> SavedState:
         tag = snapshots.read_prefix(files, path, _TAG_BYTES)
     except OSError as error:
         raise unreadable_error(
-            path, error, "give the path of a backup file (not a pipe)"
+            path, error, "specify the path of a backup file (not a pipe)"
         ) from error
     if len(tag) == _TAG_BYTES and tag.startswith(MAGIC):
         if tag[-1] == snapshots.SnapshotFrameKind.HEADER:
@@ -159,7 +159,7 @@ def open_state(files: FileReader, path: str) -> SavedState:
         return BackupReader(files, path)
     if not tag:
         raise Corrupt(path, 0, "the file is empty", _ADVICE)
-    raise ForeignData(f"{path} is neither a backup nor a snapshot of this program")
+    raise ForeignData(f"{path} is not a kvraft backup or snapshot")
 
 
 def _pack(fields: tuple[object, ...]) -> bytes:

@@ -57,19 +57,19 @@ _LENGTH_BYTES: Final = 8
 _CHECKSUM_RECORD: Final = b"\x08\x04"
 _PADDING_FLAG: Final = 0x80
 MIGRATION_ADVICE: Final = (
-    "kvraft keeps a format of its own and has changed nothing here. To move: leave this directory"
-    " to etcd, start kvraft with another, empty --data-dir, and copy the keys through the v2 API"
-    " while both run (docs/operations: moving from etcd)"
+    "kvraft cannot read etcd's format and has changed nothing. To migrate, start kvraft with an"
+    " empty --data-dir and copy the keys with kvraftctl sync while etcd is running (see"
+    " docs/operations/moving-from-etcd.md)"
 )
 
 
 def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list[str]) -> None:
     """Raise ForeignData if these segments, or a file beside the snapshots, are etcd's.
 
-    Our file names are etcd's, so that operators recognize them, but the contents are not. An etcd
-    directory gets migration advice instead of being called corrupt. etcd's log begins with an
-    8-byte length (little endian, with the padding of 3.x in the top byte) and a protobuf record of
-    type 4, its running checksum.
+    kvraft uses etcd's file names, so that operators recognize them, but the contents are not. An
+    etcd directory gets migration advice instead of being reported as corrupt. etcd's log begins
+    with an 8-byte length (little endian, with the padding of 3.x in the top byte) and a protobuf
+    record of type 4, its running checksum.
     """
     with disk_errors(snap_dir):
         if files.exists(f"{snap_dir}/db"):
@@ -101,7 +101,7 @@ class Incomplete(StorageError):
 
 
 class Recovered(NamedTuple):
-    """The state that a stopped member has left."""
+    """The recovered state of a stopped member."""
 
     identity: Identity
     hard_state: HardState
@@ -222,7 +222,7 @@ class Storage:
             if name.endswith((snapshots.SUFFIX, snapshots.SUFFIX + BROKEN_SUFFIX))
         ]
         if rest:
-            reason = f"the log is gone, but {rest[0]} shows that a member was here"
+            reason = f"the log is missing, but {rest[0]} shows that the directory held a member"
             raise Corrupt(paths.wal, 0, reason, advice.DAMAGED.replace(advice.DATA_DIR, paths.data))
         return False
 
@@ -300,7 +300,7 @@ class Storage:
         """Append a batch to the log; durable on return. With `sync` False and no entries the
         state is only noted, and written with the next batch.
 
-        DiskFull: nothing has changed, may be called again. DiskFailed: the process must end.
+        DiskFull: nothing has changed, may be called again. DiskFailed: the process must exit.
         """
         with self._mutex:
             self._wal.save(hard_state, entries, sync)
@@ -427,8 +427,8 @@ def recovered(plan: recover.RecoveryPlan) -> Recovered:
 def _create_directories(files: Files, paths: Paths, restoring: bool) -> Locks:
     """Make the directories of a new member and take their locks."""
     if Storage.exists(files, paths.data, paths.wal, restoring=restoring):
-        reason = "a member was already created here"
-        raise Corrupt(paths.wal, 0, reason, "start it as it is, or give another --data-dir")
+        reason = "the directory already holds a member"
+        raise Corrupt(paths.wal, 0, reason, "start that member, or use another --data-dir")
     with disk_errors(paths.data):
         for path in (paths.snap, paths.wal):
             make_dirs(files, path)
@@ -476,8 +476,8 @@ def _lock(files: Files, path: str, held: dict[str, int]) -> None:
         held[path] = files.lock(path)
     except BlockingIOError as error:
         raise Locked(
-            f"{path}: another process uses this data directory; stop it first (fuser {path} names"
-            " it), or give another --data-dir"
+            f"{path}: another process uses this data directory; stop it first (fuser {path} shows"
+            " it), or use another --data-dir"
         ) from error
 
 
@@ -506,19 +506,19 @@ def _file_system_warnings(files: Files, paths: Paths) -> list[str]:
     remarks = []
     if files.mode(paths.member) & _GROUP_AND_OTHERS:
         remarks.append(
-            f"{paths.member} is open to other users, and its mode cannot be changed here: they can"
-            " read all keys; use another file system, or keep other users off this machine"
+            f"{paths.member} is accessible to other users, who can read all keys, and its mode"
+            " cannot be changed; use another file system, or allow no other users on this machine"
         )
     else:
         remarks += [
-            f"{path} has mode {files.mode(path):04o}, which lets other users in; what this member"
-            f" keeps there is closed to them. To close the directory, too: chmod 700 {path}"
+            f"{path} has mode {files.mode(path):04o}, which gives other users access to the"
+            f" directory, but not to the member's files; to restrict it, run: chmod 700 {path}"
             for path in paths.dirs_from_flags()
             if files.mode(path) & _GROUP_AND_OTHERS
         ]
     remarks += [
-        f"the file system of {path} cannot sync directories, so a power cut may take new files of"
-        " the log, and acknowledged writes with them; use a local disk"
+        f"the file system of {path} cannot sync directories, so a power failure may lose new log"
+        " files and the acknowledged writes in them; use a local disk"
         for path in paths.dirs_from_flags()
         if not files.sync_dir(path)
     ]
@@ -571,7 +571,7 @@ def next_start(files: Files, data_dir: str, unix_seconds: int) -> int:
     try:
         number = max(int(last) + 1, unix_seconds)
     except ValueError:
-        advice = "remove the file if the clock of this machine is right"
+        advice = "remove the file if this machine's clock is correct"
         raise Corrupt(path, 0, "not a number", advice) from None
     files.close(write_atomically(files, directory, _STARTS_NAME, b"%d\n" % number))
     return number

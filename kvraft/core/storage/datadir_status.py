@@ -54,8 +54,8 @@ def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> Data
         snapshot_names = files.list_dir(paths.snap)
     if plan.torn:
         remarks.append(
-            f"{plan.last.path} ends in the middle of a record (byte {plan.last.scan.end}): a write"
-            " that is under way or was cut off; nobody was told that it happened"
+            f"{plan.last.path} ends in the middle of a record (byte {plan.last.scan.end}): the"
+            " write is in progress or was interrupted, and was never acknowledged"
         )
     set_aside = [name for name in [*names, *snapshot_names] if name.endswith(BROKEN_SUFFIX)]
     remarks += [f"{name} was set aside by an earlier start" for name in sorted(set_aside)]
@@ -68,7 +68,7 @@ def read_status(files: Files, data_dir: str, wal_dir: str | None = None) -> Data
 
 def _plan_recovery(files: Files, paths: Paths) -> recover.RecoveryPlan:
     if not Storage.exists(files, paths.data, paths.wal):
-        where = "give the directory that --data-dir names, and --wal-dir if the member has one"
+        where = "specify the member's data directory, and its --wal-dir if it has one"
         raise Corrupt(paths.wal, 0, "there is no log", where)
     try:
         with disk_errors(paths.data):
@@ -89,9 +89,9 @@ def _check_earlier_segments(files: Files, wal_dir: str, plan: recover.RecoveryPl
         try:
             segment = recover.read_segment(files, wal_dir, name)
         except (Corrupt, ForeignData) as error:
-            what = error.reason if isinstance(error, Corrupt) else "not a log of this program"
+            what = error.reason if isinstance(error, Corrupt) else "not a kvraft log"
             path = f"{wal_dir}/{name.file_name()}"
-            problems.append(f"{path}: {what}; a start does not need this file now")
+            problems.append(f"{path}: {what}; the member can start without this file")
             previous = None
             continue
         if previous is not None and segment.head.prior_chain != previous.scan.chain:

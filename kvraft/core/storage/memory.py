@@ -1,10 +1,10 @@
-"""A disk in memory, for members whose data ends with the program that embeds them.
+"""An in-memory disk, for embedded members whose data need not outlive the process.
 
 Implements `Files` without any fault: written data stays, in the order in which it was written,
 as long as this object does. So a member that was stopped or killed gets its data back when it
 starts again on the same `MemoryFiles`.
 
-Invariant: a handle refers to its file even if the name goes away, as POSIX has it.
+Invariant: a handle refers to its file even after the name is removed, as in POSIX.
 """
 
 from __future__ import annotations

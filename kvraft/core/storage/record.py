@@ -203,27 +203,27 @@ def _classify_tail(
     if next_header_offset is not None:
         return (
             Tail.DAMAGED,
-            f"bad record, yet a whole one follows at byte {next_header_offset}",
+            f"invalid record, followed by a valid one at byte {next_header_offset}",
             None,
         )
     header = _header_at(view, offset, seed + offset)
     if header is None:
         if _has_zero_block(data, offset, written):
-            return Tail.TORN, "record with a block that never arrived", None
+            return Tail.TORN, "record with an unwritten block", None
         header_end = min(written, offset + HEADER_BYTES)
         if _has_one_wrong_byte(bytes(view[offset:header_end]), seed + offset):
-            return Tail.DAMAGED, "record header with a changed byte", None
-        return Tail.TORN, "not a whole record", None
+            return Tail.DAMAGED, "record header with a corrupt byte", None
+        return Tail.TORN, "incomplete record", None
     if header.length > max_payload_bytes:
-        return Tail.DAMAGED, f"record of {header.length} bytes, more than ever written", None
+        return Tail.DAMAGED, f"record of {header.length} bytes exceeds the size limit", None
     frame_end = offset + OVERHEAD_BYTES + header.length
     arrived = frame_end <= len(data) and (
         data[frame_end - 1] or crc32(view[offset + HEADER_BYTES : frame_end - 1]) == header.crc
     )
     if not arrived:
-        return Tail.TORN, "record cut short", header.position
+        return Tail.TORN, "truncated record", header.position
     if _has_zero_block(data, offset, frame_end):
-        return Tail.TORN, "record with a block that never arrived", header.position
+        return Tail.TORN, "record with an unwritten block", header.position
     return Tail.DAMAGED, "complete record with a wrong checksum", header.position
 
 

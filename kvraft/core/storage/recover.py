@@ -96,7 +96,7 @@ class _Replay:
         term = batch[0].term
         for entry in batch:
             if entry.index != index or entry.term < term:
-                return f"entry {entry.index} of term {entry.term} where {index} was due"
+                return f"expected entry {index}, found entry {entry.index} of term {entry.term}"
             index += 1
             term = entry.term
         if first > self.base:
@@ -156,7 +156,7 @@ def recover(files: Files, wal_dir: str, snap_dir: str) -> RecoveryPlan:
     if base is not None:
         replay.state = replay.state._replace(commit=max(replay.state.commit, base.index))
     if last.scan.tail is Tail.TORN:
-        notes.append(f"repaired {last.path}: {last.scan.reason}, cut at byte {last.scan.end}")
+        notes.append(f"repaired {last.path}: {last.scan.reason}, truncated at byte {last.scan.end}")
     log_end = SegmentHead(
         last.head.identity,
         last.name.sequence,
@@ -211,8 +211,8 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
     if not result.records:
         if data and not data.startswith(MAGIC) and result.tail is Tail.TORN and data[0]:
             raise ForeignData(
-                f"{path} is not a log of this program, nothing was changed; give another --data-dir"
-                f" or move {DATA_DIR} away"
+                f"{path} is not a kvraft log; nothing was changed; use another --data-dir or move"
+                f" {DATA_DIR} away"
             )
         raise Corrupt(path, 0, result.reason or "empty segment", DAMAGED)
     if result.tail is Tail.DAMAGED:
@@ -222,12 +222,12 @@ def read_segment(files: Files, wal_dir: str, name: SegmentName) -> Segment:
         head = decode_head(first.payload)
     except (TypeError, ValueError) as error:
         raise ForeignData(
-            f"{path} was written by another version of kvraft ({error}), nothing was changed; start"
-            " the version that wrote it"
+            f"{path} was written by another version of kvraft ({error}); nothing was changed;"
+            " start the version that wrote it"
         ) from error
     begun_at = head.prior_index + 1 if name.sequence else 0
     if first.kind != RecordKind.HEAD or name != (head.sequence, begun_at):
-        raise Corrupt(path, 0, "segment begins with another one's head", DAMAGED)
+        raise Corrupt(path, 0, "the segment's header does not match its file name", DAMAGED)
     return Segment(name, path, data, head, result)
 
 
@@ -272,10 +272,10 @@ def _replay(
     if replay.base > index or replay.last_index < index:
         raise _log_gap_error(wal_dir, index, replay.base + 1, context)
     if base is not None and not replay.contains(base):
-        reason = f"entry {base.index} is not the one of the snapshot"
+        reason = f"entry {base.index} does not match the snapshot"
         raise Corrupt(last.path, 0, reason, DAMAGED)
     if replay.state.commit > replay.last_index:
-        reason = f"entries up to {replay.state.commit} were committed, the log ends at"
+        reason = f"entries up to {replay.state.commit} were committed, but the log ends at"
         raise Corrupt(last.path, last.scan.end, f"{reason} {replay.last_index}", DAMAGED)
     del replay.entries[: index - replay.base]
     if base is not None:
@@ -299,7 +299,7 @@ def _check_orphans(
         own = snapshots.is_local_snapshot(files, snap_dir, cluster_id, name)
         if own and name.index > last_index:
             reason = f"snapshot of entry {name.index}, but the log ends at {last_index}"
-            reason += ": it was set back"
+            reason += ": the log was rolled back"
             raise Corrupt(snap_dir, 0, reason, DAMAGED)
 
 
@@ -310,7 +310,7 @@ def _check_continuity(previous: Segment, segment: Segment, replay: _Replay) -> N
         raise Corrupt(previous.path, previous.scan.end, previous.scan.reason, DAMAGED)
     if head.identity != previous.head.identity:
         raise ForeignData(
-            f"{segment.path} belongs to another member or cluster than {previous.path}: files of"
+            f"{segment.path} and {previous.path} belong to different members or clusters: files of"
             f" two data directories were mixed; nothing was changed. {REPLACE}"
         )
     if head.prior_chain != previous.scan.chain or head.prior_index != replay.last_index:
@@ -337,7 +337,7 @@ def _replay_record(record: Record, replay: _Replay) -> str:
     if record.kind == RecordKind.ENTRIES:
         batch = decode_entries(fields)
         if not batch or batch[0].index != record.position:
-            return "entries at another index than the record"
+            return "the entries' index does not match the record header"
         problem = replay.append(batch)
         if problem:
             return problem
@@ -359,17 +359,18 @@ def _check_tail(last: Segment, replay: _Replay) -> None:
     torn_position = last.scan.torn_position
     if torn_position is not None and torn_position <= replay.state.commit:
         reason = (
-            f"{last.scan.reason}, at entry {torn_position}, below the commit {replay.state.commit}"
+            f"{last.scan.reason}, at entry {torn_position}, within the commit index"
+            f" {replay.state.commit}"
         )
         raise Corrupt(last.path, last.scan.end, reason, DAMAGED)
 
 
 def _log_gap_error(wal_dir: str, index: int, first_index: int, context: str) -> Corrupt:
-    reason = f"the log begins at entry {first_index}, the snapshot ends at {index}"
+    reason = f"the log begins at entry {first_index}, but the snapshot ends at {index}"
     if context:
         reason += f" ({context})"
     return Corrupt(wal_dir, 0, reason, DAMAGED)
 
 
 def _unreadable_record_error(path: str, record: Record, error: Exception) -> Corrupt:
-    return Corrupt(path, record.offset, f"record of unknown form: {error}", DAMAGED)
+    return Corrupt(path, record.offset, f"malformed record: {error}", DAMAGED)

@@ -93,7 +93,7 @@ class FrameReader:
         header = self._unframer.header(head)
         if header is None:
             cut_off = len(head) < HEADER_BYTES
-            raise self.corrupt("the file is cut off" if cut_off else "bad record header")
+            raise self.corrupt("the file is truncated" if cut_off else "bad record header")
         if header.length > MAX_SNAPSHOT_CHUNK_BYTES:
             raise self.corrupt(f"record of {header.length} bytes")
         rest_bytes = OVERHEAD_BYTES - HEADER_BYTES + header.length
@@ -101,7 +101,9 @@ class FrameReader:
         payload = self._unframer.accept(header, head, rest)
         if payload is None:
             cut_off = len(rest) < rest_bytes
-            raise self.corrupt("the file is cut off" if cut_off else "record with a wrong checksum")
+            raise self.corrupt(
+                "the file is truncated" if cut_off else "record with a wrong checksum"
+            )
         return header.kind, payload
 
     def payloads(
@@ -122,7 +124,7 @@ class FrameReader:
                 on_payload(payload)
             yield payload
         if self._read(1, self._unframer.offset):
-            raise self.corrupt("bytes behind the end")
+            raise self.corrupt("unexpected data after the trailer")
         return LastFrame(kind, payload, count, total_bytes)
 
     def corrupt(self, reason: str) -> Corrupt:
@@ -271,7 +273,7 @@ class SnapshotReader(FrameReader):
         end = yield from self.payloads(SnapshotFrameKind.CHUNK)
         expected = [end.chunks, end.total_bytes]
         if end.kind != SnapshotFrameKind.TRAILER or unpack(end.payload) != expected:
-            raise self.corrupt("trailer does not fit the chunks")
+            raise self.corrupt("the trailer does not match the chunks")
 
     def _read_header(self) -> None:
         kind, payload = self.next()
@@ -279,11 +281,11 @@ class SnapshotReader(FrameReader):
             version, cluster, log_end, fields = unpack(payload)
             meta = decode_meta(fields)
         except (TypeError, ValueError) as error:
-            raise self.corrupt(f"unknown header: {error}") from error
+            raise self.corrupt(f"invalid header: {error}") from error
         if (kind, version) != (SnapshotFrameKind.HEADER, FORMAT):
-            raise self.corrupt("header of another format")
+            raise self.corrupt("unsupported snapshot format")
         if type(cluster) is not int or type(log_end) is not int:
-            raise self.corrupt("header with a field of another type")
+            raise self.corrupt("header field of the wrong type")
         self.header = SnapshotHeader(cluster, meta, log_end)
 
 
@@ -299,7 +301,7 @@ def read_chunks(
         if reader.header.cluster_id != cluster_id:
             raise Corrupt(path, 0, "snapshot of another cluster", DAMAGED)
         if reader.header.meta != meta:
-            raise Corrupt(path, 0, "meta data differs from what the log recorded", DAMAGED)
+            raise Corrupt(path, 0, "the metadata does not match the log", DAMAGED)
         yield from reader.chunks()
 
 
@@ -315,7 +317,7 @@ def verify_named(files: Files, directory: str, cluster_id: int, name: SnapshotNa
     with closing(SnapshotReader(files, path)) as reader:
         meta = reader.header.meta
     if name != (meta.index, meta.term):
-        raise Corrupt(path, 0, "snapshot of another entry than its name says", DAMAGED)
+        raise Corrupt(path, 0, "the snapshot's index or term does not match its file name", DAMAGED)
     verify(files, directory, cluster_id, meta)
 
 

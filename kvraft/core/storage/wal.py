@@ -50,7 +50,7 @@ from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTE
 WAL_SEGMENT_BYTES: Final = 64_000_000  # a segment is closed at this size; as etcd 2.3
 WAL_RECORD_BYTES: Final = 128 << 20  # one record: twice what a leader holds uncommitted
 WAL_PREALLOCATE_BYTES: Final = 1 << 20  # preallocated zeros: room for thousands of records
-SMALL_SEGMENT_BYTES: Final = 64 << 10  # one this short is copied rather than followed by another
+SMALL_SEGMENT_BYTES: Final = 64 << 10  # a shorter segment is copied instead of starting another
 SNAPSHOTS_KEPT: Final = 2  # at least: the newest may turn out unreadable
 
 
@@ -154,7 +154,7 @@ def decode_head(payload: bytes) -> SegmentHead:
     """Invert `encode_head`; raises ValueError or TypeError for any other format."""
     fields = unpack(payload)
     if not fields or fields[0] != FORMAT:
-        raise ValueError(f"format {fields[:1]}, this program knows {FORMAT}")
+        raise ValueError(f"format {fields[:1]}; this version reads {FORMAT}")
     *numbers, snapshots = fields
     _, member, cluster, sequence, chain, index, log_term, *state = map(_non_negative_int, numbers)
     term, vote, commit = state
@@ -186,13 +186,13 @@ def unpack(payload: bytes) -> list[object]:
     """Decode a payload; raises ValueError or TypeError unless it is a list."""
     fields = msgpack.unpackb(payload, strict_map_key=True)
     if not isinstance(fields, list):
-        raise TypeError("payload is no array")
+        raise TypeError("payload is not an array")
     return fields
 
 
 def _non_negative_int(value: object) -> int:
     if type(value) is not int or value < 0:
-        raise TypeError(f"{value!r} where a number was written")
+        raise TypeError(f"expected a number, got {value!r}")
     return value
 
 
@@ -445,7 +445,7 @@ class Wal:
     def _save_in_halves(self, state: HardState, entries: Sequence[Entry]) -> None:
         """Save a batch above the record limit; each half is durable before the next is written."""
         if len(entries) == 1:
-            raise ValueError(f"entry {entries[0].index} is larger than a record may be")
+            raise ValueError(f"entry {entries[0].index} exceeds the record size limit")
         half = len(entries) // 2
         self.save(state._replace(commit=self.state.commit), entries[:half], True)
         self.save(state, entries[half:], True)

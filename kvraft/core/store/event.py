@@ -123,7 +123,7 @@ class Event:
         if self.node is not None:
             return _event_node_json(key, self.node, self.time_ns)
         removed = self.prev
-        assert removed is not None, "a removal without what was removed"
+        assert removed is not None, "a removal event lacks the removed node"
         # As in etcd, an expired directory is not marked as a directory.
         kind = b',"dir":true' if type(removed) is not File and self.action != EXPIRE else b""
         return b'{"key":"%b"%b,"modifiedIndex":%d,"createdIndex":%d}' % (

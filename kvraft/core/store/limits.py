@@ -6,7 +6,7 @@ from typing import Final
 
 # --- key space ---------------------------------------------------------------------------
 HISTORY_EVENTS: Final = 1000  # as etcd 2.3; clients rely on error 401 beyond it
-MAX_PATH_DEPTH: Final = 128  # components of a key: enough for any use; each lookup pays
+MAX_PATH_DEPTH: Final = 128  # components of a key: ample; depth slows down lookups
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
 GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms of loop time
 
@@ -14,7 +14,7 @@ GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms 
 SNAPSHOT_CHUNK_NODES: Final = 1000  # nodes per snapshot chunk: about 1 ms of encoding
 
 # --- key space: slices of long work ------------------------------------------------------
-EXPIRE_BATCH: Final = 2000  # keys that one SYNC expires: some 10 ms; the next one continues
+EXPIRE_BATCH: Final = 2000  # keys that one SYNC expires: about 10 ms; the next one continues
 VIEW_CHUNK_BYTES: Final = 256 << 10  # one slice of a listing: few large values fill it early
 SORT_RUN_NODES: Final = 4096  # names sorted at once: about 2 ms, then merged lazily
 SNAPSHOT_CHUNK_BYTES: Final = 1 << 20  # a chunk ends early at large values: 1 ms of copying

@@ -64,8 +64,8 @@ class MachineMissing(ForeignData):
 
     def __init__(self, place: str) -> None:
         super().__init__(
-            f"{place} belongs to a state machine that a program replicates beside the keys; only "
-            "that program can go on with this data: start it from there, with its state machine"
+            f"cannot apply {place}: it belongs to an application's state machine; start this"
+            " member from that application, with its state machine"
         )
 
 
@@ -74,7 +74,7 @@ class MachineFailed(StorageError):
 
 
 class MachineNotSaved(KvraftError):
-    """A machine's `snapshot` failed, or gave values that `restore` could not get back."""
+    """A machine's `snapshot` failed, or returned values that could not be passed to `restore`."""
 
 
 def state_of(machine: Machine) -> Iterator[bytes]:
@@ -100,7 +100,7 @@ def _validate_parts(parts: Iterator[bytes], method: str) -> Iterator[bytes]:
             return
         if not isinstance(part, bytes | bytearray | memoryview):
             raise MachineNotSaved(
-                f"{method} of the state machine gave {type(part).__name__} where bytes belong: it "
-                "has to return a list of bytes, such as [state]"
+                f"{method} of the state machine returned {type(part).__name__} instead of bytes;"
+                " it must return a list of bytes, such as [state]"
             )
         yield bytes(part)

@@ -1,4 +1,4 @@
-"""Key paths: pure functions on bytes, whose percent-encoding is undone already.
+"""Key paths: pure functions on bytes, which are already percent-decoded.
 
 A clean path is `/`, or a slash and a name for each component, where a name is any non-empty
 byte string without a slash, other than `.` and `..`. Names are compared bytewise and may hold
@@ -18,13 +18,13 @@ def depth(path: bytes) -> int:
 
 
 def is_below(path: bytes, ancestor: bytes) -> bool:
-    """Whether a clean path lies strictly below another one."""
+    """True if a clean path lies strictly below another one."""
     if ancestor == b"/":
         return path != b"/"
     return path.startswith(ancestor) and path[len(ancestor) : len(ancestor) + 1] == b"/"
 
 
 def is_in_hidden_child(path: bytes, ancestor: bytes) -> bool:
-    """Whether the component of `path` right below `ancestor` starts with an underscore."""
+    """True if the component of `path` right below `ancestor` starts with an underscore."""
     start = 0 if ancestor == b"/" else len(ancestor)
     return path[start : start + 2] == b"/_"

@@ -136,7 +136,7 @@ def encode_request(request_id: int, request: Request) -> bytes:
     packed: bytes = packb(fields)
     if len(packed) > MAX_ENTRY_BYTES:
         raise ValueError(
-            f"{len(packed)} bytes are too many for one write: {MAX_ENTRY_BYTES} are allowed"
+            f"cannot write {len(packed)} bytes: the limit for one write is {MAX_ENTRY_BYTES}"
         )
     return packed
 
@@ -147,7 +147,7 @@ def decode_request(data: bytes) -> tuple[int, Request]:
         request_id, op, path, value, flags, prev_value, prev_index, ttl_seconds, time_ns = unpackb(
             data
         )
-    except Exception as error:  # the codec has a dozen kinds, and they differ between versions
+    except Exception as error:  # the codec raises many types, which differ between versions
         raise MalformedRequest(f"not a request: {error!r}") from error
     if not _are_valid(
         request_id, op, path, value, flags, prev_value, prev_index, ttl_seconds, time_ns
@@ -209,7 +209,7 @@ def _encoding_error(request: Request) -> TypeError | ValueError:
     }
     for name, operand in operands.items():
         if not isinstance(operand, bytes):
-            return TypeError(f"a {name} has to be bytes, not {type(operand).__name__}")
+            return TypeError(f"a {name} must be bytes, not {type(operand).__name__}")
     return ValueError(f"a request with a field of the wrong type or out of range: {request!r:.200}")
 
 

@@ -54,7 +54,7 @@ _ACTIONS: Final = (
     actions.EXPIRE,
 )
 _ACTION_NUMBERS: Final = {action: number for number, action in enumerate(_ACTIONS)}
-_ROW_BYTES: Final = 32  # about what a row takes beside its name and value
+_ROW_BYTES: Final = 32  # approximate size of a row without its name and value
 
 
 class StoreState:
@@ -163,7 +163,7 @@ def with_records(
             if kind == RECORDS_CHUNK:
                 records.update(parts[0])
         except Exception as error:  # as in Restorer.feed
-            raise CorruptSnapshot(f"a chunk that is no chunk: {error!r}") from error
+            raise CorruptSnapshot(f"malformed chunk: {error!r}") from error
         if kind == RECORDS_CHUNK:
             continue
         if kind > RECORDS_CHUNK and not edited:
@@ -274,7 +274,7 @@ class Restorer:
         except CorruptSnapshot:
             raise
         except Exception as error:  # untrusted bytes: corruption may raise anything
-            raise CorruptSnapshot(f"a chunk that is no chunk: {error!r}") from error
+            raise CorruptSnapshot(f"malformed chunk: {error!r}") from error
 
     def finish(self) -> StoreState:
         """Return the state for a new `Store`; raises CorruptSnapshot if the end is missing."""
@@ -338,7 +338,7 @@ class Restorer:
         parts = self._state.app_state_parts
         if parts is None:
             parts = self._state.app_state_parts = []
-        # Earlier releases took text from a machine, too, and could not read it again.
+        # Earlier releases also accepted str from a machine, and could not read it back.
         parts.append(part.encode() if type(part) is str else _require_bytes(part))
 
     def _read_end(self, count: Any) -> None:
@@ -384,16 +384,16 @@ def _decode_event_node(row: Any) -> EventNode | None:
 
 def _require_consistent(consistent: bool) -> None:
     if not consistent:
-        raise CorruptSnapshot("a snapshot whose parts do not fit together")
+        raise CorruptSnapshot("the snapshot's chunks are inconsistent")
 
 
 def _require_bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise CorruptSnapshot(f"{type(value).__name__} where bytes belong")
+        raise CorruptSnapshot(f"expected bytes, got {type(value).__name__}")
     return value
 
 
 def _non_negative_int(value: Any) -> int:
     if type(value) is not int or value < 0:
-        raise CorruptSnapshot(f"{value!r} where an index or a time belongs")
+        raise CorruptSnapshot(f"expected an index or a time, got {value!r}")
     return value

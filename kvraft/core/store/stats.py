@@ -3,7 +3,7 @@
 Reads are counted by the member that served them; everything else where it is applied, so that
 those counters are equal on all members and belong to the snapshot.
 
-The operations in `store.py` decide what counts as what, oddities of etcd 2.3 included.
+The operations in `store.py` choose the counters, and reproduce the quirks of etcd 2.3.
 """
 
 from __future__ import annotations

@@ -140,8 +140,8 @@ class Store:
             machine.restore(parts)
         except Exception as error:  # application code may raise anything
             raise MachineFailed(
-                f"the state machine cannot restore a snapshot's {sum(map(len, parts))} bytes: "
-                f"{error!r}; start the version of the program that wrote it"
+                f"the state machine cannot restore a snapshot's {sum(map(len, parts))} bytes:"
+                f" {error!r}; start the version of the application that wrote it"
             ) from error
 
     def command(self, command: bytes, index: int) -> Applied:
@@ -155,7 +155,7 @@ class Store:
             return Applied(None, error, index)
 
     def has_ttls(self) -> bool:
-        """Whether any key can expire."""
+        """True if any key can expire."""
         return bool(self._expirations)
 
     def expiry_due(self) -> bool:
@@ -276,7 +276,7 @@ class Store:
         return watcher
 
     def unwatch(self, watcher: Watcher) -> None:
-        """Close a watcher whose client has gone; harmless if it is closed already.
+        """Close a watcher whose client has disconnected; harmless if it is closed already.
 
         It may have moved to the store that has succeeded this one.
         """
@@ -414,7 +414,7 @@ class Store:
         value = request.value
         refresh = False
         if old is not None:
-            name = old.name  # the very object that is the key in the directory
+            name = old.name  # the same object as the key in the directory
             if action is not actions.SET:
                 raise StoreError(ErrorKind.KEY_EXISTS, path, self.index)
             if type(old) is not File:

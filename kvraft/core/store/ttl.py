@@ -38,7 +38,7 @@ class Expirations:
             return
         self._buckets[expiration_ns] = {path: node}
         heappush(self._heap, expiration_ns)
-        # A key renewed over and over leaves one number behind each time, until it is due.
+        # Each renewal of a key leaves a stale heap entry, which remains until it is due.
         if len(self._heap) > 2 * len(self._buckets) + 1024:
             self._heap = list(self._buckets)
             heapify(self._heap)

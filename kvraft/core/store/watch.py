@@ -30,7 +30,7 @@ class WatcherOwner(Protocol):
 
 
 class Watcher:
-    """One client's interest in a key, or in all that lies below it."""
+    """One client's watch on a key, or on its whole subtree."""
 
     __slots__ = (
         "closed",

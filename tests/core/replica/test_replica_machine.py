@@ -105,7 +105,7 @@ def test_members_compare_equal_though_their_machines_write_differently() -> None
 def test_a_member_without_a_machine_does_not_pass_over_a_command() -> None:
     cluster = led_by_one(1)
     submit(cluster, 1, b"1")
-    with pytest.raises(MachineMissing, match=r"entry \d+ of the log belongs to a state machine"):
+    with pytest.raises(MachineMissing, match=r"entry \d+ of the log: it belongs to an application"):
         cluster.settle()
 
 
@@ -143,8 +143,8 @@ def test_a_state_that_cannot_be_read_back_is_rejected() -> None:
     machine = Careless()
     cluster = led_by_one(1, {1: machine})
     for machine.state, why in (
-        (["42"], "gave str where bytes belong"),
-        (b"42", "gave int where bytes belong"),
+        (["42"], "returned str instead of bytes"),
+        (b"42", "returned int instead of bytes"),
         (42, "failed: TypeError"),
         ((int(part) for part in "x"), "failed: ValueError"),
     ):
@@ -161,7 +161,7 @@ def a_snapshot() -> Store:
 
 
 def test_a_snapshot_of_a_machine_wants_one() -> None:
-    with pytest.raises(MachineMissing, match="the snapshot belongs to a state machine"):
+    with pytest.raises(MachineMissing, match="the snapshot: it belongs to an application"):
         a_snapshot().attach(None)
 
 

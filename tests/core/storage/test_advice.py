@@ -112,8 +112,8 @@ DAMAGE = [
     (flip_earlier, "checksum"),
     (lose_a_segment, "the log begins at entry"),
     (empty_segment, "empty segment"),
-    (lose_the_log, "that a member was here"),
-    (lose_entries, "it was set back"),
+    (lose_the_log, "held a member"),
+    (lose_entries, "the log was rolled back"),
     (lose_all_snapshots, "the log begins at entry"),
 ]
 
@@ -138,9 +138,9 @@ def test_damage_names_the_file_and_the_ways_out(
 @pytest.mark.parametrize(
     ("damage", "parts"),
     [
-        (another_program, ("not a log of this program", "another --data-dir", f"move {DATA} away")),
+        (another_program, ("not a kvraft log", "another --data-dir", f"move {DATA} away")),
         (another_version, ("another version of kvraft", "start the version that wrote it")),
-        (another_member, ("belongs to another member", "mixed", *REPLACE)),
+        (another_member, ("belong to different members", "mixed", *REPLACE)),
     ],
 )
 def test_foreign_data_is_not_called_damaged(
@@ -202,7 +202,7 @@ def test_a_directory_of_etcd_is_rejected_with_the_migration(
             PosixFiles(), str(tmp_path), IDENTITY, list(model.entries), model.state
         ),
     ):
-        with pytest.raises(ForeignData, match=rf"written by {version}.*empty --data-dir, and copy"):
+        with pytest.raises(ForeignData, match=rf"written by {version}.*empty --data-dir and copy"):
             attempt()
     assert sorted(tmp_path.rglob("*")) == before
 

@@ -64,7 +64,7 @@ def test_every_changed_byte_is_noticed() -> None:
 
 
 def test_bytes_after_the_end_and_a_missing_chunk_are_noticed() -> None:
-    with pytest.raises(Corrupt, match="behind the end"):
+    with pytest.raises(Corrupt, match="after the trailer"):
         read(encoded() + b"x")
     encoder = BackupEncoder(INFO)
     parts = [encoder.head(), *map(encoder.chunk, CHUNKS), encoder.end()]
@@ -73,13 +73,13 @@ def test_bytes_after_the_end_and_a_missing_chunk_are_noticed() -> None:
 
 
 def test_a_cut_off_download_is_named_so() -> None:
-    with pytest.raises(Corrupt, match="cut off.*download the backup again"):
+    with pytest.raises(Corrupt, match="truncated.*download the backup again"):
         read(encoded()[:-1])
 
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"\x04\0\0\0\0\0\0\0\x08\x04", b"\x1f\x8b\x08"])
 def test_other_files_are_rejected(content: bytes) -> None:
-    with pytest.raises((Corrupt, ForeignData), match="empty|neither a backup nor"):
+    with pytest.raises((Corrupt, ForeignData), match="empty|not a kvraft backup"):
         read(content)
 
 
@@ -108,5 +108,5 @@ def test_a_snapshot_file_of_a_member_serves_too(disk: FakeDisk) -> None:
 
 
 def test_a_header_of_a_later_format_is_rejected() -> None:
-    with pytest.raises(Corrupt, match="where a number belongs"):
+    with pytest.raises(Corrupt, match="expected a number"):
         read(encoded(INFO._replace(etcd_index=None)))

@@ -123,7 +123,7 @@ def test_a_directory_that_was_made_before_may_have_any_mode(tmp_path: Path, mode
         path.chmod(mode)
     storage = Storage.create(PosixFiles(), str(data), IDENTITY, FIRST, STATE, str(wal))
     for remark, path in zip(storage.remarks, (data, wal), strict=True):
-        assert remark.startswith(f"{path} has mode {mode:04o}, which lets other users in")
+        assert remark.startswith(f"{path} has mode {mode:04o}, which gives other users access")
         assert remark.endswith(f"chmod 700 {path}")
         assert path.stat().st_mode & 0o7777 == mode
     storage.close()
@@ -165,7 +165,7 @@ def test_a_file_system_without_modes_is_tolerated() -> None:
 
     storage = create(Shared())
     (remark,) = storage.remarks
-    assert remark.startswith(f"{DATA}/member is open to other users, and its mode cannot be")
+    assert remark.startswith(f"{DATA}/member is accessible to other users, who can read all")
     storage.close()
 
 
@@ -227,7 +227,7 @@ def test_a_directory_that_may_not_be_read_does_not_count_as_empty(tmp_path: Path
 
 def test_a_second_member_is_not_created_over_the_first(disk: FakeDisk) -> None:
     create(disk).close()
-    with pytest.raises(Corrupt, match="already created"):
+    with pytest.raises(Corrupt, match="already holds a member"):
         create(disk)
 
 
@@ -242,7 +242,7 @@ def test_snapshots_without_a_log_are_rejected_with_advice(disk: FakeDisk, leftov
             disk.remove(f"{SNAP}/{name}")
         disk.put(f"{WAL}/0000000000000000-0000000000000000.wal.broken", b"x")
     for attempt in (lambda: Storage.exists(disk, DATA), lambda: create(disk), lambda: reopen(disk)):
-        with pytest.raises(Corrupt, match="add it again"):
+        with pytest.raises(Corrupt, match="replace this member"):
             attempt()
 
 
@@ -452,7 +452,7 @@ def test_a_snapshot_damaged_while_running_is_rejected_when_read(disk: FakeDisk) 
     with pytest.raises(Corrupt, match="wrong checksum"):
         list(storage.read_snapshot(model.snapshot))
     disk.put(f"{SNAP}/{name}", whole + b"x")
-    with pytest.raises(Corrupt, match="behind the end"):
+    with pytest.raises(Corrupt, match="after the trailer"):
         list(storage.read_snapshot(model.snapshot))
     other = model.snapshot._replace(membership=MEMBERS._replace(learners=(9,)))
     disk.put(f"{SNAP}/{name}", whole)
@@ -495,7 +495,7 @@ def test_a_batch_above_the_record_bound_is_split(monkeypatch: pytest.MonkeyPatch
     storage = create(disk)
     batch = [Entry(2, index, 0, b"x" * 300) for index in range(2, 12)]
     storage.save(HardState(2, 4, 8), batch, True)
-    with pytest.raises(ValueError, match="larger than a record"):
+    with pytest.raises(ValueError, match="exceeds the record size limit"):
         storage.save(None, entry(12, 2000), True)
     storage.close()
     _, found = reopen(disk)

@@ -71,7 +71,7 @@ def test_a_torn_end_is_remarked_but_no_problem(disk: FakeDisk) -> None:
     disk.put(path, disk.contents(path)[:-20])
     found = datadir_status.read_status(disk, DATA)
     assert found.problems == []
-    assert "cut off" in found.remarks[0]
+    assert "was interrupted" in found.remarks[0]
     assert disk.paths(WAL, ".broken") == []
 
 

@@ -113,7 +113,7 @@ def test_a_repeated_tail_starts_and_a_copy_is_kept() -> None:
     assert model.admits(found)
     assert disk.contents(path) == whole
     assert disk.contents(path + ".broken") == whole + whole[-60:]
-    assert found.repaired == [f"repaired {path}: not a whole record, cut at byte {len(whole)}"]
+    assert found.repaired == [f"repaired {path}: incomplete record, truncated at byte {len(whole)}"]
 
 
 def append(
@@ -153,7 +153,7 @@ def test_an_error_names_path_offset_and_advice() -> None:
         reopen(disk)
     assert caught.value.path == path
     assert 0 < caught.value.offset <= 100
-    assert "add it again" in caught.value.advice
+    assert "replace this member" in caught.value.advice
     assert path in str(caught.value)
 
 
@@ -174,7 +174,7 @@ def test_a_log_set_back_behind_its_snapshots_is_rejected(kept: int) -> None:
     disk, _ = stopped(MANY_SEGMENTS)
     for path in segments(disk)[kept:]:
         disk.remove(path)
-    with pytest.raises(Corrupt, match="it was set back|that a member was here"):
+    with pytest.raises(Corrupt, match="the log was rolled back|held a member"):
         reopen(disk)
 
 
@@ -277,7 +277,7 @@ def test_a_snapshot_the_log_never_recorded_does_not_count() -> None:
         ([Entry(2, 2, 0, b""), Entry(1, 3, 0, b"")], HardState(2, 0, 1), "where 3 was due"),
         ([Entry(1, 2, 0, b"")], HardState(1, 0, 0), "after HardState"),
         ([Entry(1, 2, 0, b"")], HardState(1, 0, 9), "up to 9 were committed"),
-        ([], HardState(1, 0, 1), "another index"),
+        ([], HardState(1, 0, 1), "index does not match"),
     ],
 )
 def test_records_that_contradict_each_other_are_rejected(
@@ -294,7 +294,7 @@ def test_records_that_contradict_each_other_are_rejected(
 def test_a_record_of_unknown_form_is_rejected(payload: bytes) -> None:
     disk, _ = stopped([])
     append(disk, RecordKind.STATE, 2, payload)
-    with pytest.raises(Corrupt, match="unknown form"):
+    with pytest.raises(Corrupt, match="malformed record"):
         reopen(disk)
 
 

@@ -58,7 +58,7 @@ def test_a_command_has_to_be_bytes() -> None:
 
 def test_a_write_has_to_fit_into_a_frame() -> None:
     encode_request(1, Request(Op.SET, b"/a", bytes(MAX_ENTRY_BYTES - 100)))
-    with pytest.raises(ValueError, match="too many for one write"):
+    with pytest.raises(ValueError, match="the limit for one write"):
         encode_request(1, Request(Op.SET, b"/a", bytes(MAX_ENTRY_BYTES)))
 
 

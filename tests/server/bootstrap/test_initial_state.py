@@ -55,7 +55,7 @@ async def test_a_directory_that_lets_others_in_is_warned_of(tmp_path, caplog):
     (tmp_path / "data").mkdir()
     (tmp_path / "data").chmod(0o755)
     await _open(_settings(tmp_path))
-    (warning,) = [text for text in caplog.messages if "lets other users in" in text]
+    (warning,) = [text for text in caplog.messages if "gives other users access" in text]
     assert "mode 0755" in warning
 
 
@@ -103,8 +103,8 @@ async def test_flags_that_describe_another_cluster_are_warned_of(tmp_path, caplo
     """A discovery service, say, has founded this one, so that its ids follow from a URL."""
     await _open(_settings(tmp_path, "--initial-cluster-token", "http://127.0.0.1:1/token"))
     await _open(_settings(tmp_path, "--initial-cluster-token", "other"))
-    (text,) = [text for text in caplog.messages if "which is not the one" in text]
-    assert text.endswith("these flags are ignored, as the cluster has been founded")
+    (text,) = [text for text in caplog.messages if "which does not match" in text]
+    assert text.endswith("ignoring these flags because the cluster is already bootstrapped")
 
 
 async def test_a_start_on_a_full_disk_waits_for_space(tmp_path, monkeypatch, caplog):

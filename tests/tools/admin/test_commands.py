@@ -128,7 +128,7 @@ def test_verify_shows_a_directory_and_leaves_it_alone(run, tmp_path):
     assert rows["snapshots"] == "2, in use: 20"
     assert rows["log"] == "ends at 36, 1 segments"
     assert rows["members"] == "1"
-    assert shown.out.splitlines()[-1] == "whole and readable"
+    assert shown.out.splitlines()[-1] == "no corruption found"
     digest = rows["digest"]
     found = backup.open_directory(PosixFiles(), str(tmp_path / "d"), None)
     assert (
@@ -159,14 +159,18 @@ def test_verify_reports_uncertain_entries(run, tmp_path):
     directories.make(tmp_path / "d", member_count=3, keys=10, commit=12)
     shown = run("verify", tmp_path / "d")
     assert shown.code == 0
-    assert "not counted are the last 6 of the log's entries" in shown.out
+    assert "the summary excludes the last 6 of the log's entries" in shown.out
     assert "committed       up to 12 of term 2" in shown.out
 
 
 def test_verify_refuses_missing_and_foreign_files(run, tmp_path):
     (tmp_path / "empty").mkdir()
     (tmp_path / "text").write_text("hello")
-    for name, text in (("none", "No such file"), ("empty", "no log"), ("text", "neither a backup")):
+    for name, text in (
+        ("none", "No such file"),
+        ("empty", "no log"),
+        ("text", "not a kvraft backup"),
+    ):
         found = run("verify", tmp_path / name)
         assert found.code == 1
         assert text in found.err
@@ -197,7 +201,7 @@ def test_a_backup_out_of_files_is_whole_and_nothing_else_changes(run, tmp_path):
 def test_uncertain_entries_are_left_out_of_a_backup(run, tmp_path):
     directories.make(tmp_path / "d", member_count=3, keys=10, commit=12)
     saved = run("backup", "--data-dir", tmp_path / "d", "--out", tmp_path / "x")
-    assert "left out the last 6" in saved.out
+    assert "omitted the last 6" in saved.out
     assert new_cluster.verify_backup(PosixFiles(), str(tmp_path / "x")).info.meta.index == 12
 
 
@@ -258,7 +262,7 @@ def test_all_founders_restore_one_new_cluster(run, tmp_path, saved):
 def test_a_cluster_of_one_is_pointed_out(run, tmp_path, saved):
     done = run("restore", saved, "--data-dir", tmp_path / "alone")
     assert done.code == 0
-    assert "note: this is a cluster of one" in done.err
+    assert "note: this is a single-member cluster" in done.err
 
 
 def test_keys_indices_and_ttls_are_kept(run, tmp_path, saved):
@@ -305,7 +309,7 @@ def test_a_damaged_backup_is_not_restored(run, tmp_path, saved):
 def test_nothing_is_restored_over_a_member_or_by_bad_flags(run, tmp_path, saved):
     before = directories.contents(tmp_path / "d")
     over = run(*restore_words(saved, "a", tmp_path / "d"))
-    assert (over.code, "holds a member already" in over.err) == (1, True)
+    assert (over.code, "already contains a member" in over.err) == (1, True)
     assert directories.contents(tmp_path / "d") == before
     words = restore_words(saved, "a", tmp_path / "r")
     unknown = run(*[("z" if word == "a" else word) for word in words])
@@ -442,7 +446,7 @@ async def test_a_stranger_gets_no_hashes_of_passwords_while_auth_is_off(tmp_path
         words = ["--endpoint", url, "--out"]
         theirs, ours = str(tmp_path / "theirs"), str(tmp_path / "ours")
         assert await asyncio.to_thread(tools.backup, [*words, theirs]) == 0
-        assert "left out the passwords of users" in capsys.readouterr().out
+        assert "omitted the users' passwords" in capsys.readouterr().out
         login = ["--user", "root:p"]
         assert await asyncio.to_thread(tools.backup, [*words, ours, *login]) == 0
         assert "left out" not in capsys.readouterr().out
@@ -477,9 +481,9 @@ def test_a_broken_download_leaves_the_old_file(run, tmp_path, saved, server):
     words = ("backup", "--endpoint", server.url, "--out", out)
     for act, text in (
         (breaks(sent(whole)[:-100]), "unexpected EOF"),
-        (sends(sent(whole[:-100])), "cut off"),
+        (sends(sent(whole[:-100])), "truncated"),
         (sends(sent(flipped(whole, 500))), "checksum"),
-        (sends(sent(b"<html>")), "neither a backup"),
+        (sends(sent(b"<html>")), "not a kvraft backup"),
         (sends(sent(b"")), "empty"),
     ):
         server.act = act
@@ -497,8 +501,8 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
     words = ("backup", "--endpoint", server.url, "--out", tmp_path / "x")
     for status, body, text in (
         (401, b'{"message":"Insufficient credentials"}', "the name or password is wrong, or"),
-        (404, b"404 page not found\n", "is it the client URL of a kvraft member?"),
-        (503, b'{"message":"2 backups are being sent already"}', "2 backups are being sent"),
+        (404, b"404 page not found\n", "use the client URL of a kvraft member"),
+        (503, b'{"message":"2 backups are already in progress"}', "2 backups are already"),
     ):
         server.act = says(status, body)
         refused = run(*words, "--user", "root:secret")
@@ -508,7 +512,7 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
     assert str(server.seen[0]) == "GET /v2/admin/backup?quorum=true"
     assert server.seen[0].headers["authorization"] == "Basic cm9vdDpzZWNyZXQ="
     server.act = says(401, b'{"message":"Insufficient credentials"}')
-    assert "auth is on: give --user root" in run(*words).err
+    assert "auth is enabled: use --user root" in run(*words).err
     assert "not a URL" in run("backup", "--endpoint", "10.0.0.1:2379", "--out", "x").err
     assert "refused" in run("backup", "--endpoint", closed_url(), "--out", "x").err
 
@@ -624,7 +628,7 @@ def test_a_script_sends_the_password(run, tmp_path, server, monkeypatch):
     for nothing in (io.TextIOWrapper(io.BytesIO()), None):  # /dev/null, closed
         monkeypatch.setattr("sys.stdin", nothing)
         refused = run("backup", "--endpoint", server.url, "--out", tmp_path / "x", "--user", "root")
-        assert refused.err == "kvraft: there is no password of root on standard input\n"
+        assert refused.err == "kvraft: cannot read the password for root: standard input is empty\n"
 
 
 # --- reading what changes meanwhile ---------------------------------------------------------
