@@ -46,7 +46,7 @@ def error(code: int, cause: str = "", message: str = "m") -> bytes:
         (400, error(401), Disposition.FINAL),
         (401, error(110), Disposition.FINAL),
         (409, b'{"message":"etcdserver: peerURL exists"}', Disposition.FINAL),
-        (403, b"The host name x is not one of this member's", Disposition.FINAL),
+        (403, b"The host name x is not allowed", Disposition.FINAL),
         (404, b"404 page not found\n", Disposition.FINAL),
         (413, b"<html>", Disposition.FINAL),
         (500, error(300, "etcdserver: request timed out"), Disposition.UNKNOWN),

@@ -179,7 +179,7 @@ class GuardedServer:
         except (ConnectionError, web.HTTPException):
             raise  # a disconnect, or a response as an exception: aiohttp handles both
         except Exception:
-            self._log.exception("a request could not be served")
+            self._log.exception("unexpected error while serving a request")
             return web.Response(status=HTTPStatus.INTERNAL_SERVER_ERROR)
 
     def _rejection(self, request: web.BaseRequest) -> bytes:

@@ -80,7 +80,7 @@ class Connection:
             pieces.append(piece)
             max_bytes -= len(piece)
             if max_bytes < 0:
-                raise ConnectionLost("the answer is too large")
+                raise ConnectionLost("the response is too large")
         return b"".join(pieces)
 
     def is_stale(self) -> bool:

@@ -174,7 +174,7 @@ class Connection(asyncio.Protocol):
             and silent_s > self._read_timeout_s
             and not self._paused
         ):
-            self._fail(ReadTimeout("no answer in the time that a member may take"))
+            self._fail(ReadTimeout("timed out waiting for the member's response"))
 
     # --- the transport -----------------------------------------------------------------
 

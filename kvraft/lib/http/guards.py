@@ -19,13 +19,12 @@ MAX_KNOWN_HOST_BYTES: Final = 300  # of one cached Host header: 255 bytes and a 
 
 _HOST = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;=\['\]_~]*").fullmatch
 FOREIGN_HOST_TEXT: Final = (
-    b"The host name %b is not one of this member's; "
-    b"start it with --host-whitelist to allow further names\n"
+    b"The host name %b is not allowed; add it to this member's --host-whitelist\n"
 )
 FOREIGN_ORIGIN_TEXT: Final = b"Requests that change data are not accepted from other origins\n"
 UNSAFE_METHODS: Final = frozenset((b"PUT", b"POST", b"PATCH", b"DELETE"))
 WEB_UI_READ_ONLY_TEXT: Final = (
-    b"This member's web page may only read; start the member with --ui=edit to let it change data\n"
+    b"The web UI is read-only; start the member with --ui=edit to allow changes\n"
 )
 WEB_UI_PATH: Final = b"/ui/"
 """The path of a member's web UI. Its requests come from there, even if it was opened at `/`."""

@@ -230,13 +230,13 @@ class ResponseParser:
         try:
             self._feed(data if self.has_head else self._feed_headers(data))
         except HttpParserError as error:
-            raise MalformedResponse(f"malformed answer: {error}") from error
+            raise MalformedResponse(f"malformed response: {error}") from error
         except HttpParserUpgrade as error:
-            raise MalformedResponse("malformed answer: it goes on in another protocol") from error
+            raise MalformedResponse("malformed response: unexpected protocol upgrade") from error
         if not self.has_head:
             self._head_bytes += len(data)
             if self._head_bytes > MAX_RESPONSE_HEAD_BYTES:
-                raise MalformedResponse("the head of the answer is too long")
+                raise MalformedResponse("the response headers are too large")
         elif self._head_only:
             self.complete = True
             self.keep_alive = self.keep_alive and not self.body
@@ -269,7 +269,7 @@ class ResponseParser:
     def on_status(self, reason: bytes) -> None:
         """Collect the reason phrase. Raises ValueError, which httptools wraps in its own error."""
         if self.complete:
-            raise ValueError("a second answer, for which nobody has asked")
+            raise ValueError("unsolicited second response")
         self.reason += reason
 
     def on_header(self, name: bytes, value: bytes) -> None:

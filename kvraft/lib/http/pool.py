@@ -302,7 +302,7 @@ class BufferingHandler:
             self._pieces.append(data)
             self._size += len(data)
         if successful and self._size > self._max_bytes:
-            text = f"the answer has more than {self._max_bytes} bytes"
+            text = f"the response exceeds {self._max_bytes} bytes"
             self.future.set_exception(ConnectionLost(text))
         elif complete or (not successful and self._size > MAX_ERROR_BODY_BYTES):
             self.future.set_result(
@@ -396,7 +396,7 @@ def _describe_dial_error(error: BaseException, address: ServerAddress) -> str:
     if alert := remote_alert(error):
         return alert
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"tls: the certificate of {address.host} is not good: {error.verify_message}"
+        return f"tls: cannot verify the certificate of {address.host}: {error.verify_message}"
     if isinstance(error, TimeoutError) and not error.errno:
         return "timeout"
     if isinstance(error, OSError) and error.strerror and not isinstance(error, ssl.SSLError):

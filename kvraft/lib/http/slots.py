@@ -151,7 +151,9 @@ class ConnectionSlots(Generic[C]):
         """Shorten the timeouts while the server is under pressure."""
         pressed = self._is_under_pressure()
         if pressed and self.timeouts is NORMAL_TIMEOUTS:
-            self._log.warning("%s: slow and idle clients are cut off sooner", self._describe_load())
+            self._log.warning(
+                "%s: shortening the timeouts of slow and idle clients", self._describe_load()
+            )
         self.timeouts = PRESSURE_TIMEOUTS if pressed else NORMAL_TIMEOUTS
 
     def sweep(self) -> None:

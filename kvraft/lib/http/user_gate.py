@@ -46,7 +46,7 @@ def open_netlink() -> socket.socket:
     Raises PeerUserUnavailable.
     """
     rejection = PeerUserUnavailable(
-        "nobody knows whose a connection is here: it takes Linux with INET_DIAG"
+        "cannot identify the user of a connection: this requires Linux with INET_DIAG"
     )
     try:
         netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG)

@@ -101,7 +101,7 @@ def connect_first(addresses: Sequence[AddrInfoType], timeout_s: float | None) ->
                 return sock
         if attempts.open:
             raise NoConnection(0, next(iter(attempts.open.values()))[1])
-        assert attempts.failure is not None, "there was an address"
+        assert attempts.failure is not None, "at least one address was tried"
         raise attempts.failure
     finally:
         attempts.close()

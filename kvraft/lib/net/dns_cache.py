@@ -112,7 +112,7 @@ class DnsCache:
             return found
         if cached is not None and not is_no_such_host(found):
             return cached.addresses
-        assert found is not None, "without an old answer the new one is waited for"
+        assert found is not None, "without a cached result, the lookup is awaited"
         raise found
 
     # --- the threads ----------------------------------------------------------------------

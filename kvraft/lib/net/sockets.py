@@ -64,7 +64,7 @@ async def connect_streams(
 
 
 async def _connect_first(addresses: list[AddrInfoType]) -> socket.socket:
-    from aiohappyeyeballs import start_connection  # a single-member cluster never dials
+    from aiohappyeyeballs import start_connection  # a single-member cluster never connects
 
     try:
         return await start_connection(addresses, happy_eyeballs_delay=DIAL_STAGGER_S)

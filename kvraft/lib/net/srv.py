@@ -143,7 +143,7 @@ def _describe_dns_error(error: Exception) -> str:
         # One tuple per server: name, whether over TCP, port, the error, and the response.
         causes = [cause for _, _, _, cause, _ in error.kwargs.get("errors", ())]
         if any(isinstance(cause, ConnectionRefusedError) for cause in causes):
-            return "connection refused: no name server listens there"
+            return "connection refused: no name server is listening at that address"
         if "REFUSED" in causes:
-            return "server misbehaving: it refuses to answer this machine"
+            return "server misbehaving: the name server refused the query"
     return "server misbehaving"

@@ -98,7 +98,7 @@ def load_trusted_cas(context: ssl.SSLContext, path: str) -> None:
     except OSError as error:  # ssl.SSLError is one
         raise TlsError(f"cannot use the CA file {path}: {openssl_error_text(error)}") from error
     if not context.cert_store_stats()["x509"]:
-        raise TlsError(f"there is no certificate in the CA file {path}: nobody could be trusted")
+        raise TlsError(f"cannot use the CA file {path}: it contains no certificate")
 
 
 def load_certificate(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
@@ -124,17 +124,17 @@ def read_pem_file(path: str) -> bytes:
 
 # Advice for the operator about certificates that OpenSSL refuses to use.
 _WEAKNESSES: Final = {
-    "CA_MD_TOO_WEAK": "it is signed with SHA-1 or MD5, which prove nothing any more: renew it",
-    "EE_KEY_TOO_SMALL": "its key is too short: renew it with RSA 2048 or P-256",
-    "CA_KEY_TOO_SMALL": "the key of its authority is too short: renew both",
+    "CA_MD_TOO_WEAK": "the certificate has an insecure SHA-1 or MD5 signature; reissue it",
+    "EE_KEY_TOO_SMALL": "the key is too short; reissue the certificate with RSA 2048 or P-256",
+    "CA_KEY_TOO_SMALL": "the CA's key is too short; reissue the CA and the certificate",
 }
 
 
 def _rejecting_password_callback(path: str) -> Callable[[], str]:
     def reject() -> str:
         raise TlsError(
-            f"tls: failed to parse private key: the key in {path} is encrypted, and there is "
-            "nobody to ask for the word; write it without one: openssl pkey -in OLD -out NEW"
+            f"tls: failed to parse private key: the key in {path} is encrypted; "
+            "remove the passphrase with: openssl pkey -in OLD -out NEW"
         )
 
     return reject

@@ -242,7 +242,7 @@ def _creates_only(exchange: MemberConnection) -> bool:
 
 def _limited_body(exchange: MemberConnection) -> bytes:
     if exchange.body_too_large or len(exchange.body) > MAX_AUTH_BODY_BYTES:
-        raise AuthError(413, f"The request body has more than {MAX_AUTH_BODY_BYTES} bytes")
+        raise AuthError(413, f"The request body exceeds {MAX_AUTH_BODY_BYTES} bytes")
     return exchange.body
 
 

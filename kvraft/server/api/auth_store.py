@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("kvraft.auth")
 MAX_AUTH_RECORDS: Final = 10_000  # users and roles: they all go into one chunk of a snapshot
-MAX_RECORD_ATTEMPTS: Final = 200  # of one change that others keep overtaking; one of them succeeds
-_NOTICE: Final = 25  # as the server's log has it, between information and warning
+MAX_RECORD_ATTEMPTS: Final = 200  # retries of a conflicting change; one always wins
+_NOTICE: Final = 25  # the server's log level between INFO and WARNING
 _ON: Final = b"true"
 _OFF: Final = b"false"
 
@@ -346,7 +346,7 @@ class AuthStore:
         def created(outcome: object) -> None:
             nonlocal left, failure
             left -= 1
-            if not isinstance(outcome, Event | StoreError):  # another member may have been faster
+            if not isinstance(outcome, Event | StoreError):  # another member may have won the race
                 failure = outcome
             if not left:
                 then(failure)

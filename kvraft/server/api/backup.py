@@ -28,10 +28,10 @@ from kvraft.server.http.router import Router
 if TYPE_CHECKING:
     from kvraft.server.api.service import Backup
 
-MAX_BACKUPS: Final = 2  # at a time: each holds a view, and what is changed meanwhile twice
+MAX_BACKUPS: Final = 2  # concurrent: each holds a view, and so the old values of changed keys
 
 PATH: Final = b"/v2/admin/backup"
-_BUSY: Final = f"{MAX_BACKUPS} backups are being sent already, try again later"
+_BUSY: Final = f"{MAX_BACKUPS} backups are already in progress; try again later"
 _WITHOUT_PASSWORDS: Final = b"X-Kvraft-Left-Out: passwords\r\n"
 _BINARY: Final = b"Content-Type: application/octet-stream\r\n"
 

@@ -1,7 +1,7 @@
-"""The numbered errors of the v2 API: codes, messages, status, and their documents.
+"""The numbered errors of the v2 API: codes, messages, HTTP status and JSON bodies.
 
-This is the only place that knows the numbers; the store names its errors by kind, and the
-parsing of parameters names them by the constants below. (etcd-2.3.8.md, section 12.)
+The numbers are defined only here. The store names its errors by kind, and parameter parsing uses
+the constants below (etcd-2.3.8.md, section 12).
 """
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ _FORWARDED_METHODS: Final = frozenset((b"GET", b"PUT", b"POST", b"DELETE"))  # b
 _SLASH: Final = ord("/")
 _GET_PREFIX: Final = b"GET "
 _PUT_PREFIX: Final = b"PUT "
-_TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # what a target may consist of
+_TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # the bytes allowed in a target
 _MAX_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep, and takes the general path
 HEALTH: Final = b"/health"  # apart from keys, the only read that involves other members
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
@@ -203,7 +203,7 @@ class MemberConnection(ForwardingConnection):
         try:
             return not target.translate(None, _TARGET_BYTES) and self._try_plain(method[:3], target)
         except Exception:
-            log.exception("a request could not be served")
+            log.exception("unexpected error while serving a request")
             self.abort()
             return True
         finally:

@@ -30,7 +30,7 @@ PATH: Final = b"/v2/members"
 METHODS: Final = (b"GET", b"POST", b"DELETE", b"PUT")
 _JSON_CONTENT_TYPE: Final = b"application/json"
 _PEER_URLS_FIELD: Final = "peerurls"
-_MAX_ID_DIGITS: Final = 1000  # leading zeros are allowed; more than that is no id
+_MAX_ID_DIGITS: Final = 1000  # leading zeros are allowed; a longer ID is invalid
 _HEX_DIGITS: Final = frozenset("0123456789abcdefABCDEF")
 
 

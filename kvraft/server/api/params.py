@@ -75,7 +75,7 @@ _KNOWN_PARAMETERS: Final = frozenset(
 
 
 class Params(NamedTuple):
-    """The parameters of one request after validation; the defaults stand for "not given"."""
+    """The parameters of one request after validation; a default means "not given"."""
 
     value: bytes = b""
     ttl_seconds: int | None = None

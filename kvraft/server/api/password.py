@@ -186,7 +186,7 @@ def _matches(password: bytes, password_hash: bytes) -> bool:
 
     try:
         return bcrypt.checkpw(password, password_hash)
-    except ValueError:  # not a hash of bcrypt's, so no password fits
+    except ValueError:  # not a bcrypt hash, so no password matches
         return False
 
 

@@ -1,12 +1,11 @@
 """`/debug/pprof`: what this process is doing, for `--enable-pprof`.
 
-Etcd shows Go's profiles there; a Python process has its own: the stacks of its threads, the
-tasks of its event loop, the state of the garbage collector, and what kinds of object there are.
-All of it is text for people. The addresses are those of etcd where there is a counterpart.
+etcd serves Go's profiles there. This serves Python's counterparts as plain text: thread stacks,
+event loop tasks, garbage collector state, and object counts by type. The paths are etcd's where
+there is a counterpart.
 
-None of this may hold the loop: objects are counted in slices, and those that the collector has been
-told to leave alone (nearly all, in a server; see `server.collector`) are not even counted, as that
-means to visit each of them.
+None of this may block the event loop. Objects are counted in slices. Frozen objects (nearly all, in
+a server; see `server.collector`) are not counted, because that would visit each of them.
 """
 
 from __future__ import annotations
@@ -25,9 +24,9 @@ from kvraft.lib.quoting import without_credentials
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.router import Router, respond_plain_text
 
-PROFILED_TASKS: Final = 200  # whose stacks are shown: a millisecond for ten of them
-PROFILED_OBJECTS: Final = 200_000  # counted by type; a server has far fewer that are not settled
-PROFILE_SLICE_OBJECTS: Final = 20_000  # of them in one turn of the loop: about 2 ms
+PROFILED_TASKS: Final = 200  # tasks whose stacks are shown: 0.1 ms each
+PROFILED_OBJECTS: Final = 200_000  # counted by type; a server has far fewer that are not frozen
+PROFILE_SLICE_OBJECTS: Final = 20_000  # objects per event loop iteration: about 2 ms
 
 PREFIX: Final = b"/debug/pprof"
 _METHODS: Final = ()
@@ -78,7 +77,7 @@ def collections() -> str:
 
 
 def cmdline() -> str:
-    """The words this process was started with, separated by NUL."""
+    """The command line of this process, with arguments separated by NUL."""
     return "\0".join(map(without_credentials, sys.orig_argv))
 
 
@@ -92,7 +91,7 @@ PAGES: Final[dict[str, Callable[[], str]]] = {
 
 
 class HeapPage:
-    """Memory, and the number of objects of each type that the collector looks at."""
+    """Memory, and the number of objects of each type that the garbage collector tracks."""
 
     def __call__(self, exchange: MemberConnection) -> None:
         """Serve one request."""
@@ -112,7 +111,7 @@ class HeapPage:
         usage = resource.getrusage(resource.RUSAGE_SELF)
         lines = [
             f"peak memory: {usage.ru_maxrss} kB",
-            f"objects that the collector looks at: {count}, of which by type:",
+            f"objects tracked by the garbage collector: {count}; by type:",
         ]
         lines += [
             f"{number:>9}  {kind.__module__}.{kind.__qualname__}"

@@ -80,7 +80,7 @@ class HttpMetrics:
 
 log = logging.getLogger("kvraft.etcdhttp")
 
-_CLIENT_SHARE: Final = 0.5  # of the time; then it was the client
+_CLIENT_SHARE: Final = 0.5  # of a request's time; above it, the client caused the delay
 
 
 class SlowRequests:
@@ -122,5 +122,5 @@ class SlowRequests:
             excerpt(path),
             took_s,
             reason,
-            f" (and {more} more slow requests before)" if more else "",
+            f" ({more} earlier slow requests were not logged)" if more else "",
         )

@@ -120,8 +120,8 @@ class Listing:
         self._loop = loop
         self._chunks = view.json_chunks(VIEW_SLICE_NODES)
         self._scheduled = False
-        self._paused_since_s = 0.0  # when the client stopped to read; 0: it reads
-        self._client_s = 0.0  # how long it has not read
+        self._paused_since_s = 0.0  # when the client stopped reading; 0 while it reads
+        self._client_s = 0.0  # time spent waiting for the client to read
 
     def resume(self) -> None:
         """Continue in the next loop iteration."""

@@ -57,7 +57,7 @@ class BackendResponse(NamedTuple):
         async for chunk in self.chunks:
             parts += chunk
             if len(parts) > bootstrap_limits.DISCOVERY_MAX_RESPONSE_BYTES:
-                raise BackendDown("the answer is too long")
+                raise BackendDown("the response is too large")
         return bytes(parts)
 
 
@@ -128,7 +128,7 @@ class HttpBackend:
                     url = redirect_url(url, stream.headers.get("Location", ""))
         except (ConnectError, ConnectionLost, TimeoutError, ValueError) as error:
             raise BackendDown(str(error) or "timeout") from error
-        raise BackendDown(f"{self._url} redirects again and again")
+        raise BackendDown(f"too many redirects from {self._url}")
 
 
 def _encode_request(url: str, request: BackendRequest) -> tuple[str, bytes]:

@@ -21,9 +21,9 @@ from kvraft.server.discovery.service import SENT_BYTES, DiscoveryService
 from kvraft.server.http.target import normalize_start
 
 REJECTION_TEXTS: Final = RejectionTexts(
-    host=b"The host name %b is not one of this service's; "
-    b"start it with --host http://NAME:PORT, or use its IP address\n",
-    origin=b"The discovery service takes no changes from web pages of other origins; use curl\n",
+    host=b"The host name %b is not allowed; "
+    b"start the service with --host http://NAME:PORT, or use its IP address\n",
+    origin=b"The discovery service rejects cross-origin changes from browsers; use curl\n",
 )
 _log = logs.logger("discovery")
 _LOG_ESCAPES: Final = {ord('"'): '\\"', ord("\\"): "\\\\"}

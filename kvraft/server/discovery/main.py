@@ -41,7 +41,7 @@ def main(argv: list[str] | None = None) -> None:
     if isinstance(outcome, Exit):
         outcome.exit()
     if sys.flags.optimize:
-        sys.exit("kvraft-discovery: run without -O: the assertions guard the data")
+        sys.exit("kvraft-discovery: cannot run with -O: assertions protect the data")
     logs.configure(formatter=process.log_formatter("text", os.environ))
     process.prepare()
     process.raise_descriptor_limit()
@@ -79,7 +79,7 @@ class DiscoveryServer(Server):
         _log.info('discovery server started with etcd "%s" and host "%s"', store, prefix)
         _log.info("discovery serving on %s", join_host_port(options.listen_host, port))
         if options.embedded_dir:
-            _log.info("for a new token: curl -w '\\n' '%s/new?size=3'", prefix)
+            _log.info("to create a token: curl -w '\\n' '%s/new?size=3'", prefix)
 
     def ready(self) -> bool:
         """Always true: clients get a response even while the backend is down."""

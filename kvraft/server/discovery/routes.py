@@ -1,7 +1,7 @@
-"""Finds the page for a path of the discovery service, and reads forms and numbers.
+"""Maps paths of the discovery service to routes, and parses forms and numbers. Pure.
 
-Pure: paths and texts in, decisions out. The table of routes is the reference's (discovery, 2.2),
-and paths are cleaned as by Go's router, since the usual services are written in Go.
+The routes are those of etcd's discovery service. Paths are normalized as by Go's router, since the
+usual services are written in Go.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Page(Enum):
     MEMBER = "a token's member"
     CONFIG = "a token's settings"
     SIZE = "a token's size"
-    MOVED = "a path that should be written otherwise"
-    MALFORMED = "a path that cannot be read"
-    UNKNOWN = "none of the others"
+    MOVED = "a non-canonical path"
+    MALFORMED = "a malformed path"
+    UNKNOWN = "an unknown path"
 
 
 class Route(NamedTuple):
@@ -115,5 +115,5 @@ def parse_size(text: str | None) -> int:
     if not -(1 << 63) <= number < 1 << 63:
         raise ValueError(f"strconv.Atoi: parsing {quote(text)}: value out of range")
     if number < 1:
-        raise ValueError(f"a cluster has at least one member: size is {number}")
+        raise ValueError(f"size must be at least 1, got {number}")
     return number

@@ -181,7 +181,7 @@ class DiscoveryService:
             )
         except TimeoutError:
             response = _error_response(
-                HTTPStatus.REQUEST_TIMEOUT, "http: the body did not come in time"
+                HTTPStatus.REQUEST_TIMEOUT, "http: timed out reading the request body"
             )
         self._requests.count(route.page, request.method, response.status)
         return response
@@ -254,7 +254,7 @@ class DiscoveryService:
             ):
                 yield upstream
         except TimeoutError:
-            raise BackendDown("no answer in time") from None
+            raise BackendDown("timed out waiting for a response") from None
 
     async def _serve_health(self) -> web.Response:
         token = secrets.token_hex(TOKEN_BYTES)

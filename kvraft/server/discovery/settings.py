@@ -24,28 +24,30 @@ SYNTAX_STATUS: Final = 2
 
 _HELP: Final = """\
 Usage of kvraft-discovery:
-  -a, --addr string           where to listen (default ":8087")
-  -e, --etcd string           the v2 store with the tokens (default "http://127.0.0.1:2379")
-  -h, --host string           what a new token's URL begins with (default
-                              "https://discovery.etcd.io"; with --embedded: this machine's address)
-      --embedded dir          keep the tokens in a member in this process, with its data in dir
-      --client-url url        where the embedded member serves the keys API (default: nowhere)
-      --token-ttl duration    forget a token after this time, such as 1d (default 0: never)
-      --new-per-minute n      tokens for one client address in a minute (default {rate}; 0: any)
-      --max-connections n     clients at one time (default {connections})
+  -a, --addr string           address to listen on (default: :8087)
+  -e, --etcd string           URL of the v2 cluster that stores the tokens
+                              (default: http://127.0.0.1:2379)
+  -h, --host string           base URL of new tokens (default: https://discovery.etcd.io,
+                              or this machine's address with --embedded)
+      --embedded dir          store the tokens in an embedded member with this data directory
+      --client-url url        URL at which the embedded member serves clients (default: none)
+      --token-ttl duration    expire tokens after this time, such as 1d; 0 is never (default: 0)
+      --new-per-minute n      limit of new tokens per client address and minute; 0 is unlimited
+                              (default: {rate})
+      --max-connections n     limit of concurrent client connections (default: {connections})
       --version               print the version
-      --help                  print this
+      --help                  print this help
 """
 HELP: Final = _HELP.format(rate=limits.NEW_PER_MINUTE, connections=limits.MAX_CONNECTIONS)
 EXAMPLES: Final = """
 Each option can be set in the environment: DISC_ADDR for --addr, DISC_TOKEN_TTL for --token-ttl.
 
 Examples:
-  a discovery service of one's own, complete:
+  run a self-contained discovery service:
     kvraft-discovery --embedded /var/lib/kvraft-discovery
-  one whose tokens are kept in a cluster, behind a web server that does TLS:
+  store the tokens in a cluster, behind a reverse proxy that terminates TLS:
     kvraft-discovery --addr 127.0.0.1:8087 --etcd http://10.0.0.1:2379 --host https://d.example.com
-  a token for three members, and the first of them:
+  create a token for three members, and start the first member:
     curl -w '\\n' 'http://127.0.0.1:8087/new?size=3'
     kvraft --name infra0 --discovery http://127.0.0.1:8087/<token> ...
 """
@@ -186,5 +188,7 @@ def _parse_int_flag(name: str, text: str | None, default: int, minimum: int) -> 
     if text is None:
         return default
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text) >= minimum):
-        raise _UsageError(f'invalid argument "{text}" for "--{name}": a number from {minimum} on')
+        raise _UsageError(
+            f'invalid argument "{text}" for "--{name}": must be an integer of at least {minimum}'
+        )
     return int(text)

@@ -358,7 +358,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
             except HttpParserUpgrade as upgrade:
                 data = self._headers_without_upgrade() + data[upgrade.args[0] :]
             except HttpParserCallbackError as error:
-                log.error("a request could not be served", exc_info=error.__context__ or error)
+                log.error(
+                    "unexpected error while serving a request", exc_info=error.__context__ or error
+                )
                 self.abort()
                 return
             except HttpParserError:
@@ -670,7 +672,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._serve(request)
         except Exception:
             # A failure of the next request must not reach the code that completed the previous one.
-            log.exception("a request could not be served")
+            log.exception("unexpected error while serving a request")
             self.abort()
             return
         finally:

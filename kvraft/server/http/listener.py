@@ -39,8 +39,8 @@ from kvraft.server.transport.tls import ContextSource, handshaking_socket
 TLS_WAITING: Final = 1024  # connections without a hello; beyond it the oldest is dropped
 TLS_QUEUE: Final = 256  # complete hellos waiting their turn: half a second of work
 TLS_HANDSHAKES: Final = 128  # in progress: each holds 30 KB, and may cost 1 ms of signing at once
-TLS_STARTS_PER_TURN: Final = 4  # handshakes begun in one turn of the loop: 1 ms each with RSA 2048
-TLS_ACCEPTS_PER_TURN: Final = 64  # connections taken in one turn of the loop: about 1 ms
+TLS_STARTS_PER_TURN: Final = 4  # handshakes started per loop iteration: 1 ms each (RSA 2048)
+TLS_ACCEPTS_PER_TURN: Final = 64  # connections accepted per loop iteration: about 1 ms
 TLS_HELLO_TIMEOUT_S: Final = 10  # from the connection to a complete first message
 TLS_HANDSHAKE_TIMEOUT_S: Final = 10  # and from there to the end of the handshake
 TLS_SLOW_HANDSHAKE_S: Final = 1  # an older handshake is cancelled if others are waiting
@@ -56,7 +56,7 @@ _PLAINTEXT_REJECTION: Final = (
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 )
 _HANDSHAKE_ABORTED_TEXT: Final = (
-    "the other side ended the handshake without saying why; it may not trust our certificate"
+    "the client aborted the handshake without an alert; it may not trust our certificate"
 )
 _RESOURCE_ERRNOS: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _TURNS_TO_ACCEPT: Final = 3  # of the loop: a task, the transport, the protocol
@@ -262,7 +262,7 @@ class TlsListener:
             self._waiting[pending] = None
             if len(self._waiting) > self._max_waiting:
                 oldest = next(iter(self._waiting))
-                self._failures.add(oldest.address, "gave way to newer connections")
+                self._failures.add(oldest.address, "dropped to make room for newer connections")
                 self._drop(oldest)
             self._peek(pending)
         self._sweep_later()
@@ -300,7 +300,7 @@ class TlsListener:
             self._ready.append(pending)
             if len(self._ready) > TLS_QUEUE:
                 oldest = self._ready.popleft()
-                self._failures.add(oldest.address, "too many handshakes are waiting")
+                self._failures.add(oldest.address, "too many pending TLS handshakes")
                 self._drop(oldest)
             self._schedule_handshakes()
 
@@ -352,7 +352,7 @@ class TlsListener:
         for pending in list(self._waiting):
             if pending.deadline_s <= now_s:
                 self._drop(pending)
-                self._failures.add(pending.address, "no complete TLS hello in time")
+                self._failures.add(pending.address, "timed out waiting for the TLS ClientHello")
         self._sweep_later()
 
     # --- 2: the queue ----------------------------------------------------------------------
@@ -410,7 +410,9 @@ class TlsListener:
         except asyncio.CancelledError:
             if self._closed:
                 raise
-            self._failures.add(pending.address, "a slow handshake gave way to others")
+            self._failures.add(
+                pending.address, "slow TLS handshake dropped to make room for others"
+            )
         except OSError as error:  # ssl.SSLError and TimeoutError are of this kind
             self._failures.add(pending.address, _handshake_error_text(error))
 
@@ -445,7 +447,7 @@ class _FailureLog:
 
     def accept_failed(self, error: OSError) -> None:
         """Log that `accept` lacked a descriptor or memory; it is retried once a second."""
-        _log.error("cannot accept connections for now: %s", error.strerror or error)
+        _log.error("temporarily unable to accept connections: %s", error.strerror or error)
 
     def close(self) -> None:
         """Log the failures that have only been counted so far."""
@@ -464,7 +466,7 @@ class _FailureLog:
 
 def _handshake_error_text(error: OSError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"the client's certificate does not verify: {error.verify_message}"
+        return f"cannot verify the client's certificate: {error.verify_message}"
     reason = getattr(error, "reason", None)
     if reason:
         return str(reason).replace("_", " ").lower()

@@ -97,7 +97,7 @@ class Port(ConnectionSlots[HttpConnection]):
         requests, responses = self.buffered_bytes >> 20, self.unsent_bytes >> 20
         return (
             f"{super()._describe_load()}, {requests} MiB of unfinished requests and "
-            f"{responses} MiB of answers that nobody takes"
+            f"{responses} MiB of unsent responses"
         )
 
     # --- paused ------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from kvraft.server.http.response import PLAIN_ERROR, TEXT
 from kvraft.server.http.target import clean_path, redirect_location, redirect_page
 
 NOT_FOUND: Final = b"404 page not found\n"
-TOO_LONG: Final = b"The path has empty or relative parts, and is too long to be sent back\n"
+TOO_LONG: Final = b"The path has empty or relative segments, and is too long for a redirect\n"
 METHOD_NOT_ALLOWED: Final = b"Method Not Allowed\n"
 HTML: Final = b"Content-Type: text/html; charset=utf-8\r\n"
 

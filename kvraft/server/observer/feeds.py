@@ -250,7 +250,7 @@ class Feeds:
             return
         feed.unverified_checksum = None
         if UNKNOWN_CHECKSUM in checksums:
-            self._begin_snapshot(feed)  # what cannot be verified is replaced as a whole
+            self._begin_snapshot(feed)  # a snapshot replaces a log that cannot be verified
 
     def _encode_notice(self, kind: NoticeKind, value: int) -> bytes:
         return self._encoder.encode([Notice(kind, value)])

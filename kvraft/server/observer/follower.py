@@ -77,7 +77,9 @@ class SourceFollower:
                 sorted(f"{url}: {_describe_failure(why)}" for url, why in problems.items())
             )
             if search.found_other_cluster() and self._state.replica.up_to_date_ns == up_to_date_ns:
-                raise ClusterReplaced(f"another cluster has taken the place of this one: {reasons}")
+                raise ClusterReplaced(
+                    f"cannot follow the cluster: it was replaced by another cluster: {reasons}"
+                )
             self._warn_once("" if search.followed else reasons)
             await asyncio.sleep(search.pause_s())
 
@@ -90,9 +92,7 @@ class SourceFollower:
         except _FAILURES as error:
             suggested = _suggested_sources(error)
             if self.search.url:
-                _log.warning(
-                    "lost %s, which this observer followed: %s", url, _describe_failure(error)
-                )
+                _log.warning("lost the connection to source %s: %s", url, _describe_failure(error))
             else:
                 problem = error
         finally:
@@ -102,7 +102,7 @@ class SourceFollower:
     def _warn_once(self, reasons: str) -> None:
         """Log once why no source can be followed."""
         if reasons and reasons != self._last_warning:
-            _log.warning("nobody can be followed: %s", reasons)
+            _log.warning("cannot follow any member or observer: %s", reasons)
         self._last_warning = reasons
 
     async def _follow(self, url: str) -> None:
@@ -161,7 +161,7 @@ def _suggested_sources(error: Exception) -> list[str]:
 
 def _describe_failure(error: Exception) -> str:
     if isinstance(error, HandshakeError) and error.status == _STATUS_NOT_FOUND:
-        return "a member of an earlier version, which feeds no observers"
+        return "the member's version does not support observers"
     if isinstance(error, TimeoutError):
-        return "timed out: it is unreachable, or not current itself"
+        return "timed out: the source is unreachable or stale"
     return str(error) or type(error).__name__

@@ -66,7 +66,7 @@ def frame_from_wire(number: int, fields: tuple[Any, ...]) -> Frame:
     if number != _NOTICE_FRAME_NUMBER:
         return from_wire(number, fields)
     if len(fields) != 2 or not all(type(field) is int and 0 <= field <= MAX_ID for field in fields):
-        raise MalformedMessage("a notice does not consist of two numbers")
+        raise MalformedMessage("malformed notice: expected two numbers")
     return Notice(*fields)
 
 

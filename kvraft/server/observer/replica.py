@@ -138,7 +138,7 @@ class ObserverState:
         """Process a frame from the source. Raises UnusableSource or MalformedMessage."""
         if type(frame) is Append and frame.prev_index > self.replica.applied_index:
             raise MalformedMessage(
-                f"what follows index {frame.prev_index} of the log came after index "
+                f"gap in the log: received the entries after index {frame.prev_index} at index "
                 f"{self.replica.applied_index}"
             )
         self.replica.receive(frame)
@@ -146,7 +146,7 @@ class ObserverState:
         if type(frame) is Heartbeat and self.feeds is not None:
             # In a cycle each heartbeat comes back, with a greater distance each time.
             if frame.read_round >= MAX_DISTANCE:
-                raise UnusableSource("it has no way to the members, or one that is too long")
+                raise UnusableSource("the source's chain of observers is too long, or is a cycle")
             self.feeds.distance = frame.read_round + 1
             self.feeds.tick()
 
@@ -155,8 +155,8 @@ class ObserverState:
         meta, replica = message.meta, self.replica
         if meta.index < replica.applied_index and meta.term > replica.applied_term:
             raise ClusterReplaced(
-                f"the cluster was set back to index {meta.index} of its log, and this observer is "
-                f"at {replica.applied_index}: start it again"
+                f"the cluster's log was rolled back to index {meta.index}, and this observer is "
+                f"at {replica.applied_index}; restart the observer"
             )
 
     def install(self, message: InstallSnapshot, store: Store) -> None:
@@ -265,7 +265,7 @@ class SourceFrames:
         term = state.replica.core.term
         if frame.term < term:
             if not self._source_verifies:
-                raise UnusableSource("it has not heard of the latest leader")
+                raise UnusableSource("the source is in an outdated term")
             frame = frame._replace(term=term)  # the later leader left no entry in this history
         if type(frame) is InstallSnapshot:
             self._message, self._restorer = frame, Restorer()

@@ -178,7 +178,7 @@ class ObserverServer(ProxyServer):
         source = self.follower.search.url
         if not source:
             return "looking for a member to follow"
-        return f"{'answering reads' if self.ready() else 'catching up'}, following {source}"
+        return f"{'serving reads' if self.ready() else 'catching up'}, following {source}"
 
     async def refresh_sources(self) -> None:
         """Follow a change of `members`; the current source is kept if it is still among them."""

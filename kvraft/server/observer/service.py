@@ -26,7 +26,9 @@ if TYPE_CHECKING:
     from kvraft.server.observer.follower import SourceFollower
     from kvraft.server.observer.replica import ObserverState
 
-_NEEDS_MEMBER = Unavailable("this is for a member, not for an observer", definite=True)
+_NEEDS_MEMBER = Unavailable(
+    "an observer cannot serve this request; send it to a member", definite=True
+)
 
 
 class ObserverMetrics(ProxyMetrics):
@@ -46,18 +48,22 @@ class ObserverMetrics(ProxyMetrics):
         )
         yield GaugeMetricFamily(
             "kvraft_observer_applied_index",
-            "The last entry of the log that shows here.",
+            "Index of the last log entry that this observer has applied.",
             self._state.replica.applied_index,
         )
         follower = GaugeMetricFamily(
-            "kvraft_observer_following", "Whom it follows.", labels=("source",)
+            "kvraft_observer_following",
+            "The member or observer that this observer follows.",
+            labels=("source",),
         )
         if self._follower.search.url:
             follower.add_metric((self._follower.search.url,), 1)
         yield follower
         feeds = self._state.feeds
         yield GaugeMetricFamily(
-            "kvraft_observers", "Observers that follow this one.", len(feeds) if feeds else 0
+            "kvraft_observers",
+            "Number of observers that follow this observer.",
+            len(feeds) if feeds else 0,
         )
 
 
@@ -147,7 +153,7 @@ class ObserverService:
         return self
 
     def explain_delay(self, began_s: float, ended_s: float, local: bool) -> str:
-        return "the answer itself took so long"
+        return "the response itself was slow"
 
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
         done(self._metrics.exposition())

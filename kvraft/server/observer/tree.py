@@ -158,31 +158,31 @@ def _decode_report(body: bytes) -> tuple[int, Tree]:
         applied, more = _parse_count(found["applied"]), _parse_count(found["more"])
         observers = [_parse_observer(each) for each in found["observers"]]
     except (KeyError, TypeError, RecursionError) as error:
-        raise ValueError("not a report of an observer") from error
+        raise ValueError("malformed observer report") from error
     levels = [observer.level for observer in observers]
     if not 0 < len(levels) <= MAX_REPORTED_OBSERVERS or levels[0] != 0:
-        raise ValueError("a report of nobody, or of too many")
+        raise ValueError("the report lists no observers, or too many")
     if not all(0 < level <= above + 1 for above, level in pairwise(levels)):
-        raise ValueError("an observer that follows nobody")
+        raise ValueError("the report lists an observer without a source")
     return applied, Tree(observers, more)
 
 
 def _parse_observer(found: Any) -> Observer:
     urls = [_parse_text(url) for url in found["clientURLs"]]
     if len(urls) > MAX_URLS or not all(url.startswith(("http://", "https://")) for url in urls):
-        raise ValueError("client URLs that are too many, or none")
+        raise ValueError("the report has too many client URLs, or an invalid one")
     numbers = (_parse_count(found[name]) for name in ("behind", "watchers", "clients"))
     return Observer(_parse_count(found["level"]), _parse_text(found["name"]), urls, *numbers)
 
 
 def _parse_count(found: object) -> int:
     if type(found) is not int or found < 0:
-        raise ValueError("a number that counts nothing")
+        raise ValueError("expected a non-negative integer")
     return min(found, _MAX_INTEGER)
 
 
 def _parse_text(found: object) -> str:
     """Validate a string. It may contain any characters: whatever displays it must escape them."""
     if type(found) is not str or len(found.encode()) > MAX_TEXT_BYTES:
-        raise ValueError("a text that is too long, or none")
+        raise ValueError("expected a string within the length limit")
     return found

@@ -77,7 +77,7 @@ class ObserverUpstream:
         if self.is_current() or not _is_read(exchange):
             return False
         behind_s = self._state.staleness_s()
-        text = f"this observer is {behind_s:.0f} s behind the cluster, beyond --max-behind"
+        text = f"this observer is {behind_s:.0f} s behind the cluster, which exceeds --max-behind"
         exchange.respond_message(503, text)
         return True
 
@@ -131,7 +131,7 @@ class _ReadYourWritesForwarding(ForwardedRequest):
         self._clear_pending_response()
         self._held_response = response
         connection = self.connection
-        assert connection is not None, "it has just answered"
+        assert connection is not None, "a response has just arrived on it"
         if complete:
             self.connection = None  # others may use it by now
         else:

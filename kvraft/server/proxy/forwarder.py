@@ -233,7 +233,7 @@ class ForwardedRequest:
     def _await_body(self) -> None:
         """Wait for more of the body, or pause reading if the client is not keeping up."""
         connection = self.connection
-        assert connection is not None, "it has just said something"
+        assert connection is not None, "data has just arrived on it"
         if self._exchange.paused:
             connection.pause()
         else:
@@ -247,7 +247,9 @@ class ForwardedRequest:
         exchange = self._exchange
         if self._headers_relayed:
             # A clean end would make the truncated response look complete to the client.
-            _log.info("the answer to %s was cut off: %s", join_host_port(*exchange.client), error)
+            _log.info(
+                "the response to %s was truncated: %s", join_host_port(*exchange.client), error
+            )
             exchange.abort_response()
             return
         endpoint = self._endpoints[self._attempts - 1]
@@ -275,7 +277,7 @@ class ForwardedRequest:
         """Fail the current attempt, because the member has failed its health probes."""
         was_sent = self.connection is not None
         self._context.upstream.cancel(self)
-        reason = "the member does not answer"
+        reason = "the member is unresponsive"
         self.on_error(ReadTimeout(reason) if was_sent else ConnectError(reason))
 
     def _clear_pending_response(self) -> None:

@@ -170,7 +170,7 @@ class HealthChecker:
     def mark_unresponsive(self, endpoint: str) -> None:
         """Mark an endpoint as unresponsive, and log the change."""
         if self._director.mark_unresponsive(endpoint):
-            _log.info("endpoint %s does not answer, the others are asked before it", endpoint)
+            _log.info("endpoint %s is unresponsive; trying the other endpoints first", endpoint)
 
     async def _probe_regularly(self) -> None:
         while True:
@@ -191,7 +191,7 @@ class HealthChecker:
         if not responded:
             self.mark_unresponsive(endpoint)
         elif self._director.mark_responsive(endpoint):
-            _log.info("endpoint %s answers again", endpoint)
+            _log.info("endpoint %s is responding again", endpoint)
         self.pending.record_probe(endpoint, responded)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:

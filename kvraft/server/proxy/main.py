@@ -174,7 +174,7 @@ class ProxyServer(Server):
         return True
 
     def status(self) -> str:
-        return "passing requests on to the members of a cluster"
+        return "forwarding requests to the cluster"
 
     def reload(self) -> None:
         self.certificates.reload()
@@ -315,7 +315,7 @@ async def _fetch_members(upstream: Pool, peer_url: str) -> MemberUrls | None:
             raise ConnectionLost(f"status {reply.status}")
         return parse_member_urls(reply.body)
     except (ConnectError, ConnectionLost, ValueError) as error:
-        _log.debug("no member list from %s: %s", peer_url, error)
+        _log.debug("cannot get the member list from %s: %s", peer_url, error)
         return None
 
 

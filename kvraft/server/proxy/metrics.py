@@ -1,6 +1,6 @@
-"""The counters of a proxy, shown at `/metrics` under the names of etcd 2.3.
+"""The metrics of a proxy, exported at `/metrics` under the names of etcd 2.3.
 
-Counting costs a dictionary look-up; the text is made for each scrape.
+Counting costs one dictionary lookup; the text is rendered for each scrape.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class ProxyMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         handled = CounterMetricFamily(
             "etcd_proxy_handled",
-            "Requests that a member has answered.",
+            "Requests to which a member responded.",
             labels=("method", "code"),
         )
         for method, stats in sorted(self._responses.items()):
@@ -76,14 +76,14 @@ class ProxyMetrics(Collector):
                 handled.add_metric((method.decode(), code.decode()), count)
         dropped = CounterMetricFamily(
             "etcd_proxy_dropped",
-            "Requests, and attempts at them, that got no answer from a member.",
+            "Requests and forwarding attempts that got no response from a member.",
             labels=("method", "proxying_error"),
         )
         for (method, error), count in sorted(self._dropped.items()):
             dropped.add_metric((method.decode(), error), count)
         durations = HistogramMetricFamily(
             "etcd_proxy_handling_duration_seconds",
-            "Time until the head of a member's answer.",
+            "Time until a member's response headers arrive.",
             labels=("method",),
         )
         bounds = (*map(repr, _BUCKET_BOUNDS_S), "+Inf")

@@ -61,8 +61,8 @@ class ReverseProxy:
         endpoints = context.director.available()
         if is_forwarding_loop(exchange.fields, context.name):
             target = exchange.target.decode("latin-1")
-            _log.error("request for %s runs in a circle: an endpoint leads back here", target)
-            text = "this request has been here before, an endpoint leads back to this proxy"
+            _log.error("proxy loop in the request for %s: an endpoint points to this proxy", target)
+            text = "loop detected: an endpoint points back to this proxy"
             exchange.respond_message(508, f"proxy: {text}")
         elif exchange.body_too_large:
             self._reject(exchange, 413, "failed to read request body: http: request body too large")

@@ -71,7 +71,7 @@ def test_a_connection_that_the_server_closed_is_replaced(transport):
 def test_an_answer_has_a_bound(transport, monkeypatch):
     monkeypatch.setattr(http, "MAX_RESPONSE_BYTES", 10)
     with Stub(lambda _: answer(200, "x" * 11)) as stub:
-        assert failing(lambda: get(transport, stub.url)).text == "the answer is too large"
+        assert failing(lambda: get(transport, stub.url)).text == "the response is too large"
 
 
 def test_hosts_and_schemes_that_lead_nowhere(transport):

@@ -66,7 +66,7 @@ async def test_only_a_watch_may_take_longer_than_members_do(member):
         opened.send(member.url, watch, REQUEST, open_ended=True)
         await until(lambda: bool(member.seen))
         opened.send(member.url, read, REQUEST, open_ended=False)
-        with pytest.raises(ReadTimeout, match="no answer in the time"):
+        with pytest.raises(ReadTimeout, match="timed out waiting for the member"):
             await read.end()
         assert not watch.over.is_set(), "it began before the other request"
 

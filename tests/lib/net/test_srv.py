@@ -86,7 +86,7 @@ async def test_failed_lookups(monkeypatch):
     assert await looked_up(dns.rcode.NXDOMAIN, monkeypatch) == f"{where}: no such host; for certain"
     assert await looked_up([], monkeypatch) == f"{where}: no such host; for certain"
     assert await looked_up(dns.rcode.SERVFAIL, monkeypatch) == f"{where}: server misbehaving"
-    refuses = f"{where}: server misbehaving: it refuses to answer this machine"
+    refuses = f"{where}: server misbehaving: the name server refused the query"
     assert await looked_up(dns.rcode.REFUSED, monkeypatch) == refuses
     monkeypatch.setattr(srv, "SRV_LOOKUP_TIMEOUT_S", 0.05)
     assert await looked_up(None, monkeypatch) == f"{where}: i/o timeout"
@@ -99,7 +99,7 @@ async def test_a_port_without_a_name_server_is_told_at_once(monkeypatch):
         taken.bind(("127.0.0.1", 0))
         taken.connect(("127.0.0.1", 9))  # bound to this peer, so its port stays taken
         use(taken.getsockname()[1], monkeypatch)
-        with pytest.raises(SrvLookupError, match="connection refused: no name server listens"):
+        with pytest.raises(SrvLookupError, match="connection refused: no name server is listening"):
             await srv.find(NAME)
 
 

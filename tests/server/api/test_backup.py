@@ -64,7 +64,7 @@ def test_the_number_at_a_time_is_bounded(wire):
         client.connection.pause_writing()
     rejected = clients[-1].response()
     assert rejected.status == 503
-    assert b"2 backups are being sent already" in rejected.body
+    assert b"2 backups are already in progress" in rejected.body
     assert rejected.headers[b"Retry-After"] == b"5"
     clients[0].hang_up()
     assert wire.request(b"GET", PATH).body == WHOLE

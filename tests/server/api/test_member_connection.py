@@ -95,7 +95,7 @@ def test_a_failure_ends_the_connection_and_is_logged_either_way(wire, monkeypatc
         assert client.round_trip(head) == b""
         assert client.transport.aborted
     logged = [(record.levelno, record.getMessage()) for record in caplog.records]
-    assert logged == [(logging.ERROR, "a request could not be served")] * 2
+    assert logged == [(logging.ERROR, "unexpected error while serving a request")] * 2
     assert all("planted" in str(record.exc_info) for record in caplog.records)
 
 

@@ -187,7 +187,7 @@ def test_lines_are_limited_and_short(wire, client, time, caplog):
     assert len(caplog.records[0].getMessage()) < MAX_EXCERPT_BYTES + 100
     slow.note("GET", b"/", 1001.0, 0.9, 0.0, local=True)
     assert caplog.records[-1].getMessage() == (
-        "slow request: GET / took 0.900s: local (and 5 more slow requests before)"
+        "slow request: GET / took 0.900s: local (5 earlier slow requests were not logged)"
     )
 
 

@@ -105,8 +105,8 @@ def test_sizes(text, size):
             (text, f'strconv.Atoi: parsing "{text}": value out of range')
             for text in ("99999999999999999999", "9223372036854775808", "-9223372036854775809")
         ),
-        ("0", "a cluster has at least one member: size is 0"),
-        ("-1", "a cluster has at least one member: size is -1"),
+        ("0", "size must be at least 1, got 0"),
+        ("-1", "size must be at least 1, got -1"),
     ],
 )
 def test_no_sizes(text, problem):

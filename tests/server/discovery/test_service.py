@@ -49,7 +49,7 @@ async def test_new_tokens(world, query, stored):
     ("query", "problem"),
     [
         ("size=+5", 'strconv.Atoi: parsing " 5": invalid syntax\n'),
-        ("size=0", "a cluster has at least one member: size is 0\n"),
+        ("size=0", "size must be at least 1, got 0\n"),
     ],
 )
 async def test_sizes_that_are_none(world, query, problem):

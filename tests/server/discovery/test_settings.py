@@ -70,7 +70,10 @@ def test_a_member_of_its_own():
             "--token-ttl 1.5s",
             'invalid argument "1.5s" for "--token-ttl": expected a multiple of 1s',
         ),
-        ("--max-connections 0", 'invalid argument "0" for "--max-connections": a number from 1 on'),
+        (
+            "--max-connections 0",
+            'invalid argument "0" for "--max-connections": must be an integer of at least 1',
+        ),
     ],
 )
 def test_bad_flags_are_rejected_with_the_help(words, problem):

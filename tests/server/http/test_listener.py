@@ -207,7 +207,7 @@ async def test_silence_is_cut_off(authority, monkeypatch, caplog):
         assert await silent.rest() == b""
         assert await begun.rest() == b""
         assert not open_port.listener._waiting
-    assert "no complete TLS hello in time" in caplog.text
+    assert "timed out waiting for the TLS ClientHello" in caplog.text
 
 
 async def test_clients_that_hang_up_early_are_not_logged(authority, caplog):
@@ -323,7 +323,7 @@ async def test_without_descriptors_it_waits(authority, monkeypatch, caplog):
         caller = await open_port.connect(authority.context())
         assert await caller.echoed() == b"hello"
         assert len(attempts) < 8, "no spinning"
-    assert "cannot accept connections for now: Too many open files" in caplog.text
+    assert "temporarily unable to accept connections: Too many open files" in caplog.text
 
 
 async def test_a_failed_accept_does_not_delay_the_next_connection(authority, monkeypatch, caplog):
@@ -342,7 +342,7 @@ async def test_a_failed_accept_does_not_delay_the_next_connection(authority, mon
         caller = await open_port.connect(authority.context())
         assert await caller.echoed() == b"hello"
     assert errors == []
-    assert "cannot accept" not in caplog.text
+    assert "unable to accept" not in caplog.text
 
 
 async def test_closing_ends_unfinished_handshakes(authority, monkeypatch):

@@ -87,7 +87,7 @@ def test_observers_that_follow_each_other_notice() -> None:
     turns.all()
     member.feeds.end(lost)
     follow(far, near, SlowWire(near, turns))
-    with pytest.raises(ValueError, match="no way to the members"):
+    with pytest.raises(ValueError, match="too long, or is a cycle"):
         turns.some(2 * MAX_DISTANCE)
 
 
@@ -121,7 +121,7 @@ def test_an_observer_ends_when_its_cluster_was_set_back() -> None:
         member.put("/a", str(number))
     member.feeds.end(feed)
     older = Member(turns, term=5)
-    with pytest.raises(ClusterReplaced, match="was set back to index"):
+    with pytest.raises(ClusterReplaced, match="was rolled back to index"):
         follow(older, state)
 
 

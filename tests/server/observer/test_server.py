@@ -198,7 +198,7 @@ def test_it_ends_when_another_cluster_takes_the_place_of_its_own(tmp_path):
         with observing(tmp_path, initial(cluster)) as running:
             bootstrap_again(member, "--initial-cluster-token=another")
             wait_until("it has ended", lambda: not running.running)
-            assert "another cluster has taken the place" in running.log_tail()
+            assert "it was replaced by another cluster" in running.log_tail()
 
 
 def test_an_observer_without_a_place_follows_another_observer(tmp_path):
@@ -239,7 +239,7 @@ def test_an_invalid_report_closes_its_connection(cluster):
         with suppress(ConnectionResetError):
             while connection.recv(1 << 16):
                 pass
-    assert "not a report of an observer" in member.log_tail()
+    assert "malformed observer report" in member.log_tail()
     assert member.call("GET", "/health").status == 200
     assert observers_of(member) == []
 
@@ -257,7 +257,7 @@ def test_one_new_member_among_old_ones_is_enough(tmp_path):
             put(running, "/a", "1")
             assert value_of(running, "/a") == "1"
             new.kill()
-            wait_until("it says why", lambda: "of an earlier version" in running.log_tail())
+            wait_until("it says why", lambda: "does not support observers" in running.log_tail())
 
 
 # --- the members, or their history, are replaced ---------------------------------------------
@@ -290,7 +290,7 @@ def test_it_exits_for_another_cluster_though_other_members_are_down(tmp_path):
             first.initial_cluster = f"{first.name}={first.peer_url}"
             bootstrap_again(first, "--initial-cluster-token=restored")
             wait_until("it has exited", lambda: not observer.running)
-            assert "another cluster has taken the place" in observer.log_tail()
+            assert "it was replaced by another cluster" in observer.log_tail()
 
 
 def test_it_learns_new_members_from_the_log(tmp_path):

@@ -204,8 +204,8 @@ async def test_tls_on_both_sides(tmp_path, lines):
         assert proxy._director.available() == [member.url]
         client = await connect(ssl=authority.context())
         assert (await client.request("GET", "/v2/keys/a", "Host: localhost")).body == b"{}"
-        (warning,) = [line for line in lines if "needs no certificate" in line]
-        assert f"members are asked with the one in {cert}" in warning
+        (warning,) = [line for line in lines if "need no certificate" in line]
+        assert f"their requests are forwarded with {cert}" in warning
 
 
 async def test_a_member_without_a_trusted_certificate_is_not_used(member, tmp_path, lines):
@@ -218,7 +218,7 @@ async def test_a_member_without_a_trusted_certificate_is_not_used(member, tmp_pa
             response = await (await connect()).request("PUT", "/v2/keys/a", body=b"value=1")
             assert response.status == 502
             assert b"may have been executed" not in response.body
-            assert any("the certificate of 127.0.0.1 is not good" in line for line in lines)
+            assert any("cannot verify the certificate of 127.0.0.1" in line for line in lines)
             assert strange.seen == []
 
 

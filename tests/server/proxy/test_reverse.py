@@ -220,7 +220,7 @@ async def test_a_stream_that_breaks_off_does_not_end_in_order(member, client, li
     member.cut()
     with pytest.raises(asyncio.IncompleteReadError):
         await client.chunk()
-    assert any("was cut off" in line for line in lines)
+    assert any("was truncated" in line for line in lines)
     assert not any("prematurely" in line for line in lines)
 
 
@@ -458,7 +458,7 @@ async def test_a_read_leaves_a_silent_member(tmp_path, target, lines):
         assert await endpoints(client) == [member.url, stuck.url]
         assert (await client.request("PUT", "/v2/keys/a", body=b"value=1")).status == 200
         assert len(stuck.seen) == 1, "whoever comes later does not wait"
-        text = f"proxy: endpoint {stuck.url} does not answer, the others are asked before it"
+        text = f"proxy: endpoint {stuck.url} is unresponsive; trying the other endpoints first"
         assert lines.count(text) == 1
 
 
@@ -525,8 +525,8 @@ async def test_a_request_that_comes_back_is_rejected(tmp_path, lines):
             here._director.refresh([f"http://{host}:{port}"])
         response = await (await connect()).request("PUT", "/v2/keys/a", body=b"value=1")
         assert response.status == 508
-        assert b"leads back to this proxy" in response.body
-        assert any("runs in a circle" in line for line in lines)
+        assert b"points back to this proxy" in response.body
+        assert any("proxy loop" in line for line in lines)
         assert member.seen == []
 
 

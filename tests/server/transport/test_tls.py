@@ -88,7 +88,7 @@ def test_files_that_cannot_be_read_are_named(authority: Authority, field: str) -
 
 def test_a_key_that_proves_nothing(tmp_path: Path) -> None:
     files = self_signed(tmp_path / "weak.pem", rsa.generate_private_key(65537, 1024))
-    assert "its key is too short: renew it" in refusal(files)
+    assert "the key is too short; reissue the certificate" in refusal(files)
 
 
 def test_a_key_of_another_certificate(authority: Authority) -> None:
@@ -133,9 +133,9 @@ def test_an_authority_without_a_certificate(authority: Authority, tmp_path: Path
     empty.write_text("# nothing here\n")
     for auth in (True, False):
         reason = refusal(files._replace(client_cert_auth=auth, trusted_ca_file=str(empty)))
-        assert reason.startswith(f"there is no certificate in the CA file {empty}")
+        assert reason.startswith(f"cannot use the CA file {empty}: it contains no certificate")
     key_as_ca = files._replace(trusted_ca_file=files.key_file)
-    assert "there is no certificate in the CA file" in refusal(key_as_ca)
+    assert "it contains no certificate" in refusal(key_as_ca)
 
 
 # --- what is ignored, with a warning --------------------------------------------------------
@@ -146,8 +146,8 @@ def test_http_ignores_the_files_with_a_warning(authority: Authority) -> None:
     (warning,) = warnings
     assert warning == (
         "The scheme of peer url http://127.0.0.1:1 is http while peer key/cert files are "
-        "presented. Ignored peer key/cert files there; this member uses them to call others by "
-        "https."
+        "presented. Ignored peer key/cert files there; this member uses them to connect to https "
+        "peers."
     )
 
 
@@ -162,7 +162,7 @@ def test_unused_client_files_are_not_read_but_unused_peer_files_are() -> None:
 
 def test_client_cert_auth_on_http_causes_a_warning() -> None:
     _, warnings = prepare(TlsFiles(client_cert_auth=True), ["http://127.0.0.1:1"], peer=False)
-    assert "no certificate is asked for there" in warnings[0]
+    assert "certificates are not required there" in warnings[0]
 
 
 def test_nothing_to_warn_of() -> None:
@@ -172,7 +172,7 @@ def test_nothing_to_warn_of() -> None:
     assert tls.problems(time.time()) == []
 
 
-# --- what others will refuse ----------------------------------------------------------------
+# --- certificate warnings -------------------------------------------------------------------
 
 
 def test_good_files_are_no_problem(authority: Authority) -> None:
@@ -185,13 +185,13 @@ def test_dates_that_do_not_fit(authority: Authority) -> None:
     tls = load(files)
     what = f"the certificate in {files.cert_file}"
     end = EXPIRED.timestamp()
-    assert tls.problems(end) == [f"{what} expired on 2020-01-02 03:04:05 UTC: others refuse it"]
+    assert tls.problems(end) == [f"{what} expired on 2020-01-02 03:04:05 UTC; renew it"]
     assert tls.problems(end - 1) == [
-        f"{what} expires on 2020-01-02 03:04:05 UTC: others will refuse it from then on"
+        f"{what} expires on 2020-01-02 03:04:05 UTC; renew it before then"
     ]
     assert tls.problems(end - CERTIFICATE_NOTICE_S - 1) == []
     assert tls.problems(LONG_AGO.timestamp() - 1) == [
-        f"{what} is not valid before 2019-01-01 00:00:00 UTC: others will refuse it until then"
+        f"{what} is not valid before 2019-01-01 00:00:00 UTC and will be rejected until then"
     ]
 
 
@@ -200,7 +200,7 @@ def test_an_expired_authority(tmp_path: Path, authority: Authority) -> None:
     self_signed(old, ec.generate_private_key(ec.SECP256R1()), EXPIRED, is_ca=True)
     tls = load(authority.issue("a")._replace(trusted_ca_file=str(old)))
     assert tls.problems(time.time()) == [
-        f"a certificate in {old} expired on 2020-01-02 03:04:05 UTC: others refuse it"
+        f"a certificate in {old} expired on 2020-01-02 03:04:05 UTC; renew it"
     ]
 
 
@@ -222,7 +222,7 @@ def test_a_member_needs_a_certificate_for_both_roles(
         problems = load(files, peer=peer).problems(time.time())
         assert len(problems) == count
         assert all("unsuitable certificate purpose" in problem for problem in problems)
-        assert all(("both the server's and the client's" in p) == peer for p in problems)
+        assert all(("both server and client authentication" in p) == peer for p in problems)
 
 
 # --- handshakes -----------------------------------------------------------------------------

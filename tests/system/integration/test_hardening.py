@@ -194,7 +194,7 @@ def test_more_connections_than_there_is_room_for(
     attackers.close()
     wait_until("it serves", member.ready)
     log = log_of(member)
-    assert "slow and idle clients are cut off sooner" in log
+    assert "shortening the timeouts of slow and idle clients" in log
     assert " C | " not in log
     assert used < 10
 

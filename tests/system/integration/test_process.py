@@ -112,12 +112,12 @@ def test_data_of_an_etcd_are_left_alone(one: Member) -> None:
 def test_check(one: Member) -> None:
     ended = run_member(one, "--check")
     assert (ended.returncode, ended.stderr) == (0, "")
-    assert "It could start" in ended.stdout.splitlines()[-1]
+    assert "Ready to start" in ended.stdout.splitlines()[-1]
     assert not one.data_dir.exists()
     start(one)
     ended = run_member(one, "--check")
     assert ended.returncode == 1
-    assert "Another process works on" in ended.stdout
+    assert "Another process is using" in ended.stdout
     assert "\x1b" not in ended.stdout
 
 
@@ -287,7 +287,7 @@ def test_an_observer_is_ready_once_it_has_a_copy(
         manager.wait(lambda text: text == "READY=1")
         assert observer.call("GET", "/v2/keys/").status == 200
         source = cluster.members[0].peer_url
-        manager.wait(lambda text: text == f"STATUS=answering reads, following {source}")
+        manager.wait(lambda text: text == f"STATUS=serving reads, following {source}")
     finally:
         observer.kill()
         cluster.kill()
