@@ -32,15 +32,15 @@ from jepsen_like.cluster.members import Member
 
 CONNECTIONS: Final = 8  # etcd checks a password in about 50 ms, and all must be served within a run
 KINDS: Final = {"get": "GET", "put": "PUT"}
-OFF, GUEST, USER = "auth off", "auth on, a guest with permission", "auth on, a user with a password"
+OFF, GUEST, USER = "auth off", "auth on, permitted guest", "auth on, user with password"
 ROOT: Final = ("root", "secret")
 PERSON: Final = ("ann", "word")
 ROLE: Final = {"role": "all", "permissions": {"kv": {"read": ["/*"], "write": ["/*"]}}}
 
 
 OPTIONS: Final = {
-    "rounds": Option(5, "runs of each case"),
-    "seconds": Option(2, "length of one run"),
+    "rounds": Option(5, "number of runs of each case"),
+    "seconds": Option(2, "duration of one run in seconds"),
 }
 
 
@@ -74,7 +74,7 @@ def request_us(member: Member, kind: str, seconds: int, headers: Sequence[str] =
     before_s = member.cpu_seconds()
     seen = run_wrk(member.client_url, kind, CONNECTIONS, seconds, headers=headers)
     if seen.failed or not seen.requests:
-        raise RuntimeError(f"{seen.failed} of {seen.requests} requests have failed")
+        raise RuntimeError(f"{seen.failed} of {seen.requests} requests failed")
     return 1e6 * (member.cpu_seconds() - before_s) / seen.requests
 
 

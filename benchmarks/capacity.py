@@ -36,10 +36,16 @@ MIB: Final = 1 << 20
 OPTIONS: Final = {
     "server": Option("kvraft", "server to measure", ("kvraft", "etcd")),
     # kvraft accepts 16,384 clients, and closes idle connections early above 80% of that.
-    "connections": Option((1_000, 4_000, 13_000), "steps of idle connections; none skips them"),
-    "watchers": Option((100, 1_000, 4_000, 16_000), "steps of watchers; none skips them"),
-    "keys": Option((100_000, 300_000, 1_000_000), "steps of keys; none skips them"),
-    "seconds": Option(2.0, "duration of the changes at each step of watchers"),
+    "connections": Option(
+        (1_000, 4_000, 13_000), "numbers of idle connections to measure; an empty list skips this"
+    ),
+    "watchers": Option(
+        (100, 1_000, 4_000, 16_000), "numbers of watchers to measure; an empty list skips this"
+    ),
+    "keys": Option(
+        (100_000, 300_000, 1_000_000), "numbers of keys to measure; an empty list skips this"
+    ),
+    "seconds": Option(2.0, "seconds of writes for each number of watchers"),
 }
 
 
@@ -66,7 +72,7 @@ async def add_connections(member: Member, counts: Sequence[int], steps: list[Ste
         for count in counts:
             await group.grow(count)
             if group.lost:
-                raise ConnectionError(f"{group.lost} of {count} were closed")
+                raise ConnectionError(f"{group.lost} of {count} connections were closed")
             steps.append(with_memory("idle connections", count, member, before))
 
 

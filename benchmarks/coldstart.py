@@ -34,8 +34,8 @@ COMMANDS: Final = {"get": ("get", "/x"), "set": ("set", "/x", "1")}
 
 
 OPTIONS: Final = {
-    "runs": Option(20, "runs of each command"),
-    "budget-ms": Option(60.0, "limit for the median of kvraftctl"),
+    "runs": Option(20, "number of runs of each command"),
+    "budget-ms": Option(60.0, "fail if the median of kvraftctl exceeds this many milliseconds"),
     "dir": Option(tempfile.gettempdir(), "directory for the member's data"),
 }
 

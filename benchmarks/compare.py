@@ -39,11 +39,11 @@ HEADER: Final = (
     *("members", "request", "conns", "kvraft/s", "etcd/s", "ratio", "goal"),
     *("p50 ms", "etcd", "p99 ms", "etcd", "ratio", "goal", "CPU s/1000", "etcd"),
 )
-# A bar is what must hold today; a goal is what the work on speed aims at.
-# (kind, smallest ratio to etcd, cluster sizes); with one connection the disk decides, so no bar
+# A bar is a required minimum; a goal is a target that is only reported. Each bar is (kind, minimum
+# ratio to etcd, cluster sizes). One connection is disk-bound, so it has no bar.
 BARS: Final = (("get", 1.0, (1, 3)), ("quorum", 1.0, (3,)), ("put", 0.8, (1, 3)))
 BAR_CONNECTIONS: Final = (32, 256)
-# By the name of the case: how many times etcd's requests a second.
+# Target throughput relative to etcd, by case name.
 GOALS: Final = {
     "get:1:32": 2.5,
     "get:1:256": 2.0,
@@ -59,18 +59,22 @@ GOALS: Final = {
     "put:3/follower:32": 1.8,
     "put:3/follower:256": 2.2,
 }
-P99_GOAL: Final = 0.6  # of etcd's p99 at most, in each of these cases
+P99_GOAL: Final = 0.6  # maximum p99 relative to etcd, in each of these cases
 
 OPTIONS: Final = {
     # Together with the starts, the defaults take about 8 minutes on two cores.
-    "seconds": Option(1, "length of one run"),
-    "rounds": Option(5, "runs of each case"),
-    "quick": Option(False, "one round of one-second runs"),
-    "only": Option("", "cases whose name has all these comma-separated parts: put,3/leader,32"),
-    "connections": Option(CONNECTIONS, "numbers of connections"),
-    "sizes": Option((1, 3), "numbers of members"),
-    "keys": Option(200_000, "keys for measuring memory per key; 0 skips that"),
-    "check": Option(False, "fail if a bar is missed"),
+    "seconds": Option(1, "duration of one run in seconds"),
+    "rounds": Option(5, "number of runs of each case"),
+    "quick": Option(False, "run each case once, for one second"),
+    "only": Option(
+        "",
+        "run only cases whose name contains all of these comma-separated parts, such as "
+        "put,3/leader,32",
+    ),
+    "connections": Option(CONNECTIONS, "numbers of connections to measure"),
+    "sizes": Option((1, 3), "cluster sizes to measure"),
+    "keys": Option(200_000, "number of keys for measuring memory per key; 0 skips this"),
+    "check": Option(False, "fail if a case is below its minimum ratio to etcd"),
 }
 
 
@@ -98,7 +102,7 @@ def all_cases(sizes: Sequence[int], connections: Sequence[int], only: str) -> li
 
 
 def measure(cluster: Cluster, case: Case, seconds: int, among: int = KEYS) -> dict[str, float]:
-    """One run; the keys that are read and written are spread among so many keys."""
+    """Run one case, with its keys spread evenly over the stored keys."""
     member = cluster.leader() if case.at == "leader" else cluster.followers()[0]
     cpu_before = cluster.cpu_seconds()
     seen = run_wrk(member.client_url, case.kind, case.connections, seconds, among)
@@ -140,7 +144,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     require(servers, "etcd", "wrk")
     cases = all_cases(options.sizes, options.connections, options.only)
     if not cases:
-        raise argparse.ArgumentTypeError(f"no case has all the parts of {options.only!r}")
+        raise argparse.ArgumentTypeError(f"no case name contains all parts of {options.only!r}")
     names = list(servers.commands)
     samples = in_rounds(names, options.rounds, partial(sample, servers, cases, options.seconds))
     memory = {name: memory_per_key(servers, name, options.keys) for name in names if options.keys}
@@ -165,7 +169,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
 def as_table(result: Mapping[str, Any]) -> str:
     how = (
         f"{describe_machine(result['machine'])}, median of {result['rounds']} runs of "
-        f"{result['seconds']} s. CPU is that of all members."
+        f"{result['seconds']} s. CPU time is the sum over all members."
     )
     lines = [how, "", table(HEADER, map(row, result["cases"]))]
     memory = result["memory_bytes_per_key"]
@@ -216,17 +220,17 @@ def missed_goals(result: Mapping[str, Any]) -> list[str]:
     for case in cases:
         name, ratio, p99 = case["name"], case["ratio"], p99_ratio(case)
         if ratio < GOALS[name]:
-            short.append(f"* {name}: {ratio:.2f} x etcd's requests/s, {GOALS[name]:.1f} wanted")
+            short.append(f"* {name}: {ratio:.2f} x etcd's requests/s, goal {GOALS[name]:.1f}")
         if p99 > P99_GOAL:
-            short.append(f"* {name}: p99 {p99:.2f} x etcd's, {P99_GOAL:.1f} at most wanted")
+            short.append(f"* {name}: p99 {p99:.2f} x etcd's, goal at most {P99_GOAL:.1f}")
     if not short:
-        return ["", "Every case that has a goal reaches it."] if cases else []
-    return ["", f"Short of their goals ({len(short)} of {2 * len(cases)}):", "", *short]
+        return ["", "All goals are met."] if cases else []
+    return ["", f"Missed goals ({len(short)} of {2 * len(cases)}):", "", *short]
 
 
 def missed_bars(result: Mapping[str, Any]) -> list[str]:
     return [
-        f"below the bar of {least:.1f} x etcd: {case['name']} ({case['ratio']:.2f})"
+        f"below the minimum of {least:.1f} x etcd: {case['name']} ({case['ratio']:.2f})"
         for case in result["cases"]
         for kind, least, sizes in BARS
         if case["kind"] == kind

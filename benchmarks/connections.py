@@ -19,7 +19,7 @@ from benchmarks.load import VALUE_BYTES
 
 RESPONSE_TIMEOUT_S: Final = 120.0  # for a whole group; the machine may be small
 PER_ADDRESS: Final = 25_000  # below the 28 232 ports that Linux gives out
-OPENING: Final = 200  # connections begun at once: less than any server's backlog
+OPENING: Final = 200  # concurrent connection attempts; below any server's backlog
 # See ip(7): without it each socket searches all ports that are taken, which costs seconds in all.
 IP_BIND_ADDRESS_NO_PORT: Final = 24
 HEADERS_END: Final = b"\r\n\r\n"
@@ -44,7 +44,7 @@ class CountingConnection(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass of it
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
         if self.group.request:
             self.transport.write(self.group.request)
 
@@ -100,10 +100,10 @@ class ConnectionGroup:
             numbers = range(begin, min(begin + OPENING, self.count))
             self.connections += await asyncio.gather(*map(self._connect, numbers))
             if self.request:
-                await self._until(lambda: self.responses == len(self.connections), "an answer")
+                await self._until(lambda: self.responses == len(self.connections), "a response")
 
     async def _connect(self, number: int) -> CountingConnection:
-        """One connection, from the loopback address whose turn it is."""
+        """Open one connection, from the next loopback address."""
         loop = asyncio.get_running_loop()
         sock = socket.socket()
         try:
@@ -164,8 +164,8 @@ class ConnectionGroup:
                 if self.lost or self.rejection:
                     status_line = self.rejection.decode(errors="replace").partition("\r\n")[0]
                     raise ConnectionError(
-                        f"{self.lost} of {len(self.connections)} connections ended before each had "
-                        f"{what}; last refusal: {status_line!r}"
+                        f"{self.lost} of {len(self.connections)} connections closed before each "
+                        f"had {what}; last error response: {status_line!r}"
                     )
                 self._changed.clear()
                 await self._changed.wait()
@@ -199,6 +199,6 @@ class Writer:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await self._reader.readuntil(EVENT_END)
         except asyncio.IncompleteReadError as error:
-            raise ConnectionError("the server hung up on a writer") from error
+            raise ConnectionError("the server closed a writer's connection") from error
         if not response.startswith(b"HTTP/1.1 20"):
-            raise ConnectionError(f"a write was refused: {response[:500]!r}")
+            raise ConnectionError(f"a write was rejected: {response[:500]!r}")

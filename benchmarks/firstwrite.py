@@ -1,10 +1,10 @@
-"""Time to the first write of new clusters whose names are hard to resolve, beside a real etcd.
+"""Time to the first write of a new cluster with slow name resolution, in kvraft and in etcd.
 
     python -m benchmarks.firstwrite [--kind ipv6-dropped] [--server kvraft]
 
-Three members that know each other by name start at once in a network of their own (see
-`benchmarks/network.py`). Measured is the time from there, and from the moment when all of them
-listen, to the first write that one of them acknowledges.
+Three members with host names in their URLs start simultaneously in a network namespace (see
+`benchmarks/network.py`). The time to the first acknowledged write is measured from their start,
+and from the moment when all of them are listening.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ POLL_S: Final = 0.002  # a lone member takes its first write after some 100 ms
 
 
 def named_members(command: Sequence[str], directory: Path) -> list[Member]:
-    """Three members in a network of their own, which know each other by name."""
+    """Three members with host names in their URLs, in a private network namespace."""
     members = []
     for number, host in enumerate(network.HOSTS):
         ports = network.CLIENT_PORT, network.PEER_PORT

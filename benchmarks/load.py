@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 SCRIPT: Final = Path(__file__).parent / "lua" / "load.lua"
 KEYS: Final = 1_000  # enough that no key is hot, few enough to load at once
 VALUE_BYTES: Final = 100  # as in lua/load.lua
-THREADS: Final = 1  # wrk's: on two cores a second one would take its time from the server
+THREADS: Final = 1  # wrk threads; on two cores a second one would compete with the server
 LOADERS: Final = 16  # connections that load keys, so that writes share a disk sync
 PIPELINE: Final = 64  # requests sent before their responses are read, when keys are loaded
 
@@ -46,9 +46,9 @@ def run_wrk(
     value_bytes: int = VALUE_BYTES,
     headers: Sequence[str] = (),
 ) -> Measured:
-    """Load of one kind ("get", "quorum", "put") on `KEYS` keys, spread evenly `among` so many.
+    """Run one kind of load ("get", "quorum", "put") on `KEYS` keys, spread over `among` keys.
 
-    They have to be there. `headers` go with every request: "Name: content".
+    The keys must exist. `headers` are sent with every request, each as "Name: value".
     """
     command = ["wrk", f"-t{THREADS}", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s"]
     command += [word for header in headers for word in ("--header", header)]
@@ -102,12 +102,12 @@ def load_range(url: str, path: Callable[[int], str], first: int, end: int) -> No
 
 
 def read_responses(connection: socket.socket, count: int) -> None:
-    """Read so many responses to writes; each ends with its JSON document and a line feed."""
+    """Read that many write responses; each ends with its JSON document and a line feed."""
     received = b""
     while received.count(b"}\n") < count:
         data = connection.recv(1 << 20)
         if not data:
-            raise ConnectionError("the server hung up while keys were loaded")
+            raise ConnectionError("cannot load the keys: the server closed the connection")
         received += data
     if received.count(b"HTTP/1.1 20") != count:
-        raise RuntimeError(f"a write was refused: {received[:500]!r}")
+        raise RuntimeError(f"a write was rejected: {received[:500]!r}")

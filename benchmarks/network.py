@@ -1,17 +1,17 @@
-"""Runs a command in a network of its own, in which names are hard to resolve.
+"""Runs a command in a network namespace in which name resolution is slow or unreliable.
 
     python -m benchmarks.network ipv6-dropped COMMAND ...
 
 Three hosts, `m0.example.test` to `m2.example.test`, have an address of each family on the loopback
-of a new network namespace; hosts file and name servers belong to the command alone, and nothing
-outside is touched or reached.
+of a new network namespace. The hosts file and name servers are private to the command, which
+cannot change or reach anything outside.
 
     ipv6-dropped      a firewall drops IPv6 packets silently, and names have both addresses
     dead-name-server  the first of two name servers does not respond
     kubernetes        a search list, and the SRV records of the members at the name `etcd`
 
-The name server is one of ours, within. Exit status: that of the command; 77 if this machine allows
-no such network.
+The name server runs inside the namespace. Exit status: that of the command, or 77 if the namespace
+cannot be created on this machine.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ HOSTS: Final = tuple(f"m{number}.{DOMAIN}" for number in range(3))
 CLIENT_PORT: Final = 2379
 PEER_PORT: Final = 2380
 IMPOSSIBLE: Final = 77
-"""The exit status where no network can be made."""
+"""The exit status if the network namespace cannot be created."""
 
 _OWN: Final = ("unshare", "--map-root-user", "--net", "--mount", "--fork", "--kill-child")
 _DEAD_SERVER: Final = "10.77.0.53"
@@ -58,10 +58,10 @@ def _address6(number: int) -> str:
 
 @cache
 def missing() -> str:
-    """Why no such network can be made here; empty if it can."""
+    """The reason why the namespace cannot be created here; empty if it can."""
     for program in ("unshare", "ip", "iptables", "ip6tables"):
         if shutil.which(program) is None:
-            return f"there is no {program}"
+            return f"{program} is not installed"
     rules = "ip link set lo up && iptables -S && ip6tables -S"
     tried = subprocess.run([*_OWN, "sh", "-c", rules], capture_output=True, text=True, check=False)
     return tried.stderr.strip() if tried.returncode else ""
@@ -80,7 +80,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     if not options.inside:
         if reason := missing():
-            print(f"no network of its own can be made here: {reason}", file=sys.stderr)
+            print(f"cannot create a network namespace: {reason}", file=sys.stderr)
             return IMPOSSIBLE
         return subprocess.run(command(options.kind, options.command), check=False).returncode
     with tempfile.TemporaryDirectory() as directory:

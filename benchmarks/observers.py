@@ -40,16 +40,16 @@ from jepsen_like.cluster.members import (
 
 WRITES: Final = 4000
 CHANGES: Final = 50  # of the key that is watched
-PACE_S: Final = 0.3  # from one to the next; two cores need most of it for ten thousand watchers
+PACE_S: Final = 0.3  # between changes; 10,000 watchers need most of it on two cores
 MAX_OBSERVERS: Final = 4  # observers at each process
 EVENTS: Final = 50
 READERS: Final = 32
 
 
 OPTIONS: Final = {
-    "counts": Option((0, 1, 4, 16, 64), "numbers of observers"),
-    "watchers": Option(10_000, "watchers at four observers; 0 skips that"),
-    "keys": Option(1_000_000, "keys that a new observer loads; 0 skips that"),
+    "counts": Option((0, 1, 4, 16, 64), "numbers of observers to measure"),
+    "watchers": Option(10_000, "number of watchers, spread over four observers; 0 skips this"),
+    "keys": Option(1_000_000, "number of keys that a new observer loads; 0 skips this"),
 }
 
 
@@ -141,7 +141,7 @@ async def busy_percent(cluster: Cluster, frontends: Sequence[Member], watchers: 
 
 
 def start_s(servers: Servers, keys: int) -> float:
-    """From the start of an observer until it holds so many keys."""
+    """Seconds from the start of an observer until it has loaded all keys."""
     with started(servers, 0, *FLAGS_MANY_KEYS) as (cluster, _):
         load_keys(cluster.leader().client_url, keys)
         began_s = time.monotonic()
@@ -153,7 +153,7 @@ def start_s(servers: Servers, keys: int) -> float:
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
     samples = [measure(servers, count) for count in options.counts]
-    header = ("observers", "busiest member, ms/write", "idlest", "event after ms", "GET/s at one")
+    header = ("observers", "busiest member, ms/write", "idlest", "event latency ms", "GET/s at one")
     rows = [
         (str(count), f"{most_ms:.3f}", f"{least_ms:.3f}", f"{event_ms:.1f}", f"{reads:.0f}")
         for count, most_ms, least_ms, event_ms, reads in samples
@@ -168,14 +168,14 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
             few, many = (uvloop.run(busy_percent(cluster, observers, count)) for count in counts)
         figures["busy_percent"] = few, many
         text += (
-            f"\n\n{MAX_OBSERVERS} observers with {MAX_OBSERVERS} watchers in all, "
-            f"{1 / PACE_S:.1f} changes a second: the busiest member takes {few:.1f} % of a core; "
-            f"with {options.watchers} watchers: {many:.1f} %"
+            f"\n\n{MAX_OBSERVERS} observers with {MAX_OBSERVERS} watchers in total, "
+            f"{1 / PACE_S:.1f} changes per second: the busiest member uses {few:.1f}% of a core; "
+            f"with {options.watchers} watchers: {many:.1f}%"
         )
     if options.keys:
         progress(f"{options.keys} keys")
         figures["start_s"] = seconds = start_s(servers, options.keys)
-        text += f"\n\nan observer holds {options.keys} keys after {seconds:.1f} s"
+        text += f"\n\na new observer loads {options.keys} keys in {seconds:.1f} s"
     return Report(text, figures)
 
 

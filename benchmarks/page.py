@@ -39,7 +39,7 @@ PROBE_S: Final = 10.0
 CHANGES_PER_S: Final = 1000
 WRITERS: Final = 4
 HOUR_WRITERS: Final = 16
-HOUR: Final = 180_000  # changes of an hour in which fifty come each second
+HOUR: Final = 180_000  # one hour at 50 changes per second
 ROW: Final = "#tree [role=treeitem]"
 
 
@@ -93,7 +93,7 @@ def write_latency_ms(port: int) -> tuple[float, float]:
 
 
 def until_ms(page: Page, act: str, selector: str) -> float:
-    """From a click to what it shows."""
+    """Milliseconds from a click until its result is visible."""
     begun = time.perf_counter()
     page.click(act)
     page.wait_for_selector(selector)
@@ -113,7 +113,7 @@ def first_paint_ms(browser: Browser, url: str) -> float:
 
 
 def heap_mb(page: Page) -> float:
-    """The memory of the page's own objects once garbage is gone."""
+    """The page's JavaScript heap size after garbage collection."""
     session = page.context.new_cdp_session(page)
     session.send("HeapProfiler.collectGarbage")
     used: float = session.send("Runtime.getHeapUsage")["usedSize"]
@@ -123,16 +123,16 @@ def heap_mb(page: Page) -> float:
 def measure(url: str, port: int, browser: Browser) -> Iterator[tuple[str, str, tuple[float, ...]]]:
     """Yield what was measured, its unit and the figures."""
     first = statistics.median(first_paint_ms(browser, url) for _ in range(STARTS))
-    yield "from the address to the first keys", "ms", (first,)
+    yield "page load until the first keys appear", "ms", (first,)
     alone = write_latency_ms(port)
     page = browser.new_page()
     page.goto(url)
     page.wait_for_selector(ROW)
     yield "a value of 1 MiB", "ms", (until_ms(page, "text=large", "#value"),)
-    yield f"a folder of {KEYS} keys", "ms", (until_ms(page, "text=many/", "text=key000001"),)
-    load = f"beside {CHANGES_PER_S} changes a second"
+    yield f"a directory of {KEYS} keys", "ms", (until_ms(page, "text=many/", "text=key000001"),)
+    load = f"during {CHANGES_PER_S} changes per second"
     yield f"a write {load}: median, p99", "ms", alone
-    yield "the same while this page is open", "ms", write_latency_ms(port)
+    yield "the same with the web UI open", "ms", write_latency_ms(port)
     before = heap_mb(page)
     never = threading.Event()
     with ThreadPoolExecutor(HOUR_WRITERS) as pool:

@@ -69,13 +69,19 @@ USUAL_CONNECTIONS: Final = 32  # along the two other scales
 
 
 OPTIONS: Final = {
-    "from": Option(None, "draw the figures of this file instead of measuring"),
+    "from": Option(None, "plot the figures in this file instead of measuring"),
     "out": Option(Path("docs/plots"), "directory for the charts"),
-    "connections": Option((1, 4, 16, 64, 256, 1024), "numbers of connections; none skips them"),
-    "members": Option((1, 3, 5), "numbers of members; none skips them"),
-    "keys": Option((1_000, 10_000, 100_000, 1_000_000), "numbers of keys; none skips them"),
-    "seconds": Option(1, "length of one run"),
-    "rounds": Option(3, "runs of each point, except for keys, which run once"),
+    "connections": Option(
+        (1, 4, 16, 64, 256, 1024),
+        "numbers of connections to measure; an empty list skips this chart",
+    ),
+    "members": Option((1, 3, 5), "cluster sizes to measure; an empty list skips this chart"),
+    "keys": Option(
+        (1_000, 10_000, 100_000, 1_000_000),
+        "numbers of keys to measure; an empty list skips this chart",
+    ),
+    "seconds": Option(1, "duration of one run in seconds"),
+    "rounds": Option(3, "number of runs of each point; points of the keys chart run once"),
 }
 
 
@@ -100,7 +106,7 @@ Samples = Iterator[tuple[Point, dict[str, float]]]
 
 
 def by_load(options: argparse.Namespace, servers: Servers, server: str) -> Samples:
-    """One member with more and more connections; then larger clusters, loaded at the leader."""
+    """Measure one member by connections, then larger clusters with the load at the leader."""
     if options.connections:
         with servers.loaded(server, 1) as cluster:
             for kind in KINDS:
@@ -115,7 +121,7 @@ def by_load(options: argparse.Namespace, servers: Servers, server: str) -> Sampl
 
 
 def by_keys(options: argparse.Namespace, servers: Servers, server: str) -> Samples:
-    """One member with more and more keys; the load is spread over all of them."""
+    """Measure one member by number of keys; the load is spread over all of them."""
     with servers._replace(flags=FLAGS_MANY_KEYS).cluster(server, 1) as cluster:
         for count in sorted(options.keys):
             progress(f"{server}: {count} keys")

@@ -35,8 +35,8 @@ OURS, THEIRS, DIRECT = "kvraft's proxy", "etcd's proxy", "no proxy"
 
 
 OPTIONS: Final = {
-    "rounds": Option(5, "runs of each case"),
-    "seconds": Option(3, "length of one run"),
+    "rounds": Option(5, "number of runs of each case"),
+    "seconds": Option(3, "duration of one run in seconds"),
 }
 
 
@@ -79,8 +79,8 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         targets = found[kind]
         rows.append((f"{method}/s", *(f"{x['requests_per_s']:.0f}" for x in targets.values())))
         times = (f"{x['cpu_ms']:.3f} ms" for x in targets.values())
-        rows.append((f"processor time for a {method}", *times))
-        failures += [f"requests have failed: {name}" for name in targets if targets[name]["failed"]]
+        rows.append((f"CPU time per {method}", *times))
+        failures += [f"requests failed: {name}" for name in targets if targets[name]["failed"]]
         if targets[OURS]["requests_per_s"] < targets[THEIRS]["requests_per_s"]:
             failures.append(f"kvraft's proxy is slower than etcd's: {method}")
     figures = {"python": platform.python_version(), "kernel": platform.release(), **found}

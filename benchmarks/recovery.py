@@ -42,8 +42,10 @@ WORSE: Final = 1.1  # beyond this ratio to etcd the difference is no noise
 
 
 OPTIONS: Final = {
-    "kills": Option(50, "leader kills for each server"),
-    "seed": Option(random.SystemRandom().randrange(1 << 32), "seed of the pauses between kills"),
+    "kills": Option(50, "number of times to kill each cluster's leader"),
+    "seed": Option(
+        random.SystemRandom().randrange(1 << 32), "random seed for the pauses between kills"
+    ),
     "dir": Option(tempfile.gettempdir(), "directory for the servers' data"),
 }
 
@@ -98,7 +100,7 @@ def kill_leader(cluster: Cluster) -> float:
     leader = cluster.leader()
     others = [member for member in cluster.members if member is not leader]
     for member in others:  # a first request may have more to do than others
-        assert asyncio.run(put(member, 0)), f"{member.name} takes no write"
+        assert asyncio.run(put(member, 0)), f"{member.name} does not accept writes"
     assert leader.process is not None
     begun_s = time.monotonic()
     leader.process.kill()

@@ -40,10 +40,10 @@ SIDES: Final = ("kvraft", "PySyncObj")
 
 OPTIONS: Final = {
     "pysyncobj": Option("", "Python interpreter that has PySyncObj (required)"),
-    "writers": Option((1, 32, 256), "numbers of writers"),
-    "value-bytes": Option((100, 1_000), "sizes of values"),
-    "seconds": Option(1, "length of one run"),
-    "rounds": Option(3, "runs of each case"),
+    "writers": Option((1, 32, 256), "numbers of writers to measure"),
+    "value-bytes": Option((100, 1_000), "value sizes in bytes"),
+    "seconds": Option(1, "duration of one run in seconds"),
+    "rounds": Option(3, "number of runs of each case"),
 }
 
 
@@ -55,7 +55,7 @@ class Case(NamedTuple):
 def syncobj_writes_per_s(
     python: str, case: Case, seconds: int, directory: Path, batch: bool
 ) -> float:
-    """A new cluster of PySyncObj; what its leader counted."""
+    """Start a PySyncObj cluster, and return the write rate that its leader measured."""
     ports = free_ports(SIZE)
     addresses = [f"{LOCALHOST}:{port}" for port in ports]
     result = directory / "result"

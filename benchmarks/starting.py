@@ -38,9 +38,11 @@ SIZES: Final = {1: "first write, a new member", 3: "first write, a new cluster o
 RESPONSE_TIMEOUT_S: Final = 300.0  # a million keys on a machine with other work
 
 OPTIONS: Final = {
-    "keys": Option(1_000_000, "keys of the restarted member; 0 skips the restarts"),
-    "runs": Option(5, "measurements of the first write"),
-    "restarts": Option(3, "measurements of the restart, which may take many seconds each"),
+    "keys": Option(1_000_000, "number of keys in the restarted member; 0 skips the restarts"),
+    "runs": Option(5, "number of measurements of the first write"),
+    "restarts": Option(
+        3, "number of measurements of the restart, which may take many seconds each"
+    ),
 }
 
 
@@ -87,7 +89,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         ours, theirs = (statistics.median(taken[server]) for server in ("kvraft", "etcd"))
         rows.append((what, f"{ours:.2f} s", f"{theirs:.2f} s", f"{ours / theirs:.2f}"))
     facts = machine(servers)
-    shown = table(("from the start to", "kvraft", "etcd", "ratio"), rows, 1)
+    shown = table(("startup time", "kvraft", "etcd", "ratio"), rows, 1)
     return Report(f"{describe_machine(facts)}.\n\n{shown}", {"machine": facts, "seconds": times})
 
 

@@ -1,8 +1,8 @@
 """One process of a PySyncObj cluster, started by `replicated.py`; the leader writes and is timed.
 
-Runs in an environment of its own, so it imports nothing of kvraft or of the other
-benchmarks. The writers live in the leader's process and start their next write in the
-callback of the last one: PySyncObj is a library, and this is its fastest way.
+Runs in a separate environment, so it imports nothing from kvraft or the other benchmarks. The
+writers run in the leader's process and start each write in the callback of the previous one, which
+is the fastest way to use the library.
 """
 
 from __future__ import annotations
@@ -56,9 +56,11 @@ def tick(node: SyncObj, seconds: float) -> float:
 def main() -> None:
     """Serve until killed; write once it is clear who leads."""
     parser = argparse.ArgumentParser(prog="syncobj", description="One node of PySyncObj.")
-    parser.add_argument("addresses", nargs="+", help="host:port of this node, then of the others")
-    parser.add_argument("--data", type=Path, required=True, help="its journal lies here")
-    parser.add_argument("--result", type=Path, required=True, help="written by the leader")
+    parser.add_argument(
+        "addresses", nargs="+", help="host:port of this node, followed by those of its peers"
+    )
+    parser.add_argument("--data", type=Path, required=True, help="directory for the journal")
+    parser.add_argument("--result", type=Path, required=True, help="file for the leader's result")
     parser.add_argument("--writers", type=int, required=True)
     parser.add_argument("--value-bytes", type=int, required=True)
     parser.add_argument("--seconds", type=float, required=True)

@@ -34,13 +34,13 @@ from benchmarks.runner import (
 )
 from jepsen_like.cluster.members import Member, Proxy, raise_file_limit
 
-PROXY_WATCHERS: Final = 8_000  # a proxy takes 8192 clients, since each needs a connection onwards
-# Thousands come within seconds; a proxy that shares two cores with them may need more than a second
-# for one connection onwards.
+PROXY_WATCHERS: Final = 8_000  # a proxy accepts 8192 clients, each with an upstream connection
+# Thousands connect within seconds, so a proxy on the same two cores may need more than a second for
+# an upstream connection.
 PROXY_FLAGS: Final = ("--proxy-dial-timeout", "60000")
-SPARE_FILES: Final = 1_000  # what a process opens beside the connections that are counted
+SPARE_FILES: Final = 1_000  # descriptors needed in addition to the measured connections
 KEY: Final = "/watched"
-CHANGES: Final = 5  # each on its own, for the times
+CHANGES: Final = 5  # single changes, for measuring latency
 # Writes at the same time, for the changes a second; then all have to arrive. Both servers give up
 # on a watcher that is 100 events behind, and etcd on a write that has to wait for seconds.
 WRITERS: Final = 10
@@ -49,7 +49,7 @@ MIB: Final = 1 << 20
 
 OPTIONS: Final = {
     "watchers": Option(10_000, "number of watchers"),
-    "seconds": Option(3.0, "duration of the continuous changes"),
+    "seconds": Option(3.0, "duration of the continuous writes in seconds"),
 }
 
 
@@ -80,7 +80,7 @@ class Delivery(NamedTuple):
     last_ms: float
     changes_per_s: float
     member_bytes: int  # with all watchers
-    bytes_each: float  # of the member's, for each watcher
+    bytes_each: float  # member memory per watcher
 
 
 def max_watchers(wanted: int, proxies: int, files: int) -> int:
@@ -176,7 +176,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
         try:
             seen = measure_topology(servers, topology, watchers, options.seconds)
         except OSError as error:  # a small machine may not hold so many in every topology
-            failures.append(f"{name} is left out: {error}")
+            failures.append(f"skipping {name}: {error}")
             continue
         figures[name] = seen._asdict()
         speeds = seen.first_ms, seen.median_ms, seen.last_ms, seen.changes_per_s

@@ -26,44 +26,62 @@ from jepsen_like.options import (
 OWN_PACKAGES: Final = ("jepsen_like", "kvraft", "benchmarks", "tests")
 ENVIRONMENT: Final = "`make venv`, then `. .venv/bin/activate`"
 INTERRUPTED: Final = 128 + 2
-BROKEN_PIPE: Final = 128 + 13  # as a program that SIGPIPE has ended
+BROKEN_PIPE: Final = 128 + 13  # the status of a process killed by SIGPIPE
 
 # name -> (module, what it does)
 COMMANDS: Final[dict[str, tuple[str, str]]] = {
-    "run": ("jepsen_like.campaign.command", "strike real members, judge every answer"),
-    "faults": ("jepsen_like.faults.registry", "the fault matrix, and what can run here"),
-    "sim": ("jepsen_like.sim.command", "simulate whole clusters, many seeds"),
+    "run": (
+        "jepsen_like.campaign.command",
+        "inject faults into real members, and check every response",
+    ),
+    "faults": (
+        "jepsen_like.faults.registry",
+        "list the fault matrix, and which faults can run on this machine",
+    ),
+    "sim": ("jepsen_like.sim.command", "simulate clusters under faults, one per seed"),
     "sim-layers": (
         "jepsen_like.sim.layers.command",
-        "fleets, networks, locks and files under faults",
+        "simulate fleet, flannel, confd and locks under faults",
     ),
-    "replay": ("jepsen_like.sim.replay", "show a simulated run, as text or as a page"),
-    "shrink": ("jepsen_like.sim.shrink", "make a failing simulated run short"),
-    "mutants": ("jepsen_like.campaign.mutants", "plant known bugs, see that each is caught"),
-    "check": ("jepsen_like.check.command", "judge recorded histories again"),
+    "replay": ("jepsen_like.sim.replay", "show a simulated run as text or HTML"),
+    "shrink": ("jepsen_like.sim.shrink", "minimize a failing simulated run"),
+    "mutants": ("jepsen_like.campaign.mutants", "inject known bugs, and check that each is caught"),
+    "check": ("jepsen_like.check.command", "check recorded histories again"),
     "fuzz": (
         "jepsen_like.sim.storage.command",
-        "damage and cut the power on a small log, everywhere",
+        "test recovery from every corruption and power cut of a small log",
     ),
-    "upgrades": ("jepsen_like.campaign.upgrades", "from released packages to those of today"),
+    "upgrades": (
+        "jepsen_like.campaign.upgrades",
+        "test rolling upgrades from released packages under load",
+    ),
     "fanout": (
         "jepsen_like.campaign.fanout",
-        "watch through observers while all of them die",
+        "test many watchers on observers under faults",
     ),
-    "migrate": ("jepsen_like.campaign.migrate", "move from a real etcd to kvraft under load"),
-    "control": ("jepsen_like.campaign.control.command", "the same on a real etcd, side by side"),
-    "idle-cost": ("jepsen_like.campaign.idle_cost", "what large fleets and networks cost at rest"),
-    "probe": ("jepsen_like.cluster.probes", "what this machine allows"),
-    "report": ("jepsen_like.campaign.report.text", "the result of a campaign as text and page"),
+    "migrate": ("jepsen_like.campaign.migrate", "migrate from a real etcd to kvraft under load"),
+    "control": (
+        "jepsen_like.campaign.control.command",
+        "run the same workloads and faults on a real etcd and on kvraft",
+    ),
+    "idle-cost": (
+        "jepsen_like.campaign.idle_cost",
+        "measure the CPU and memory use of idle fleet and flannel daemons",
+    ),
+    "probe": (
+        "jepsen_like.cluster.probes",
+        "list the kinds of fault injection that this machine supports",
+    ),
+    "report": ("jepsen_like.campaign.report.text", "show the result of a campaign as text or HTML"),
 }
 # Earlier names of commands; they keep working.
 ALIASES: Final = {"fates": "sim-layers", "observing": "fanout", "rest": "idle-cost"}
 
 EXAMPLES: Final = f"""\
 examples:
-  python -m jepsen_like run --minutes 30      the fault matrix on clusters of 1, 3 and 5
+  python -m jepsen_like run --minutes 30      run the fault matrix on 1, 3 and 5 members
   python -m jepsen_like run --fault 'kill the leader' --members 3 --seconds 20
-  python -m jepsen_like COMMAND --help        what a command does, and its options
+  python -m jepsen_like COMMAND --help        show the options of a command
 
 {STATUSES}"""
 
@@ -81,14 +99,14 @@ def main(arguments: list[str] | None = None) -> int:
     if name not in COMMANDS:
         near = difflib.get_close_matches(name, COMMANDS)
         hint = f"; did you mean {' or '.join(near)}?" if near else ""
-        print(f"{PROGRAM}: no command is called {name!r}{hint}", file=sys.stderr)
+        print(f"{PROGRAM}: unknown command {name!r}{hint}", file=sys.stderr)
         return USAGE_ERROR
     try:
         module = importlib.import_module(COMMANDS[name][0])
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] in OWN_PACKAGES:
             raise
-        print(f"{PROGRAM}: {error}; say {ENVIRONMENT}", file=sys.stderr)
+        print(f"{PROGRAM}: {error}; run {ENVIRONMENT}", file=sys.stderr)
         return USAGE_ERROR
     parser = argparse.ArgumentParser(prog=f"{PROGRAM} {name}")
     module.add_arguments(parser)
@@ -97,7 +115,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def usage() -> str:
-    lines = [f"usage: {PROGRAM} COMMAND ...", "", "The proof that nothing acknowledged is lost."]
+    lines = [f"usage: {PROGRAM} COMMAND ...", "", "Test kvraft's guarantees under injected faults."]
     lines += ["", "commands:", *(f"  {name:<10} {what}" for name, (_, what) in COMMANDS.items())]
     return "\n".join([*lines, "", EXAMPLES])
 

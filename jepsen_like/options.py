@@ -27,7 +27,7 @@ NO_VERDICT: Final = 3
 DEFAULT_RUNS: Final = 2000
 BAR: Final = 40  # characters
 STATUSES: Final = (
-    "exit status: 0 passed, 1 a promise was broken, 2 wrong use, 3 no verdict, 130 interrupted"
+    "exit status: 0 passed, 1 guarantee violated, 2 usage error, 3 no verdict, 130 interrupted"
 )
 
 T = TypeVar("T")
@@ -45,14 +45,19 @@ def set_help(parser: argparse.ArgumentParser, description: str, examples: dict[s
 def add_seed(parser: argparse.ArgumentParser) -> None:
     """Add `--seed` with a random default."""
     drawn = random.SystemRandom().randrange(1 << 32)
-    parser.add_argument("--seed", type=int, default=drawn, help="repeat what was drawn")
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=drawn,
+        help="random seed, to repeat the choices of an earlier run (default: random)",
+    )
 
 
 def positive(text: str) -> float:
     """A finite number above 0."""
     value = _number(text)
     if value <= 0:
-        raise argparse.ArgumentTypeError("has to be more than 0")
+        raise argparse.ArgumentTypeError("must be greater than 0")
     return value
 
 
@@ -60,7 +65,7 @@ def not_negative(text: str) -> float:
     """A finite number of 0 or more."""
     value = _number(text)
     if value < 0:
-        raise argparse.ArgumentTypeError("must not be less than 0")
+        raise argparse.ArgumentTypeError("must not be negative")
     return value
 
 
@@ -78,7 +83,7 @@ def natural(text: str) -> int:
     """A whole number above 0."""
     value = count(text)
     if value < 1:
-        raise argparse.ArgumentTypeError("has to be more than 0")
+        raise argparse.ArgumentTypeError("must be greater than 0")
     return value
 
 
@@ -87,9 +92,9 @@ def count(text: str) -> int:
     try:
         value = int(text)
     except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number") from None
+        raise argparse.ArgumentTypeError(f"{text!r} is not an integer") from None
     if value < 0:
-        raise argparse.ArgumentTypeError("must not be less than 0")
+        raise argparse.ArgumentTypeError("must not be negative")
     return value
 
 
@@ -99,9 +104,9 @@ def output(text: str) -> Path:
     if path.is_dir():
         raise argparse.ArgumentTypeError(f"{text} is a directory")
     if not path.parent.is_dir():
-        raise argparse.ArgumentTypeError(f"there is no directory {path.parent}; make it first")
+        raise argparse.ArgumentTypeError(f"directory {path.parent} does not exist; create it first")
     if not os.access(path if path.exists() else path.parent, os.W_OK):
-        raise argparse.ArgumentTypeError(f"{text} must not be written by this user")
+        raise argparse.ArgumentTypeError(f"cannot write {text}: permission denied")
     return path
 
 
@@ -182,9 +187,18 @@ def output_directory(prefix: str) -> Iterator[Path]:
 def add_seeds(parser: argparse.ArgumentParser) -> None:
     """Add `--seed`, `--runs` and `--jobs`, for a command that runs many seeds or repeats one."""
     cores = multiprocessing.cpu_count()
-    parser.add_argument("--seed", type=int, help="the first, or only, seed (1)")
-    parser.add_argument("--runs", type=natural, help=f"how many seeds ({DEFAULT_RUNS})")
-    parser.add_argument("--jobs", type=natural, default=cores, help="processes (one per core)")
+    parser.add_argument(
+        "--seed", type=int, help="first seed; without --runs, the only one (default: 1)"
+    )
+    parser.add_argument(
+        "--runs", type=natural, help=f"number of seeds to run (default: {DEFAULT_RUNS})"
+    )
+    parser.add_argument(
+        "--jobs",
+        type=natural,
+        default=cores,
+        help="number of worker processes (default: one per core)",
+    )
 
 
 def seeds_of(options: argparse.Namespace) -> range:

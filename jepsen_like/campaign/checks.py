@@ -54,7 +54,7 @@ def _settled(test_run: TestRun) -> str:
     shown = test_run.shown
     assert shown is not None
     text = (
-        f"all {len(test_run.cluster.servers())} show the same at store index {shown.store_index}, "
+        f"all {len(test_run.cluster.servers())} servers agree at store index {shown.store_index}, "
         f"{shown.seconds:.1f} s after the last write"
     )
     if shown.compared_index:
@@ -75,8 +75,8 @@ def recovery(ends_ns: list[int], healed_ns: list[int]) -> str:
     """
     longest_s = max(perf.recoveries_s(ends_ns, healed_ns), default=0.0)
     text = (
-        f"{len(ends_ns)} writes; {len(healed_ns)} times waited for, {longest_s:.1f} s at most "
-        f"(promised: {RECOVERY_LIMIT_S:.0f} s)"
+        f"{len(ends_ns)} writes; {len(healed_ns)} recoveries, the longest in {longest_s:.1f} s "
+        f"(limit: {RECOVERY_LIMIT_S:.0f} s)"
     )
     if longest_s > RECOVERY_LIMIT_S:
         raise Violation(text)

@@ -21,39 +21,55 @@ DEFAULT_MINUTES: Final = 30.0
 OF_CLIENTS: Final = [name for name in WORKLOADS if name not in LAYERS]
 
 DESCRIPTION: Final = """\
-Strike real members with faults while clients work, and judge every answer afterwards.
+Inject faults into real members under load, then check every response.
 
-A stage is one fault on one fresh cluster: clients of all workloads write, read and watch, the
-fault strikes about every five seconds, everything heals, writes must succeed again, all members
-must show the same, and one order of changes must explain every answer and every event."""
+A stage tests one fault on a new cluster. Clients write, read and watch while the fault is
+injected about every five seconds. After all faults are healed, writes must succeed again,
+all members must converge, and one order of changes must explain every response and event."""
 
 EXAMPLES: Final = {
-    "run": "the whole matrix in half an hour",
-    "run --minutes 5 --members 3": "as much of it as fits",
-    "run --fault 'kill the leader' 'pause one' --seconds 20": "two faults",
-    "run --workload fleet confd flannel locks --minutes 10": "the layers on the store",
-    "faults": "the names of all faults",
+    "run": "run the whole matrix in half an hour",
+    "run --minutes 5 --members 3": "run as much of the matrix as fits",
+    "run --fault 'kill the leader' 'pause one' --seconds 20": "test two faults",
+    "run --workload fleet confd flannel locks --minutes 10": "test the layers and locks",
+    "faults": "list the names of all faults",
 }
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(parser, DESCRIPTION, EXAMPLES)
     add = parser.add_argument
-    add("--minutes", type=positive, default=DEFAULT_MINUTES, help="for all stages (30)")
-    add("--seconds", type=positive, help="of load for each stage, instead of --minutes")
+    add(
+        "--minutes",
+        type=positive,
+        default=DEFAULT_MINUTES,
+        help="total duration of all stages in minutes (default: 30)",
+    )
+    add(
+        "--seconds",
+        type=positive,
+        help="duration of the load in each stage in seconds; overrides --minutes",
+    )
     add("--fault", action="append", nargs="+", default=[], metavar="NAME",
-        help="only these")  # fmt: skip
+        help="inject only these faults (default: all)")  # fmt: skip
     add("--workload", action="append", nargs="+", default=[], metavar="NAME",
-        help=f"what clients do ({', '.join(OF_CLIENTS)}), and daemons ({', '.join(LAYERS)}); with "
-        "daemons the faults are those of row 30, unless some are named")  # fmt: skip
+        help=f"run these client workloads ({', '.join(OF_CLIENTS)}) or daemons "
+        f"({', '.join(LAYERS)}); with daemons, --fault defaults to row 30 "
+        "of the fault matrix")  # fmt: skip
     add("--mix", action=argparse.BooleanOptionalAction,
-        help="let kinds of one fault share a stage (without --fault they do)")  # fmt: skip
+        help="combine variants of one fault in a stage "
+        "(default: on, unless --fault is given)")  # fmt: skip
     add("--members", action="append", type=int, nargs="+", default=[], metavar="N",
-        choices=plan.SIZES, help="only clusters of this size: 1, 3, 5")  # fmt: skip
+        choices=plan.SIZES, help="test only these cluster sizes (default: 1 3 5)")  # fmt: skip
     add_seed(parser)
-    add("--out", type=Path, metavar="DIR", help="where the result goes (build/jepsen-TIME-SEED)")
-    add("--mutant", default="", metavar="NAME", help="plant this known bug in all members")
-    add("--keep", action="store_true", help="keep data, logs and history of every stage")
+    add(
+        "--out",
+        type=Path,
+        metavar="DIR",
+        help="directory for the results (default: build/jepsen-TIME-SEED)",
+    )
+    add("--mutant", default="", metavar="NAME", help="inject this known bug into all members")
+    add("--keep", action="store_true", help="keep the data, logs and history of passed stages too")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -77,17 +93,22 @@ def run(options: argparse.Namespace) -> int:
     mix = not options.fault if options.mix is None else options.mix
     stages = plan.stages(faults, sizes, options.seed, 0.0 if options.seconds else seconds, mix=mix)
     if not stages:
-        print("none of these faults makes sense in a cluster of that size", file=sys.stderr)
+        print("none of these faults applies to a cluster of that size", file=sys.stderr)
         return USAGE_ERROR
     out = options.out or Path("build") / f"jepsen-{datetime.now():%Y%m%d-%H%M%S}-{options.seed}"
     try:
         out.mkdir(parents=True, exist_ok=True)
         (out / runner.STAGES).mkdir(exist_ok=True)  # it may exist and belong to another user
     except OSError as error:
-        print(f"the result cannot go there: {error_text(error)}; say --out DIR", file=sys.stderr)
+        print(
+            f"cannot write the results: {error_text(error)}; choose another directory with --out "
+            "DIR",
+            file=sys.stderr,
+        )
         return USAGE_ERROR
     print(
-        f"kvraft {__version__}, seed {options.seed}, {len(stages)} stages, into {out}", flush=True
+        f"kvraft {__version__}, seed {options.seed}, {len(stages)} stages, results in {out}",
+        flush=True,
     )
     how = runner.CampaignSettings(
         out, options.seed, seconds, options.seconds, options.mutant, workloads, options.keep,

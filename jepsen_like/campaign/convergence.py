@@ -36,7 +36,7 @@ class SharedState(NamedTuple):
 
 
 class Convergence:
-    """Waits until all servers take writes and show the same state."""
+    """Waits until all servers accept writes and have the same state."""
 
     def __init__(self, context: Context, directory: Path) -> None:
         """If members keep showing different trees, these are saved in `directory`."""
@@ -76,21 +76,23 @@ class Convergence:
             if len(set(entries)) == 1 and entries[0] > before:
                 break
             await self._deadline.wait(
-                "the members do not compare their data after all faults ended"
+                "the members did not compare their digests after all faults ended"
             )
         if any(await self._everywhere(DIFFERED)):
-            raise Violation("members have found that their data differs")
+            raise Violation("the members report that their data differs")
         return entries[0]
 
     async def _everywhere(self, metric: str) -> list[int]:
         while (responses := await self._get_from_all("/metrics")) is None:
-            await self._deadline.wait("a member does not answer after all faults ended")
+            await self._deadline.wait("a member does not respond after all faults ended")
         values = [response.metric(metric) for response in responses]
         return [value for value in values if value is not None]
 
     async def _write_through(self, number: int) -> None:
         while (await self._write(number)) is not Outcome.OK:
-            await self._deadline.wait(f"member {number + 1} takes no write after all faults ended")
+            await self._deadline.wait(
+                f"member {number + 1} accepts no write after all faults ended"
+            )
 
     async def _write(self, number: int) -> Outcome:
         self._client.pin_to(number)
@@ -107,7 +109,7 @@ class Convergence:
             if responses is not None and len({_shown(response) for response in responses}) == 1:
                 return _shown(responses[0])
             try:
-                await self._deadline.wait("the members do not show the same")
+                await self._deadline.wait("the members did not converge")
             except Violation:
                 for number, response in zip(self._cluster.servers(), responses or (), strict=False):
                     (self._directory / f"final-m{number + 1}.json").write_bytes(response.body)

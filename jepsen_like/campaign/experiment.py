@@ -63,15 +63,19 @@ Run = Callable[[Path], Result]
 def add_arguments(parser: argparse.ArgumentParser, text: str, examples: dict[str, str]) -> None:
     set_help(parser, text, examples)
     add_seed(parser)
-    parser.add_argument("--keep", action="store_true", help="keep data, logs and history")
-    parser.add_argument("--json", type=output, metavar="FILE", help="write all results there")
+    parser.add_argument(
+        "--keep", action="store_true", help="keep the data, logs and history of passed runs too"
+    )
+    parser.add_argument(
+        "--json", type=output, metavar="FILE", help="also write all results to this file"
+    )
 
 
 def etcd_is_missing() -> bool:
     """True, after printing a hint, if no real etcd is installed."""
     missing = shutil.which(ETCD[0]) is None
     if missing:
-        print("there is no etcd here (Debian: etcd-server)", file=sys.stderr)
+        print("etcd is not installed (Debian: etcd-server)", file=sys.stderr)
     return missing
 
 
@@ -89,7 +93,7 @@ def run_job(
         stage = run_test(start, job, directory, keep=keep)
     result = Result(server, job.fault.name, longest_gap_s=stage.longest_gap_s)
     for one in sorted(stage.verdicts, key=lambda one: one.verdict is Verdict.FAILED):
-        result.findings[one.checker] = one.verdict, one.text  # of two, the failure stays
+        result.findings[one.checker] = one.verdict, one.text  # a failure overrides a pass
     result.figures = runs[0].figures() if runs else {}
     result.operations = {name: stage.counts.get(name, 0) for name in OUTCOMES}
     return result

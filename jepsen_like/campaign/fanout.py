@@ -76,13 +76,13 @@ class FanoutRun(TestRun):
         deadline = Deadline(START_S)
         for number in self.cluster.numbers():
             while not await self._listens(number):
-                await deadline.wait(f"member {number + 1} does not listen")
+                await deadline.wait(f"member {number + 1} is not listening")
         reports = self.fanout.reports + 2  # the first may predate the fault
         while (
             self.fanout.reports < reports
             or self.fanout.open < RECONNECTED_SHARE * self.fanout.watchers
         ):
-            await deadline.wait(f"only {self.fanout.open} watchers are being answered")
+            await deadline.wait(f"only {self.fanout.open} watchers are connected")
 
     async def _listens(self, number: int) -> bool:
         try:
@@ -94,20 +94,35 @@ class FanoutRun(TestRun):
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    examples = {"fanout --minutes 1 --watchers 2000 --observers 4": "a short one, to try it out"}
+    examples = {"fanout --minutes 1 --watchers 2000 --observers 4": "a short trial run"}
     experiment.add_arguments(parser, __doc__ or "", examples)
     add = parser.add_argument
-    add("--minutes", type=positive, default=MINUTES, help="of faults (10)")
-    add("--members", type=int, choices=SIZES[1:], default=3, help="of the cluster (3)")
-    add("--observers", type=natural, default=OBSERVERS, help=f"that follow them ({OBSERVERS})")
-    add("--watchers", type=natural, default=WATCHERS, help=f"at all observers ({WATCHERS})")
+    add(
+        "--minutes",
+        type=positive,
+        default=MINUTES,
+        help="duration of the faults in minutes (default: 10)",
+    )
+    add("--members", type=int, choices=SIZES[1:], default=3, help="number of members (default: 3)")
+    add(
+        "--observers",
+        type=natural,
+        default=OBSERVERS,
+        help=f"number of observers (default: {OBSERVERS})",
+    )
+    add(
+        "--watchers",
+        type=natural,
+        default=WATCHERS,
+        help=f"total number of watchers (default: {WATCHERS})",
+    )
 
 
 def run(options: argparse.Namespace) -> int:
     raise_file_limit()
     faults = with_observers(observers.FAULTS, options.observers)
     if reason := faults[0].missing():
-        print(f"this machine cannot do it: {reason}", file=sys.stderr)
+        print(f"cannot run on this machine: {reason}", file=sys.stderr)
         return NO_VERDICT
     print(
         f"{options.watchers} watchers at {options.observers} observers of "

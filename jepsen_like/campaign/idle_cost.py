@@ -114,7 +114,7 @@ class IdleDaemons:
             await FleetUnits(context, options.machines, options.units, AGENT_TTL_S).begin()
         if options.hosts:
             await FlannelPackets(context, options.hosts, first=MEMBERS).begin()
-        print(f"all at work after {time.monotonic() - began_s:.0f} s", flush=True)
+        print(f"all daemons ready after {time.monotonic() - began_s:.0f} s", flush=True)
         await asyncio.sleep(SETTLED_S)
         await self._measure()
 
@@ -143,17 +143,32 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     }
     experiment.add_arguments(parser, (__doc__ or "").partition("\n\n")[2], examples)
     add = parser.add_argument
-    add("--machines", type=count, default=4, help="with a kvraft-fleetd each (4)")
-    add("--units", type=count, default=40, help="that run on them (40)")
-    add("--hosts", type=count, default=8, help="with a kvraft-flanneld each (8)")
-    add("--minutes", type=positive, default=10.0, help="to look on (10)")
-    add("--looks", type=natural, default=5, help="meanwhile (5)")
+    add(
+        "--machines",
+        type=count,
+        default=4,
+        help="number of machines that run kvraft-fleetd (default: 4)",
+    )
+    add("--units", type=count, default=40, help="total number of fleet units (default: 40)")
+    add(
+        "--hosts",
+        type=count,
+        default=8,
+        help="number of hosts that run kvraft-flanneld (default: 8)",
+    )
+    add(
+        "--minutes",
+        type=positive,
+        default=10.0,
+        help="duration of the measurement in minutes (default: 10)",
+    )
+    add("--looks", type=natural, default=5, help="number of samples (default: 5)")
 
 
 def run(options: argparse.Namespace) -> int:
     reason = probes.missing("namespaces", "iptables", "pyroute2") if options.hosts else ""
     if reason:
-        print(f"no hosts of a container network: {reason}; say --hosts 0")
+        print(f"cannot create flannel hosts: {reason}; use --hosts 0")
         return NO_VERDICT
     return experiment.status(experiment.run_all([partial(_run_idle, options)], options))
 

@@ -1,9 +1,9 @@
-"""`python -m jepsen_like migrate`: move from a real etcd to kvraft while several programs write.
+"""`python -m jepsen_like migrate`: migrate from a real etcd to kvraft while clients write.
 
 Several kinds of writers use one etcd (`--enable-v2`): values, compare-and-swap, TTLs that are
 refreshed or left to expire, in-order queues, directories that are filled and removed. `kvraftctl
 sync` mirrors them to a kvraft cluster. After the writers stop, the difference must reach 0. The
-command then gets a SIGINT, and both trees are compared here, by code that it does not share.
+command then receives SIGINT, and independent code in this module compares both trees.
 
 Only the command's arguments, output and exit status are used.
 """
@@ -138,7 +138,7 @@ class Sync:
                 self.differences.append((time.monotonic(), int(found[2])))
 
     def wait_for_zero(self, since: float) -> float:
-        """When the difference was 0 for three lines in a row; raises TimeoutError."""
+        """The time when the difference was 0 in three consecutive lines. Raises TimeoutError."""
         deadline = time.monotonic() + ZERO_TIMEOUT_S
         while time.monotonic() < deadline:
             last = [entry for entry in self.differences if entry[0] > since][-3:]
@@ -147,7 +147,7 @@ class Sync:
             if self.process.poll() is not None:
                 break
             time.sleep(0.05)
-        raise TimeoutError("the difference did not become 0:\n" + "\n".join(self.lines[-10:]))
+        raise TimeoutError("source and target did not converge:\n" + "\n".join(self.lines[-10:]))
 
     def interrupt(self) -> int:
         self.process.send_signal(signal.SIGINT)
@@ -176,7 +176,7 @@ def tree_of(member: Member) -> dict[str, tuple[str | None, int | None]]:
 
 
 def differences_between(source: Member, target: Member) -> list[str]:
-    """Keys, kinds, values and TTLs; what expires just now may be on one side only."""
+    """Compare keys, kinds, values and TTLs; a key that is just expiring may be on one side only."""
     theirs, ours = tree_of(source), tree_of(target)
     due = {
         key
@@ -204,7 +204,7 @@ def same_ttl(one: int | None, other: int | None) -> bool:
 def migrate(
     directory: Path, seconds: float, *, members: int, seed: int, rate: float, kills: int = 0
 ) -> Result:
-    """One run; `rate` is each writer's, in writes per second, `kills` are those of targets."""
+    """Run one migration. `rate` is in writes per second and writer; `kills` hit target members."""
     for name in ("etcd", "kvraft"):
         (directory / name).mkdir(parents=True)
     with (
@@ -274,7 +274,7 @@ async def _migrate(
     if code != 0:
         problems.append(f"exit code {code}: " + "\n".join(sync.lines[-12:]))
     elif not any("it is safe to switch" in line for line in sync.lines):
-        # A key that expires in that very moment counts as a change; the command may then say so.
+        # A key that expires at that moment counts as a change, which the command may report.
         if not any("index has moved" in line for line in sync.lines):
             problems.append("no verdict: " + "\n".join(sync.lines[-12:]))
     done = next((line for line in sync.lines if line.startswith("done: ")), "")
@@ -295,13 +295,25 @@ async def _migrate(
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    examples = {"migrate --seconds 10 --kills 0": "a short one, and nobody dies"}
+    examples = {"migrate --seconds 10 --kills 0": "a short run that kills no member"}
     experiment.add_arguments(parser, __doc__ or "", examples)
     add = parser.add_argument
-    add("--seconds", type=positive, default=60.0, help="of writing at the source (60)")
-    add("--members", type=natural, default=3, help="of the kvraft cluster (3)")
-    add("--kills", type=count, default=2, help="of members of kvraft, meanwhile (2)")
-    add("--rate", type=positive, default=60.0, help="writes per second and writer (60)")
+    add(
+        "--seconds",
+        type=positive,
+        default=60.0,
+        help="duration of the writes to the source in seconds (default: 60)",
+    )
+    add("--members", type=natural, default=3, help="number of kvraft members (default: 3)")
+    add(
+        "--kills",
+        type=count,
+        default=2,
+        help="number of times to kill a kvraft member (default: 2)",
+    )
+    add(
+        "--rate", type=positive, default=60.0, help="writes per second of each writer (default: 60)"
+    )
 
 
 def run(options: argparse.Namespace) -> int:

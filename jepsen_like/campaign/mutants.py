@@ -36,7 +36,7 @@ def try_stage(mutant: Mutant, run: ProcessRun) -> tuple[str, bool, str]:
         return where, False, f"not run: {missing}"
     clean = _stage(run, SEEDS[0], "")
     if clean.verdict != Verdict.PASSED:
-        return where, False, f"without the mistake: {clean.verdict}: {clean.reason}"
+        return where, False, f"without the mutant: {clean.verdict}: {clean.reason}"
     reason = "survived"
     for seed in SEEDS:
         stage = _stage(run, seed, mutant.name)
@@ -55,7 +55,7 @@ def _line_around(text: str, place: int) -> str:
 
 
 def _stage(run: ProcessRun, seed: int, mutant: str) -> Stage:
-    """Its files are removed: the command in the result repeats it."""
+    """Run a stage and remove its files; the command in the result repeats it."""
     job = Job(BY_NAME[run.fault], run.members, seed, run.seconds, mutant)
     with tempfile.TemporaryDirectory(prefix="kvraft-mutant-", ignore_cleanup_errors=True) as place:
         return run_stage(job, Path(place) / "stage")

@@ -47,16 +47,16 @@ def known(what: str, name: str, names: Collection[str]) -> None:
     if name not in names:
         near = difflib.get_close_matches(name, names, n=3, cutoff=0.4)
         hint = f"; did you mean {' or '.join(map(repr, near))}?" if near else ""
-        raise UnknownNameError(f"no {what} is called {name!r}{hint}")
+        raise UnknownNameError(f"unknown {what} {name!r}{hint}")
 
 
 def stages(
     faults: Sequence[Fault], sizes: Sequence[int], seed: int, seconds: float, *, mix: bool = False
 ) -> list[Planned]:
-    """Every fault on clusters of every size in which it makes sense, shuffled.
+    """Every fault on every cluster size to which it applies, shuffled.
 
-    With `mix`, faults that go together share a stage. In as many rounds as the time has room
-    for; each round has a seed of its own.
+    With `mix`, compatible faults share a stage. The list is repeated for as many rounds as fit into
+    the time, each with a different seed.
     """
     pairs = [
         (fault, size)

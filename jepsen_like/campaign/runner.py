@@ -35,9 +35,9 @@ class CampaignSettings(NamedTuple):
     out: Path
     seed: int
     seconds: float
-    """For all stages together."""
+    """The total duration of all stages."""
     stage_seconds: float | None = None
-    """Of load, the same for every stage; shared out of `seconds` if it is not given."""
+    """The duration of each stage's load; by default a share of `seconds`."""
     mutant: str = ""
     workloads: tuple[str, ...] = ()
     keep: bool = False
@@ -58,7 +58,7 @@ def run_campaign(
     try:
         _run_all(planned, options, run_one, campaign)
     except KeyboardInterrupt:
-        print("interrupted: the rest is left out", flush=True)
+        print("interrupted: skipping the remaining stages", flush=True)
     campaign.seconds = time.monotonic() - began_s
     _save_results(campaign, options.out)
     return campaign

@@ -23,7 +23,7 @@ from jepsen_like.options import run_interruptibly
 
 COMMAND: Final = "python -m jepsen_like run"
 HISTORY: Final = "history.jsonl"
-"""In the directory of a stage that is kept: for `python -m jepsen_like check`."""
+"""The history file of a kept stage, for `python -m jepsen_like check`."""
 
 
 def run_stage(job: Job, directory: Path, *, keep: bool = False) -> Stage:
@@ -119,7 +119,7 @@ def _conclude(stage: Stage) -> None:
     if stage.verdict is not Verdict.PASSED:
         bad = [each for each in stage.verdicts if each.verdict is stage.verdict]
         reasons = "; ".join(f"{each.checker}: {each.text}" for each in bad)
-        stage.reason = reasons or "nobody gave a verdict"
+        stage.reason = reasons or "no checker gave a verdict"
 
 
 def _fill_in(stage: Stage, test_run: TestRun) -> None:

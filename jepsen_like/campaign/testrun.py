@@ -33,15 +33,15 @@ ELECTION_MS: Final = 1000
 MEMBER_FLAGS: Final = ("--heartbeat-interval=100", f"--election-timeout={ELECTION_MS}")
 OWN_FLAGS: Final = ("--corrupt-check-interval=1",)  # seconds
 SNAPSHOT_COUNTS: Final = (50, 100, 1000)  # small, so that snapshots are made and sent all the time
-RECOVERY_LIMIT_S: Final = 10 * ELECTION_MS / 1000  # what is promised
-PROGRESS_LIMIT_S: Final = 45.0  # waited for, to tell a slow recovery from none at all
+RECOVERY_LIMIT_S: Final = 10 * ELECTION_MS / 1000  # the documented guarantee
+PROGRESS_LIMIT_S: Final = 45.0  # long enough to distinguish a slow recovery from none
 INJECTION_LIMIT_S: Final = 150.0  # a longer injection is a defect of the harness
 AWAIT_PROGRESS_SHARE: Final = 0.75  # how often the run waits for a write between injections
 BETWEEN_S: Final = (3.5, 6.5)  # from one injection to the next
 FIRST_S: Final = (0.3, 1.5)  # from the first write to the first injection
-QUIET_SHARE: Final = 0.15  # of the load's time, without faults in the end
+QUIET_SHARE: Final = 0.15  # final share of the load that runs without faults
 QUIET_S: Final = (1.0, 4.0)  # but not shorter and not longer
-QUIET_WRITES: Final = 300  # fewer say nothing about the rarer operations
+QUIET_WRITES: Final = 300  # fewer would not exercise the rarer operations
 QUIET_LIMIT_S: Final = 15.0
 UNSEEN_LIMIT: Final = 500  # half of a member's event history
 POLL_S: Final = 0.02
@@ -88,7 +88,9 @@ class TestRun:
         self.began_ns = 0
         self.ended_ns = 0
         self.healed_ns: list[int] = []
-        """When everything was healed and progress was waited for; the last one is the end."""
+        """The times when all faults were healed and progress was awaited; the last one ends the
+        faults.
+        """
         self.shown: SharedState | None = None
         self._directory = directory
         self._follow: set[asyncio.Task[None]] = set()
@@ -194,7 +196,7 @@ class TestRun:
             await self.inject()
             if self._pauses.random() < AWAIT_PROGRESS_SHARE:
                 self.healed_ns.append(time.monotonic_ns())
-                await self.progress("after a strike")
+                await self.progress("after a fault")
             gone_s = self.fault_context.now_s - began_s
             await self._pause(self._pauses.uniform(*BETWEEN_S) - gone_s)
 

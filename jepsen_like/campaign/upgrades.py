@@ -1,13 +1,13 @@
-"""`python -m jepsen_like upgrades`: from each released package to each of today, under load.
+"""`python -m jepsen_like upgrades`: rolling upgrades from each released package, under load.
 
-Three members of an old package are upgraded as the manual says: followers first, the leader last,
-each after the previous one is healthy. Clients write throughout, and fail over when their member is
-down. No acknowledged write may be lost, and no client may wait longer than one leader change takes.
-For comparison the leader is also stopped before and after the upgrade. The table shows the longest
-wait of a client in each of these three phases.
+Three members of an old package are upgraded as the manual describes: followers first, the leader
+last, each after the previous one is healthy. Clients write throughout, and fail over when their
+member is down. No acknowledged write may be lost, and no client may wait longer than one leader
+change takes. For comparison the leader is also stopped before and after the upgrade. The table
+shows the longest wait of a client in each of these three phases.
 
-The packages are built out of the commits and kept. `now` is the last commit; its package for
-Debian is tried if it is in `dist`.
+The packages are built from their commits and cached. `now` is the latest commit; its Debian package
+is tested if it is in `dist`.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ from jepsen_like.workloads.workload import always
 
 MEMBERS: Final = 3
 WORKLOADS: Final = ("keys", "register", "watch")
-SECONDS: Final = 20.0  # that a run takes, for the progress
+SECONDS: Final = 20.0  # estimated duration of a run, for the progress display
 HEALTHY_S: Final = 30.0
 REQUEST_TIMEOUT_S: Final = 2.0
-# A change of leader takes no longer than the others wait before they replace one that has died.
+# A leadership transfer must be no slower than the election after a crash.
 LONGEST_S: Final = ELECTION_MS / 1000
 UPGRADE: Final = "the upgrade"
 ALONE: Final = ("leader stops, all old", "leader stops, all new")
@@ -102,13 +102,13 @@ class UpgradeRun(TestRun):
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     examples = {
-        "upgrades --from 1cd5379-plain --to now-plain": "one of them",
-        "upgrades --to now-compiled": "from every released package to one",
+        "upgrades --from 1cd5379-plain --to now-plain": "test one upgrade path",
+        "upgrades --to now-compiled": "upgrade from every released package to one target",
     }
     experiment.add_arguments(parser, __doc__ or "", examples)
     for flag, every in (("--from", RELEASED), ("--to", TODAY)):
         names = [str(package) for package in every]
-        text = f"{', '.join(names)} (all of them)"
+        text = f"packages to upgrade {flag[2:]}: {', '.join(names)} (default: all)"
         parser.add_argument(
             flag, nargs="+", choices=names, default=names, metavar="PACKAGE", help=text
         )
@@ -137,7 +137,7 @@ def installed(wanted: Sequence[Package]) -> dict[str, Program]:
     for package in wanted:
         reason = packages.missing(package)
         if reason:
-            print(f"{package} is left out: {reason}", flush=True)
+            print(f"skipping {package}: {reason}", flush=True)
             continue
         if sys.stderr.isatty():
             print(f"\r\x1b[Kinstalling {package}", end="", file=sys.stderr, flush=True)

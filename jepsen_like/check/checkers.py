@@ -73,7 +73,9 @@ class _HistoryChecker:
         except Violation as violation:
             rests = name in ("replay", "reads", "watches", "expiry", "final state")
             if rests and self._unseen:  # an unseen change may explain it; see `gaps.py`
-                return CheckResult(Verdict.UNKNOWN, f"with changes out of sight: {violation}", name)
+                return CheckResult(
+                    Verdict.UNKNOWN, f"despite unobserved changes: {violation}", name
+                )
             return CheckResult(Verdict.FAILED, str(violation), name)
         except _Undecided as missing:
             return CheckResult(Verdict.UNKNOWN, str(missing), name)
@@ -104,12 +106,14 @@ class _HistoryChecker:
         self._unseen = [index for index in silent if not explained.coverage.covers(index)]
         if self._unseen:
             check_despite_gaps(self._evidence, explained, self._unseen)
-            raise _Undecided(f"{len(self._unseen)} of {highest} changes were seen by nobody")
-        return f"{len(silent)} of {highest} changes are the server's own"
+            raise _Undecided(
+                f"{len(self._unseen)} of {highest} changes were not seen by any watcher"
+            )
+        return f"{len(silent)} of {highest} changes are internal to the server"
 
     def _replay(self) -> str:
         self._model = replay(self._explanation())
-        return f"the model agrees with {len(self._completed)} answers"
+        return f"the model agrees with {len(self._completed)} responses"
 
     def _explanation(self) -> Explanation:
         if self._explained is None:
@@ -125,12 +129,12 @@ class _HistoryChecker:
 
     def _real_time(self) -> str:
         check_real_time(self._explanation())
-        return "index order is the order of time"
+        return "index order matches real-time order"
 
     def _local_reads(self) -> str:
         check_local_reads(self._completed)
         incarnations = len({operation.member for operation in self._completed})
-        return f"nothing went back on a member in {incarnations} lives"
+        return f"no member went back to an older state in {incarnations} process lifetimes"
 
     def _reads(self) -> str:
         reads = [operation for operation in self._completed if operation.request is None]
@@ -153,16 +157,16 @@ class _HistoryChecker:
     def _final_state(self) -> str:
         model = self._replayed()
         if not self._evidence.finals:
-            raise _Undecided("nobody looked in the end")
+            raise _Undecided("no final state was recorded")
         for final in self._evidence.finals:
             check_final_state(model, final.document, [final.root])
-        return f"{len(self._evidence.finals)} members show what the changes lead to"
+        return f"the final state of {len(self._evidence.finals)} members matches the model"
 
     def _convergence(self) -> str:
         if not self._evidence.finals:
-            raise _Undecided("nobody looked in the end")
+            raise _Undecided("no final state was recorded")
         check_converged(self._evidence.finals)
-        return f"{len(self._evidence.finals)} members show the same"
+        return f"{len(self._evidence.finals)} members have the same final state"
 
     def _registers(self) -> str:
         results = search_registers(self._evidence.operations, budget_steps=self._budget_steps)
@@ -181,8 +185,8 @@ class _HistoryChecker:
         written = sum(operation.request is not None for operation in self._acknowledged())
         if written < self._evidence.writes_expected:
             raise Violation(
-                f"{written} writes were acknowledged where {self._evidence.writes_expected} "
-                "would prove something"
+                f"only {written} writes were acknowledged; a verdict needs "
+                f"{self._evidence.writes_expected}"
             )
         return f"{written} writes were acknowledged"
 

@@ -19,15 +19,17 @@ if TYPE_CHECKING:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Judge recorded histories again. A stage that did not pass keeps its history.",
+        "Check recorded histories again. A stage that did not pass keeps its history.",
         {"check build/jepsen-20261121-200000-7/stages/*/history.jsonl": ""},
     )
-    parser.add_argument("files", nargs="+", metavar="FILE", help="a history, one object per line")
+    parser.add_argument(
+        "files", nargs="+", metavar="FILE", help="a history file, one JSON object per line"
+    )
     parser.add_argument(
         "--budget",
         type=natural,
         default=BUDGET_STEPS,
-        help="steps of the search for each register (%(default)s)",
+        help="maximum number of search steps per register (default: %(default)s)",
     )
 
 

@@ -56,7 +56,7 @@ def check_commands(commands: Iterable[Operation], agreed: CommittedLog) -> None:
     for operation in commands:
         found = agreed.by_tag.get(operation.tag, [])
         if len(found) > 1 or (found and operation.outcome is Outcome.FAILED):
-            raise Violation(f"carried out {len(found)} times: {operation.describe()}")
+            raise Violation(f"applied {len(found)} times: {operation.describe()}")
         if operation.outcome is not Outcome.OK:
             continue
         reported = (operation.index, operation.action)
@@ -164,7 +164,7 @@ class CommittedLog:
     def _config(self, record: Applied) -> None:
         change = decode_conf_change(record.entry.data)
         context = membership.decode_context(change.context)
-        assert context is not None, "nobody writes such a context here"
+        assert context is not None, "no client wrote this context"
         members = membership.members_from_records(self.model.records)
         rejection = None
         if change.kind != ConfChangeKind.PROMOTE:
@@ -180,7 +180,7 @@ class CommittedLog:
     def _note_members(self, change: ConfChange) -> None:
         member = change.member
         if member in self.removed:
-            raise Violation(f"{member} was removed before, and comes back: {change}")
+            raise Violation(f"{member} rejoins after it was removed: {change}")
         if change.kind in membership.ADD_KINDS:
             self.added.add(member)
         elif change.kind == ConfChangeKind.REMOVE:

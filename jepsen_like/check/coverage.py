@@ -100,11 +100,11 @@ def _check_ascending(session: Session) -> None:
     for seen in session.events:
         if seen.change_index <= last:
             raise Violation(
-                f"a watch at member {session.member} from {session.first_index} was shown index "
+                f"a watch at member {session.member} from {session.first_index} received index "
                 f"{seen.change_index} after {last}"
             )
         if not (below(session.root, seen.key) or below(seen.key, session.root)):
-            raise Violation(f"a watch of {session.root!r} was shown {seen.text!r}")
+            raise Violation(f"a watch of {session.root!r} received {seen.text!r}")
         last = seen.change_index
 
 

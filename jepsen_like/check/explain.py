@@ -80,9 +80,9 @@ class Explanation:
             if found is None:
                 denied = _take(self._writes_with(Outcome.FAILED), seen)
                 if denied is not None:
-                    raise Violation(f"answered failed, yet done: {denied.describe()}")
+                    raise Violation(f"reported as failed, yet applied: {denied.describe()}")
                 raise Violation(
-                    f"nobody asked for this change, or it was done twice: {seen.text!r}"
+                    f"no client requested this change, or it was applied twice: {seen.text!r}"
                 )
             self.by_index[index] = found
 

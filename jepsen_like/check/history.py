@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from jepsen_like.check.coverage import Session
     from kvraft.core.store.request import Request
 
-ANY_INDEX: Final = 1 << 62  # beyond all that a run can reach
+ANY_INDEX: Final = 1 << 62  # higher than any index of a run
 
 
 class Outcome(Enum):
@@ -90,7 +90,7 @@ class Watch:
         self.recalled_index = 0  # up to here events may come from the member's history, not live
         self.refused_cause: bytes | None = None
         self.events: list[Delivered] = []
-        self.ended = ""  # "" while it lives; else overflow, closed or crash
+        self.ended = ""  # "" while open; else overflow, closed or crash
         self.reached_index = 0  # store index of the member when last looked at
 
     def describe(self) -> str:
@@ -124,7 +124,7 @@ class FinalRead(NamedTuple):
 
 
 class Moment(NamedTuple):
-    """A fault while it lasted, or something else that explains what was seen."""
+    """The interval of a fault, or another event that explains the history."""
 
     from_ns: int
     until_ns: int
@@ -139,9 +139,9 @@ class Evidence:
     """
 
     server: str = "kvraft"
-    """Which program was under test, for people."""
+    """The server under test; informational only."""
     command: str = ""
-    """The run that made this history, for people."""
+    """The command that recorded this history; informational only."""
     operations: list[Operation] = field(default_factory=list)
     watches: list[Watch] = field(default_factory=list)
     sessions: list[Session] = field(default_factory=list)
@@ -150,4 +150,4 @@ class Evidence:
     writes_expected: int = 1
     """Fewer acknowledged writes prove nothing."""
     skew_ns: int = 0
-    """How far members' wall clocks were set apart on purpose."""
+    """The injected clock skew between members."""

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 BUDGET_STEPS: Final = 5_000_000
 CACHE_LIMIT: Final = 2_000_000  # combinations remembered; about 200 MB at 200 calls
-SHOWN_CALLS: Final = 12  # of the longest explanation, its end
+SHOWN_CALLS: Final = 12  # calls shown from the end of the longest linearization
 
 
 class Precondition(Enum):
@@ -50,7 +50,7 @@ class Call(NamedTuple):
     """One operation on one register. A state is a value, or None where there is no key."""
 
     text: str
-    """For people."""
+    """A human-readable description."""
     invoked_ns: int
     ended_ns: int | None
     """None if it is unknown whether it was done."""
@@ -64,7 +64,7 @@ class SearchResult(NamedTuple):
     verdict: Verdict
     steps: int
     explanation: str
-    """Why it is a violation, or why there is no verdict; lines for people."""
+    """A human-readable reason for the violation, or for the missing verdict."""
 
 
 def search(calls: Sequence[Call], budget_steps: int = BUDGET_STEPS) -> SearchResult:
@@ -80,10 +80,10 @@ _UNMENTIONED: Final = b"\0a value that no other call speaks of"
 
 
 class _Search:
-    """The tables of one search: every call is a number, and so is every state.
+    """The tables of one search, in which calls and states are numbered.
 
-    Place 2n in the list is the beginning of call n, 2n + 1 its return; the list ends, and begins,
-    at place `head`.
+    Position 2n in the circular list is the invocation of call n, and 2n + 1 is its return. The list
+    starts and ends at position `head`.
     """
 
     def __init__(self, calls: Sequence[Call]) -> None:
@@ -143,7 +143,7 @@ class _Search:
         return predecessors
 
     def _link(self) -> None:
-        """Order of time; what ends in the moment in which another begins overlaps with it."""
+        """Link the calls in time order; a call that ends just as another begins overlaps it."""
         moments = [(call.invoked_ns, 0, 2 * n) for n, call in enumerate(self.calls)]
         moments += [
             (call.ended_ns, 1, 2 * n + 1)
@@ -253,7 +253,7 @@ def _shown(state: bytes | None) -> str:
 
 
 def _useful(calls: Sequence[Call]) -> list[Call]:
-    """Drop what cannot help: reads without a response, and such writes that no client saw."""
+    """Drop irrelevant calls: reads without a response, and such writes if no client saw them."""
     kept = [call for call in calls if call.ended_ns is not None or call.leaves is not KEEP]
     if any(call.needs is Precondition.OTHER for call in kept):  # any value at all may help these
         return kept

@@ -35,7 +35,7 @@ class Node(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One successful change: the event that watchers are owed."""
+    """One successful change, and the event that watchers must receive."""
 
     index: int
     action: str
@@ -43,7 +43,7 @@ class Change:
     node: Node | None
     previous: Node | None
     removed: frozenset[bytes]  # every path that went away with it
-    silent: bool  # bookkeeping, or a refresh: takes an index, is no event
+    silent: bool  # bookkeeping or a refresh: uses an index without an event
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class Rejection:
 
 
 class Model:
-    """The state after a prefix of the log, and all that led to it."""
+    """The state after a prefix of the log, with all earlier versions."""
 
     def __init__(self) -> None:
         self.index = 0
@@ -65,8 +65,8 @@ class Model:
         self.records: dict[bytes, bytes] = {}
         self.changes: list[Change] = []
         self.versions: dict[bytes, tuple[list[int], list[Node | None]]] = {}
-        self._names: dict[bytes, set[bytes]] = {}  # directory -> all that ever lay in it
-        self._present: dict[bytes, set[bytes]] = {}  # directory -> what lies in it now
+        self._names: dict[bytes, set[bytes]] = {}  # directory -> all children it ever had
+        self._present: dict[bytes, set[bytes]] = {}  # directory -> its current children
         self._expiring: set[bytes] = set()
 
     # --- reading -----------------------------------------------------------------------
@@ -153,16 +153,16 @@ class Model:
 
     def _remove(self, path: bytes) -> frozenset[bytes]:
         gone = [path]
-        for key in gone:  # grows as it goes down
+        for key in gone:  # grows during the traversal
             gone += self._present.get(key, ())
         for key in gone:
             self._store(key, None)
         return frozenset(gone)
 
     def expiration(self, ttl_seconds: int | None, new: bool = False) -> int:
-        """The log time at which a key written now goes away; 0 for never.
+        """The log time at which a key written now expires; 0 for never.
 
-        Times have 64 bits. A new key whose time has gone round to before the year 2000 stays.
+        Times have 64 bits. A new key whose time has wrapped around to before 2000 never expires.
         """
         if ttl_seconds is None:
             return 0
@@ -171,7 +171,7 @@ class Model:
         return 0 if new and time_ns != late_ns and time_ns < YEAR_2000_NS else time_ns
 
     def _unmakeable(self, path: bytes) -> Rejection | None:
-        """Why no key can be at `path`; directories that are missing are made."""
+        """The reason why no key can exist at `path`; missing directories are created."""
         if path == ROOT:
             return self._reject("ROOT_READ_ONLY", ROOT)
         obstacle = self._obstacle(path)
@@ -297,7 +297,7 @@ class Model:
         return self._changed("delete", path, None, old, removed=gone)
 
     def sync(self, time_ns: int) -> list[Change]:
-        """Advance log time and remove what is due, earliest first."""
+        """Advance log time and remove expired keys, earliest first."""
         self.now_ns = max(self.now_ns, time_ns)
         due = sorted(
             (node.expiration_ns, path)
@@ -313,7 +313,7 @@ class Model:
         return done
 
     def expire(self, path: bytes) -> Change | Rejection:
-        """Remove a key that has a ttl; whether its time has come is for the caller to know."""
+        """Remove a key that has a TTL; the caller checks that it has expired."""
         old = self._existing(path)
         if isinstance(old, Rejection):
             return old
@@ -324,7 +324,7 @@ class Model:
         return self._changed("expire", path, None, old, removed=gone)
 
     def put_record(self, name: bytes, value: bytes, create: bool) -> Change | Rejection:
-        """The server's own bookkeeping: takes an index, is no event."""
+        """Apply the server's bookkeeping, which uses an index without an event."""
         if create and name in self.records:
             return self._reject("KEY_EXISTS", name)
         self.index += 1

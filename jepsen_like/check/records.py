@@ -84,13 +84,13 @@ def _records(evidence: Evidence) -> Iterator[dict[str, Any]]:
 
 def _take(evidence: Evidence, number: int, record: dict[str, Any]) -> None:
     if not isinstance(record, dict):
-        raise ValueError("a line has to be a JSON object")
+        raise ValueError("each line must be a JSON object")
     kind = record.pop("kind", None)
     if (kind == "history") != (number == 1):
-        raise ValueError("the first line, and no other, describes the history")
+        raise ValueError("the header must be the first line, and appear only once")
     if kind == "history":
         if record.pop("format") != FORMAT:
-            raise ValueError(f"this is no history of format {FORMAT}")
+            raise ValueError(f"not a history of format {FORMAT}")
         for name in ("server", "command", "writes_expected", "skew_ns"):
             setattr(evidence, name, type(getattr(evidence, name))(record[name]))
         return
@@ -102,7 +102,7 @@ def _take(evidence: Evidence, number: int, record: dict[str, Any]) -> None:
         "moment": lambda: evidence.moments.append(Moment(**record)),
     }
     if kind not in takers:
-        raise ValueError(f"{kind!r} is no kind of line; there are {', '.join(takers)}")
+        raise ValueError(f"unknown record type {kind!r}; expected one of: {', '.join(takers)}")
     takers[kind]()
 
 
@@ -202,7 +202,7 @@ _BYTES: Final = ("path", "value", "prev_value")
 
 def _request_of(record: dict[str, Any]) -> Request:
     if record["op"] not in Op.__members__:
-        raise ValueError(f"{record['op']!r} is no operation")
+        raise ValueError(f"unknown operation {record['op']!r}")
     fields: dict[str, Any] = {name: _data(v) if name in _BYTES else v for name, v in record.items()}
     fields["op"] = Op[record["op"]]
     return Request(**fields)

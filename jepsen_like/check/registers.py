@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 REGISTER_ERRORS: Final = frozenset({"KEY_NOT_FOUND", "COMPARE_FAILED", "KEY_EXISTS"})
-CLIENTS_MAX: Final = 6  # five at work, and one that reads in the end
+CLIENTS_MAX: Final = 6  # five workers, and one for the final read
 CALLS_MAX: Final = 250  # the search is exponential in those of unknown outcome
 UNKNOWN_MAX: Final = 40  # of these, where the checkers that use the index have the whole order
 REMOVING: Final = (Op.DELETE, Op.COMPARE_AND_DELETE)
@@ -67,7 +67,7 @@ def check_registers(operations: Iterable[Operation]) -> None:
     """Raise Violation unless every register of the history is linearizable."""
     for path, result in search_registers(operations, unknown_max=UNKNOWN_MAX).items():
         if result.verdict is not Verdict.PASSED:
-            raise Violation(f"{path.decode()} is no register: {result.explanation}")
+            raise Violation(f"{path.decode()} is not linearizable: {result.explanation}")
 
 
 def registers_of(
@@ -114,7 +114,7 @@ def _is_plain(operation: Operation) -> bool:
 
 
 def _call(operation: Operation, *, local: bool) -> Call | None:
-    """None for what the search need not know."""
+    """Convert an operation to a call; None if it is irrelevant to the search."""
     outcome, request = operation.outcome, operation.request
     if outcome in (Outcome.FAILED, Outcome.PENDING):
         return None

@@ -55,7 +55,7 @@ def _execute(model: Model, operation: Operation) -> Change | Rejection:
     assert operation.request is not None
     model.now_ns = operation.invoked_ns
     result = execute(model, operation.request)
-    assert not isinstance(result, list), "no client has such a request"
+    assert not isinstance(result, list), "no client sent such a request"
     if operation.outcome is not Outcome.UNKNOWN:
         check_response(operation, result)
     elif isinstance(result, Rejection):
@@ -67,7 +67,7 @@ def _check_event(seen: ReceivedEvent, change: Change | Rejection) -> None:
     document = seen.document
     node = document["node"]
     if isinstance(change, Rejection):
-        raise Violation(f"the model refuses what watchers saw, {change}: {seen.text!r}")
+        raise Violation(f"the model rejects a change that watchers saw, {change}: {seen.text!r}")
     value = change.node.value if change.node is not None else None
     created = change.node.created if change.node is not None else node["createdIndex"]
     lasting = change.node is None or not change.node.expiration_ns
@@ -150,7 +150,7 @@ def _check_pair(one: FinalRead, other: FinalRead) -> None:
     names = f"members {one.member} and {other.member}"
     if one.store_index != other.store_index:
         raise Violation(
-            f"{names} stand at index {one.store_index} and {other.store_index} in the end"
+            f"{names} end at different indexes, {one.store_index} and {other.store_index}"
         )
     mine, theirs = nodes_of(one.document), nodes_of(other.document)
     for path in sorted(mine.keys() | theirs.keys()):

@@ -41,7 +41,7 @@ def _check_attempts(attempts: list[Operation], found: list[Applied]) -> None:
     for operation in attempts:
         if operation.outcome in (Outcome.OK, Outcome.REFUSED):
             if not found:
-                raise Violation(f"answered, yet in no log: {operation.describe()}")
+                raise Violation(f"acknowledged, yet in no log: {operation.describe()}")
             explained = next((one for one in found if _explains(one.result, operation)), None)
             if explained is None:
                 results = ", ".join(str(one.result) for one in found)
@@ -50,7 +50,7 @@ def _check_attempts(attempts: list[Operation], found: list[Applied]) -> None:
     uncertain = sum(one.outcome in (Outcome.UNKNOWN, Outcome.PENDING) for one in attempts)
     if len(found) > uncertain:
         raise Violation(
-            f"answered failed, yet applied at log index {places}: {attempts[-1].describe()}"
+            f"reported as failed, yet applied at log index {places}: {attempts[-1].describe()}"
         )
 
 

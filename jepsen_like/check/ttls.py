@@ -37,7 +37,7 @@ def check_ttls(
             request = operation.request
             if request is not None and request.ttl_seconds is not None:
                 for change in applied.changes:
-                    assert change.node is not None, "what is removed gets no ttl"
+                    assert change.node is not None, "a removed key has no TTL"
                     due = change.path, change.node.expiration_ns
                     requested[due] = operation, request.ttl_seconds * SECOND_NS, applied
     for applied in agreed.entries:
@@ -64,11 +64,11 @@ def check_ttls(
 
 
 def check_expired(agreed: CommittedLog, paths: Iterable[bytes]) -> None:
-    """Keys whose time is up must be gone when the cluster has been healthy for long enough."""
+    """Check that expired keys are gone once the cluster has been healthy for long enough."""
     for path in paths:
         node = agreed.model.nodes.get(path)
         if node is not None and node.expiration_ns:
-            raise Violation(f"{path!r} is still there although the cluster is healthy: {node}")
+            raise Violation(f"{path!r} has not expired although the cluster is healthy: {node}")
 
 
 def check_expiries(
@@ -97,7 +97,7 @@ def check_expiries(
             latest_ns = max(latest_ns, late_ns)
             if late_ns > LATE_NS + skew_ns:
                 raise Violation(
-                    f"expired {late_ns / SECOND_NS:.3f} s late, with no fault in force: "
+                    f"expired {late_ns / SECOND_NS:.3f} s late, with no active fault: "
                     f"{setter.describe()}"
                 )
     return latest_ns
@@ -125,7 +125,7 @@ def _disturbed(moments: Sequence[Moment], setter: Operation, until_ns: int) -> b
 
 
 def check_overdue(explanation: Explanation, model: Model, final_ns: int, skew_ns: int) -> None:
-    """At the end, when there was no fault for a while, nothing is left whose time is up."""
+    """Check that no expired key remains after the final period without faults."""
     setters = _setters(explanation)
     for path, node in model.nodes.items():
         setter = setters.get((path, node.expiration_ns))
@@ -134,6 +134,6 @@ def check_overdue(explanation: Explanation, model: Model, final_ns: int, skew_ns
         overdue_ns = final_ns - node.expiration_ns - (setter.ended_ns - setter.invoked_ns)
         if overdue_ns > LATE_NS + skew_ns:
             raise Violation(
-                f"should have gone {overdue_ns / SECOND_NS:.3f} s ago, and is there: "
+                f"should have expired {overdue_ns / SECOND_NS:.3f} s ago, but still exists: "
                 f"{setter.describe()}"
             )

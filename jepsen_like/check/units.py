@@ -17,13 +17,13 @@ class Program(NamedTuple):
     machine: str
     pid: int
     version: int
-    """Of the unit's file."""
+    """The version of the unit file."""
 
 
 class FleetSample(NamedTuple):
     at_s: float
     running: Mapping[str, frozenset[Program]]
-    """By unit."""
+    """The running processes, by unit."""
     wanted: Mapping[str, int]
     """Versions that were ordered, or `NOT_AT_ALL`; without units whose last order is in doubt."""
     silent: frozenset[str] = frozenset()
@@ -79,7 +79,7 @@ class _UnitChecker:
     def _check_places(self, sample: FleetSample, unit: str, programs: frozenset[Program]) -> None:
         machines = sorted({program.machine for program in programs})
         if len(machines) > 1 and not any(self._is_unsettled(sample, one) for one in machines):
-            self._report(sample, unit, f"runs on {machines}, none of which was silent")
+            self._report(sample, unit, f"runs on {machines}, none of which was unresponsive")
         if len(programs) > len(machines):
             self._report(sample, unit, f"started twice on one machine: {sorted(programs)}")
 
@@ -92,10 +92,12 @@ class _UnitChecker:
         if ordered or unit not in sample.wanted or sample.leaving or self._before.leaving:
             return
         if not before and {program.version for program in programs} == {sample.wanted[unit]}:
-            return  # begins as it is wanted; `_check_wanted` says whether too late
+            return  # a desired start; `_check_wanted` checks its deadline
         if not any(self._is_unsettled(sample, machine) for machine in self._unsettled):
             now, then = sorted(programs), sorted(before)
-            self._report(sample, unit, f"was {then} and is {now}, though no machine was silent")
+            self._report(
+                sample, unit, f"was {then} and is {now}, though no machine was unresponsive"
+            )
 
     def _check_wanted(self, sample: FleetSample, unit: str, programs: frozenset[Program]) -> None:
         """A silent machine may run anything; a unit that it runs rightly counts."""
@@ -113,7 +115,11 @@ class _UnitChecker:
         since_s = max(since_s, self._calm_since_s, self._ordered_s.get(unit, since_s))
         if sample.at_s - since_s > self._grace_s:
             found = sorted(programs) or "nothing"
-            self._report(sample, unit, f"for {self._grace_s:.0f} s {found} runs, not {wanted}")
+            self._report(
+                sample,
+                unit,
+                f"{found} has been running for {self._grace_s:.0f} s instead of {wanted}",
+            )
 
     def _is_unsettled(self, sample: FleetSample, machine: str) -> bool:
         return sample.at_s <= self._unsettled.get(machine, -1.0)

@@ -17,7 +17,7 @@ from typing import Final
 
 from jepsen_like.base import Closing
 
-_LIBRARY: Final = "faketime/libfaketimeMT.so.1"  # the one for programs with threads
+_LIBRARY: Final = "faketime/libfaketimeMT.so.1"  # the thread-safe build
 _PLACES: Final = ("/usr/lib", "/usr/lib64", "/lib", "/usr/local/lib")
 _SHARED: Final = re.compile(r"(?:sem\.)?faketime_(?:sem|shm)_(\d+)")
 _SHARED_MEMORY: Final = Path("/dev/shm")
@@ -55,7 +55,7 @@ class Clocks(Closing):
     def __init__(self, directory: Path) -> None:
         """Keeps a small file for each member in the directory, which exists."""
         found = library()
-        assert found is not None, "ask the probe first"
+        assert found is not None, "run the probe first"
         self._library = found
         self._directory = directory
         self._set: dict[int, tuple[float, float]] = {}
@@ -70,8 +70,8 @@ class Clocks(Closing):
             "FAKETIME_TIMESTAMP_FILE": str(path),
             "FAKETIME_CACHE_DURATION": f"{_CACHE_S}",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            # Else threads sleep through the signal to wake up: 5 ms for each hand-over of the
-            # interpreter's lock, which makes a member a hundred times slower.
+            # Otherwise threads miss their wake-up signal. Each GIL switch then takes 5 ms, which
+            # makes a member 100 times slower.
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",
             "NO_FAKE_STAT": "1",
         }
@@ -111,7 +111,7 @@ class Clocks(Closing):
         fresh = path.with_suffix(".new")
         # The rate as well: without one in the file, a former one would stay.
         fresh.write_text(f"{offset:+.3f} x{rate:.6f}\n", "ascii")
-        fresh.replace(path)  # no process reads half of it
+        fresh.replace(path)  # atomic for readers
 
     def _path(self, number: int) -> Path:
         return self._directory / f"clock-{number}"
@@ -140,7 +140,7 @@ def side_effect(environment: dict[str, str]) -> str:
     )
     took = time.monotonic() - began
     if done.returncode != 0:
-        return f"a program does not run under libfaketime: {done.stderr.strip()[-200:]}"
+        return f"cannot run a program under libfaketime: {done.stderr.strip()[-200:]}"
     shown, first, last, hand_over_s = map(float, done.stdout.split())
     if not wall + 3600 - 1 <= shown <= wall + 3600 + took + 1:
         return f"libfaketime shows a clock {shown - wall:.0f} s ahead instead of 3600 s"
@@ -154,7 +154,7 @@ def side_effect(environment: dict[str, str]) -> str:
 
 
 def remove_leftovers() -> list[str]:
-    """Remove what libfaketime keeps in shared memory for processes that are gone; the names."""
+    """Remove libfaketime's shared memory of exited processes, and return the names."""
     removed = []
     for path in _SHARED_MEMORY.iterdir() if _SHARED_MEMORY.is_dir() else ():
         match = _SHARED.fullmatch(path.name)

@@ -11,7 +11,7 @@ class NetworkMode(StrEnum):
 
     LOOPBACK = "loopback"
     NAMESPACES = "namespaces"
-    """Each member is a host of its own; packets can be dropped between any two, or a client."""
+    """Each member has a network namespace, so packets between members or clients can be dropped."""
     PROXY = "proxy"
     """Peer connections pass through a proxy that understands their frames."""
 
@@ -34,15 +34,15 @@ class ClusterConfig(NamedTuple):
     own_clocks: bool = False
     """The wall clock of each member can be set."""
     starts_with_skew: bool = False
-    """A member may also start, and lead at once, under a clock that has been set."""
+    """A member may start, and immediately lead, with a skewed clock."""
     released: bool = False
-    """Every other member begins with the program of the first release."""
+    """Every second member starts on the first release."""
     flags: tuple[str, ...] = ()
     """Further flags of the server."""
     observers: int = 0
     """The number of observers; clients send requests to them as well."""
     workloads: tuple[str, ...] = ()
-    """By name; empty for `workloads.load.DEFAULT`."""
+    """Workload names; empty for `workloads.load.DEFAULT`."""
 
     def needs(self) -> list[str]:
         """The capabilities that such a cluster requires of the machine; see `probes`."""

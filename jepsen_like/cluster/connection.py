@@ -51,7 +51,7 @@ class Response(NamedTuple):
         return found
 
     def metric(self, name: str) -> int | None:
-        """The value of a metric without labels; None if this program does not have it."""
+        """The value of a metric without labels; None if the server does not export it."""
         match = re.search(rb"^%b (\S+)$" % name.encode(), self.body, re.MULTILINE)
         return None if match is None else int(float(match[1]))
 

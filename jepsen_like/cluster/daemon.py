@@ -32,9 +32,10 @@ class Daemon(Process):
         *,
         switch_off: Callable[[], None] | None = None,
     ) -> None:
-        """`kind` is the workload that it belongs to.
+        """`kind` is the daemon's workload.
 
-        `switch_off` ends all that a killed daemon leaves on its machine; None if it has none.
+        `switch_off` stops everything that a killed daemon leaves running on its machine; it is None
+        for a daemon without a machine.
         """
         super().__init__(name, log_file)
         self.kind = kind
@@ -82,7 +83,7 @@ class Daemon(Process):
             process.wait()
 
     def power_off(self) -> None:
-        """End it with all that it has started, as when its machine loses its power."""
+        """Kill the daemon and everything it started, as a power cut would."""
         self.kill()
         if self.switch_off is not None:
             self.switch_off()
@@ -100,19 +101,23 @@ class Daemon(Process):
             status = await asyncio.to_thread(process.wait, END_S)
         except subprocess.TimeoutExpired:
             process.kill()
-            raise Violation(f"{self.name} does not end within {END_S:.0f} s of SIGTERM") from None
+            raise Violation(f"{self.name} did not exit within {END_S:.0f} s of SIGTERM") from None
         finally:
             self.leaving = False
             self.fault_count += 1
         has_begun = self.log_file.stat().st_size > self._log_begin
         if status != 0 and (has_begun or status != -signal.SIGTERM):
-            raise Violation(f"{self.name} ended with {status} on SIGTERM:\n{self.log_tail()}")
+            raise Violation(
+                f"{self.name} exited with status {status} on SIGTERM:\n{self.log_tail()}"
+            )
 
     def check_alive(self) -> None:
         """Raises Violation if it has exited unexpectedly."""
         if self.process is not None and (status := self.process.poll()) is not None:
             self.process = None
-            raise Violation(f"{self.name} ended by itself, status {status}:\n{self.log_tail()}")
+            raise Violation(
+                f"{self.name} exited unexpectedly with status {status}:\n{self.log_tail()}"
+            )
 
 
 async def retire(daemons: Iterable[Daemon]) -> None:

@@ -38,9 +38,9 @@ class Rule(NamedTuple):
     reorder: float = 0.0
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
-    """Each frame takes `delay_ms` plus or minus at most so much."""
+    """The maximum random deviation from `delay_ms`."""
     clogged: bool = False
-    """Nothing arrives while this holds, and everything at once when it ends."""
+    """Frames are held back while this is set, and delivered in one burst afterwards."""
     truncate: float = 0.0
     """Half of a frame, then the end of the connection."""
     flip: float = 0.0
@@ -50,8 +50,10 @@ class Rule(NamedTuple):
     oversize: float = 0.0
     """A frame is replaced by the header of one that exceeds the limit."""
     silent: bool = False
-    """Connections open and stay open, and nothing passes; the sender sees no fault. When it ends
-    they break, as if the other side had been without power and came back."""
+    """Half-open connections: they stay open but deliver nothing, and the sender sees no error.
+
+    They break when the fault ends, as if the peer had rebooted after a power cut.
+    """
     snapshot_cut: float = 0.0
     """A transfer breaks in the middle."""
     snapshot_flip: float = 0.0
@@ -74,7 +76,7 @@ class Due(NamedTuple):
 
 
 class _Held(NamedTuple):
-    """On its way; the smallest comes next."""
+    """Data in flight; the smallest item is delivered next."""
 
     at_s: float
     order: int
@@ -83,7 +85,7 @@ class _Held(NamedTuple):
 
 
 class FaultyLink:
-    """One direction of one connection: bytes go in, and come out as the rule says."""
+    """One direction of one connection, which applies its rule to the bytes that pass through."""
 
     def __init__(self, rng: random.Random, counts: Counter[str], *, snapshot: bool) -> None:
         """Each affected frame is counted in `counts` under the name of the rule."""
@@ -146,7 +148,7 @@ class FaultyLink:
     # --- out ----------------------------------------------------------------------------
 
     def next_s(self) -> float | None:
-        """When something arrives next; None if nothing is on its way."""
+        """The time of the next delivery; None if nothing is in flight."""
         return self._held[0].at_s if self._held else None
 
     def due(self, now_s: float) -> Due:
@@ -223,7 +225,7 @@ class FaultyLink:
         self._hold(data, now_s + delay_s)
 
     def _hold(self, data: bytes, at_s: float) -> None:
-        """Let it arrive, not before what was sent before it."""
+        """Schedule a delivery, preserving the order of sending."""
         self._latest_s = max(self._latest_s, at_s)
         self._push(self._latest_s, data)
 
@@ -246,7 +248,7 @@ class FaultyLink:
 
 
 def no_frame(rng: random.Random) -> bytes:
-    """Bytes that no member takes for a frame: each of them ends a connection."""
+    """Bytes that are not a valid frame; a member must close the connection on receiving them."""
     body = rng.choice((
         b"",
         b"\xc1" + rng.randbytes(40),  # a byte that msgpack does not use

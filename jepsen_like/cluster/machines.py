@@ -41,20 +41,24 @@ _JOURNALD: Final = "[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=\n"
 
 @cache
 def missing() -> str:
-    """Why there can be no such machine here; empty if there can."""
+    """The reason why such a machine cannot be created here; empty if it can."""
     if os.geteuid() != 0:
-        return "this user is not root"
+        return "requires root"
     for program, package in (("unshare", "util-linux"), ("dbus-daemon", "dbus")):
         if shutil.which(program) is None:
-            return f"there is no {program} here (Debian: apt-get install {package})"
+            return f"{program} is not installed (Debian: apt-get install {package})"
     if not SYSTEMD.exists():
-        return "there is no systemd here (Debian: apt-get install systemd)"
+        return "systemd is not installed (Debian: apt-get install systemd)"
     groups = _groups()
     if groups is None or not os.access(groups, os.W_OK):
-        return "there are no control groups of version 2 here that may be written to"
+        return "no writable cgroup v2 hierarchy was found"
     probe = [*NAMESPACES, "mount", "-t", "cgroup2", "none", "/mnt"]
     tried = subprocess.run(probe, capture_output=True, text=True, check=False)
-    return f"this user may not make a machine: {tried.stderr.strip()}" if tried.returncode else ""
+    return (
+        f"cannot create the namespaces of a machine: {tried.stderr.strip()}"
+        if tried.returncode
+        else ""
+    )
 
 
 def _groups() -> Path | None:
@@ -77,7 +81,7 @@ def _remove(group: Path) -> bool:
 
 
 def _remove_stale(groups: Path) -> None:
-    """Remove what is left of machines whose tests were killed: nothing but their empty groups."""
+    """Remove the empty cgroups that killed tests have left."""
     for group in groups.glob("kvraft-*-*"):
         if not Path("/proc", group.name.split("-")[1]).exists():
             _remove(group)
@@ -141,7 +145,7 @@ class Machine:
         return subprocess.run(query, capture_output=True, check=False).stdout == b's "running"\n'
 
     def kill(self) -> None:
-        """Cut the power; what ran there is gone when this returns."""
+        """Cut the power; all of the machine's processes have exited when this returns."""
         self._process.kill()  # and with it the machine's first process
         self._process.wait()
         (self.directory / "init").unlink(missing_ok=True)

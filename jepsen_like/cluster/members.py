@@ -33,7 +33,8 @@ KVRAFT: Final = (sys.executable, "-m", "kvraft")
 ETCD: Final = ("etcd", "--enable-v2")
 
 READY_TIMEOUT_S: Final = 90.0  # a loaded test machine, three interpreters starting at once
-STOP_TIMEOUT_S: Final = 15.0  # a leader hands over first; then it is a bug, and it is killed
+# Includes a leadership transfer; a slower stop is a bug, and ends in SIGKILL
+STOP_TIMEOUT_S: Final = 15.0
 POLL_S: Final = 0.02
 PORTS: Final = range(15_000, 32_000)  # Linux gives 32768 and up to outgoing connections
 LOG_TAIL_LINES: Final = 15
@@ -96,10 +97,11 @@ def call(
 
 
 def free_ports(count: int) -> list[int]:
-    """Reserve free ports; no other caller gets them while this process lives.
+    """Reserve free ports; no other caller gets them until this process exits.
 
-    Two tests that drew the same port would not notice: one member fails to start, and both talk to
-    the other. So each port is held by a lock on a file of its name, which ends with the process.
+    Two tests that picked the same port would not notice: one member fails to start, and both tests
+    use the other. So each port is reserved by a lock on a file named after it, which is released on
+    exit.
     """
     found: list[int] = []
     for port in random.SystemRandom().sample(PORTS, len(PORTS)):
@@ -174,12 +176,12 @@ def wait_until(
         except (OSError, LookupError, TypeError) as error:
             problem = error
         if time.monotonic() > deadline:
-            raise TimeoutError(f"{what}: not within {timeout_s} s; last: {problem!r}")
+            raise TimeoutError(f"timed out after {timeout_s} s: {what}; last error: {problem!r}")
         time.sleep(poll_s)
 
 
 def raise_file_limit() -> int:
-    """Let this process and what it starts open as many files as the system allows; how many."""
+    """Raise the open file limit of this process and its children to the maximum; return it."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return hard if hard != resource.RLIM_INFINITY else sys.maxsize
@@ -239,7 +241,7 @@ class Member(Process):
     ) -> None:
         super().__init__(name, directory / f"{name}.log")
         self.command = tuple(command)
-        self.prefix: tuple[str, ...] = ()  # a command that runs the server, in a namespace say
+        self.prefix: tuple[str, ...] = ()  # a command that wraps the server, e.g. in a namespace
         self.environment: dict[str, str] = {}  # beside that of the caller
         self.host = host
         self.ports = ports
@@ -250,7 +252,7 @@ class Member(Process):
         self.initial_cluster = f"{name}={self.peer_url}"
         self.initial_cluster_state = "new"
         self.extra_flags: tuple[str, ...] = ()
-        self.context: ssl.SSLContext | None = None  # what clients need, with https
+        self.context: ssl.SSLContext | None = None  # the clients' TLS context, with https
 
     def call(
         self, method: str, path: str, form: dict[str, str] | None = None, timeout_s: float = 10.0
@@ -284,7 +286,7 @@ class Member(Process):
     def ready(self) -> bool:
         """Return True if it serves clients. Raises AssertionError if it has exited."""
         if self.process is not None and self.process.poll() is not None:
-            raise AssertionError(f"{self.name} ended by itself:\n{self.log_tail()}")
+            raise AssertionError(f"{self.name} exited unexpectedly:\n{self.log_tail()}")
         return self._serves()
 
     def _serves(self) -> bool:
@@ -305,7 +307,7 @@ class Member(Process):
             raise TimeoutError(f"{error}\n{self.log_tail()}") from error
 
     def signal(self, number: int) -> int:
-        """Send a signal that ends the process; its exit status."""
+        """Send a fatal signal, and return the exit status."""
         assert self.process is not None, f"{self.name} is not running"
         self.process.send_signal(number)
         try:
@@ -378,7 +380,7 @@ class Observer(Member):
 
 
 class Cluster:
-    """Members that know each other. A context manager: leaving it kills what still runs."""
+    """The members of one cluster. As a context manager, it kills the remaining ones on exit."""
 
     def __init__(self, command: Sequence[str], size: int, directory: Path) -> None:
         ports = self._ports = free_ports(2 * size)
@@ -402,7 +404,9 @@ class Cluster:
             member.start()
         self.wait_ready()
         for member in self.members:
-            wait_until(f"{member.name} knows where clients reach all", member.knows_addresses)
+            wait_until(
+                f"{member.name} lists the client URLs of all members", member.knows_addresses
+            )
         return self
 
     def wait_ready(self) -> None:
@@ -425,7 +429,7 @@ class Cluster:
                     if member.is_leader():
                         return member
                 except OSError:
-                    continue  # stopped meanwhile; another one may lead
+                    continue  # it has stopped; another member may be the leader
             return None
 
         found = wait_until("the cluster has a leader", find)

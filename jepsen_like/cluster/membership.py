@@ -16,10 +16,10 @@ from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.members import Member, call
 from jepsen_like.cluster.process_cluster import ProcessCluster
 
-STEP_S: Final = 60.0  # until a change has to be made, a member has to have joined or ended
-RESPONSE_TIMEOUT_S: Final = 9.0  # longer than a member takes to time out itself
+STEP_S: Final = 60.0  # time limit for a change to apply, or a member to join or exit
+RESPONSE_TIMEOUT_S: Final = 9.0  # longer than the member's own request timeout
 RETRY_S: Final = 0.1
-RETRY_STATUSES: Final = (404, 409, 410, 500, 503)  # not now, or it is done already
+RETRY_STATUSES: Final = (404, 409, 410, 500, 503)  # temporary, or already applied
 
 
 class MembershipChanges:
@@ -34,7 +34,7 @@ class MembershipChanges:
         return number
 
     async def add_to(self, number: int) -> None:
-        """The same for one that the cluster knows already."""
+        """Add a member whose process object already exists to the cluster."""
         cluster = self._cluster
         member = cluster.member(number)
 
@@ -47,7 +47,7 @@ class MembershipChanges:
         cluster.joining.add(number)
 
     async def removed(self, number: int) -> None:
-        """Remove a member; its process, if it runs, ends by itself."""
+        """Remove a member; if its process is running, it exits by itself."""
         target = await self.id_of(number)
         self._cluster.leaving.add(number)
         self._cluster.present.remove(number)
@@ -63,7 +63,7 @@ class MembershipChanges:
         await self.change("DELETE", "/" + target, None, away)
 
     async def id_of(self, number: int) -> str:
-        """Its id, as the API writes it."""
+        """The member's ID, in the API's format."""
         url = self._cluster.member(number).peer_url
         for one in await self.members():
             if one["peerURLs"] == [url]:
@@ -86,7 +86,7 @@ class MembershipChanges:
                     if response.status == 200:
                         found: list[dict[str, Any]] = response.body["members"]
                         return found
-            await deadline.wait("nobody lists the members")
+            await deadline.wait("no member returns the member list")
 
     async def change(
         self,
@@ -110,13 +110,16 @@ class MembershipChanges:
                     status = last[0]
                     if status in (200, 201, 204):
                         if not made(await self.members()):
-                            raise Violation(f"{method} {rest}: {last}, but it is not there")
+                            raise Violation(
+                                f"{method} {rest}: {last}, but the member list does not show the "
+                                "change"
+                            )
                         return
                     if status not in RETRY_STATUSES:
                         raise Violation(f"{method} {rest}: {last}")
                 if made(await self.members()):
                     return
-            await deadline.wait(f"{method} {rest}: not made; last: {last!r}")
+            await deadline.wait(f"{method} {rest}: not applied; last result: {last!r}")
 
     def _able(self) -> list[int]:
         cluster = self._cluster

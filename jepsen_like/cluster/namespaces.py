@@ -90,7 +90,7 @@ class Namespaces(Closing):
         return f"{self.bridge}n{number}"
 
     def peer_url(self, number: int) -> str:
-        """Where other members call this one."""
+        """The URL at which other members reach this one."""
         return f"http://{self.host(number)}:{self._peer_ports[number]}"
 
     def add(self, number: int, peer_port: int) -> None:
@@ -123,11 +123,11 @@ class Namespaces(Closing):
     # --- cutting ------------------------------------------------------------------------
 
     def cut(self, source: int, destination: int, *, responses: bool = True) -> None:
-        """Drop what goes from one member to another, one way only.
+        """Drop the packets from one member to another, in one direction only.
 
-        Without `responses` only what the source sends on connections that it has opened itself is
-        dropped. Its acknowledgements on the other's connections still arrive, so the other side's
-        frames go on to flow. With them, those connections stall as well after a while.
+        Without `responses`, only packets on connections that the source opened are dropped. Its TCP
+        acknowledgements on the peer's connections still arrive, so the peer's frames keep flowing.
+        With `responses`, those connections eventually stall too.
         """
         self.cut_all([(source, destination)], responses=responses)
 
@@ -172,7 +172,7 @@ class Namespaces(Closing):
 
 
 def remove_stale() -> list[int]:
-    """Remove what runs have left that no longer exist; the numbers of their networks."""
+    """Remove the networks of runs that no longer exist, and return their numbers."""
     removed = []
     for number in sorted(_present()):
         lock = lock_number("networks", number)
@@ -227,7 +227,7 @@ def _remove(number: int) -> None:
                 os.kill(int(pid), signal.SIGKILL)
             except ProcessLookupError:
                 continue
-    # The links first: a namespace lives on until the last of its processes is gone.
+    # Remove the links first: a namespace persists until its last process exits.
     ip(*(f"link del {name}" for name in reversed(links)))
     ip(*(f"netns del {name}" for name in namespaces))
 
@@ -262,7 +262,7 @@ def socket_in(
     """A socket in a namespace: datagrams at this address and a port, or a stream not connected."""
 
     def make() -> socket.socket:
-        # Only this thread moves, and it ends here; a socket stays where it was made.
+        # Only this short-lived thread enters the namespace; a socket stays where it was created.
         with open(f"/run/netns/{namespace}", "rb") as target:
             libc = ctypes.CDLL(None, use_errno=True)
             if libc.setns(target.fileno(), _CLONE_NEWNET) != 0:

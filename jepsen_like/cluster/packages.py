@@ -20,7 +20,7 @@ from jepsen_like.cluster import released
 PLACE: Final = released.ROOT / "build" / "packages"
 DIST: Final = released.ROOT / "dist"
 NOW: Final = "now"
-# A wheel is made of these; commits that change others need no new one.
+# The inputs of a wheel; commits that change only other paths need no rebuild.
 PINNED: Final = "constraints.txt"
 SOURCES: Final = ("kvraft", "kvraft_cli", "setup.py", "setup.cfg", "pyproject.toml", PINNED)
 TAIL_LINES: Final = 20
@@ -50,11 +50,11 @@ class NotBuiltError(Exception):
 
 
 def missing(package: Package) -> str:
-    """Why a package cannot be had here; empty if it can."""
+    """The reason why a package is unavailable here; empty if it is available."""
     if package.kind == "deb":
-        return "" if _debian_package() else "there is no dist/kvraft_*.deb; `make release` makes it"
+        return "" if _debian_package() else "dist/kvraft_*.deb is missing; run `make release`"
     if package.kind == "compiled" and shutil.which("cc") is None:
-        return "there is no C compiler here"
+        return "no C compiler is installed"
     return released.missing(_commit(package))
 
 
@@ -111,7 +111,7 @@ def _build(package: Package, place: Path) -> None:
 
 
 def _quietly(command: tuple[str, ...], settings: dict[str, str]) -> None:
-    """Run a tool, and end all that it has started if this is interrupted. Raises NotBuiltError."""
+    """Run a tool, and kill it with its children if interrupted. Raises NotBuiltError."""
     with subprocess.Popen(
         command,
         env=os.environ | settings,
@@ -125,7 +125,7 @@ def _quietly(command: tuple[str, ...], settings: dict[str, str]) -> None:
             output, _ = process.communicate()
         except BaseException:
             os.killpg(process.pid, signal.SIGKILL)
-            process.communicate()  # ends when the last of them has
+            process.communicate()  # returns when the last child has exited
             raise
     if process.returncode:
         tail = "\n".join(output.splitlines()[-TAIL_LINES:])

@@ -45,11 +45,11 @@ def _probe(name: str) -> str:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Try out what faults this machine allows."
+    parser.description = "List the kinds of fault injection that this machine supports."
 
 
 def run(options: argparse.Namespace) -> int:
-    """Always succeeds: nothing of it is needed."""
+    """Always succeeds, since every capability is optional."""
     for name in PROBES:
         reason = missing(name)
         print(f"{name:<{max(map(len, PROBES))}}  {f'no: {reason}' if reason else 'yes'}")
@@ -57,19 +57,19 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _root() -> str:
-    return "" if os.geteuid() == 0 else "this user is not root"
+    return "" if os.geteuid() == 0 else "requires root"
 
 
 def _namespaces() -> str:
     if _root():
-        return "network namespaces can only be made by root"
+        return "creating network namespaces requires root"
     if shutil.which("ip") is None:
-        return "there is no `ip` (Debian: iproute2)"
+        return "`ip` is not installed (Debian: iproute2)"
     try:
         with _two_hosts() as network:
             return _unconnected(network)
     except NetworkError as error:
-        return f"no network namespaces: {error}"
+        return f"cannot create network namespaces: {error}"
 
 
 @contextlib.contextmanager
@@ -94,26 +94,26 @@ def _unconnected(network: Namespaces) -> str:
         caller = [*network.prefix(1), sys.executable, "-c", call, network.host(0), str(_PORT)]
         done = subprocess.run(caller, capture_output=True, check=False, timeout=_TIMEOUT_S)
         server.kill()
-    return "" if done.returncode == 0 else "namespaces on a bridge do not reach each other"
+    return "" if done.returncode == 0 else "namespaces on a bridge cannot reach each other"
 
 
 def _iptables() -> str:
     if _probe("namespaces"):
-        return "packets are dropped inside network namespaces, and there are none"
+        return "dropping packets requires network namespaces, which are unavailable"
     if shutil.which("iptables-restore") is None:
-        return "there is no iptables (Debian: iptables)"
+        return "iptables is not installed (Debian: iptables)"
     try:
         with _two_hosts() as network:
             network.cut(0, 1, responses=False)
             network.cut_client(0)
     except NetworkError as error:
-        return f"no packet filter: {error}"
+        return f"cannot filter packets: {error}"
     return ""
 
 
 def _strace() -> str:
     if shutil.which("strace") is None:
-        return "there is no strace (Debian: strace)"
+        return "strace is not installed (Debian: strace)"
     inject = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO"]
     with tempfile.NamedTemporaryFile() as file:
         sync = ["sync", "--data", file.name]
@@ -124,7 +124,7 @@ def _strace() -> str:
 def _faketime() -> str:
     library = clocks.library()
     if library is None:
-        return "there is no libfaketime (Debian: libfaketime)"
+        return "libfaketime is not installed (Debian: libfaketime)"
     with tempfile.TemporaryDirectory() as directory, clocks.Clocks(Path(directory)) as shown:
         shown.jump(0, 3600)
         problem = clocks.side_effect(shown.environment(0))
@@ -133,17 +133,17 @@ def _faketime() -> str:
 
 def _tmpfs() -> str:
     if _root():
-        return "file systems can only be mounted by root"
+        return "mounting file systems requires root"
     if shutil.which("mount") is None:
-        return "there is no mount (Debian: mount)"
+        return "mount is not installed (Debian: mount)"
     with tempfile.TemporaryDirectory() as directory:
         if _status(["mount", "-t", "tmpfs", "-o", "size=1m", "kvraft-probe", directory]) != 0:
             return "tmpfs cannot be mounted here"
-        return "" if _status(["umount", directory]) == 0 else "what was mounted stays mounted"
+        return "" if _status(["umount", directory]) == 0 else "cannot unmount a tmpfs here"
 
 
 def _pyroute2() -> str:
-    return "" if find_spec("pyroute2") else "there is no pyroute2 (pip install pyroute2)"
+    return "" if find_spec("pyroute2") else "pyroute2 is not installed (pip install pyroute2)"
 
 
 def _status(command: Sequence[str]) -> int:

@@ -53,7 +53,7 @@ BALLAST_PIECE: Final = 1 << 16
 
 
 class ProcessCluster(Closing):
-    """A cluster for faults. A context manager: leaving it kills what still runs."""
+    """A cluster for fault injection. As a context manager, it kills its processes on exit."""
 
     def __init__(
         self,
@@ -73,17 +73,17 @@ class ProcessCluster(Closing):
         self.expected_exits: dict[int, str] = {}
         """Members that a fault expects to exit, with the reason; cleared when they are started."""
         self.present: list[int] = []
-        """Those that have not been removed."""
+        """The members that have not been removed."""
         self.leaving: set[int] = set()
         """Removed, or about to be; their processes may end by themselves, with status 0."""
         self.observers: list[int] = []
         """The observers; clients may send requests to them too."""
         self.daemons: list[Daemon] = []
-        """Programs that work with the store, see the workloads that start them."""
+        """Client processes of the store, started by workloads."""
         self.joining: set[int] = set()
         """Added, and not known to count for majorities yet."""
         self.programs: dict[int, tuple[str, ...]] = {}
-        """Command lines of the members that run another program than `kind`, such as an old
+        """Command lines of the members that run something other than `kind`, such as an old
         release.
         """
         self._kind = tuple(kind)
@@ -107,7 +107,7 @@ class ProcessCluster(Closing):
             member.initial_cluster_state = "new"
 
     def close(self) -> None:
-        """Kill what runs, give back ports, addresses and file systems."""
+        """Kill all processes, and release ports, addresses and file systems."""
         for daemon in self.daemons:
             daemon.kill()
         for member in self.members:
@@ -140,7 +140,7 @@ class ProcessCluster(Closing):
         return self.members[number]
 
     def address(self, number: int) -> tuple[str, int]:
-        """Where clients reach it."""
+        """The client address of a server."""
         member = self.members[number]
         return member.host, member.ports[0]
 
@@ -169,7 +169,7 @@ class ProcessCluster(Closing):
         return [self.members[number].client_url for number in self.present]
 
     def on_close(self, act: Callable[[], object]) -> None:
-        """Call this when the run is over, however it ends."""
+        """Register a callback for the end of the run, whatever its outcome."""
         self._undo.callback(act)
 
     def initial_cluster(self, *more: int) -> str:
@@ -214,7 +214,7 @@ class ProcessCluster(Closing):
             self.members[number].command = self._command(number)
 
     def install(self, number: int, program: tuple[str, ...] | None = None) -> None:
-        """A member that is down will come back as this program, or as one of today."""
+        """Set the command that a stopped member restarts with; None is the current version."""
         if program is None:
             del self.programs[number]
         else:
@@ -234,7 +234,7 @@ class ProcessCluster(Closing):
             if process is not None:
                 process.kill()
                 processes.append(process)
-                # at once: `check_alive` must not find meanwhile that it ended by itself
+                # immediately, or `check_alive` would report an unexpected exit
                 self._down(number)
         for process in processes:
             await asyncio.to_thread(process.wait)
@@ -297,7 +297,7 @@ class ProcessCluster(Closing):
                 self.start([number])
             else:
                 raise Violation(
-                    f"{member.name} ended by itself, status {status}:\n{member.log_tail()}"
+                    f"{member.name} exited unexpectedly with status {status}:\n{member.log_tail()}"
                 )
 
     async def get(self, number: int, target: str, timeout_s: float) -> Response | None:
@@ -410,12 +410,12 @@ class SmallDisks:
             os.close(handle)
 
     def heal(self) -> None:
-        """Make space again on all of them."""
+        """Free the space on all file systems."""
         for place in self._mounted:
             (place / BALLAST).unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Unmount all of them, whatever is in use."""
+        """Unmount all file systems, even if they are busy."""
         while self._mounted:
             _run("umount", "-l", str(self._mounted.pop()))
 

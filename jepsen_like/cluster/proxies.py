@@ -20,7 +20,7 @@ _STOP_TIMEOUT_S: Final = 10.0
 
 
 class ProxyError(OSError):
-    """The proxy is gone, or did not understand."""
+    """The proxy has exited, or rejected a command."""
 
 
 class Proxies(Closing):
@@ -54,7 +54,7 @@ class Proxies(Closing):
         return ()
 
     def peer_url(self, number: int) -> str:
-        """Where other members have to call this one."""
+        """The URL at which other members must reach this one."""
         return f"http://{HOST}:{self._ports[number]}"
 
     def set_rules(self, rules: Mapping[Link, Rule]) -> None:
@@ -63,7 +63,7 @@ class Proxies(Closing):
         self._request({"do": "rules", "rules": listed})
 
     def heal(self) -> None:
-        """No rules. What was held back arrives at once."""
+        """Remove all rules; held frames are delivered immediately."""
         self.set_rules({})
 
     def hang_up(self, links: Iterable[Link]) -> int:
@@ -98,6 +98,6 @@ class Proxies(Closing):
             except ValueError as error:
                 raise ProxyError("the proxy was closed") from error
         if not line:
-            raise ProxyError(f"the proxy has ended, status {process.poll()}")
+            raise ProxyError(f"the proxy exited with status {process.poll()}")
         response: dict[str, Any] = json.loads(line)
         return response

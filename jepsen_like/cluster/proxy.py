@@ -107,7 +107,7 @@ class Proxy:
 
 
 class ProxiedConnection:
-    """One connection of a caller, and the one made for it to the member."""
+    """A caller's connection, and the matching upstream connection to the member."""
 
     def __init__(
         self,
@@ -152,7 +152,7 @@ class ProxiedConnection:
         self._wake.set()
 
     async def run(self) -> None:
-        """Until either side is gone."""
+        """Relay data until either side disconnects."""
         reader, writer = self._near
         try:
             async with asyncio.timeout(_HEAD_TIMEOUT_S):
@@ -174,7 +174,7 @@ class ProxiedConnection:
         reader, _ = self._near
         while await reader.read(_READ_BYTES):
             continue
-        raise ConnectionError("the caller is gone")
+        raise ConnectionError("the caller disconnected")
 
     async def _connect(self, head: bytes, greeting: Greeting) -> None:
         far_reader, self._far = await asyncio.open_connection(
@@ -217,7 +217,7 @@ class ProxiedConnection:
             await self._far.drain()
 
     async def _read(self) -> None:
-        """From the caller to what is under way."""
+        """Read from the caller into the link's queue."""
         faulty_link, loop = self._faulty_link, asyncio.get_running_loop()
         assert faulty_link is not None
         try:
@@ -235,7 +235,7 @@ class ProxiedConnection:
             self.abort()  # reset by the caller, or no frames
 
     async def _write(self) -> None:
-        """From what is under way to the member."""
+        """Write from the link's queue to the member."""
         faulty_link, far, loop = self._faulty_link, self._far, asyncio.get_running_loop()
         assert faulty_link is not None
         assert far is not None
@@ -246,7 +246,7 @@ class ProxiedConnection:
                 far.write(due.data)
                 await far.drain()
             if due.breaks:
-                # Not aborted: what was written has to arrive before the end does.
+                # Close gracefully: the written data must arrive first.
                 far.close()
                 await far.wait_closed()
                 return
@@ -297,5 +297,6 @@ async def serve(seed: int) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the harness's, which ends this one
+    # The harness handles Ctrl-C, and stops this process
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     event_loop_runner()(serve(int(sys.argv[1])))

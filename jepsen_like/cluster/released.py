@@ -19,14 +19,14 @@ PACKAGES: Final = ("kvraft", "kvraft_cli")
 
 
 def missing(commit: str = COMMIT) -> str:
-    """Why a program cannot be had here; empty if it can."""
+    """The reason why the release is unavailable here; empty if it is available."""
     if shutil.which("git") is None:
-        return "there is no git here"
+        return "git is not installed"
     done = git("cat-file", "-e", f"{commit}^{{commit}}")
     if done.returncode == 0:
         return ""
     reason = done.stderr.decode().strip().partition("\n")[0]
-    return f"no commit {commit} in the history here (`git fetch --unshallow` gets it): {reason}"
+    return f"commit {commit} is not in this clone (run `git fetch --unshallow`): {reason}"
 
 
 def unpack(place: Path, commit: str = COMMIT, paths: tuple[str, ...] = PACKAGES) -> None:

@@ -31,7 +31,7 @@ def by_an_hour(rng: random.Random) -> float:
 
 
 def by_a_second(rng: random.Random) -> float:
-    """As after a leap, or a correction."""
+    """Jump by a second, like a leap second or an NTP correction."""
     return rng.choice((-1.0, 1.0))
 
 
@@ -71,7 +71,7 @@ async def drift(context: FaultContext) -> None:
 
 def clocks_of(context: FaultContext) -> Clocks:
     clocks = context.cluster.clocks
-    assert clocks is not None, "the fault's setting asks for them"
+    assert clocks is not None, "the fault's configuration requires them"
     return clocks
 
 

@@ -24,7 +24,7 @@ from jepsen_like.faults.membership import Operator
 from kvraft.core.storage.record import HEADER_BYTES, scan
 from kvraft.core.storage.wal import WAL_RECORD_BYTES
 
-DECIDED_S: Final = 60.0  # until a start has come to an end, one way or the other
+DECIDED_S: Final = 60.0  # time for a start to succeed or fail
 REFUSED: Final = 1
 ADVICE: Final = "member remove"
 BOOTSTRAPPED: Final = "already been bootstrapped"
@@ -50,17 +50,17 @@ async def damage(context: FaultContext, corrupt: Corrupt, *, must_refuse: bool) 
     before = contents(data_dir)
     if await try_to_start(context, number):
         if must_refuse:
-            raise Violation(f"{cluster.member(number).name} started with {path} spoiled")
+            raise Violation(f"{cluster.member(number).name} started although {path} is corrupt")
         context.note(f"started without {path.name}")
         return
     check_refused_to_start(context, number, ADVICE)
     if contents(data_dir) != before:
-        raise Violation(f"{cluster.member(number).name} refused to start, and changed its data")
+        raise Violation(f"{cluster.member(number).name} refused to start, but changed its data")
     await replace(context, number)
 
 
 async def empty(context: FaultContext) -> None:
-    """The data directory is gone; the member is started with the flags it always had."""
+    """Remove the data directory, and restart the member with its usual flags."""
     cluster = context.cluster
     number = cluster.pick(context.rng)
     await steps.wait_until_serving(context, number)
@@ -68,7 +68,7 @@ async def empty(context: FaultContext) -> None:
     shutil.rmtree(cluster.member(number).data_dir)
     cluster.member(number).initial_cluster = cluster.initial_cluster()
     if await try_to_start(context, number):
-        raise Violation(f"{cluster.member(number).name} came back with an empty disk")
+        raise Violation(f"{cluster.member(number).name} rejoined with an empty disk")
     check_refused_to_start(context, number, BOOTSTRAPPED)
     await replace(context, number)
 
@@ -94,10 +94,10 @@ async def restore_old_copy(context: FaultContext) -> None:
     cluster.expected_exits[number] = "set back"
     status = await cluster.ended(number, NOTICED_S)
     if status is None and await cluster.leader() != leader:
-        context.note("somebody else leads now, who cannot know what is missing")
+        context.note("the leader has changed, and the new leader cannot detect the missing entries")
         return
     if status is None:
-        raise Violation(f"{cluster.member(number).name} goes on with data that was set back")
+        raise Violation(f"{cluster.member(number).name} keeps running on data that was rolled back")
     check_refused_to_start(context, number, ADVICE)
     await replace(context, number)
 
@@ -118,7 +118,7 @@ async def try_to_start(context: FaultContext, number: int) -> bool:
                 return True
         except (OSError, LookupError, TypeError, AssertionError):
             continue
-    raise Violation(f"{member.name} neither serves nor refuses:\n{member.log_tail()}")
+    raise Violation(f"{member.name} neither serves nor refuses to start:\n{member.log_tail()}")
 
 
 def check_refused_to_start(context: FaultContext, number: int, words: str) -> None:
@@ -130,7 +130,7 @@ def check_refused_to_start(context: FaultContext, number: int, words: str) -> No
 
 
 async def replace(context: FaultContext, number: int) -> None:
-    """As the documentation says: remove it, and add a new one with an empty directory."""
+    """Replace a member as documented: remove it, and add a new one with an empty directory."""
     operator = Operator(context)
     await operator.remove(number)
     await steps.wait_until_serving(context, await operator.add())
@@ -156,14 +156,14 @@ def snapshots(data_dir: Path) -> list[Path]:
 
 
 def contents(data_dir: Path) -> dict[Path, bytes]:
-    """All that a refused start must leave as it was."""
+    """The files that a refused start must leave unchanged."""
     return {path: path.read_bytes() for path in (*segments(data_dir), *snapshots(data_dir))}
 
 
 def last_segment(data_dir: Path, rng: random.Random) -> Path | None:
-    """A bit of any record in the segment that is being written.
+    """Flip a bit of any record in the active segment.
 
-    Not behind them, where there is room for more: no record is damaged there.
+    The preallocated space after the records is excluded, since a flip there corrupts no record.
     """
     path = segments(data_dir)[-1]
     return _flip(path, range(scan(path.read_bytes(), WAL_RECORD_BYTES).end), rng)

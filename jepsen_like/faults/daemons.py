@@ -23,7 +23,7 @@ from jepsen_like.workloads.workload import AGENT_TTL_S, LAYERS, RECOVERY_S
 ROW: Final = 30
 CONFIG: Final = ClusterConfig(workloads=LAYERS)
 ACTIVE_S: Final = 120.0  # about fifteen interpreters starting on a machine with two CPUs
-SHORT_S: Final = (0.5, AGENT_TTL_S)  # some of it just too short for a machine to count as lost
+SHORT_S: Final = (0.5, AGENT_TTL_S)  # up to just below the time after which a machine is lost
 LONG_S: Final = (AGENT_TTL_S, 2 * RECOVERY_S)
 AWAIT_RECOVERY_SHARE: Final = 0.75  # how often no fault follows until everything works again
 
@@ -31,9 +31,9 @@ DaemonFault = Callable[[Daemon], Awaitable[None]]
 
 
 async def one_of_each(context: FaultContext) -> list[Daemon]:
-    """One daemon of each layer, once all are at work."""
+    """One daemon of each layer, once all are ready."""
     daemons = context.cluster.daemons
-    await steps.until("all daemons are at work", lambda: all(d.active for d in daemons), ACTIVE_S)
+    await steps.until("all daemons are ready", lambda: all(d.active for d in daemons), ACTIVE_S)
     kinds = dict.fromkeys(daemon.kind for daemon in daemons)
     return [context.rng.choice([d for d in daemons if d.kind == kind]) for kind in kinds]
 
@@ -84,7 +84,7 @@ async def outage(context: FaultContext) -> None:
     """Kill or pause all members for a while; returns when a write succeeds again."""
     cluster, numbers = context.cluster, context.cluster.numbers()
     seconds = _duration_s(context)
-    context.note(f"no store for {seconds:.1f} s")
+    context.note(f"store unavailable for {seconds:.1f} s")
     if context.rng.random() < 0.5:
         await cluster.kill(numbers)
         await asyncio.sleep(seconds)
@@ -110,7 +110,7 @@ async def _runner(context: FaultContext) -> None:
     await one_of_each(context)
     if found := await asyncio.to_thread(runners, context.cluster):
         os.kill(context.rng.choice(found), signal.SIGKILL)
-        context.note("killed what looks after a unit")
+        context.note("killed a unit's supervisor")
     await wait_for_recovery(context)
 
 

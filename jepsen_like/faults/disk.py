@@ -61,20 +61,20 @@ async def _ends_and_returns(context: FaultContext, number: int) -> None:
     await steps.wait_for_end(context, number, (FAILED,), steps.END_S)
     member = context.cluster.member(number)
     if os.strerror(errno.EIO).lower() not in member.log_tail().lower():
-        raise Violation(f"{member.name} ended without saying why:\n{member.log_tail()}")
+        raise Violation(f"{member.name} exited without logging the cause:\n{member.log_tail()}")
     await steps.start_again(context, [number])
     await steps.wait_for_writes(context)
 
 
 async def slow_down(context: FaultContext, victims: Victims) -> None:
-    """Each sync takes long; no member may end."""
+    """Delay every sync; no member may exit."""
     delay_s = 0.1 * 100 ** context.rng.random()
     context.note(f"each sync takes {delay_s:.1f} s")
     await _disturb(context, await victims(context), delay_s)
 
 
 async def write_short(context: FaultContext) -> None:
-    """All disks take only a part of what is written; no member may end."""
+    """Make all disks perform short writes; no member may exit."""
     await _disturb(context, context.cluster.numbers(), 0.0)
 
 
@@ -90,7 +90,7 @@ async def _disturb(context: FaultContext, numbers: list[int], delay_s: float) ->
     await steps.heal(context)
     await steps.wait_for_writes(context)
     after = await steps.highest_term(context)
-    steps.check_no_storm(before, after, "misbehaving disks")  # heartbeats go on
+    steps.check_no_storm(before, after, "misbehaving disks")  # heartbeats continue
 
 
 async def run_full(context: FaultContext, victims: Victims) -> None:
@@ -124,7 +124,7 @@ async def _still_reads(context: FaultContext, number: int) -> None:
     try:
         response = await asyncio.to_thread(member.call, "GET", "/v2/keys/", None, READ_S)
     except OSError as error:
-        raise Violation(f"{member.name} serves no reads on a full disk: {error}") from error
+        raise Violation(f"{member.name} does not serve reads on a full disk: {error}") from error
     if response.status != 200:
         raise Violation(f"{member.name} reads on a full disk: {response}")
 

@@ -72,12 +72,12 @@ BEHIND: Final = (
     "before snapshot adopt",
     "after snapshot adopt",
 )
-"""A member that was away for long passes these."""
+"""The failpoints that a member reaches after a long outage."""
 SENDING: Final = ("before snapshot transfer", "after snapshot transfer")
 """The leader passes these then."""
 
 REACHED_S: Final = 6.0  # until a point of a round, or of a file that is due, has been passed
-AWAY_WRITES: Final = 600  # more than members under the harness keep behind a snapshot
+AWAY_WRITES: Final = 600  # more than harnessed members keep after a snapshot
 AWAY_S: Final = 30.0
 
 
@@ -95,7 +95,7 @@ def in_turn(points: tuple[str, ...]) -> Inject:
 
 
 async def kill_at(context: FaultContext, point: str) -> None:
-    """Kill a member at this failpoint, or anywhere if it does not get there in time."""
+    """Kill a member at this failpoint, or anywhere if it does not reach it in time."""
     number = await _armed(context, point)
     context.cluster.expected_exits[number] = f"killed {point}"
     status = await context.cluster.ended(number, REACHED_S)
@@ -129,7 +129,7 @@ async def _armed(context: FaultContext, point: str) -> int:
 
 
 async def _arm(context: FaultContext, number: int, point: str, after: int) -> None:
-    context.cluster.expected_exits[number] = f"killed {point}"  # which may be at once
+    context.cluster.expected_exits[number] = f"killed {point}"  # possibly immediately
     arm = context.cluster.control(number).arm
     await steps.call_harness(context, number, partial(arm, point, "kill", after))
 
@@ -159,7 +159,7 @@ SLEEP_POINTS: Final = (
 
 
 async def block(context: FaultContext, victims: Victims) -> None:
-    """Hold the event loops of the victims for a while."""
+    """Block the victims' event loops temporarily."""
     before = await steps.highest_term(context)
     seconds = SHORTEST_S * (LONGEST_S / SHORTEST_S) ** context.rng.random()
     for number in await victims(context):

@@ -96,7 +96,7 @@ class Fault:
     inject: Inject
     """Injects the fault, holds it, and ends it. Raises Violation if the cluster misbehaves."""
     smallest: int = 1
-    """The smallest cluster in which it makes sense."""
+    """The smallest cluster size to which the fault applies."""
     config: ClusterConfig = ClusterConfig()
     needs: tuple[str, ...] = ()
     """Capabilities that it needs beyond those of `config`; see `probes`."""
@@ -119,23 +119,23 @@ ROWS: Final[dict[int, tuple[str, str]]] = {
     10: ("disk full, then freed", ""),
     11: ("slow sync", "simulator"),
     12: ("bit flips in stored data", "tests of every byte"),
-    13: ("empty or old data directory", "simulator"),
+    13: ("empty or outdated data directory", "simulator"),
     14: ("partitions of every shape", "simulator"),
     15: ("frames lost, repeated, reordered, held back", "simulator"),
     16: ("slow links", "simulator"),
     17: ("broken frames, half-open connections", "fuzzing"),
-    18: ("long absence, then a snapshot", "simulator"),
-    19: ("two snapshots shortly after each other", "simulator"),
-    20: ("members come and go", "simulator"),
-    21: ("removed members and strangers keep calling", "simulator"),
+    18: ("long outage, then a snapshot", "simulator"),
+    19: ("two snapshots in quick succession", "simulator"),
+    20: ("membership changes", "simulator"),
+    21: ("connections from removed members and other clusters", "simulator"),
     22: ("all settings of PreVote and CheckQuorum", "simulator, scenarios"),
-    23: ("wrong wall clocks", "simulator"),
-    24: ("slow, sleeping and very many watchers", "simulator, workload `watch`"),
-    25: ("a request sent twice after no answer", "all workloads: values are unique"),
+    23: ("clock skew", "simulator"),
+    24: ("slow, idle and very many watchers", "simulator, workload `watch`"),
+    25: ("a request sent again after a timeout", "all workloads: values are unique"),
     26: ("different hash seeds", "simulator, comparison of members after every stage"),
-    27: ("operations at every limit and one over", "property tests"),
-    28: ("two versions together", ""),
-    29: ("observers killed, paused, cut off, without a source", ""),
+    27: ("operations at and just beyond every limit", "property tests"),
+    28: ("mixed versions", ""),
+    29: ("observers killed, paused, partitioned, or without a source", ""),
     30: ("fleet, confd, flannel and locks: the store or their daemons fail", ""),
 }
 
@@ -153,7 +153,7 @@ class Mix:
         return self.parts[0].config
 
     def missing(self) -> str:
-        """Nothing: only what can run here is mixed."""
+        """Always empty: only faults that can run here are mixed."""
         return ""
 
 
@@ -163,9 +163,9 @@ def parts_of(fault: Fault | Mix) -> tuple[Fault, ...]:
 
 
 def mixed(faults: Iterable[Fault], size: int) -> list[Fault | Mix]:
-    """Faults that make sense in a cluster of this size, those that go together as one.
+    """The faults that apply to this cluster size, with compatible ones combined into a mix.
 
-    What cannot run on this machine stays alone, so that it is reported by its own name.
+    A fault that cannot run on this machine stays separate, so that it is reported by name.
     """
     groups: dict[tuple[int, ClusterConfig], list[Fault]] = defaultdict(list)
     found: list[Fault | Mix] = []

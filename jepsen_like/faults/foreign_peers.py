@@ -26,7 +26,7 @@ from kvraft.server.transport.codec import FrameEncoder
 from kvraft.server.transport.handshake import STATUS_REMOVED, STREAM_PATH, Hello, upgrade_request
 
 FAR_TERM: Final = 1 << 40
-"""No election gets there by itself."""
+"""A term that no real election reaches."""
 RESPONSE_TIMEOUT_S: Final = 3.0
 LEAVES_S: Final = 60.0
 KNOWN_S: Final = 30.0  # until all members have applied a removal
@@ -43,7 +43,7 @@ class Identities(NamedTuple):
 
     cluster_id: int
     members: dict[int, int]
-    """By number in the cluster."""
+    """Member IDs, by member number."""
 
 
 async def call_as_peer(url: str, hello: Hello) -> int:
@@ -83,7 +83,7 @@ async def identities(context: FaultContext) -> Identities:
         with contextlib.suppress(ConnectionLostError, NotSentError, KeyError):
             response = await get_once(cluster.address(number), "/v2/keys/", RESPONSE_TIMEOUT_S)
             return Identities(int(response.headers["x-etcd-cluster-id"], 16), members)
-    raise Violation("no member tells the id of the cluster")
+    raise Violation("no member reports the cluster ID")
 
 
 async def call_all(
@@ -102,9 +102,12 @@ async def call_all(
                 cluster.member(number).peer_url, Hello(cluster_id, sender, member_id)
             )
             if response not in (status, NO_RESPONSE):
-                raise Violation(f"{names([number])} answers {response} to a stranger, not {status}")
+                raise Violation(
+                    f"{names([number])} responds to a non-member with {response} instead of "
+                    f"{status}"
+                )
             rejected[number] += response == status
-        await deadline.wait(f"calls refused with {status} by number of member: {rejected}")
+        await deadline.wait(f"requests rejected with {status}, by member number: {rejected}")
 
 
 async def check_term_stable(context: FaultContext, before: int) -> None:
@@ -113,7 +116,7 @@ async def check_term_stable(context: FaultContext, before: int) -> None:
 
 
 async def _removed(context: FaultContext) -> None:
-    """Start the old disk of a removed member again, and go on calling in its name."""
+    """Restart a removed member on its old disk, and keep sending requests with its ID."""
     operator, cluster = Operator(context), context.cluster
     await operator.make_room_to_remove()
     number = operator.any_member()
@@ -127,9 +130,9 @@ async def _removed(context: FaultContext) -> None:
     if number in cluster.running():
         await cluster.kill([number])
     cluster.start([number])
-    context.note(f"{names([number])}, removed, is started on its old disk")
+    context.note(f"removed member {names([number])} is started on its old disk")
     await until(
-        f"{names([number])} learns that it was removed, and ends",
+        f"{names([number])} learns that it was removed, and exits",
         lambda: number not in cluster.running(),
         LEAVES_S,
     )
@@ -159,8 +162,8 @@ async def _foreign_member(context: FaultContext) -> None:
     member.initial_cluster_state = "new"
     member.extra_flags = (*member.extra_flags, "--initial-cluster-token=another")
     cluster.start([number])
-    cluster.expected_exits[number] = "it finds that these members are not of its cluster"
-    context.note(f"{names([number])} of another cluster calls")
+    cluster.expected_exits[number] = "it detects that these members belong to another cluster"
+    context.note(f"{names([number])} of another cluster connects")
     try:
         await asyncio.sleep(context.rng.uniform(*FOREIGN_S))
     finally:

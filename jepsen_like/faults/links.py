@@ -28,7 +28,7 @@ from jepsen_like.faults.steps import Victims, anybody, everybody, leader, majori
 
 CONFIG: Final = ClusterConfig(network=NetworkMode.PROXY)
 MEMORY_LIMIT_BYTES: Final = 512 << 20
-"""A member of these clusters takes 60 MB; frames under way may add 64 MB per peer and direction."""
+"""A member of these clusters uses 60 MB; frames in flight may add 64 MB per peer and direction."""
 REFUSED: Final = "closing the stream from member"
 """A member logs this when it receives a malformed frame."""
 EFFECT_S: Final = 30.0
@@ -54,12 +54,12 @@ def lossy(rng: random.Random) -> Rule:
 
 
 def clogged(rng: random.Random) -> Rule:
-    """Nothing passes, and then all of it at once."""
+    """Hold back all frames, then deliver them in one burst."""
     return Rule(clogged=True)
 
 
 def slow(rng: random.Random) -> Rule:
-    """As between continents."""
+    """Add intercontinental latency."""
     return Rule(delay_ms=75, jitter_ms=50)
 
 
@@ -86,7 +86,7 @@ def oversized(rng: random.Random) -> Rule:
 
 
 def silent(rng: random.Random) -> Rule:
-    """Connections are up, and the other side is gone."""
+    """Half-open connections: they stay open although the peer is gone."""
     return Rule(silent=True)
 
 
@@ -121,7 +121,7 @@ async def degrade(
     await steps.heal(context)
     if sent:
         await steps.until(
-            "a member that says it got no frame",
+            "a member that logs that it received no frame",
             lambda: rejections(context.cluster) > refused,
             EFFECT_S,
         )
@@ -152,10 +152,10 @@ async def break_snapshots(context: FaultContext) -> None:
     context.note(f"snapshots for {names([number])}: {describe(rule)}")
     deadline = Deadline(EFFECT_S)
     while not (affected := await _transfers(proxies) - before):
-        await deadline.wait("nobody sends a snapshot: nothing is tested")
+        await deadline.wait("no snapshot was sent, so nothing was tested")
     await asyncio.sleep(rng.uniform(0.0, 3.0))
     await steps.heal(context)
-    context.note(f"{affected} transfers were broken")
+    context.note(f"{affected} transfers were interrupted")
     await steps.catch_up(context.cluster, number)
     check_memory(context.cluster)
 
@@ -176,7 +176,7 @@ async def _counted(proxies: Proxies, *names_: str) -> int:
 
 def proxies_of(context: FaultContext) -> Proxies:
     proxies = context.cluster.network
-    assert isinstance(proxies, Proxies), "the fault's setting asks for them"
+    assert isinstance(proxies, Proxies), "the fault's configuration requires them"
     return proxies
 
 
@@ -203,11 +203,11 @@ def _lines_with(path: Path, text: str) -> int:
 
 
 def check_memory(cluster: ProcessCluster) -> None:
-    """Raises Violation if a member has grown beyond what it may need."""
+    """Raise Violation if a member exceeds the memory limit."""
     for number in cluster.running():
         size = cluster.member(number).resident_bytes()
         if size > MEMORY_LIMIT_BYTES:
-            raise Violation(f"{names([number])} takes {size >> 20} MB of memory")
+            raise Violation(f"{names([number])} uses {size >> 20} MB of memory")
 
 
 def _one_way(name: str, row: int, draw: Draw, hold_s: tuple[float, float] = HOLD_S) -> Fault:

@@ -27,7 +27,7 @@ SMALLEST: Final = 3
 LARGEST: Final = 6
 REJECTIONS: Final = 3
 LATER_S: Final = (0.0, 0.005, 0.02, 0.05, 0.1, 0.3)
-"""From the beginning of a change to the fault meanwhile."""
+"""Delays from the start of a membership change to the fault that interrupts it."""
 
 
 class Operator:
@@ -81,7 +81,7 @@ class Operator:
             self.cluster.start([number])
 
     async def nothing(self) -> None:
-        """For once the change is left alone."""
+        """Inject no fault during the change."""
 
     async def add(self) -> int:
         """Add a member, and start it."""
@@ -119,7 +119,7 @@ class Operator:
                 rejections += status == 500
                 if method == "POST" and status == 409:
                     return True  # by an attempt whose response was lost
-            await deadline.wait(f"{method} {rest}: no definite answer; last: {last!r}")
+            await deadline.wait(f"{method} {rest}: no definite response; last result: {last!r}")
         return False
 
     async def make_room_to_add(self) -> None:
@@ -150,7 +150,7 @@ class Operator:
         reasons = []
         staying = sorted(cluster.leaving.intersection(cluster.running()))
         if staying:
-            reasons.append(f"{names(staying)} do not end although removed")
+            reasons.append(f"{names(staying)} did not exit after removal")
         if self.context.acknowledged < goal:
             reasons.append("no write is acknowledged")
         listed = await self.changes.members()
@@ -159,8 +159,8 @@ class Operator:
         return reasons
 
 
-WITHOUT_ONE: Final = 100  # writes that the others must take
-NOTICED_S: Final = 3.0  # after three election timeouts a leader knows who is not there
+WITHOUT_ONE: Final = 100  # writes that the other members must accept
+NOTICED_S: Final = 3.0  # a leader detects a missing member within three election timeouts
 
 Scenario = Callable[[Operator], Awaitable[None]]
 
@@ -217,7 +217,7 @@ async def _remove_while_the_leader_falls(operator: Operator) -> None:
 
 
 async def _remove_the_absent(operator: Operator) -> None:
-    """It learns of its removal when it comes back."""
+    """Remove a member that is down; it learns of its removal when it restarts."""
     await operator.make_room_to_remove()
     number = operator.any_member()
     await operator.cluster.kill([number])
@@ -265,7 +265,7 @@ async def _replace_the_leader(operator: Operator) -> None:
 
 
 async def _replace_all(operator: Operator) -> None:
-    """One after the other. Then the cluster loses its leader until one member is left."""
+    """Replace the members one at a time, then remove leaders until one member is left."""
     size = operator.cluster.size
     for number in operator.cluster.numbers():
         await _removed(operator, number)
@@ -326,20 +326,20 @@ async def _never_started(operator: Operator) -> None:
         urls.append(url)
         if (total + 1) // 2 + 1 > cluster.size:
             raise Violation(
-                f"{total + 1} members were allowed, of whom {cluster.size} have started"
+                f"{total + 1} members were accepted, of which only {cluster.size} have started"
             )
-    operator.context.note(f"{len(urls)} members that never start, the next one is refused")
+    operator.context.note(f"added {len(urls)} members that never start; the next one was rejected")
     if not urls:
-        raise Violation("a first member that has not started yet was refused")
+        raise Violation("the first unstarted member was rejected")
     for one in await operator.changes.members():
         if one["peerURLs"][0] in urls:
             await operator.changes.remove_id(one["id"])
 
 
 async def _too_few_left(operator: Operator) -> None:
-    """With the smallest majority up, removing one of those would end it: that is refused.
+    """With a bare quorum running, the removal of a running member must be rejected.
 
-    An even number of members has one more up than an odd number needs after the removal.
+    An even-sized cluster has one more running member than its odd-sized successor needs.
     """
     cluster = operator.cluster
     if cluster.size % 2 == 0:
@@ -350,7 +350,7 @@ async def _too_few_left(operator: Operator) -> None:
     up = [number for number in cluster.numbers() if number not in down]
     target = await operator.changes.id_of(operator.rng.choice(up))
     await asyncio.sleep(NOTICED_S)
-    operator.context.note(f"{names(down)} down, one more is to be removed")
+    operator.context.note(f"{names(down)} down; trying to remove another member")
     if await operator.accepted("DELETE", f"/{target}", None):
         raise Violation(f"{target} was removed, and no quorum is left")
     cluster.start(down)

@@ -64,7 +64,7 @@ async def leader_in_minority(context: FaultContext) -> Cuts:
 async def leader_alone(context: FaultContext) -> Cuts:
     leader = await steps.a_leader(context)
     rest = [number for number in context.cluster.numbers() if number != leader]
-    return Cuts(f"the leader {names([leader])} alone", between([leader], rest))
+    return Cuts(f"the leader {names([leader])} is isolated", between([leader], rest))
 
 
 async def everybody_alone(context: FaultContext) -> Cuts:
@@ -131,12 +131,12 @@ async def flap(context: FaultContext) -> None:
 
 def network(context: FaultContext) -> Namespaces:
     hosts = context.cluster.network
-    assert isinstance(hosts, Namespaces), "the fault's setting asks for them"
+    assert isinstance(hosts, Namespaces), "the fault's configuration requires them"
     return hosts
 
 
 async def apply_cuts(context: FaultContext, cuts: Cuts) -> None:
-    """Cut, in addition to what is cut already."""
+    """Cut these links, in addition to those already cut."""
     hosts = network(context)
     context.note(cuts.text)
     if cuts.pairs:

@@ -1,7 +1,7 @@
-"""Power cuts: what was not synced is lost, in part or wholly, on one machine or on many.
+"""Power cuts on one machine or many: unsynced data is partly or completely lost.
 
-The members run on lossy disks. Whichever blocks and names survive, a member must start again, and
-what was acknowledged must be there.
+The members run on lossy disks. Whichever blocks and names survive, a member must restart with all
+acknowledged writes.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ RECOVERY: Final = (
     "after directory sync",
     "after remove",
 )
-"""Every start passes these once it recovers, some of them several times."""
+"""The failpoints of recovery; every start reaches them, some several times."""
 
 
 async def slow(context: FaultContext, numbers: list[int]) -> None:
@@ -57,7 +57,7 @@ async def slow(context: FaultContext, numbers: list[int]) -> None:
 
 
 async def cut(context: FaultContext, numbers: list[int], mode: str) -> None:
-    """Cut the power of these members in the same moment, and wait until they are gone."""
+    """Cut the power of these members simultaneously, and wait until they have exited."""
     calls = []
     for number in numbers:
         context.cluster.expected_exits[number] = "power cut"
@@ -73,7 +73,7 @@ async def cut(context: FaultContext, numbers: list[int], mode: str) -> None:
 
 
 async def lose(context: FaultContext, victims: Victims, modes: tuple[str, ...]) -> None:
-    """The power goes; what was not synced is lost as far as one of these modes says."""
+    """Cut the power; one of these modes decides how much unsynced data is lost."""
     numbers = await victims(context)
     await slow(context, numbers)
     await cut(context, numbers, context.rng.choice(modes))
@@ -82,7 +82,7 @@ async def lose(context: FaultContext, victims: Victims, modes: tuple[str, ...]) 
 
 
 async def cut_between_steps(context: FaultContext) -> None:
-    """The power goes while a name or a write is not synced yet."""
+    """Cut the power while a directory entry or a write is not yet synced."""
     rng, cluster = context.rng, context.cluster
     number = cluster.pick(rng)
     cluster.expected_exits[number] = "power cut at a failpoint"
@@ -101,7 +101,7 @@ async def cut_between_steps(context: FaultContext) -> None:
 
 
 async def cut_in_recovery(context: FaultContext, victims: Victims) -> None:
-    """The power goes again and again while members recover from the last time."""
+    """Cut the power repeatedly while members recover from the previous cut."""
     numbers = await victims(context)
     await cut(context, numbers, context.rng.choice(("nothing", "some", "torn")))
     await asyncio.gather(*(_cut_in_starts(context, number) for number in numbers))

@@ -1,7 +1,7 @@
-"""Members are killed (SIGKILL), paused (SIGSTOP), kept down for long, or upgraded.
+"""Process faults: members are killed (SIGKILL), paused (SIGSTOP), kept down, or upgraded.
 
 A kill at a random moment usually hits an idle member. So most kills are delayed until a write is in
-flight, which is when there is something to lose.
+flight, because only then can data be lost.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault, FaultContext, Inject
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
 
-PENDING_SHARE: Final = 10 / 11  # ten times likelier while a write is pending
+PENDING_SHARE: Final = 10 / 11  # kills are 10 times more likely during a write
 PENDING_LIMIT_S: Final = 0.5
 PENDING_POLL_S: Final = 0.001
-DOWN_S: Final = 1.5  # the longest that a killed member stays down
+DOWN_S: Final = 1.5  # maximum downtime of a killed member
 PAUSE_S: Final = (1.0, 30.0)
-IN_FLIGHT_S: Final = 1.0  # for responses sent before a kill to arrive
+IN_FLIGHT_S: Final = 1.0  # time for responses sent before a kill to arrive
 WITHOUT_MAJORITY_S: Final = 3.0
 
 
@@ -38,7 +38,7 @@ def restore(cluster: ProcessCluster) -> None:
 
 
 def restore_daemons(cluster: ProcessCluster) -> None:
-    """Start and resume all daemons that were at work."""
+    """Start and resume all daemons that should be running."""
     for daemon in cluster.daemons:
         daemon.resume()
         if daemon.active and not daemon.running and not daemon.leaving:
@@ -46,7 +46,7 @@ def restore_daemons(cluster: ProcessCluster) -> None:
 
 
 async def kill(context: FaultContext, numbers: list[int]) -> None:
-    """Kill them in one moment, and start them one after the other."""
+    """Kill the members simultaneously, and restart them one at a time."""
     if context.rng.random() < PENDING_SHARE:
         await a_write_is_pending(context)
     await context.cluster.kill(numbers)
@@ -58,7 +58,7 @@ async def kill(context: FaultContext, numbers: list[int]) -> None:
 
 
 async def a_write_is_pending(context: FaultContext) -> None:
-    """Wait until a write is sent, though not for long: there may be no member to take it."""
+    """Wait briefly for a write to be in flight; there may be no member that accepts one."""
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + PENDING_LIMIT_S
     while not context.pending:
@@ -68,7 +68,7 @@ async def a_write_is_pending(context: FaultContext) -> None:
 
 
 async def pause(context: FaultContext, numbers: list[int]) -> None:
-    """Pause them for 1 to 30 seconds, short pauses being likelier."""
+    """Pause the members for 1 to 30 seconds; short pauses are more likely."""
     shortest_s, longest_s = PAUSE_S
     longest_s = max(shortest_s, min(longest_s, context.left_s))
     seconds = shortest_s * (longest_s / shortest_s) ** context.rng.random()
@@ -81,7 +81,7 @@ async def pause(context: FaultContext, numbers: list[int]) -> None:
 
 
 def names(numbers: Iterable[int]) -> str:
-    """Members as their logs name them."""
+    """The names of the members, as in their logs."""
     return ", ".join(f"m{number + 1}" for number in sorted(numbers))
 
 
@@ -95,7 +95,7 @@ def on(victims: Victims, inject: Callable[[FaultContext, list[int]], Awaitable[N
 
 
 async def _kill_again(context: FaultContext) -> None:
-    """Kill a member, and once more while it comes up."""
+    """Kill a member, and kill it again while it restarts."""
     number = context.cluster.pick(context.rng)
     for _ in range(context.rng.randint(2, 4)):
         await kill(context, [number])
@@ -103,7 +103,7 @@ async def _kill_again(context: FaultContext) -> None:
 
 
 async def _without_majority(context: FaultContext) -> None:
-    """Without a majority no write is acknowledged, and the others still serve local reads."""
+    """Without a quorum no write is acknowledged, but the survivors still serve local reads."""
     cluster = context.cluster
     numbers = await majority(context)
     await cluster.kill(numbers)
@@ -113,15 +113,17 @@ async def _without_majority(context: FaultContext) -> None:
     await asyncio.sleep(WITHOUT_MAJORITY_S)
     for number in set(cluster.numbers()).difference(numbers):
         if not await steps.store_index(cluster, number):
-            raise Violation(f"{names([number])} answers no plain read without a majority")
+            raise Violation(f"{names([number])} does not serve local reads without a quorum")
     if context.acknowledged > before:
-        raise Violation(f"{context.acknowledged - before} writes acknowledged without a majority")
+        raise Violation(
+            f"{context.acknowledged - before} writes were acknowledged without a quorum"
+        )
     cluster.start(numbers)
     await steps.wait_for_writes(context)
 
 
 async def _anything(context: FaultContext) -> None:
-    """Any of the others, kills of one being the most likely."""
+    """Inject a random process fault, most often the kill of one member."""
     acts = list(SHARES) if context.cluster.size > 1 else list(SHARES_ALONE)
     shares = [SHARES[act] for act in acts]
     await context.rng.choices(acts, shares)[0](context)
@@ -148,9 +150,9 @@ ANYTHING: Final = Fault("kill and pause anybody", 1, _anything)
 # A member is down until the others have discarded the entries it needs. It then catches up from a
 # snapshot, which includes the membership and the event history, and perhaps from a second one.
 
-# Under the harness, whose members keep few entries behind a snapshot; others keep 5000.
+# Harnessed members keep few entries after a snapshot; other members keep 5000.
 SNAPSHOTTING: Final = ClusterConfig(harnessed=True, flags=("--snapshot-count=50",))
-ENOUGH_WRITES: Final = 400  # several snapshots, and the log before them is gone
+ENOUGH_WRITES: Final = 400  # enough for several snapshots and a log compaction
 AWAY_LIMIT_S: Final = 60.0
 
 
@@ -158,7 +160,7 @@ async def away(context: FaultContext, writes: int) -> int:
     """Kill a member, restart it after `writes` writes, and return its number."""
     number = context.cluster.pick(context.rng)
     await context.cluster.kill([number])
-    context.note(f"{names([number])} is away for {writes} writes")
+    context.note(f"{names([number])} is down for {writes} writes")
     await steps.wait_for_writes(context, writes, AWAY_LIMIT_S)
     context.cluster.start([number])
     return number
@@ -169,8 +171,10 @@ async def _long_absence(context: FaultContext) -> None:
 
 
 async def _two_absences(context: FaultContext) -> None:
-    """Away again as soon as it is back, so that it gets the second snapshot while it is busy with
-    the first one; killed in between for good measure."""
+    """Take a member down twice, so that it receives a second snapshot while it installs the first.
+
+    The member is also killed in between.
+    """
     number = await away(context, ENOUGH_WRITES)
     await asyncio.sleep(context.rng.uniform(0.0, 1.5))
     await kill(context, [number])

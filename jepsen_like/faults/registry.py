@@ -47,8 +47,8 @@ BY_NAME: Final[dict[str, Fault]] = {fault.name: fault for fault in FAULTS}
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "All rows of the fault matrix, and why some cannot be tested here.",
-        {"run --fault 'two halves' --members 3 --seconds 20": "one of them"},
+        "List the fault matrix, with the reason for each fault that cannot run on this machine.",
+        {"run --fault 'two halves' --members 3 --seconds 20": "test one fault"},
     )
 
 

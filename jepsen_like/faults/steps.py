@@ -22,14 +22,14 @@ PROGRESS_S: Final = 30.0  # ten elections on a loaded machine; beyond it the clu
 REACH_S: Final = 15.0  # until a process that was started listens to its harness
 END_S: Final = 15.0
 KILLED: Final = -9
-STORM_TERMS: Final = 6  # one election may be split once or twice; a storm goes on and on
+STORM_TERMS: Final = 6  # allows for split votes; an election storm far exceeds it
 REQUEST_TIMEOUT_S: Final = 1.0
 TERM_S: Final = 3.0  # a member that does not report its term in time is not compared
 CATCH_UP_S: Final = 30.0
 
 
 async def until(what: str, reached: Callable[[], bool], limit_s: float) -> None:
-    """Wait. Raises Violation if it does not come about."""
+    """Wait for a condition. Raises Violation on timeout."""
     deadline = Deadline(limit_s)
     while not reached():
         await deadline.wait(f"not yet: {what}")
@@ -38,7 +38,7 @@ async def until(what: str, reached: Callable[[], bool], limit_s: float) -> None:
 async def wait_for_writes(
     context: FaultContext, writes: int = 1, limit_s: float = PROGRESS_S
 ) -> None:
-    """Wait for further acknowledged writes. Raises Violation if too few come."""
+    """Wait for more acknowledged writes. Raises Violation on timeout."""
     goal = context.acknowledged + writes
     await until(f"{writes} acknowledged writes", lambda: context.acknowledged >= goal, limit_s)
 
@@ -59,7 +59,7 @@ async def call_harness(
         try:
             await call()
         except (FileNotFoundError, ConnectionRefusedError) as error:
-            await deadline.wait(f"a harness does not listen: {error}")
+            await deadline.wait(f"cannot reach a member's control socket: {error}")
         except (ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError):
             return False
         else:
@@ -69,19 +69,20 @@ async def call_harness(
 async def wait_for_end(
     context: FaultContext, number: int, statuses: tuple[int, ...], within_s: float
 ) -> None:
-    """Wait for an end that was announced. Raises Violation if it does not come, or differs."""
+    """Wait for an expected exit. Raises Violation on timeout or an unexpected status."""
     status = await context.cluster.ended(number, within_s)
     member = context.cluster.member(number)
     if status is None:
-        raise Violation(f"{member.name} did not end within {within_s:.0f} s:\n{member.log_tail()}")
+        raise Violation(f"{member.name} did not exit within {within_s:.0f} s:\n{member.log_tail()}")
     if status not in statuses:
         raise Violation(
-            f"{member.name} ended with {status}, not one of {statuses}:\n{member.log_tail()}"
+            f"{member.name} exited with status {status}, expected one of "
+            f"{statuses}:\n{member.log_tail()}"
         )
 
 
 async def wait_until_serving(context: FaultContext, number: int) -> None:
-    """Wait until a member serves and knows a leader. Raises Violation if it does not come to it."""
+    """Wait until a member serves requests and has a leader. Raises Violation on timeout."""
     member = context.cluster.member(number)
     deadline = Deadline(PROGRESS_S)
     while True:
@@ -89,7 +90,7 @@ async def wait_until_serving(context: FaultContext, number: int) -> None:
         with contextlib.suppress(OSError, LookupError, TypeError, AssertionError):
             if await asyncio.to_thread(member.ready):
                 return
-        await deadline.wait(lambda: f"{member.name} does not serve:\n{member.log_tail()}")
+        await deadline.wait(lambda: f"{member.name} is not serving:\n{member.log_tail()}")
 
 
 async def wait_until_all_vote(cluster: ProcessCluster) -> None:
@@ -100,7 +101,7 @@ async def wait_until_all_vote(cluster: ProcessCluster) -> None:
     deadline = Deadline(PROGRESS_S)
     while cluster.joining and not await _count_all(cluster):
         cluster.check_alive()
-        await deadline.wait("members that were added do not vote")
+        await deadline.wait("the added members were not promoted to voters")
     cluster.joining.clear()
 
 
@@ -203,7 +204,7 @@ async def leader(context: FaultContext) -> list[int]:
 
 
 async def majority(context: FaultContext) -> list[int]:
-    """As few as can outvote the others."""
+    """The smallest majority of the members."""
     return context.rng.sample(context.cluster.numbers(), context.cluster.size // 2 + 1)
 
 

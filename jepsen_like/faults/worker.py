@@ -105,7 +105,7 @@ async def _reboot(context: FaultContext) -> None:
                     raise Violation(f"told {actions}, not {expected}")
             return all(len(actions) == len(expected) for actions in reported)
 
-        await _until(f"everybody is told {expected}", reached)
+        await _until(f"every server returns {expected}", reached)
 
     proxy = Proxy(cluster.directory, cluster.initial_cluster(), name="worker-proxy")
     worker = Worker(proxy)
@@ -116,22 +116,25 @@ async def _reboot(context: FaultContext) -> None:
             for url, actions in zip(urls, reported, strict=True):
                 tasks.append(asyncio.create_task(_dependent(url, begin, actions)))
             worker.boot()
-            await _until("the worker works", lambda: worker.setting == "red")
+            await _until("the worker is running", lambda: worker.setting == "red")
             await all_received("set")
             await asyncio.sleep(TTL_S + QUIET_S)  # longer than an announcement lasts by itself
             await all_received("set")
             await worker.die()
-            context.note("the worker is dead; it was announced all the time")
+            context.note("the worker is dead; its registration never lapsed")
             await operator.set(SETTING_KEY, "green")
             await all_received("set", "expire")
             worker.boot()
-            await _until("the worker works again", lambda: worker.setting == "green")
+            await _until("the worker is running again", lambda: worker.setting == "green")
             await all_received("set", "expire", "set")
             await operator.set(SETTING_KEY, "blue")
-            await _until("the worker hears of the setting", lambda: worker.setting == "blue")
+            await _until("the worker receives the setting", lambda: worker.setting == "blue")
             await asyncio.sleep(QUIET_S)
             await all_received("set", "expire", "set")
-            context.note("the worker is back, announced once, and has what was set meanwhile")
+            context.note(
+                "the worker is back, is registered once, and has the settings written during its "
+                "outage"
+            )
             await worker.die()
             await all_received("set", "expire", "set", "expire")  # the next injection starts clean
         finally:

@@ -30,7 +30,7 @@ from kvraft.server.bootstrap import settings as server_settings
 SEGMENT_BYTES: Final = 1 << 16
 """Small, so that segments are cut and purged during a test."""
 KEPT_ENTRIES: Final = 300
-"""Few, so that a member that was away for a moment needs a snapshot."""
+"""Few, so that a member needs a snapshot after a short outage."""
 
 
 class Harness:
@@ -79,12 +79,12 @@ class Harness:
 
     def _power_cut(self, mode: str, seed: int | None = None) -> NoReturn:
         if self.lossy is None:
-            raise ValueError("this disk does not lose anything")
+            raise ValueError("this disk cannot simulate data loss")
         self.lossy.power_cut(mode, self._rng.getrandbits(32) if seed is None else seed)
 
     def _disk(self, **settings: float) -> None:
         if self.lossy is None:
-            raise ValueError("this disk does what it should")
+            raise ValueError("this disk cannot simulate faults")
         for name, value in settings.items():
             if name not in vars(Faults()):
                 raise ValueError(f"a disk has no {name}")
@@ -94,15 +94,17 @@ class Harness:
 def _lossy(words: list[str], seed: int) -> LossyFiles | None:
     settings = server_settings.parse(words, os.environ)
     if isinstance(settings, server_settings.Exit):
-        return None  # there will be no member; the server says so itself
+        return None  # no member will start; the server reports the error
     return LossyFiles(filter(None, (settings.data_dir, settings.wal_dir)), seed)
 
 
 def _inject_files(files: Files) -> None:
-    """Where a member would take the real disk, it gets this one."""
+    """Replace the member's real disk with this one."""
     for module in (lifecycle, initial_state):
         if vars(module).get("PosixFiles") is not PosixFiles:
-            raise AttributeError(f"{module.__name__} takes its disk from elsewhere now")
+            raise AttributeError(
+                f"cannot replace the disk: {module.__name__} no longer has the patched attribute"
+            )
         module.PosixFiles = lambda: files  # type: ignore[attr-defined]
 
 
@@ -117,7 +119,9 @@ def _cut_segments_at(size_bytes: int) -> None:
 
 def _keep_entries(number: int) -> None:
     if "SNAPSHOT_KEEP_ENTRIES" not in vars(replica_builder):
-        raise AttributeError("how many entries are kept behind a snapshot is set elsewhere now")
+        raise AttributeError(
+            "cannot set the number of entries kept after a snapshot: the setting has moved"
+        )
     vars(replica_builder)["SNAPSHOT_KEEP_ENTRIES"] = number
 
 
@@ -136,9 +140,9 @@ def _parse(own: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m jepsen_like.member", usage="%(prog)s [options] -- FLAGS-OF-KVRAFT"
     )
-    parser.add_argument("--control", required=True, help="Unix socket to listen at")
+    parser.add_argument("--control", required=True, help="path of the Unix control socket")
     parser.add_argument("--disk", choices=("lossy", "posix"), default="lossy")
-    parser.add_argument("--mutant", default="", help="plant this bug")
+    parser.add_argument("--mutant", default="", help="inject this known bug")
     parser.add_argument("--arm", action="append", default=[], metavar="NAME=DO[:AFTER[:SECONDS]]")
     parser.add_argument("--segment-bytes", type=int, default=SEGMENT_BYTES)
     parser.add_argument("--kept-entries", type=int, default=KEPT_ENTRIES)
@@ -147,7 +151,7 @@ def _parse(own: list[str]) -> argparse.Namespace:
 
 
 def run(arguments: list[str]) -> None:
-    """The command; ends the process as the server does."""
+    """Run the command, and exit as the server does."""
     border = arguments.index("--") if "--" in arguments else len(arguments)
     own, words = arguments[:border], arguments[border + 1 :]
     options = _parse(own)

@@ -32,8 +32,11 @@ class Control:
     async def arm(
         self, point: str, do: str, after: int = 1, seconds: float = 0.0, mode: str = ""
     ) -> None:
-        """At the `after`-th passing of this failpoint from now: "kill", "power" (cut, of this
-        mode), "sleep" (for so many seconds) or "error"."""
+        """Arm a failpoint for its `after`-th hit from now.
+
+        The actions are "kill", "power" (a power cut in `mode`), "sleep" (for `seconds`) and
+        "error".
+        """
         await self._call("arm", point=point, do=do, after=after, seconds=seconds, mode=mode)
 
     async def disarm(self) -> None:
@@ -44,8 +47,10 @@ class Control:
         await self._call("block", seconds=seconds)
 
     async def power_cut(self, mode: str = "nothing", seed: int = 0) -> None:
-        """Cut the power: what was not synced is lost but for what `mode` lets through ("nothing",
-        "everything", "some", "torn"), and the process is gone when this returns."""
+        """Cut the power; the process has exited when this returns.
+
+        `mode` decides how much unsynced data survives: "nothing", "everything", "some" or "torn".
+        """
         with contextlib.suppress(
             ConnectionResetError, BrokenPipeError, asyncio.IncompleteReadError
         ):
@@ -56,7 +61,7 @@ class Control:
         await self._call("disk", **how)
 
     async def passed(self) -> dict[str, int]:
-        """How often this process has passed each failpoint."""
+        """How often this process has hit each failpoint."""
         counts: dict[str, int] = await self._call("passed")
         return counts
 

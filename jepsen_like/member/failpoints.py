@@ -21,13 +21,13 @@ ACTIONS: Final = ("kill", "power", "sleep", "error")
 
 
 class FailpointAction(NamedTuple):
-    """What an armed failpoint does, and at which passing from now."""
+    """The action of an armed failpoint, and the hit at which it fires."""
 
     do: str
     after: int = 1
     seconds: float = 0.0
     mode: str = ""
-    """Of a power cut; empty: any."""
+    """The mode of a power cut; empty for a random one."""
 
 
 class Failpoints:
@@ -40,7 +40,9 @@ class Failpoints:
         self.passed: dict[str, int] = {}
 
     def declare(self, names: Iterable[str], error: Callable[[], Exception] | None) -> None:
-        """Make failpoints known; `error` makes what "error" raises there, None: nothing can."""
+        """Register failpoints; `error` creates the exception for "error", or is None if none
+        applies.
+        """
         for name in names:
             if name in self._errors:
                 raise ValueError(f"two failpoints named {name!r}")
@@ -51,13 +53,15 @@ class Failpoints:
         return sorted(self._errors)
 
     def arm(self, name: str, order: FailpointAction) -> None:
-        """Raises ValueError for what does not exist."""
+        """Arm a failpoint. Raises ValueError for an unknown failpoint or action."""
         if name not in self._errors:
-            raise ValueError(f"no failpoint {name!r}; there are: {', '.join(self.names())}")
+            raise ValueError(
+                f"unknown failpoint {name!r}; choose one of: {', '.join(self.names())}"
+            )
         if order.do not in ACTIONS or order.after < 1:
-            raise ValueError(f"cannot do {order.do!r} at passing {order.after}")
+            raise ValueError(f"cannot do {order.do!r} at hit {order.after}")
         if order.do == "power" and self._power_cut is None:
-            raise ValueError("this disk does not lose anything")
+            raise ValueError("this disk cannot simulate data loss")
         if order.do == "error" and self._errors[name] is None:
             raise ValueError(f"no call can fail at {name!r}")
         with self._mutex:
@@ -68,7 +72,7 @@ class Failpoints:
             self._armed.clear()
 
     def hit(self, name: str) -> None:
-        """Pass a failpoint, and do what it is armed for."""
+        """Count a hit, and run the action if the failpoint is armed."""
         self.passed[name] += 1
         if name not in self._armed:
             return

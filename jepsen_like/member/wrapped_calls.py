@@ -45,7 +45,7 @@ def _is_own(table: ProposalTable, request_id: int, *_: object) -> bool:
 
 
 WRAPPED: Final = (
-    # what one round of work does, in its order
+    # the steps of one Ready loop iteration, in order
     WrappedCall("save", Storage, "save", fails=True),
     WrappedCall("hard state", Wal, "_put_state", fails=True),
     WrappedCall("persisted", ReadyLoop, "_persisted"),
@@ -71,7 +71,7 @@ WRAPPED: Final = (
 
 
 def install(points: Failpoints) -> None:
-    """Wrap all places. Raises AttributeError for one that is gone."""
+    """Wrap all functions. Raises AttributeError if one no longer exists."""
     for wrapped in WRAPPED:
         original = _present(wrapped)
         names = (f"before {wrapped.name}", f"after {wrapped.name}")

@@ -22,26 +22,34 @@ TEXT_WIDTH = 110  # of a verdict's text in the table
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Plant each known bug in the production code, and see that the run named for it objects.\n"
-        "One that survives is a blind spot of the harness: status 1.",
+        "Inject each known bug (a mutant) into the production code, and check that its test "
+        "catches it.\nA surviving mutant is a gap in the tests, and makes the exit status 1.",
         {
-            "mutants": "all, on all cores",
+            "mutants": "test all mutants, on all cores",
             "mutants --only 'two votes'": "one",
-            "mutants --procs": "four of them in real members, half a minute",
+            "mutants --procs": "test four mutants in real members (30 seconds)",
         },
     )
     parser.add_argument(
-        "--list", action="store_true", help="say where each comes from and what is to catch it"
+        "--list",
+        action="store_true",
+        help="list the mutants, with their origins and the tests that must catch them",
     )
     parser.add_argument(
-        "--only", action="append", default=[], metavar="NAME", help="just this one; repeatable"
+        "--only",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="test only this mutant; repeatable",
     )
     parser.add_argument(
-        "--procs", action="store_true", help="in real members, caught by a stage of a campaign"
+        "--procs",
+        action="store_true",
+        help="inject the mutants into real members, and catch them with campaign stages",
     )
     parser.add_argument(
         "--jobs", type=natural, default=multiprocessing.cpu_count(), metavar="N",
-        help="processes (one per core); --procs has one stage at a time",
+        help="number of worker processes; --procs runs one stage at a time (default: one per core)",
     )  # fmt: skip
 
 
@@ -50,7 +58,7 @@ def run(options: argparse.Namespace, try_stage: runner.StageRunner | None = None
     try:
         chosen = [by_name(name) for name in options.only] or list(MUTANTS)
     except KeyError as missing:
-        print(f"no such mutant: {missing}; --list names them", file=sys.stderr)
+        print(f"unknown mutant: {missing}; --list shows all names", file=sys.stderr)
         return USAGE_ERROR
     if options.list:
         for mutant in chosen:
@@ -58,7 +66,7 @@ def run(options: argparse.Namespace, try_stage: runner.StageRunner | None = None
         return 0
     if not inspect.isfunction(RaftCore.step):
         print(
-            f"no bug can be planted in {core.__file__}, which is compiled: run this on the sources",
+            f"cannot inject bugs: {core.__file__} is compiled; run this command on the plain build",
             file=sys.stderr,
         )
         return USAGE_ERROR

@@ -25,7 +25,7 @@ class SimRuns(NamedTuple):
     expects: str
     """A pattern that the verdict must contain: the reason for which the run is to fail."""
     seeds: int = 40
-    """How many are tried, from 1 on."""
+    """The number of seeds to try, starting at 1."""
     script: tuple[Action, ...] = ()
     """The actions on the cluster; without a script the seed draws them."""
 
@@ -37,14 +37,14 @@ class LayerRuns(NamedTuple):
     expects: str
     """A pattern that the verdict must contain."""
     seeds: int = 40
-    """How many are tried, from 1 on."""
+    """The number of seeds to try, starting at 1."""
 
 
 class OneTest(NamedTuple):
     """A deterministic test of the suite: a scenario, a history of power cuts, a regression."""
 
     test: str
-    """As pytest names it: path::function."""
+    """The pytest node ID: path::function."""
     expects: str
     """A pattern that the message, or the failed line with its place, must contain."""
     arguments: tuple[Any, ...] = ()
@@ -60,7 +60,7 @@ class ProcessRun(NamedTuple):
     expects: str
     """A pattern that the reason of the stage's verdict must contain."""
     seconds: float = 10.0
-    """Of load."""
+    """The duration of the load."""
 
 
 NamedRun = SimRuns | LayerRuns | OneTest | ProcessRun
@@ -71,12 +71,12 @@ class Mutant(NamedTuple):
 
     name: str
     mistake: str
-    """One sentence."""
+    """The bug, in one sentence."""
     origin: str
     """The bug of another implementation that it repeats; empty for one of our own."""
     patches: Callable[[], list[Patch]]
     caught_by: tuple[NamedRun, ...]
-    """Each of them catches it by itself."""
+    """Runs that must each catch the mutant."""
 
 
 def define(

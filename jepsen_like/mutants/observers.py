@@ -112,29 +112,30 @@ def _trusts_heartbeats(feeds: Feeds) -> None:
 
 MUTANTS: Final = (
     define(
-        "feed what is not applied", "A source sends entries that may still be taken back.",
+        "feed what is not applied", "A source sends uncommitted entries to its observers.",
         _sends_what_is_not_applied,
         SimRuns(OBSERVED, "but no member has applied more"),
     ),
     define(
-        "go on one entry late", "An observer that comes back is sent all but the next entry.",
+        "go on one entry late", "A reconnecting observer misses the next entry.",
         _resumes_too_late,
         SimRuns(OBSERVED, "is fed wrongly"),
     ),
     define(
         "changes lost during a snapshot",
-        "What is applied while an observer gets a snapshot is never sent to it.",
+        "Entries applied while an observer receives a snapshot are never sent to it.",
         _forgets_changes_during_a_snapshot,
         SimRuns(OBSERVED, "is fed wrongly"),
     ),
     define(
         "answer before it shows",
-        "A write through an observer is answered before the observer shows it.",
+        "An observer acknowledges a write before it has applied that write.",
         _responds_too_early,
         SimRuns(OBSERVED, "yet comes before it"),
     ),
     define(
-        "observers in a circle", "Observers that follow each other take that for a source.",
+        "observers in a circle",
+        "Observers that follow each other in a cycle consider themselves connected.",
         _circles,
         OneTest(
             "tests/server/observer/test_feeds.py::test_observers_that_follow_each_other_notice",
@@ -153,18 +154,18 @@ MUTANTS: Final = (
     ),
     define(
         "history by index and term",
-        "A source takes an observer with a matching index and term for one of its own history.",
+        "A source assumes that an observer with a matching index and term shares its history.",
         _trusts_index_and_term,
-        SimRuns(REPLACED, "is no prefix of the cluster's"),
+        SimRuns(REPLACED, "is not a prefix of the cluster's"),
     ),
     define(
         "current by heartbeat",
-        "A member that knows a leader tells its observers that they are current.",
+        "A member reports its observers as current merely because it knows a leader.",
         _trusts_heartbeats,
         SimRuns(STALE_SOURCES, "was committed before"),
     ),
     define(
-        "observer expires keys", "An observer lets keys expire by a clock of its own.",
+        "observer expires keys", "An observer expires keys by its own clock.",
         _expires_by_itself,
         SimRuns(OBSERVED, "differ"),
     ),

@@ -85,7 +85,7 @@ _FULL: Final = ROUGH._replace(faults=("full disk", "power", "power everywhere"),
 
 MUTANTS: Final = (
     define(
-        "saved by submitting", "What was given to the disk counts as durable.",
+        "saved by submitting", "A write counts as durable as soon as it is submitted to the disk.",
         _saved_by_submitting,
         SimRuns(ROUGH, _LOST),
     ),
@@ -100,27 +100,27 @@ MUTANTS: Final = (
         SimRuns(ROUGH, _LOST + "|by a vote not saved"),
     ),
     define(
-        "full disk believed", "What found no space counts as durable.",
+        "full disk believed", "A write that failed on a full disk counts as durable.",
         _full_disk_believed,
         SimRuns(_FULL, _LOST + "|do not follow log end"),
     ),
     define(
-        "broken disk believed", "A batch whose sync has failed counts as durable.",
+        "broken disk believed", "A batch whose sync failed counts as durable.",
         _broken_disk_believed,
         SimRuns(_FULL._replace(faults=("failed sync", "power", "power everywhere")), _LOST),
     ),
     define(
-        "given up on a full disk", "A write that found no space is not tried again.",
+        "given up on a full disk", "A write that failed on a full disk is not retried.",
         _given_up_on_a_full_disk,
         SimRuns(_FULL._replace(faults=("full disk",)), _STILL),
     ),
     define(
-        "received snapshot not adopted", "The log goes on as if no snapshot had come.",
+        "received snapshot not adopted", "The log continues as if no snapshot had been received.",
         _received_snapshot_not_adopted,
         SimRuns(ROUGH._replace(snapshot_count=20), _LOST + "|do not follow log end"),
     ),
     define(
-        "promises kept back", "Frames that waited for the disk never leave.",
+        "promises kept back", "Frames that waited for a sync are never sent.",
         _promises_kept_back,
         SimRuns(ROUGH, _STILL),
     ),

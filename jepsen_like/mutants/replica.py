@@ -134,7 +134,8 @@ MUTANTS: Final = (
     ),
     define(
         "session outlives its term",
-        "A follower goes on with the session of its leader's last term, and is refused for ever.",
+        "A follower keeps the session of its leader's previous term, and is rejected "
+        "indefinitely.",
         _session_outlives_term,
         SimRuns(
             ROUGH._replace(faults=("isolate leader", "pause", "kill leader")), "did not serve"
@@ -142,12 +143,12 @@ MUTANTS: Final = (
     ),
     define(
         "answered write proposed",
-        "A write that was given up before a leader got it is proposed all the same.",
+        "A write that was abandoned before it reached a leader is still proposed.",
         _completed_write_proposed,
-        SimRuns(ROUGH._replace(request_timeout_ms=200), "answered failed, yet applied"),
+        SimRuns(ROUGH._replace(request_timeout_ms=200), "reported as failed, yet applied"),
     ),
     define(
-        "late answer to a read", "An answer to reads that were given up counts for later ones.",
+        "late answer to a read", "A response to abandoned reads is used for later reads.",
         _late_reply_to_a_read,
         SimRuns(
             ROUGH._replace(
@@ -158,12 +159,12 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "timeout called definite", "A write that timed out is answered as certainly not done.",
+        "timeout called definite", "A write that timed out is reported as certainly not applied.",
         _timeout_called_definite,
-        SimRuns(ROUGH._replace(request_timeout_ms=300), "answered failed, yet applied"),
+        SimRuns(ROUGH._replace(request_timeout_ms=300), "reported as failed, yet applied"),
     ),
     define(
-        "expire by local clock", "The time of the log is taken from the wall clock.",
+        "expire by local clock", "Log time is taken from the wall clock.",
         _expiry_by_local_clock,
         SimRuns(
             ROUGH._replace(faults=("wall jump", "kill leader")),
@@ -172,7 +173,7 @@ MUTANTS: Final = (
         origin="expiry by a fast clock",
     ),
     define(
-        "surplus taken off at once", "Log time goes back while it wears off a surplus.",
+        "surplus taken off at once", "Log time goes backwards when it is ahead of the clock.",
         _surplus_taken_off_at_once,
         OneTest(
             "tests/core/replica/test_log_time.py::"
@@ -181,7 +182,8 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "serve while replaying", "A restarted member serves before it has applied what it knew.",
+        "serve while replaying",
+        "A restarted member serves requests before it has applied its committed entries.",
         _serve_while_replaying,
         SimRuns(ROUGH, "serves at log index"),
         OneTest(
@@ -194,9 +196,10 @@ MUTANTS: Final = (
     ),
     define(
         "old judgement counts",
-        "A write is made that users and roles allowed as they were at a member that was away.",
+        "A write is applied although a lagging member authorized it with outdated users and "
+        "roles.",
         _old_authorization_counts,
-        SimRuns(ROUGH._replace(auth_every_ms=200), "was judged by"),
+        SimRuns(ROUGH._replace(auth_every_ms=200), "was authorized by"),
         OneTest(
             "tests/core/replica/test_authorization.py::"
             "test_a_member_that_was_cut_off_writes_nothing_by_old_records",
@@ -205,9 +208,9 @@ MUTANTS: Final = (
     ),
     define(
         "inherited changes unknown",
-        "A new leader does not know that users or roles are changed in the log that it inherited.",
+        "A new leader misses changes to users and roles in the log that it inherited.",
         _inherited_changes_unknown,
-        SimRuns(ROUGH._replace(auth_every_ms=200), "was judged by"),
+        SimRuns(ROUGH._replace(auth_every_ms=200), "was authorized by"),
         OneTest(
             "tests/core/replica/test_authorization.py::"
             "test_a_new_leader_trusts_no_authorization_from_before_its_time",

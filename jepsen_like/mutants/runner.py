@@ -35,7 +35,7 @@ from jepsen_like.sim.layers.command import run_layer
 from jepsen_like.sim.run import Run
 from kvraft.core.raft import invariants
 
-RUN_LIMIT_S: Final = 300  # a mistake may send a run into an endless circle
+RUN_LIMIT_S: Final = 300  # a mutant may cause an infinite loop
 VERDICTS: Final = (
     "Violation", "InvariantViolation", "AssertionError", "Corrupt", "DataLost", "DiskFailed",
     "Failed",
@@ -93,7 +93,7 @@ def _check(mutant: Mutant, run: NamedRun, try_stage: StageRunner | None) -> Muta
             else:
                 where, caught, verdict = _call(mutant.patches, run)
     except RunTimeout:
-        where, caught, verdict = describe(run), False, f"no end within {RUN_LIMIT_S} s"
+        where, caught, verdict = describe(run), False, f"timed out after {RUN_LIMIT_S} s"
     return MutantVerdict(mutant.name, where, caught, verdict, time.monotonic() - began)
 
 
@@ -119,7 +119,7 @@ def _time_limit() -> Iterator[None]:
 def _try_seeds(
     patches: Callable[[], list[Patch]], run: SimRuns | LayerRuns
 ) -> tuple[str, bool, str]:
-    """Try seeds until one ends as expected; then the same one must pass without the mistake."""
+    """Try seeds until one fails as expected; that seed must then pass without the mutant."""
     last = "survived"
     for seed in range(1, run.seeds + 1):
         with patched(patches):
@@ -132,7 +132,11 @@ def _try_seeds(
         where = f"{describe(run)}, seed {seed}"
         clean = _failure_of(run, seed)
         if clean:
-            return where, False, f"fails without the mistake: {clean.strip().splitlines()[-1]}"
+            return (
+                where,
+                False,
+                (f"fails even without the mutant: {clean.strip().splitlines()[-1]}"),
+            )
         return where, True, last
     return f"{describe(run)}, seeds 1-{run.seeds}", False, last
 
@@ -150,7 +154,7 @@ def _call(patches: Callable[[], list[Patch]], run: OneTest) -> tuple[str, bool, 
     function = find(run.test)
     clean = _failure(function, run.arguments)
     if clean:
-        return describe(run), False, f"fails without the mistake: {clean}"
+        return describe(run), False, f"fails even without the mutant: {clean}"
     with patched(patches), patched(_without_invariants if run.blind else list):
         verdict = _failure(function, run.arguments)
     caught = verdict.startswith(VERDICTS) and re.search(run.expects, verdict) is not None

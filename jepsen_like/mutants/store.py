@@ -79,7 +79,7 @@ def _created_again_at_its_end(original: Function, event: Event, key: bytes) -> A
 
 MUTANTS: Final = (
     define(
-        "drop an event on overflow", "A full watch queue loses events in silence.",
+        "drop an event on overflow", "A full watch queue silently drops events.",
         _drop_on_overflow,
         SimRuns(
             ROUGH._replace(
@@ -91,13 +91,14 @@ MUTANTS: Final = (
         ProcessRun("pause one", 3, "left out|was never delivered|owed is"),
     ),
     define(
-        "future index ignored", "A watch on an index to come gets the next event there is.",
+        "future index ignored",
+        "A watch on a future index receives the next event, whatever its index.",
         _future_index_ignored,
         OneTest("tests/core/store/test_watch.py::test_an_index_to_come", "assert"),
         origin="watch on a future index",
     ),
     define(
-        "quiet watch cleared", "A watch ends when the history no longer reaches its beginning.",
+        "quiet watch cleared", "A watch is closed when its start index leaves the event history.",
         _quiet_watch_cleared,
         OneTest(
             "tests/system/regressions/test_bugs_of_others.py::"
@@ -120,17 +121,20 @@ MUTANTS: Final = (
         ),
     ),
     define(
-        "expired directory unnoticed", "Who watches a key is not told when its directory expires.",
+        "expired directory unnoticed",
+        "The watchers of a key are not notified when its directory expires.",
         _expired_directory_unnoticed,
         SimRuns(ROUGH._replace(watch_share=0.2), "never delivered|owed is"),
     ),
     define(
-        "told of what never was", "Watchers of absent keys are told of the end of a directory.",
+        "told of what never was",
+        "Watchers of nonexistent keys are notified when a directory is removed.",
         lambda: [(watch, "_exists", lambda node, names: True)],
         SimRuns(ROUGH._replace(watch_share=0.2), "owed is"),
     ),
     define(
-        "created again at its end", "A removal shows the last change as the creation.",
+        "created again at its end",
+        "A delete event reports the key's modifiedIndex as its createdIndex.",
         _created_again_at_its_end,
         SimRuns(ROUGH, "store index .* shows"),
     ),

@@ -125,7 +125,7 @@ class AuthWorkload:
                 present = {name: records.get(name) for name in authorizer.records}
                 if authorizer.seen != present:
                     raise Violation(
-                        f"log index {applied.entry.index} was judged by {authorizer.seen}, "
+                        f"log index {applied.entry.index} was authorized by {authorizer.seen}, "
                         f"but the log before it has {present}"
                     )
             request = applied.request

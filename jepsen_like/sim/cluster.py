@@ -192,7 +192,7 @@ class Cluster:
         for member in self._healed():
             if member.replica.applied_index < len(self.agreed.entries):
                 raise Violation(
-                    f"member {member.number} stands at {member.replica.applied_index}, but "
+                    f"member {member.number} is at index {member.replica.applied_index}, but "
                     f"{len(self.agreed.entries)} entries were applied in the cluster"
                 )
             member.check_digest()

@@ -32,16 +32,22 @@ HOUR_NS: Final = 3600 * SECOND_NS
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Simulate whole clusters under faults, one from each seed, and check every promise.",
+        "Simulate clusters under faults, one per seed, and check every guarantee.",
         {
-            "sim": "2 000 seeds, some minutes",
-            "sim --seed 17": "one, step for step the same each time",
-            "sim --seed 1 --runs 100": "a hundred",
+            "sim": "run 2,000 seeds (several minutes)",
+            "sim --seed 17": "run one seed; every run of it is identical",
+            "sim --seed 1 --runs 100": "run 100 seeds",
         },
     )
     add_seeds(parser)
-    parser.add_argument("--safety-ms", type=natural, help="virtual length of the phase with faults")
-    parser.add_argument("--shape", action="store_true", help="only print what each seed draws")
+    parser.add_argument(
+        "--safety-ms", type=natural, help="duration of the fault phase in virtual milliseconds"
+    )
+    parser.add_argument(
+        "--shape",
+        action="store_true",
+        help="print the configuration of each seed without running it",
+    )
 
 
 def run(options: argparse.Namespace) -> int:
@@ -90,9 +96,9 @@ class Total:
     def print_summary(self) -> None:
         actions = {*ACTIONS, *NAMES.values(), "start member", "lose machine"}
         done = {name: n for name, n in self._faults.items() if name in actions}
-        _print_counts("done to the clusters:", done)
+        _print_counts("injected faults and changes:", done)
         _print_counts(
-            "what came of it:", {n: c for n, c in self._faults.items() if n not in actions}
+            "observed effects:", {n: c for n, c in self._faults.items() if n not in actions}
         )
         clients = ", ".join(f"{count} {name}" for name, count in self._counts.items())
         print(f"clients saw:  {clients}")

@@ -104,7 +104,7 @@ ELECTION_STORM_FAULTS = (
 
 
 CHANGE_SHARE = 0.3  # of the runs: members are added, moved, removed and replaced
-SNAPSHOT_SHARE = 0.1  # of the runs: members fall behind all the time and live on snapshots
+SNAPSHOT_SHARE = 0.1  # of the runs: members constantly lag and need snapshots
 SNAPSHOT_FAULTS = (
     "long absence", "slow disk", "kill", "pause", "partition", "one way", "slow link",
     "isolate leader", "power", "clog", "two snapshots",

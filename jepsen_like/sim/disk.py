@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 LATE_SHARE: Final = 0.3  # of the writes to a full disk: they fail only at the sync
 BLOCK: Final = 512
 MODES: Final = ("nothing", "everything", "some", "torn")
-"""How much of what was not synced survives a power cut; torn: only what was written first."""
+"""How much unsynced data survives a power cut; "torn" keeps a prefix of the writes."""
 
 
 class PowerCut(BaseException):

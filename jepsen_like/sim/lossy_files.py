@@ -1,11 +1,11 @@
-"""The disk of the simulator with a real directory as its platter.
+"""The simulator's disk, with a real directory as its durable storage.
 
-What the process sees is in its memory. What is certain, and nothing else, is in the real files:
-content once the file was synced, a name once its directory was. So SIGKILL loses exactly what a
-power cut would with nothing let through, and `power_cut` first lets through a part, chosen by the
-very rules of the simulator. What a power cut may leave is decided in `sim/disk.py` alone.
+The process sees an in-memory cache. The real files hold only durable data: content after the file
+was synced, and a name after its directory was synced. So SIGKILL loses all unsynced data, like the
+worst power cut. `power_cut` first writes a part of that data, chosen by the simulator's rules in
+`sim/disk.py`.
 
-A lock is not a matter of the platter: it is taken on the real file at once.
+Locks are not simulated: they are taken on the real file immediately.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Faults:
 
 
 class FaultyDisk(Disk):
-    """A disk that has room as long as the faults say so."""
+    """A disk that is full only while a fault is active."""
 
     def __init__(self, rng: random.Random, faults: Faults) -> None:
         super().__init__(rng)
@@ -54,7 +54,7 @@ class LossyFiles(DiskFiles):
         super().__init__(FaultyDisk(self._rng, self.faults))
         self._mutex = threading.RLock()
         self._posix = PosixFiles()
-        self._real_paths: dict[Inode, str] = {}  # which real file holds what is certain of an inode
+        self._real_paths: dict[Inode, str] = {}  # the real file with an inode's durable content
         self._locks: set[int] = set()
         for root in roots:
             self._load(os.path.abspath(root))
@@ -72,12 +72,12 @@ class LossyFiles(DiskFiles):
             for name in names:
                 path = f"{directory}/{name}"
                 if name.endswith(_MIRRORED):
-                    os.unlink(path)  # SIGKILL while it was made
+                    os.unlink(path)  # left by a SIGKILL during its creation
                 elif path not in self._disk.names:
                     self._take(path)
 
     def _take(self, path: str) -> None:
-        """A real file as it is, all of it certain."""
+        """Load a real file; all of its content is durable."""
         self._real_paths[self._disk.put(path, self._posix.read(path))] = path
 
     # --- the calls that change something ------------------------------------------------
@@ -88,7 +88,7 @@ class LossyFiles(DiskFiles):
 
     def write(self, handle: int, data: bytes) -> int:
         with self._mutex:
-            if self.faults.short_writes and len(data) > 2:  # one missing byte looks like damage
+            if self.faults.short_writes and len(data) > 2:  # one missing byte looks like corruption
                 data = data[: self._rng.randint(1, len(data) - 2)]
             return super().write(handle, data)
 
@@ -159,7 +159,7 @@ class LossyFiles(DiskFiles):
                 super().close(handle)
 
     def lock(self, path: str) -> int:
-        """See `Files.lock`. The handle is negative, to tell it from those of the disk."""
+        """See `Files.lock`. The handle is negative, to distinguish it from the disk's handles."""
         path = os.path.abspath(path)
         with self._mutex:
             os.makedirs(parent(path), DIRECTORY_MODE, exist_ok=True)
@@ -197,14 +197,14 @@ class LossyFiles(DiskFiles):
     # --- the platter --------------------------------------------------------------------
 
     def power_cut(self, mode: str, seed: int) -> NoReturn:
-        """Write what this mode lets survive of what was not synced, and kill the process."""
-        self._mutex.acquire()  # for good: no other thread reaches the disk any more
+        """Write the unsynced data that survives in this mode, and kill the process."""
+        self._mutex.acquire()  # never released: no other thread may use the disk again
         self.settle(mode, seed)
         os.kill(os.getpid(), signal.SIGKILL)
         raise AssertionError("SIGKILL came back")
 
     def settle(self, mode: str, seed: int) -> None:
-        """Bring the real files to what a power cut leaves. Of no use to a process that goes on."""
+        """Put the real files into the state that a power cut leaves. The process must then exit."""
         self._rng.seed(seed)
         unsynced = {inode for inode in self._disk.names.values() if inode.dirty}
         unsynced |= {inode for inode in self._real_paths if inode.dirty}
@@ -215,10 +215,10 @@ class LossyFiles(DiskFiles):
                 self._write_new(self._real_paths[inode], inode)
 
     def _store(self, inode: Inode, blocks: list[int]) -> None:
-        """Bring the real file of an inode to what is certain now, after a sync of `blocks`."""
+        """Update an inode's real file to its durable content, after a sync of `blocks`."""
         path = self._real_paths.get(inode)
         if path is None:
-            return  # it has no certain name
+            return  # it has no durable name
         handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         try:
             for block in blocks:

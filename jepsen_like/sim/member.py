@@ -72,7 +72,7 @@ class Member(Process):
         self.lost = False  # its disk is corrupted and it refused to start
         self.corrupted = False  # its disk; it may still start
         self.steps_until_kill = 0  # 0: it is not going to be killed
-        self.only_killed = False  # at the armed disk call the process ends, not the machine
+        self.only_killed = False  # the armed disk call kills the process without cutting the power
         self.recovery_cuts: list[int] = []  # the next starts end at these disk calls
         self.emptied = False  # its data directory was lost
         self.rolled_back = False  # its data directory is an old one
@@ -95,7 +95,7 @@ class Member(Process):
             return
         self.incarnation += 1
         self.clock.wall_offset_ns = self.rng.randint(-200, 200) * MILLISECOND_NS
-        self.world.note("member", self.number, "starts, life", self.incarnation)
+        self.world.note("member", self.number, "starts, incarnation", self.incarnation)
         self.files = DiskFiles(self.disk)
         if self.recovery_cuts:
             self.disk.cut_after_calls = self.recovery_cuts.pop(0)
@@ -151,15 +151,15 @@ class Member(Process):
         self.corrupted = self.rolled_back = True
 
     def kill(self) -> None:
-        """The process ends; the machine and its page cache stay."""
+        """Kill the process; the machine and its page cache survive."""
         if self.up:
             self._ended("killed")
             self.world.fault("process killed", self.number)
 
     def cut_power(self, calls: int, mode: str, seed: int) -> None:
-        """The machine stops; a disk job under way still makes `calls` disk calls.
+        """Cut the power after the disk job in progress has made `calls` more disk calls.
 
-        `mode` is one of `disk.MODES`; `seed` decides what else is left to chance.
+        `mode` is one of `disk.MODES`; `seed` decides the remaining random choices.
         """
         if not self.up:
             return
@@ -174,7 +174,7 @@ class Member(Process):
             except PowerCut:
                 self.world.faults["power cut between two disk calls"] += 1
             except (OSError, StorageError):
-                self.world.note("the job under way had failed anyway")
+                self.world.note("the disk job in progress had already failed")
         self._power_cut("", mode, rng)
 
     def _stopped_at_call(self, when: str) -> None:
@@ -257,7 +257,9 @@ class Member(Process):
                 f"{self.recovered_commit} to be committed when it started"
             )
         if self.number not in replica.members and not replica.is_removed(self.number):
-            raise Violation(f"member {self.number} serves before it has learnt that it is one")
+            raise Violation(
+                f"member {self.number} serves requests before it has learned that it is a member"
+            )
 
     # --- inputs -------------------------------------------------------------------------
 
@@ -319,7 +321,7 @@ class Member(Process):
             return
         self._busy_iterations += 1
         if self._busy_iterations > MAX_BUSY_ITERATIONS:
-            raise Violation(f"member {self.number} is busy without end")
+            raise Violation(f"member {self.number} is in a busy loop")
         self._call_soon(_nothing)
 
     def apply(self, committed: list[Entry]) -> None:
@@ -346,7 +348,7 @@ class Member(Process):
         log = core.log
         ends = (log.first, log.last, log.entries[-1] if log.entries else None)
         invariants.check(core, entries=ends != self._checked)
-        self._checked = ends  # entries come and go at the ends of a log, nowhere else
+        self._checked = ends  # a log changes only at its ends
         now = invariants.observe(core)
         invariants.check_delta(self._before, now)
         self._before = now
@@ -425,10 +427,10 @@ def _nothing() -> None:
 
 
 class DiskQueue:
-    """The disk thread of a member's process: jobs in order, each done after its latency.
+    """The disk thread of a member: jobs run in order, each after its latency.
 
-    A job runs as a whole at the moment of its completion; what happens on the platter before that
-    is left to the power cut, which may run the job under way up to any disk call.
+    A job runs atomically when it completes. Partial jobs arise only from a power cut, which may run
+    the job in progress up to any disk call.
     """
 
     def __init__(self, member: Member) -> None:
@@ -437,7 +439,7 @@ class DiskQueue:
         self._jobs: deque[tuple[DiskJob, JobDone]] = deque()
         self.busy = False
         self.ends_ns = 0
-        """When the job under way is done, or the last one was."""
+        """The completion time of the current job, or of the last one."""
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
         """Run `job` later, then `finished(result, None)` or `finished(None, error)`."""

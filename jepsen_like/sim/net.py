@@ -86,7 +86,7 @@ class Network:
         return arrives_ns - now_ns
 
     def lag_ns(self, link: tuple[int, int]) -> int:
-        """How much longer than usual a frame takes that is sent now."""
+        """The extra delay of a frame that is sent now."""
         ends = [self.slow[end] for end in link if end in self.slow]
         delay_ns, jitter_ns = max(ends, default=(0, 0))
         return delay_ns + int(jitter_ns * self._rng.uniform(-1, 1))
@@ -119,7 +119,7 @@ class Network:
         self.cut.clear()
         self.slow.clear()
         self.loss = self.duplicate = self.reorder = 0.0
-        self._latest.clear()  # new connections: nothing waits behind what is under way
+        self._latest.clear()  # new connections do not wait for frames in flight
         for link in sorted(self._clogged):
             self.unclog(link)
 

@@ -68,7 +68,7 @@ class Observer(Process):
         self.incarnation += 1
         self.up = True
         self.clock.wall_offset_ns = self.rng.randint(-200, 200) * MILLISECOND_NS
-        self.world.note("observer", self.name, "starts, life", self.incarnation)
+        self.world.note("observer", self.name, "starts, incarnation", self.incarnation)
         self.state = ComparedState(self)
         most = self.cluster.config.feeds_of_observer
         self.feeds = self.state.feeds = Feeds(self.state.replica, most, self._call_soon)

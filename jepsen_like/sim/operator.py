@@ -182,7 +182,7 @@ class Operator:
         incarnation = member.incarnation
 
         def ask() -> None:
-            self._world.note("operator asks", member.number, change)
+            self._world.note("operator requests", member.number, change)
             outcomes: list[ChangeOutcome] = []
             replica = member.replica
             before = replica._next_request_id
@@ -206,11 +206,11 @@ class Operator:
         self, change: MemberChange, outcomes: list[ChangeOutcome], outcome: ChangeOutcome
     ) -> None:
         if outcomes:
-            raise Violation(f"a change was answered twice: {change}: {outcomes[0]}, {outcome}")
+            raise Violation(f"a change received two responses: {change}: {outcomes[0]}, {outcome}")
         outcomes.append(outcome)
-        self._world.note("operator was told", change, outcome)
+        self._world.note("operator received", change, outcome)
         if isinstance(outcome, Unavailable):
-            self._world.faults["membership change without an answer"] += 1
+            self._world.faults["membership change without a response"] += 1
             self._uncertain_ns = self._world.now_ns
         elif isinstance(outcome, MemberChangeError):
             self._world.faults[f"membership change refused: {outcome.reason.name}"] += 1
@@ -231,7 +231,9 @@ class Operator:
         voters = leader.replica.core.membership.voters
         started = [one for one in voters if one in cluster.members]
         if len(started) <= len(voters) // 2:
-            raise Violation(f"{change} was made, and of the voters {voters} only {started} exist")
+            raise Violation(
+                f"{change} was applied, but of the voters {voters} only {started} exist"
+            )
 
     # --- processes ----------------------------------------------------------------------
 
@@ -310,7 +312,7 @@ class Operator:
             else:
                 fine = times == 1 or (times == 0 and self._is_done(change, outcome))
             if not fine:
-                raise Violation(f"{change} was answered with {outcome}, and made {times} times")
+                raise Violation(f"{change} returned {outcome}, but was applied {times} times")
             done = not isinstance(outcome, (MemberChangeError, Unavailable))
             if done and (change.member_id == UNKNOWN_ID or change.peer_urls == ("nonsense",)):
                 raise Violation(f"{change} was accepted")

@@ -381,7 +381,7 @@
     byId("slider").value = cursor;
   }
   function words(frame) {
-    const fate = frame[WHY] ? "LOST: " + frame[WHY] : frame[ENDS] < 0 ? "still under way at the end" : `${((frame[ENDS] - frame[AT]) / 1000).toFixed(1)} ms`;
+    const fate = frame[WHY] ? "LOST: " + frame[WHY] : frame[ENDS] < 0 ? "still in flight at the end" : `${((frame[ENDS] - frame[AT]) / 1000).toFixed(1)} ms`;
     return `${run.members[frame[FROM]]} \u2192 ${run.members[frame[TO]]} ${run.kinds[frame[KIND]]} ${frame[SAYS]} (${fate})`;
   }
 

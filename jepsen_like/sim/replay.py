@@ -23,37 +23,55 @@ FOREVER_MS: Final = 1e9
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Run one seed or scenario of the simulator again, and show what happens.",
+        "Run one seed or scenario of the simulator again, and show its events.",
         {
-            "replay --seed 17 --html run.html": "a page with a time slider",
-            "replay --seed 17 --text": "all that happens, a line each",
-            "replay --seed 17 --member m2 --kind frame --until-ms 500": "the frames of m2",
+            "replay --seed 17 --html run.html": "write an HTML page with a time slider",
+            "replay --seed 17 --text": "print all events, one per line",
+            "replay --seed 17 --member m2 --kind frame --until-ms 500": "print the frames of m2",
         },
     )
-    parser.add_argument("scenario", nargs="?", type=Path, help="a scenario file")
-    parser.add_argument("--seed", type=int, help="or the number of a run")
-    parser.add_argument("--safety-ms", type=natural, help="of a seed: how long things break")
+    parser.add_argument("scenario", nargs="?", type=Path, help="scenario file to replay")
+    parser.add_argument("--seed", type=int, help="replay this seed instead of a scenario file")
     parser.add_argument(
-        "--html", type=output, metavar="FILE", help="write a page with a time slider"
-    )
-    parser.add_argument("--text", action="store_true", help="print all that happens, in order")
-    parser.add_argument(
-        "--from-ms", type=not_negative, default=0.0, help="text: virtual time to begin at"
+        "--safety-ms",
+        type=natural,
+        help="with --seed: duration of the fault phase in virtual milliseconds",
     )
     parser.add_argument(
-        "--until-ms", type=not_negative, default=FOREVER_MS, help="text: and to end at"
+        "--html", type=output, metavar="FILE", help="write an HTML page with a time slider"
+    )
+    parser.add_argument("--text", action="store_true", help="print all events in order")
+    parser.add_argument(
+        "--from-ms",
+        type=not_negative,
+        default=0.0,
+        help="with --text: start at this virtual time (default: 0)",
     )
     parser.add_argument(
-        "--member", action="append", default=[], metavar="NAME", help="text: only of these members"
+        "--until-ms",
+        type=not_negative,
+        default=FOREVER_MS,
+        help="with --text: stop at this virtual time (default: end of the run)",
     )
     parser.add_argument(
-        "--kind", action="append", default=[], choices=KINDS, help="text: only these lines"
+        "--member",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="with --text: show only this member; repeatable",
+    )
+    parser.add_argument(
+        "--kind",
+        action="append",
+        default=[],
+        choices=KINDS,
+        help="with --text: show only this kind of event; repeatable",
     )
 
 
 def run(options: argparse.Namespace) -> int:
     if (options.seed is None) == (options.scenario is None):
-        print("say either --seed N or a scenario file", file=sys.stderr)
+        print("specify either --seed N or a scenario file", file=sys.stderr)
         return USAGE_ERROR
     try:
         prepared, command = _prepare(options)
@@ -69,7 +87,7 @@ def run(options: argparse.Namespace) -> int:
             wanted = _wanted(options, timeline)
         except KeyError as error:
             there = ", ".join(sorted(timeline.names.values()))
-            print(f"no member is called {error}; there are: {there}", file=sys.stderr)
+            print(f"unknown member {error}; choose one of: {there}", file=sys.stderr)
             return USAGE_ERROR
         for line in lines(timeline, wanted):
             print(render(line))

@@ -38,7 +38,7 @@ LIVENESS_TIMEOUTS = 20  # election timeouts until a healed majority must agree
 SWEEP_NS = limits.SYNC_INTERVAL_MS * MILLISECOND_NS  # keys are expired that often
 COMMIT_NS = 100 * MILLISECOND_NS  # a commit and an apply in a healthy cluster, amply
 LIVENESS_WRITES = 20  # and so many writes must have succeeded by then
-HEALTHY_NS = SECOND_NS  # of work without any fault
+HEALTHY_NS = SECOND_NS  # duration of the load without faults
 SETTLE_NS = 7 * SECOND_NS  # longer than any ttl in use and the sweeps that follow
 OBSERVED_NS = 60 * SECOND_NS  # observers try one source after the other, with pauses
 EVENTS_PER_RUN = 400_000  # a run that needs more is in an endless loop
@@ -108,7 +108,7 @@ class Run:
     def _inspect(self) -> None:
         self.cluster.check()
         if self.world.events > EVENTS_PER_RUN:
-            raise Violation("the run does not come to an end")
+            raise Violation("the run does not terminate")
 
     def safety(self) -> None:
         self.cluster.start()
@@ -155,7 +155,7 @@ class Run:
         while (ends_ns := self._latest_ttl_ns() + SETTLE_NS) > world.now_ns:
             world.run_until(ends_ns)
         self._wait_until(
-            cluster.observers_caught_up, OBSERVED_NS, lambda: "not all observers show everything"
+            cluster.observers_caught_up, OBSERVED_NS, lambda: "not all observers caught up"
         )
 
     def _stop_clients(self) -> None:
@@ -219,7 +219,7 @@ class Run:
         running = self.cluster.running()
         staying = [one.number for one in running if one.replica.is_removed(one.number)]
         if staying:
-            raise Violation(f"everybody was removed, but {staying} did not leave")
+            raise Violation(f"all members were removed, but {staying} did not exit")
 
     def _client_time_ns(self) -> int:
         """Time that the clients themselves need: for old requests to time out, and to think."""

@@ -39,7 +39,7 @@ class Malformed(ValueError):
 
 
 class Scenario(NamedTuple):
-    """All that makes a run, and the kind of failure that it is known for (empty: none)."""
+    """The complete input of a run, and its known kind of failure (empty for none)."""
 
     seed: int
     config: SimConfig
@@ -53,7 +53,7 @@ class Scenario(NamedTuple):
             try:
                 run.executor.check(action.name, action.details)
             except KeyError:
-                raise Malformed(f"action {place}: nobody can {action.name!r}") from None
+                raise Malformed(f"action {place}: unknown action {action.name!r}") from None
             except TypeError as error:
                 raise Malformed(f"action {place}, {action.name!r}: {error}") from None
         return run
@@ -101,7 +101,7 @@ def load(path: Path) -> Scenario:
     try:
         return parse(path.read_text("utf-8"))
     except (Malformed, UnicodeDecodeError) as error:
-        raise Malformed(f"{path} is no scenario: {error}") from None
+        raise Malformed(f"{path} is not a valid scenario: {error}") from None
 
 
 def parse(text: str) -> Scenario:
@@ -111,15 +111,15 @@ def parse(text: str) -> Scenario:
     except (ValueError, RecursionError) as error:
         raise Malformed(f"not JSON: {error}") from None
     if not isinstance(document, dict) or document.get("format") != FORMAT:
-        raise Malformed(f'an object with "format": {FORMAT} is wanted')
+        raise Malformed(f'expected an object with "format": {FORMAT}')
     unknown = document.keys() - FIELDS
     if unknown:
         raise Malformed(f"unknown: {', '.join(sorted(unknown))}")
     seed, fails = document.get("seed"), document.get("fails", "")
     if type(seed) is not int:
-        raise Malformed("seed has to be a whole number")
+        raise Malformed("seed must be an integer")
     if not isinstance(fails, str):
-        raise Malformed("fails has to be a text")
+        raise Malformed("fails must be a string")
     scenario = Scenario(
         seed, _config(document.get("shape", {})), _actions(document.get("actions", [])), fails
     )
@@ -129,17 +129,17 @@ def parse(text: str) -> Scenario:
 
 def _config(record: object) -> SimConfig:
     if not isinstance(record, dict):
-        raise Malformed("shape has to be an object")
+        raise Malformed("shape must be an object")
     values: dict[str, Any] = {}
     for name, value in record.items():
         if name not in SimConfig._fields:
-            raise Malformed(f"shape: there is no {name}")
+            raise Malformed(f"shape: unknown field {name}")
         default = getattr(DEFAULTS, name)
         values[name] = _like(default, value, f"shape: {name}")
     config = DEFAULTS._replace(**values)
     for name in ("members", "clients", "tick_ms", "election_ticks"):
         if getattr(config, name) < 1:
-            raise Malformed(f"shape: {name} has to be at least 1")
+            raise Malformed(f"shape: {name} must be at least 1")
     return config
 
 
@@ -150,7 +150,7 @@ def _like(default: object, value: object, what: str) -> object:
     if type(default) is float and type(value) is int:
         return float(value)
     if type(default) is not type(value):
-        raise Malformed(f"{what} has to be like {default!r}, not {value!r}")
+        raise Malformed(f"{what} must be a value like {default!r}, not {value!r}")
     if isinstance(value, int | float) and value < 0:
         raise Malformed(f"{what} is negative")
     return value
@@ -162,17 +162,17 @@ def _tuples(value: object) -> object:
 
 def _actions(records: object) -> tuple[Action, ...]:
     if not isinstance(records, list) or len(records) > MAX_ACTIONS:
-        raise Malformed(f"actions has to be a list of at most {MAX_ACTIONS}")
+        raise Malformed(f"actions must be a list of at most {MAX_ACTIONS} items")
     return tuple(_action(record, place) for place, record in enumerate(records, 1))
 
 
 def _action(record: object, place: int) -> Action:
     if not isinstance(record, dict):
-        raise Malformed(f"action {place} has to be an object")
+        raise Malformed(f"action {place} must be an object")
     details = dict(record)
     at_ms, name = details.pop("at_ms", None), details.pop("do", None)
     if not isinstance(at_ms, int | float) or isinstance(at_ms, bool) or not 0 <= at_ms <= MAX_AT_MS:
-        raise Malformed(f"action {place}: at_ms has to be a time in ms, not {at_ms!r}")
+        raise Malformed(f"action {place}: at_ms must be a time in ms, not {at_ms!r}")
     if not isinstance(name, str):
-        raise Malformed(f'action {place}: "do" has to name what is done')
+        raise Malformed(f'action {place}: "do" must be the name of an action')
     return Action(round(at_ms * MILLISECOND_NS), name, details)

@@ -61,7 +61,7 @@ class Progress(NamedTuple):
 
 
 def kind_of(failure: str) -> str:
-    """A failure without what differs from run to run: numbers, values and names."""
+    """A failure text without its variable parts: numbers, values and names."""
     if not failure:
         return ""
     lines = failure.strip().splitlines()
@@ -95,10 +95,12 @@ def shrink(
     limits: Limits = LIMITS,
     on_progress: Callable[[Progress], None] | None = None,
 ) -> Scenario:
-    """The shortest scenario found. Raises NoFailure if this one does not fail as it says."""
+    """The shortest scenario found. Raises NoFailure if `scenario` does not fail as recorded."""
     search = _Search(scenario, limits, on_progress or (lambda progress: None))
     if not search.fails(scenario):
-        raise NoFailure("repeated from its actions, the run does not fail in the same way")
+        raise NoFailure(
+            "cannot shrink the run: replaying its actions does not reproduce the failure"
+        )
     for _ in range(MAX_ROUNDS):
         before = search.best
         search.simplify_config()
@@ -146,7 +148,7 @@ class _Search:
 
     def leave_out_actions(self) -> None:
         """Halves first, then smaller parts, down to single actions (ddmin)."""
-        self._what = "leaving out actions"
+        self._what = "removing actions"
         units = pairs(self.best.actions)
         parts = 2
         while units:
@@ -222,7 +224,7 @@ def _shorter(scenario: Scenario) -> Iterator[Scenario]:
 
 
 def _earlier(scenario: Scenario) -> Iterator[Scenario]:
-    """With everything moved towards the beginning, by as much as possible."""
+    """Candidates with all actions moved earlier, by as much as possible."""
     first_ns = min((action.at_ns for action in scenario.actions), default=0)
     for start_ms in (200, 500, 1000, 2000, 4000):
         by_ns = first_ns - start_ms * MILLISECOND_NS
@@ -269,31 +271,40 @@ def _without(action: Action, gone: set[int]) -> Action | None:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Take away from a failing run what it does not need to fail in the same way.",
+        "Minimize a failing run, so that it still fails in the same way.",
         {
             "shrink --seed 17 -o short.json": "",
-            "replay short.json --html short.html": "see what is left",
+            "replay short.json --html short.html": "view the minimized run",
         },
     )
-    parser.add_argument("scenario", nargs="?", type=Path, help="a scenario file to shrink further")
-    parser.add_argument("--seed", type=int, help="or the number of a run that fails")
-    parser.add_argument("--safety-ms", type=natural, help="of a seed: how long things break")
+    parser.add_argument("scenario", nargs="?", type=Path, help="scenario file to shrink further")
+    parser.add_argument(
+        "--seed", type=int, help="shrink this failing seed instead of a scenario file"
+    )
+    parser.add_argument(
+        "--safety-ms",
+        type=natural,
+        help="with --seed: duration of the fault phase in virtual milliseconds",
+    )
     parser.add_argument("-o", "--output", type=output, required=True, metavar="FILE",
-        help="the scenario that is left")  # fmt: skip
+        help="write the minimized scenario to this file")  # fmt: skip
     parser.add_argument(
         "--max-runs",
         type=natural,
         default=LIMITS.runs,
-        help="stop after so many (%(default)s)",
+        help="maximum number of runs (default: %(default)s)",
     )
     parser.add_argument(
-        "--max-seconds", type=positive, default=LIMITS.seconds, help="or so long (%(default)s)"
+        "--max-seconds",
+        type=positive,
+        default=LIMITS.seconds,
+        help="time limit in seconds (default: %(default)s)",
     )
 
 
 def run(options: argparse.Namespace) -> int:
     if (options.seed is None) == (options.scenario is None):
-        print("say either --seed N or a scenario file", file=sys.stderr)
+        print("specify either --seed N or a scenario file", file=sys.stderr)
         return USAGE_ERROR
     try:
         with gc_disabled():
@@ -314,7 +325,7 @@ def run(options: argparse.Namespace) -> int:
             print(file=sys.stderr)
     scenario.save(short, options.output)
     print(f"{len(found.actions)} actions became {len(short.actions)}: {short.fails}")
-    print(f"written to {options.output}; see it again with")
+    print(f"written to {options.output}; replay it with")
     page = shlex.quote(str(options.output.with_suffix(".html")))
     print(f"    {scenario.replay_command(options.output)} --html {page}")
     return 0

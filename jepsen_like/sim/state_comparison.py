@@ -146,7 +146,7 @@ def check_event(body: bytes, ends_ns: tuple[int, int], change: Change) -> None:
     )
     node, previous = change.node, change.previous
     if node is None:
-        assert previous is not None, "only what was there can go"
+        assert previous is not None, "only an existing key can be removed"
         node = Node(None, previous.created, change.index, 0)
     if shown != (change.action, change.path, node, previous):
         raise Violation(f"store index {change.index} shows {body!r}, the model has {change}")
@@ -216,7 +216,9 @@ def check_claim(observer: Observer) -> None:
             and (history.ended_ns is None or history.ended_ns >= time_ns)
         ]
         if not matching:
-            raise Violation(f"{claim}, but its log up to {applied} is no prefix of the cluster's")
+            raise Violation(
+                f"{claim}, but its log up to {applied} is not a prefix of the cluster's"
+            )
         committed = min(matching)
     if applied < committed:
         raise Violation(f"{claim}, but is at index {applied}, and {committed} was committed before")

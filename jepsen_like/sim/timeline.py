@@ -26,7 +26,7 @@ CLIENT_NOTES: Final = ("client", "member")  # operations and states show these b
 
 
 class Timeline(NamedTuple):
-    """All that is known of one run. Members are named by their numbers."""
+    """The complete record of one run. Members are identified by number."""
 
     seed: int
     config: SimConfig
@@ -67,7 +67,7 @@ class Line(NamedTuple):
 
 
 def record(run: Run) -> Timeline:
-    """Execute a run that has not begun yet, and keep what happens."""
+    """Execute a run from its start, and record its events."""
     recorder = run.world.recorder = Recorder(run.world)
     result = run.execute()
     names = {number: member.name for number, member in run.cluster.members.items()}
@@ -97,7 +97,7 @@ def lines(timeline: Timeline, wanted: LineFilter) -> Iterator[Line]:
 def _frame_lines(timeline: Timeline) -> Iterator[Line]:
     names = timeline.names
     for frame in timeline.frames:
-        delivery = "still under way"
+        delivery = "still in flight"
         if frame.arrived_ns:
             delays = (f"{(at - frame.at_ns) / MILLISECOND_NS:.1f}" for at in frame.arrived_ns)
             delivery = "after " + " and ".join(delays) + " ms"
@@ -136,8 +136,8 @@ def _event_lines(timeline: Timeline) -> Iterator[Line]:
             yield Line(event.at_ns, "fault", numbers, "FAULT", describe.shorten(words))
         else:
             what = {
-                "start": f"starts, life {words}", "end": f"ENDS: {words}",
-                "pause": "is paused", "resume": "goes on",
+                "start": f"starts, incarnation {words}", "end": f"ENDS: {words}",
+                "pause": "is paused", "resume": "resumes",
             }[event.kind]  # fmt: skip
             yield Line(event.at_ns, "member", (event.member,), who, what)
 

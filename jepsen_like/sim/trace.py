@@ -79,7 +79,7 @@ class Recorder:
         if state is None or state.role == DOWN:
             self.dropped(number, "receiver down")
         elif state.incarnation != frame.incarnation:
-            self.dropped(number, "receiver started anew")
+            self.dropped(number, "receiver restarted")
         else:
             frame.arrived_ns.append(self._world.now_ns)
 
@@ -112,7 +112,7 @@ class Recorder:
             self.states.append(down)
 
     def paused(self, member: int, until_ns: int) -> None:
-        """Not scheduled until then; 0: it is resumed."""
+        """Record a pause until `until_ns`; 0 records a resumption."""
         if until_ns:
             self._event("pause", member, until_ns)
         else:

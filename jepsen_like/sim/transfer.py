@@ -39,7 +39,7 @@ def send_snapshot(sender: Member, message: InstallSnapshot) -> None:
 
 
 def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bool], None]) -> None:
-    """Begin to send; `ended` is called once, unless the sender's process ends before."""
+    """Start sending; `ended` is called once, unless the sender's process exits first."""
     world, network = sender.world, sender.cluster.network
     peer = sender.cluster.members.get(message.to)
     if peer is None:  # added, but not started yet
@@ -139,7 +139,7 @@ class Receiver:
         self._ended(False)
 
     def finish(self) -> None:
-        """All chunks have come: make the snapshot durable, then hand it to the replica."""
+        """After the last chunk, make the snapshot durable and pass it to the replica."""
         if not self._failed:
             self._member.snapshot_queue.submit(self._commit, self._committed)
 

@@ -49,7 +49,7 @@ class World:
         self._plans = -FIRST_PLAN
 
     def rng(self, name: str) -> random.Random:
-        """A stream of its own; seeding by text does not depend on the hash seed."""
+        """A separate random stream; a string seed is independent of Python's hash seed."""
         return random.Random(f"{self.seed}/{name}")
 
     def after(self, delay_ns: int, action: Callable[[], None]) -> None:

@@ -24,7 +24,7 @@ PROGRAM: Final = (sys.executable, "-m", "jepsen_like.workloads.lock_holder")
 KINDS: Final = ("async", "async", "sync")
 LOCK: Final = "jepsen"
 TTL_S: Final = 5
-FREE_S: Final = 2 * TTL_S  # it has to be taken so soon after the last fault
+FREE_S: Final = 2 * TTL_S  # time limit for acquiring the lock after the last fault
 POLL_S: Final = 0.1
 _LINE: Final = re.compile(rf"^({TAKE}|{HOLD}) (\d+) (\d+)$", re.MULTILINE)
 
@@ -51,7 +51,7 @@ def check_holders(lines: Iterable[HolderLine]) -> list[str]:
             newest = line
         elif newest is not None and line.fence < newest.fence:
             late_s = (line.at_ns - newest.at_ns) / 1e9
-            problems.append(f"{line.who} still held it {late_s:.3f} s after {newest}")
+            problems.append(f"{line.who} still held the lock {late_s:.3f} s after {newest}")
     return problems
 
 
@@ -77,18 +77,18 @@ class ClientLocks:
             program.start()
         deadline = Deadline(BEGIN_S, POLL_S)
         while len({line.who for line in self._lines()}) < len(KINDS):
-            await deadline.wait("there are programs that never get the lock")
+            await deadline.wait("some processes never acquire the lock")
         for program in self._programs:
             program.active = True
         await stopped.wait()
 
     async def finish(self) -> None:
-        """Wait until a program takes the lock once more."""
+        """Wait until a process acquires the lock once more."""
         before = max(line.fence for line in self._lines())
         deadline = Deadline(FREE_S, POLL_S)
         try:
             while max(line.fence for line in self._lines()) == before:
-                await deadline.wait("nobody takes the lock, though all faults are over")
+                await deadline.wait("no process acquires the lock after all faults ended")
         except Violation as violation:
             self._problems.append(str(violation))
         await retire(self._programs)
@@ -97,7 +97,8 @@ class ClientLocks:
         lines = self._lines()
         taken = sum(line.kind == TAKE for line in lines)
         text = (
-            f"taken {taken} times by {len(KINDS)} programs, sure of it {len(lines) - taken} times"
+            f"acquired {taken} times by {len(KINDS)} processes, confirmed as held "
+            f"{len(lines) - taken} times"
         )
         return CheckResult.from_problems(self._problems + check_holders(lines), text, taken)
 

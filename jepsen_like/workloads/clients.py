@@ -168,7 +168,7 @@ class Client:
     async def last_write(self, make: Callable[[], Request]) -> Operation:
         """Retry a write until its outcome is definite. Raises Violation.
 
-        Each attempt is a request of its own, with a value of its own.
+        Each attempt is a separate request with a unique value.
         """
         return await self._retry(lambda: self.write(make()))
 
@@ -181,7 +181,7 @@ class Client:
                 operation = await attempt()
                 if operation.outcome in (Outcome.OK, Outcome.REFUSED):
                     return operation
-                what = f"no answer though all faults are over: {operation.describe()}"
+                what = f"no response after all faults ended: {operation.describe()}"
                 await deadline.wait(what)
         finally:
             self._timeout_s = usual_s
@@ -218,7 +218,7 @@ class Client:
             outcome = Outcome.UNKNOWN
         self._recorder.end(operation, outcome)
         if outcome is Outcome.UNKNOWN:
-            # else a machine that is slow for a while works only for clients that have given up
+            # Otherwise a temporarily slow machine would serve only clients that have timed out.
             self._timeout_factor = min(2 * self._timeout_factor, MAX_TIMEOUT_FACTOR)
             self.change_member()
         else:
@@ -234,7 +234,7 @@ class Client:
             connection = await Connection.open(address, min(CONNECT_TIMEOUT_S, self._timeout_s))
             if self._incarnation != self._cluster.incarnation(self._member):
                 connection.close()
-                raise NotSentError("the member was started again just now")
+                raise NotSentError("the member has just restarted")
             self._connection = connection
         return self._connection
 

@@ -53,7 +53,7 @@ class ReadFile:
         if self._open is not None:
             self._open.seek(0)
             if self._open.read() != self._text:
-                return f"{self.path} was changed under its reader"
+                return f"{self.path} was changed while it was being read"
         self.close()
         try:
             self._open = self.path.open()
@@ -62,7 +62,7 @@ class ReadFile:
         text = self._open.read()
         self.versions += text != self._text
         self._text = text
-        return "" if is_whole(text) else f"{self.path} was not whole: {len(text)} characters"
+        return "" if is_whole(text) else f"{self.path} was incomplete: {len(text)} characters"
 
     def close(self) -> None:
         if self._open is not None:
@@ -86,7 +86,7 @@ class ConfdFiles(ClientWorkload):
         self._problems: list[str] = []
 
     def _daemon(self, number: int) -> Daemon:
-        """One with its settings; each has a file of every kind."""
+        """Create a daemon with its settings; each renders one file of every kind."""
         place = self._context.cluster.directory / f"confd{number}"
         for directory in ("conf.d", "templates"):
             (place / directory).mkdir(parents=True)
@@ -109,7 +109,7 @@ class ConfdFiles(ClientWorkload):
             writing = group.create_task(super().run(stopped))
             deadline = Deadline(BEGIN_S)
             while not all(file.path.exists() for file in self._files):
-                await deadline.wait("there are files that kvraft-confd does not make")
+                await deadline.wait("kvraft-confd did not create all files")
             for daemon in self._daemons:
                 daemon.active = True
             while not writing.done():
@@ -139,7 +139,10 @@ class ConfdFiles(ClientWorkload):
         while others := [path for path in paths if path.read_text() != text_of(keys)]:
             if loop.time() - began_s > EQUAL_S:
                 names = [str(path) for path in others]
-                self._problems.append(f"{EQUAL_S:.0f} s after all faults not as the keys: {names}")
+                self._problems.append(
+                    f"files still differ from the keys {EQUAL_S:.0f} s after all faults ended: "
+                    f"{names}"
+                )
                 break
             await asyncio.sleep(POLL_S)
         self._equal_s = loop.time() - began_s
@@ -151,7 +154,7 @@ class ConfdFiles(ClientWorkload):
         versions = sum(file.versions for file in self._files)
         text = (
             f"{versions} versions of {len(self._files)} files, read "
-            f"{sum(file.reads for file in self._files)} times; in the end as the keys after "
+            f"{sum(file.reads for file in self._files)} times; matched the keys after "
             f"{self._equal_s:.1f} s"
         )
         return CheckResult.from_problems(self._problems, text, versions > len(self._files))

@@ -94,7 +94,7 @@ class Slow(Consumer):
 
 
 class Sleeper(Consumer):
-    """Stops for longer than members remember, then keeps up for a while."""
+    """Sleeps until its position has left the event history, then keeps up for a while."""
 
     def __init__(self, *arguments: Any, recorder: Recorder, **settings: Any) -> None:
         super().__init__(*arguments, **settings)
@@ -112,7 +112,7 @@ class Sleeper(Consumer):
 
 
 class Returning(Consumer):
-    """Ends its watch now and then, and begins another one where that ended."""
+    """A consumer that occasionally closes its watch, and opens another at the same position."""
 
     def leaves(self) -> bool:
         return self._rng.random() < SWITCH_SHARE
@@ -189,12 +189,12 @@ class Consumers(Keys):
         for consumer in self._consumers:
             check_consumer(consumer, model)
         if self._fast.resyncs():
-            raise Violation("a consumer that kept up was told to start over")
+            raise Violation("a consumer that kept up received a Resync")
         reported = sum(len(consumer.items) for consumer in self._consumers)
         resyncs = sum(len(consumer.resyncs()) for consumer in self._consumers)
         return (
-            f"{len(model.changes)} changes, {reported} times told to {len(self._consumers)} "
-            f"consumers, {resyncs} times as a Resync"
+            f"{len(model.changes)} changes, {reported} deliveries to {len(self._consumers)} "
+            f"consumers, {resyncs} of them as a Resync"
         )
 
 
@@ -220,7 +220,7 @@ def check_consumer(consumer: Consumer, model: Model) -> None:
             watches[-1].events.append(event)
             change = changes.get(item.index)
             if change is not None and not _has_nodes_of(item, change):
-                raise Violation(f"{who}: at {item.index} was told {item}, it was {change}")
+                raise Violation(f"{who}: at {item.index} received {item}, expected {change}")
         position = item.index
     try:
         check_watches(watches, model)

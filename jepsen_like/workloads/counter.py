@@ -68,7 +68,7 @@ class Counter(ClientWorkload):
 
 
 def number_of(value: bytes | None) -> int:
-    """The number that a value of the swapped key stands for; 0 if there is none."""
+    """The number encoded in a value of the swapped key; 0 if there is none."""
     return int(value.split()[0]) if value else 0
 
 
@@ -93,10 +93,10 @@ def check_keys(keys: dict[bytes, bytes | None], posts: list[Operation]) -> list[
     ]
     values = list(keys.values())
     problems += [
-        f"nobody asked for {key!r}" for key, value in keys.items() if value not in requested
+        f"no client requested {key!r}" for key, value in keys.items() if value not in requested
     ]
     if len(set(values)) < len(values):
-        problems.append("an increment was done twice")
+        problems.append("an increment was applied twice")
     return problems
 
 

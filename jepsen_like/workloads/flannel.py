@@ -27,13 +27,13 @@ from kvraft.layers.flannel import subnet_file
 
 FLANNELD: Final = (sys.executable, "-m", "kvraft.layers.flannel.main")
 FIRST: Final = 100
-"""Of the numbers of hosts; members have those before."""
+"""The first host number; lower numbers belong to members."""
 HOSTS: Final = 3
 BACKENDS: Final = ("vxlan", "host-gw")
 BRIDGE: Final = "cbr0"
 PORT: Final = 7000
 PING_S: Final = 0.25
-PINGED: Final = 8  # by each host at once: one process looks after all packets
+PINGED: Final = 8  # concurrent targets per host: one process handles all packets
 LATE_S: Final = 5.0  # a host on a busy machine replies by then
 
 
@@ -99,7 +99,7 @@ class Traffic:
 
     def _read(self, each: socket.socket) -> None:
         with contextlib.suppress(BlockingIOError):
-            while True:  # all that has come while this process had something else to do
+            while True:  # drain the replies that arrived while this process was busy
                 data, source = each.recvfrom(64)
                 if data.startswith(b"?"):
                     _send(each, data[1:], source)
@@ -120,7 +120,7 @@ class FlannelPackets:
     def __init__(self, context: Context, size: int = HOSTS, first: int = FIRST) -> None:
         """On so many hosts; `first` is the number of the first one."""
         network = context.cluster.network
-        assert isinstance(network, Namespaces), "the trial sees to that"
+        assert isinstance(network, Namespaces), "the test run guarantees this"
         self._hosts = network
         self._context = context
         backend = context.rng.choice(BACKENDS)
@@ -135,7 +135,7 @@ class FlannelPackets:
         return self._context.cluster.directory / f"flannel{number}.env"
 
     def _daemon(self, number: int) -> Daemon:
-        """One on a host of its own, with the bridge that its containers would be connected to."""
+        """Create a daemon on a new host, with the bridge for its containers."""
         hosts, cluster = self._hosts, self._context.cluster
         hosts.add(number, PORT)
         ip(
@@ -154,7 +154,7 @@ class FlannelPackets:
         return Daemon(self.name, name, command, cluster.directory / f"{name}.log")
 
     async def begin(self) -> None:
-        """Start all hosts. Raises Violation if their containers do not come to reach each other."""
+        """Start all hosts. Raises Violation if their containers cannot reach each other in time."""
         for daemon in self._daemons:
             daemon.start()
         self._traffic = Traffic({str(n): await self._container(n) for n in self._numbers})
@@ -178,13 +178,13 @@ class FlannelPackets:
         return await asyncio.to_thread(partial(socket_in, namespace, address, port=PORT))
 
     async def _connected(self) -> None:
-        """Wait until all hosts know the way to each other; what was lost before does not count."""
+        """Wait until all hosts have routes to each other; earlier packet loss is ignored."""
         deadline = Deadline(BEGIN_S, PING_S)
         self._traffic.ping()
         while self._traffic.waiting:
             self._traffic.forget()
             self._traffic.ping()
-            await deadline.wait("hosts do not reach each other")
+            await deadline.wait("hosts cannot reach each other")
         self._traffic.forget()
 
     async def _ping(self) -> None:
@@ -196,7 +196,7 @@ class FlannelPackets:
         deadline = Deadline(2 * LATE_S)
         while self._traffic.waiting:
             self._traffic.count_lost()
-            await deadline.wait("answers are neither there nor late")
+            await deadline.wait("some pings are still outstanding")
         self._traffic.close()
         await retire(self._daemons)
 

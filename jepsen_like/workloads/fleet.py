@@ -74,14 +74,16 @@ class FleetUnits:
     # --- meanwhile ----------------------------------------------------------------------------
 
     async def begin(self) -> None:
-        """Start all machines and the steady units. Raises Violation if they do not come to run."""
+        """Start all machines and the permanent units. Raises Violation if they do not start in
+        time.
+        """
         for machine in self._machines:
             machine.start()
         for number in range(self._steady):
             await self._order(f"steady{number}.service", 1)
         deadline = Deadline(BEGIN_S + self._steady, SAMPLE_S)
         while len(await asyncio.to_thread(self._processes.running)) < self._steady:
-            await deadline.wait("the units do not run")
+            await deadline.wait("the units are not running")
         for machine in self._machines:
             machine.active = True
 
@@ -105,7 +107,7 @@ class FleetUnits:
         )
         down = set(cluster.numbers()) - set(cluster.running()) | cluster.paused
         written, self._written = self._written, self._context.recorder.acknowledged
-        stalled = clients_write and written == self._written  # behind a partition, say
+        stalled = clients_write and written == self._written  # e.g. during a partition
         fails = bool(down) or self._incarnations != incarnations or stalled
         silent = frozenset(self._silent)
         leaving = frozenset(machine.name for machine in self._machines if machine.leaving)
@@ -156,7 +158,7 @@ class FleetUnits:
                 break
             if status < 500:
                 raise Violation(f"{method} {unit}: {status} {body!r}")
-            await deadline.wait(f"nobody takes an order for {unit}: {body!r}")
+            await deadline.wait(f"no daemon accepts the command for {unit}: {body!r}")
         self._wanted[unit] = version
         self._orders += 1
 
@@ -179,7 +181,7 @@ class FleetUnits:
         real = {unit: sorted(p.machine for p in programs) for unit, programs in running.items()}
         right = {unit for unit, version in self._wanted.items() if version}
         if real.keys() != right or any(len(places) > 1 for places in real.values()):
-            return f"ordered are {sorted(right)}, but {real} run"
+            return f"expected {sorted(right)} to run, but found {real}"
         for name, url in self._urls.items():
             try:
                 response = await asyncio.to_thread(
@@ -187,17 +189,17 @@ class FleetUnits:
                 )
                 reported = active(response.body)
             except (OSError, TypeError, KeyError) as error:
-                return f"{name} does not tell: {error!r}"
+                return f"{name} does not report its units: {error!r}"
             if reported != real:
-                return f"{name} tells {reported}, but {real} run"
+                return f"{name} reports {reported}, but {real} are running"
         return ""
 
     def check(self) -> CheckResult:
         report = check_units(self._samples, RECOVERY_S)
         text = (
-            f"{self._orders} orders; {len(self._samples)} looks at {len(self._machines)} machines, "
-            f"{report.moves} starts of units, {report.longest_wait_s:.1f} s at most until one was "
-            "as ordered"
+            f"{self._orders} commands; {len(self._samples)} samples of {len(self._machines)} "
+            f"machines, {report.moves} unit starts, at most {report.longest_wait_s:.1f} s to "
+            "reach the desired state"
         )
         return CheckResult.from_problems(self._problems + report.problems, text, self._samples)
 

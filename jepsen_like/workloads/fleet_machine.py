@@ -26,7 +26,7 @@ FLEETD: Final = (sys.executable, "-m", "kvraft.layers.fleet")
 KIND: Final = "fleet"
 RUNNER: Final = "kvraft.layers.fleet.process.runner"
 PROGRAM: Final = "/bin/sleep 1000000"
-STOP: Final = "/bin/sleep 3"  # it has to end here before it begins elsewhere
+STOP: Final = "/bin/sleep 3"  # a unit must stop here before it starts elsewhere
 MARK: Final = "KVRAFT_TRIAL"
 
 
@@ -77,14 +77,14 @@ def runners(cluster: ProcessCluster) -> list[int]:
     begin = f"\0{RUNNER}\0{cluster.directory.absolute()}/".encode()
     found = []
     for pid in filter(str.isdigit, os.listdir("/proc")):
-        with contextlib.suppress(OSError):  # it has ended
+        with contextlib.suppress(OSError):  # it has exited
             if begin in Path("/proc", pid, "cmdline").read_bytes():
                 found.append(int(pid))
     return found
 
 
 def end_units(directory: Path) -> None:
-    """Kill all that runs for units below a directory, and forget them, as a power cut does."""
+    """Kill all unit processes below a directory and drop their state, as a power cut does."""
     mark = f"{processes.MARK_VARIABLE}={directory}/".encode()
     processes.kill_by_environment(lambda environment: mark in environment)
     shutil.rmtree(directory, ignore_errors=True)
@@ -111,7 +111,7 @@ class UnitProcesses:
                 if not Path("/proc", pid, "cmdline").read_bytes().startswith(program):
                     continue
                 environment = b"\0" + Path("/proc", pid, "environ").read_bytes()
-            except OSError:  # it has ended
+            except OSError:  # it has exited
                 continue
             if match := self._mark.search(environment):
                 machine, unit, version = (text.decode() for text in match.groups())

@@ -101,5 +101,5 @@ class Keys(ClientWorkload):
         """Only figures: the history's checkers give the verdict."""
         outcomes = Counter(operation.outcome for operation in self._operations())
         done = outcomes[Outcome.OK] + outcomes[Outcome.REFUSED]
-        text = f"{outcomes.total()} operations on {KEYS} keys and a queue, {done} answered"
+        text = f"{outcomes.total()} operations on {KEYS} keys and a queue, {done} completed"
         return CheckResult.from_problems((), text, done)

@@ -64,14 +64,14 @@ SHARES: Final = {
     "steady": 25,
 }
 CLIENTS: Final = {"keys": 8, "register": 5, "consumers": 8}
-"""Of a workload; the others have `DEFAULT_CLIENTS`."""
+"""Clients per workload; unlisted workloads have `DEFAULT_CLIENTS`."""
 DEFAULT_CLIENTS: Final = 4
 DEFAULT: Final = tuple(CLIENT_WORKLOADS)
 
 
 RATE_PER_S: Final = 300.0
 BESIDE_DAEMONS_PER_S: Final = 60.0
-"""Less beside daemons: some fifteen of them share the machine with the members."""
+"""A lower rate with daemons, since about 15 of them share the machine with the members."""
 WITNESS: Final = "register"
 """Shows that the store works in a stage that has only daemons."""
 
@@ -109,7 +109,7 @@ class Load:
             )
 
     async def run(self, stopped: asyncio.Event) -> None:
-        """Work until `stopped` is set; the failure of one ends all."""
+        """Run until `stopped` is set; a failure of one workload stops all."""
         async with asyncio.TaskGroup() as group:
             for workload in self.workloads.values():
                 group.create_task(workload.run(stopped))
@@ -128,7 +128,7 @@ class WorkloadPlan(NamedTuple):
     """The workloads of a stage, and the cluster that they need."""
 
     names: tuple[str, ...]
-    """Of workloads."""
+    """The names of the workloads."""
     config: ClusterConfig
     rate_per_s: float
     skipped: dict[str, str]

@@ -33,7 +33,7 @@ SHARES: Final = {"use": 60, "renew": 25, "release": 15}
 
 
 class Grant:
-    """One holder's time with the lock, as far as the holder knows."""
+    """One holder's tenure of the lock, from the holder's point of view."""
 
     __slots__ = ("acquired_ns", "client", "invoked_ns", "kept_ns", "stopped_ns", "token")
 
@@ -43,9 +43,9 @@ class Grant:
         self.invoked_ns = invoked_ns
         self.acquired_ns = acquired_ns
         self.kept_ns = invoked_ns + TTL_S * SECOND_NS
-        """Until then no other client may take it away."""
+        """No other client may acquire the lock before this time."""
         self.stopped_ns = 0
-        """When the holder stopped using it; 0 while it does."""
+        """When the holder stopped using the lock; 0 while it is in use."""
 
 
 class LockJournal:
@@ -107,9 +107,9 @@ class Lock:
         changes = sum(len(journal.accepted) for journal in journals)
         text = (
             f"held {sum(len(journal.grants) for journal in journals)} times, "
-            f"{sum(overlaps(journal.grants) for journal in journals)} of them while another still "
-            f"thought it held it; {changes} changes of the resources, "
-            f"{sum(journal.fenced for journal in journals)} refused to an older token"
+            f"{sum(overlaps(journal.grants) for journal in journals)} of them overlapping with "
+            f"another holder; {changes} changes of the resources, "
+            f"{sum(journal.fenced for journal in journals)} rejected for an older token"
         )
         return CheckResult.from_problems(problems, text, changes)
 
@@ -180,7 +180,9 @@ class Lock:
             allowed_ns = round(self._context.clock_error_s * SECOND_NS)
             refused = operation.outcome is Outcome.REFUSED
             if refused and operation.ended_ns < grant.kept_ns - allowed_ns:
-                contender.journal.early.append(f"taken away too early: {operation.describe()}")
+                contender.journal.early.append(
+                    f"the lock was lost too early: {operation.describe()}"
+                )
             self._drop(contender)
 
     async def _use(self, contender: Contender, grant: Grant) -> None:
@@ -239,7 +241,7 @@ def check_accepted(accepted: Mapping[int, int]) -> list[str]:
 
 
 def overlaps(grants: Sequence[Grant]) -> int:
-    """How many acquisitions fell into the time in which another holder thought it was alone."""
+    """The number of acquisitions that overlapped with another holder's tenure."""
     latest_ns, count = 0, 0
     for grant in sorted(grants, key=lambda grant: grant.acquired_ns):
         count += grant.acquired_ns < latest_ns

@@ -45,14 +45,15 @@ class Membership:
             if None not in lists and all(one == lists[0] for one in lists):
                 self._final = lists[0] or {}
                 return
-            await deadline.wait(f"the members do not agree about who they are: {lists}")
+            await deadline.wait(f"the members disagree on the member list: {lists}")
 
     def check(self) -> CheckResult:
         problems = check_member_lists(self._seen, self._final)
         changes = sum(map(len, self._seen.values()))
         ever = {one for lists in self._seen.values() for members in lists for one in members}
         text = (
-            f"{changes} changes of lists seen, {len(ever)} members in all, {len(self._final)} left"
+            f"{changes} changes of the member list seen, {len(ever)} members in total, "
+            f"{len(self._final)} remaining"
         )
         return CheckResult.from_problems(problems, text, self._final)
 
@@ -94,7 +95,10 @@ def check_member_lists(seen: Mapping[int, Sequence[Members]], final: Members) ->
         for earlier, later in zip(lists, lists[1:], strict=False):
             gone |= earlier.keys() - later.keys()
             problems += [
-                f"{one} came back at life {incarnation}" for one in sorted(gone & later.keys())
+                f"{one} reappeared in incarnation {incarnation}"
+                for one in sorted(gone & later.keys())
             ]
-        problems += [f"{one} was removed, and is there" for one in sorted(gone & final.keys())]
+        problems += [
+            f"{one} was removed, but is still listed" for one in sorted(gone & final.keys())
+        ]
     return problems

@@ -67,9 +67,9 @@ class Queue(ClientWorkload):
         pushed = Counter(push.outcome for push in journal.pushes)
         taken = Counter(take.outcome for take in journal.takes)
         text = (
-            f"{pushed[Outcome.OK]} appended (and {pushed[Outcome.UNKNOWN]} perhaps), "
-            f"{taken[Outcome.OK]} taken (and {taken[Outcome.UNKNOWN]} perhaps), "
-            f"{len(self._left)} left, {len(journal.reads)} looks at the head"
+            f"{pushed[Outcome.OK]} appended (and {pushed[Outcome.UNKNOWN]} possibly), "
+            f"{taken[Outcome.OK]} taken (and {taken[Outcome.UNKNOWN]} possibly), "
+            f"{len(self._left)} left, {len(journal.reads)} reads of the head"
         )
         return CheckResult.from_problems(problems, text, taken[Outcome.OK])
 
@@ -100,13 +100,13 @@ class Queue(ClientWorkload):
 def check_items(
     pushes: Sequence[Operation], takes: Sequence[Operation], left: Mapping[bytes, bytes | None]
 ) -> list[str]:
-    """Items that were lost, taken twice, made up, or put in the wrong place."""
+    """Find items that were lost, taken twice, never appended, or out of order."""
     appended = {push.node_path: push for push in pushes if push.outcome is Outcome.OK}
     maybe = {_value(push) for push in pushes if push.outcome is Outcome.UNKNOWN}
     taken = Counter(_path(take) for take in takes if take.outcome is Outcome.OK)
     tried = {_path(take) for take in takes if take.outcome is Outcome.UNKNOWN}
     problems = [f"taken {n} times: {path!r}" for path, n in taken.items() if n > 1]
-    problems += [f"taken, and still there: {path!r}" for path in left if path in taken]
+    problems += [f"taken, but still in the queue: {path!r}" for path in left if path in taken]
     problems += [
         f"lost: {push.describe()}"
         for path, push in appended.items()
@@ -121,7 +121,7 @@ def check_items(
         if path in appended and value != _value(appended[path]):
             problems.append(f"{path!r} held {value!r}: {appended[path].describe()}")
         elif path not in appended and value not in maybe:
-            problems.append(f"nobody appended {value!r} at {path!r}")
+            problems.append(f"no client appended {value!r} at {path!r}")
     return problems + _check_order(list(appended.values()))
 
 

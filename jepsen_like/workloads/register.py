@@ -21,7 +21,7 @@ from kvraft.core.store.request import Op, Request
 KEYS: Final = 10
 CLIENTS: Final = 5
 OPERATIONS_PER_KEY: Final = 200
-UNKNOWN_PER_KEY: Final = 8  # each doubles what the search has to try
+UNKNOWN_PER_KEY: Final = 8  # each doubles the search space
 NEVER_WRITTEN: Final = b"nobody wrote this"
 
 

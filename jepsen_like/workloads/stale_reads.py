@@ -1,4 +1,4 @@
-"""Local reads that are meant to be stale: the control that shows that the search finds them."""
+"""Deliberately stale local reads: the positive control for the linearizability search."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WRITERS: Final = 2
 READERS_PER_MEMBER: Final = 2
 WRITES_PER_KEY: Final = 40
 READ_TIMEOUT_S: Final = 0.5
-CALLS_MAX: Final = 3000  # on one key; while writes stand still readers go on, and that is the point
+CALLS_MAX: Final = 3000  # per key; readers must continue while writes are stalled
 
 
 class StaleReads:
@@ -54,13 +54,13 @@ class StaleReads:
         await self._writers[0].last_read(self._path)
 
     def check(self) -> CheckResult:
-        """The checkers of the whole history find all that can be wrong here."""
+        """Always passes: the checkers of the whole history cover this workload."""
         return CheckResult(
-            Verdict.PASSED, f"{self._writes} writes; {self.stale_keys()} keys read stale"
+            Verdict.PASSED, f"{self._writes} writes; {self.stale_keys()} keys with stale reads"
         )
 
     def stale_keys(self) -> int:
-        """How many keys have plain reads that no linearizable order explains."""
+        """The number of keys whose local reads are not linearizable."""
         clients = {client.number for client in self._writers}
         clients |= {client.number for _, client in self._readers}
         mine = [o for o in self._context.recorder.history.operations if o.client in clients]

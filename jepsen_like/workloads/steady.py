@@ -19,7 +19,7 @@ from jepsen_like.workloads.workload import ClientWorkload, Context
 from kvraft.core.store.request import Op, Request
 
 RESPONSE_TIMEOUT_S: Final = 3.0  # until a client tries the next member
-RATE_PER_S: Final = 100.0  # of each client: a pause is known to a hundredth of a second
+RATE_PER_S: Final = 100.0  # per client, so pauses are measured to 10 ms
 ALL_WRITE_S: Final = 30.0
 LONGEST_S: Final = 10.0  # that a client may wait for an acknowledged write, whatever happens
 
@@ -35,7 +35,7 @@ class StickyClient(Client):
 
 class Steady(ClientWorkload):
     def __init__(self, context: Context, longest_s: float = LONGEST_S) -> None:
-        """`longest_s`: what a client may wait for its next acknowledged write."""
+        """`longest_s` is the maximum wait of a client for its next acknowledged write."""
         members = context.cluster.numbers()
         context = context._replace(rate_per_s=RATE_PER_S * len(members))
         clients = [
@@ -46,7 +46,7 @@ class Steady(ClientWorkload):
             client.pin_to(member)
         super().__init__(context, clients, self._act)
         self.pauses_s: dict[str, float] = {}
-        """What was done to the cluster -> the longest that a client waited meanwhile."""
+        """The longest wait of a client, by phase of the test."""
         self._longest_s = longest_s
         self._acknowledged_ns = dict.fromkeys((client.number for client in clients), 0)
         self._found: Mapping[bytes, tuple[bytes | None, int]] = {}
@@ -71,7 +71,7 @@ class Steady(ClientWorkload):
         now_ns = time.monotonic_ns()
         deadline = Deadline(ALL_WRITE_S)
         while min(self._acknowledged_ns.values()) < now_ns:
-            await deadline.wait("a client finds no member that takes its writes")
+            await deadline.wait("a client finds no member that accepts its writes")
 
     async def finish(self) -> None:
         self._found = await self._clients[0].final_tree(self._context.root)
@@ -94,9 +94,7 @@ class Steady(ClientWorkload):
             for name, pause_s in self.pauses_s.items()
             if pause_s > self._longest_s
         ]
-        return CheckResult.from_problems(
-            problems, f"{len(self._found)} keys are there", self._found
-        )
+        return CheckResult.from_problems(problems, f"{len(self._found)} keys exist", self._found)
 
     async def _act(self, client: Client) -> None:
         value = client.value()

@@ -126,7 +126,9 @@ class Tree(ClientWorkload):
             if not expiring & tree.keys():
                 break
             if time.monotonic() > deadline_s:
-                self._problems.append(f"there after their time: {sorted(expiring & tree.keys())}")
+                self._problems.append(
+                    f"still present after their TTL: {sorted(expiring & tree.keys())}"
+                )
                 break
             await asyncio.sleep(POLL_S)
         self._reads += len(subtrees)

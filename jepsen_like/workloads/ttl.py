@@ -34,17 +34,17 @@ POLL_S: Final = 0.1
 
 
 class Lease:
-    """One key and how long it has to be there."""
+    """One key and its expected lifetime."""
 
     def __init__(self, path: bytes) -> None:
         self.path = path
         self.kept_ns = 0
-        """Not before this moment may it go."""
+        """The earliest time at which the key may expire."""
         self.until_ns = 0
-        """At this moment it should go, if `certain`."""
+        """The time at which the key should expire, if `certain`."""
         self.certain = True
         self.over = False
-        """Its client leaves it alone."""
+        """Its client no longer writes it."""
 
     def extend(self, operation: Operation) -> None:
         """Account for a write or refresh that was acknowledged, or may have been applied."""
@@ -80,7 +80,9 @@ class Ttl(ClientWorkload):
         deadline_s = time.monotonic() + grace_s
         while left := await client.final_tree(self._context.root):
             if time.monotonic() > deadline_s:
-                self._problems.append(f"still there {grace_s:.0f} s after all: {sorted(left)[:5]}")
+                self._problems.append(
+                    f"still present {grace_s:.0f} s after all faults ended: {sorted(left)[:5]}"
+                )
                 break
             await asyncio.sleep(POLL_S)
 
@@ -99,10 +101,10 @@ class Ttl(ClientWorkload):
             if lease.certain and lease.until_ns and path in ends
         ]
         if not late:
-            return CheckResult(Verdict.UNKNOWN, "no key with a time to live has ended")
+            return CheckResult(Verdict.UNKNOWN, "no key with a TTL has expired")
         text = (
-            f"{len(ends)} keys expired, none early, each at one index; after their time "
-            f"{statistics.median(late):.2f} s in the middle, {max(late):.2f} s at most"
+            f"{len(ends)} keys expired, none early, each at one index; median delay "
+            f"{statistics.median(late):.2f} s, maximum {max(late):.2f} s"
         )
         return CheckResult(Verdict.PASSED, text)
 
@@ -139,7 +141,7 @@ class Ttl(ClientWorkload):
         lease.over = True
         error_ns = round(self._context.clock_error_s * SECOND_NS)
         if operation.ended_ns < lease.kept_ns - error_ns:
-            self._problems.append(f"gone too early: {operation.describe()}")
+            self._problems.append(f"expired too early: {operation.describe()}")
 
     def _new_lease(self) -> Lease:
         lease = Lease(b"%b/t%06d" % (self._context.root, len(self._leases)))
@@ -177,7 +179,7 @@ def check_not_late(leases: Iterable[Lease], ends: Mapping[bytes, int], late_ns: 
     for lease in leases:
         end = ends.get(lease.path)
         if end is None:
-            problems.append(f"{lease.path!r} was not told to have expired")
+            problems.append(f"no expire event was delivered for {lease.path!r}")
         elif end - lease.until_ns > late_ns:
             late_s = (end - lease.until_ns) / SECOND_NS
             problems.append(f"{lease.path!r} expired {late_s:.3f} s late")

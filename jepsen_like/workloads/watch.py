@@ -73,7 +73,8 @@ class WatchWorkload(ClientWorkload):
                 break
             await asyncio.sleep(POLL_S)
         self._behind = [
-            f"not told of index {self._goal(watcher)}: {watcher.settings}, at {watcher.position}"
+            f"did not receive index {self._goal(watcher)}: {watcher.settings}, at "
+            f"{watcher.position}"
             for watcher in self._late()
         ]
         failures = await end_tasks(self._tasks)
@@ -92,9 +93,9 @@ class WatchWorkload(ClientWorkload):
         refused = sum(watch.refused_cause is not None for watch in watches)
         overflows = sum(watch.ended == "overflow" for watch in watches)
         text = (
-            f"{len(self._watchers)} watchers, {len(watches)} watches, {shown} events shown of "
-            f"{len(changes)} changes, {refused} too late for the history, "
-            f"{overflows} ended for slowness"
+            f"{len(self._watchers)} watchers, {len(watches)} watches, {shown} events delivered "
+            f"for {len(changes)} changes, {refused} watches too old for the history, {overflows} "
+            "closed as too slow"
         )
         return CheckResult.from_problems(self._behind, text, shown)
 

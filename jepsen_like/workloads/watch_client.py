@@ -45,9 +45,9 @@ class WatcherSettings(NamedTuple):
     ahead: int = 0
     """How far in the future each of its watches begins."""
     leaves: float = 0.0
-    """How likely it reconnects after an event, perhaps to another member."""
+    """The probability of reconnecting after an event, possibly to another member."""
     slow_s: float = 0.0
-    """How long it pauses in each watch, and reads no event meanwhile."""
+    """How long the watcher pauses in each watch without reading events."""
     begins_now: bool = False
     """Sends no index, so it misses the changes between its watches on purpose."""
     abandons: bool = False
@@ -121,11 +121,11 @@ class Watcher:
         return watch
 
     async def _watch(self, connection: Connection, watch: Watch) -> bool:
-        """One request; whether the connection is good for another one."""
+        """Send one watch request; return whether the connection can be reused."""
         status, headers = await connection.begin(_target(watch), HEAD_TIMEOUT_S)
         watch.registered_index = int(headers.get("x-etcd-index", "0"))
-        # A client cannot know whether its member has received a snapshot since: what that brings
-        # comes out of the history, too.
+        # A client cannot know whether its member has since received a snapshot, whose events also
+        # come from the history.
         watch.recalled_index = ANY_INDEX
         watch.first_index = watch.first_index or watch.registered_index + 1
         if status == 200:
@@ -147,7 +147,7 @@ class Watcher:
             if self._slow:
                 if self.draining:
                     self._slow = False
-                    return False  # what waits for it in small buffers would take too long
+                    return False  # draining the backlog through small buffers would take too long
                 if len(watch.events) == PAUSES_AFTER:
                     await self._pause()
             if watch.stream and self._rng.random() < self.settings.leaves:
@@ -194,7 +194,7 @@ class Watcher:
         return False
 
     async def _catch_up(self, member: int) -> None:
-        """Read what is there now: the next watch may begin after that."""
+        """Read the current state, so that the next watch can start after it."""
         if self.settings.complete:  # the changes in between stay unseen at this member
             self.position = self.watches[-1].registered_index
             return

@@ -45,12 +45,12 @@ class Context(NamedTuple):
     root: bytes
     """The directory it may use, such as `/c/register`."""
     may_continue: Callable[[], bool] = always
-    """False while the watchers have fallen too far behind to vouch for what happens."""
+    """False while the watchers lag too far to observe every change."""
     rate_per_s: float = 50.0
     """Operations per second of this workload, all its clients together."""
     clients: int = 4
     timeout_s: float = 0.2
-    """Of one operation; then its outcome is unknown."""
+    """The timeout of one operation, after which its outcome is unknown."""
     clock_error_s: float = 0.5
     """How much earlier than its TTL a key may expire, because clocks differ."""
     resuming_streams: bool = True
@@ -67,7 +67,7 @@ class Workload(Protocol):
         """After all faults have ended: the last reads, through a quorum."""
 
     def check(self) -> CheckResult:
-        """The verdict on what it recorded."""
+        """Check what the workload recorded."""
 
 
 async def set_within(event: asyncio.Event, seconds: float) -> bool:
@@ -127,7 +127,7 @@ async def work(context: Context, steps: Sequence[Step], stopped: asyncio.Event) 
 
 
 class ClientWorkload:
-    """Base of the workloads whose clients take the same step again and again."""
+    """Base class of workloads whose clients repeat one step."""
 
     def __init__(self, context: Context, clients: Sequence[Client], step: ClientStep) -> None:
         self._context = context

@@ -92,7 +92,7 @@ async def test_a_rejection_is_reported() -> None:
             async with ConnectionGroup([address], 3, watch("here", "/key")):
                 pass
         async with Writer(*address) as writer:
-            with pytest.raises(ConnectionError, match="a write was refused"):
+            with pytest.raises(ConnectionError, match="a write was rejected"):
                 await writer.change("/key")
 
 

@@ -69,22 +69,32 @@ def run_control(server: str, fault: Fault, options: argparse.Namespace, director
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     experiment.add_arguments(
         parser,
-        "The same work and the same faults on a real etcd and on kvraft, side by side.\n"
-        "Plain reads may be stale on both: a harness that finds none gives no verdict.",
+        "Run the same workloads and faults on a real etcd and on kvraft.\nLocal reads may be "
+        "stale on both. If the harness finds no stale read, it gives no verdict.",
         {
-            "control": "six faults on both",
+            "control": "test six faults on both servers",
             "control --fault 'pause one' --seconds 6": "one",
         },
     )
     add = parser.add_argument
-    add("--seconds", type=positive, default=SECONDS, help="of load, each time (%(default)g)")
+    add(
+        "--seconds",
+        type=positive,
+        default=SECONDS,
+        help="duration of the load in each run in seconds (default: %(default)g)",
+    )
     add(
         "--fault",
         action="append",
         metavar="NAME",
-        help=f"repeatable; instead of {', '.join(FAULTS)}",
+        help=f"inject this fault; repeatable (default: {', '.join(FAULTS)})",
     )
-    add("--server", action="append", choices=sorted(SERVERS), help="only this one")
+    add(
+        "--server",
+        action="append",
+        choices=sorted(SERVERS),
+        help="test only this server; repeatable (default: both)",
+    )
 
 
 def run(options: argparse.Namespace) -> int:
@@ -109,5 +119,5 @@ def status(results: Sequence[Result]) -> int:
     found = {result.server for result in results if result.figures[STALE_KEYS]}
     without = sorted({result.server for result in results} - found)
     for server in without:
-        print(f"{server}: no stale read was found, although they must be there")
+        print(f"{server}: expected stale reads, but found none")
     return experiment.status(results) or (NO_VERDICT if without else 0)

@@ -10,12 +10,12 @@ from jepsen_like.check.result import Verdict
 
 OUTCOMES: Final = ("ok", "refused", "failed", "unknown")
 QUANTILES: Final = ("p50", "p90", "p99", "longest")
-MAX_GIST_CHARS: Final = 600  # longer reasons are cut, each of their lines at half of it
-LAST_LINES: Final = 3  # of a log: they say why it ended
+MAX_GIST_CHARS: Final = 600  # longer reasons are truncated, and their lines to half of this
+LAST_LINES: Final = 3  # of a log; they show why the process exited
 
 
 def percent(share: float) -> str:
-    """One decimal; never 100 for less than all, since that is what the reader looks for."""
+    """Format with one decimal, never rounding up to 100%."""
     if share < 1:
         share = min(share, 0.999)
     return f"{share:.1%}"

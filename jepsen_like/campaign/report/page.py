@@ -19,11 +19,10 @@ from jepsen_like.faults.fault import ROWS
 
 STYLE: Final = Path(__file__).parent / "page.css"
 POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'"
-MAX_TEXT_CHARS: Final = 4000  # of one verdict; all of it is in the result
+MAX_TEXT_CHARS: Final = 4000  # per verdict; the JSON result has the full text
 ABOUT: Final = (
-    "Each stage strikes one fresh cluster with one fault while clients write, read and watch. It "
-    "passes if one order of changes explains every answer and event that they got, and if all "
-    "members end up the same."
+    "Each stage injects one fault into a new cluster while clients write, read and watch. It "
+    "passes if one order of changes explains every response and event, and all members converge."
 )
 SIGNS: Final = {"passed": "\u2713", "failed": "\u2717", "unknown": "?", "skipped": "\u2013"}
 
@@ -73,7 +72,7 @@ def _head(campaign: Campaign) -> Iterator[str]:
         (formatting.count(sum(outcomes.values())), "operations"),
         (formatting.count(outcomes["unknown"]), "of unknown outcome"),
         *((formatting.seconds(slowest_s), "slowest recovery") for slowest_s in recoveries_s[-1:]),
-        (formatting.duration(campaign.seconds), "in all"),
+        (formatting.duration(campaign.seconds), "total time"),
     ]
     yield f"<header><h1>Campaign {_badge(campaign.verdict())}</h1>"
     yield f"<p>{ABOUT}</p>"
@@ -90,7 +89,7 @@ def _wrong(campaign: Campaign) -> Iterator[str]:
     bad = [stage for stage in formatting.ran(campaign) if stage.verdict != Verdict.PASSED]
     if not bad:
         return
-    yield '<section><h2>What went wrong</h2><ul class="wrong">'
+    yield '<section><h2>Failures</h2><ul class="wrong">'
     for stage in bad:
         first, *rest = formatting.gist(stage.reason).splitlines() or ["no reason given"]
         yield f"<li>{_badge(stage.verdict)} {_link(campaign, stage)}, "
@@ -184,10 +183,11 @@ def _summary(campaign: Campaign) -> Iterator[str]:
     yield "</tbody></table></div>"
     yield (
         '<p class="soft">Operations: ok; refused (evaluated, changed nothing); failed (certainly '
-        "not done); unknown (no answer: perhaps done). Available: tenths of a second, faults "
-        "included, that saw an acknowledged write. Longest gap: without one. Recovered: from the "
-        "end of the last fault to the next one. Latencies: of the answers ok, the worst of all "
-        "kinds of operations.</p></section>"
+        "not applied); unknown (no response, possibly applied). Available: share of 100 ms "
+        "intervals with an acknowledged write, including those during faults. Longest gap: "
+        "longest time without an acknowledged write. Recovered: time from the end of the last "
+        "fault to the next acknowledged write. Latencies: of ok responses, for the slowest kind "
+        "of operation.</p></section>"
     )
 
 
@@ -216,7 +216,7 @@ def _stages(campaign: Campaign) -> Iterator[str]:
             f"available {formatting.percent(stage.availability)}, longest gap "
             f"{formatting.seconds(stage.longest_gap_s)}</span></summary>"
         )
-        # inside, for a browser opens what surrounds the target of a link
+        # The anchor is inside, because browsers expand the element around a link's target.
         yield f'<div id="{_anchor(campaign, stage)}">'
         yield from _stage(stage)
         yield "</div></details>"
@@ -258,7 +258,7 @@ def _checkers(stage: Stage) -> Iterator[str]:
             f"<td>{_long(one.text)}</td></tr>"
             for one in stage.verdicts
         )
-        yield from _table("checkers", ("checker", "verdict", "what it says"), rows)
+        yield from _table("checkers", ("checker", "verdict", "details"), rows)
 
 
 def _latencies(stage: Stage) -> Iterator[str]:
@@ -269,7 +269,7 @@ def _latencies(stage: Stage) -> Iterator[str]:
             + "</tr>"
             for kind, values in stage.latencies_ms.items()
         )
-        heads = ("answers ok", *(f"{name} ms" for name in formatting.QUANTILES))
+        heads = ("ok responses", *(f"{name} ms" for name in formatting.QUANTILES))
         yield from _table("figures", heads, rows)
 
 

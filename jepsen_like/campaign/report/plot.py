@@ -25,7 +25,7 @@ BAND_ROWS: Final = 3
 RATE_PX: Final = 110
 LATENCY_PX: Final = 84
 TITLE_PX: Final = 18  # above each of the two panels
-CHAR_PX: Final = 6.2  # of the small font, about
+CHAR_PX: Final = 6.2  # approximate character width of the small font
 SLICE_S: Final = 0.1
 LOWEST_MS: Final = 0.1
 
@@ -53,7 +53,7 @@ def stage_plot(stage: Stage) -> str:
         *_latencies(columns, width_s, across, below),
         *_time_axis(end_s, across, height - 20),
     ]
-    label = html.escape(f"answers and latencies over time: {stage.fault}", quote=True)
+    label = html.escape(f"responses and latencies over time: {stage.fault}", quote=True)
     return (
         f'<svg class="plot" viewBox="0 0 {WIDTH} {height}" role="img" aria-label="{label}">'
         + "".join(parts)
@@ -62,7 +62,7 @@ def stage_plot(stage: Stage) -> str:
 
 
 def merged(slices: Sequence[Slice]) -> list[Slice]:
-    """At most COLUMNS of them: counts summed, the medians weighted, the rest at its worst."""
+    """Merge into at most COLUMNS slices: sum counts, weight medians, and take other maxima."""
     size = -(-len(slices) // COLUMNS)
     return [_merge(slices[place : place + size]) for place in range(0, len(slices), size)]
 
@@ -156,7 +156,7 @@ def _steps(
     columns: Sequence[Slice], width_s: float, rates: Sequence[float], across: Across,
     y: Callable[[float], float],
 ) -> str:  # fmt: skip
-    """From the ground at the left along the tops of all columns."""
+    """An SVG path from the baseline at the left along the tops of all columns."""
     found = [f"M{across(columns[0].at_s):.1f},{y(0):.0f}"]
     for one, rate in zip(columns, rates, strict=True):
         found.append(f"V{y(rate):.1f}H{across(one.at_s + width_s):.1f}")
@@ -180,9 +180,9 @@ def _latencies(
     ticks = [LOWEST_MS * 10**power for power in range(powers + 1)]
     yield from _value_axis([(tick, f"{tick:g} ms") for tick in ticks], y)
     yield (
-        f'<text class="name" x="{LEFT}" y="{top - 6}">'
-        '<tspan class="p50">median</tspan>, <tspan class="p99">p99</tspan>, '
-        '<tspan class="longest">longest</tspan> of the answers ok</text>'
+        f'<text class="name" x="{LEFT}" y="{top - 6}"><tspan class="p50">median</tspan>, <tspan '
+        'class="p99">p99</tspan>, <tspan class="longest">longest</tspan> latency of ok '
+        "responses</text>"
     )
     for name in ("longest_ms", "p99_ms", "p50_ms"):
         line = _broken_line(columns, name, width_s, across, y)

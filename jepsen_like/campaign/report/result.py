@@ -1,6 +1,6 @@
-"""The result of a campaign: plain data, written as one JSON file, enough to draw the report.
+"""The result of a campaign: plain data in one JSON file, sufficient to render the report.
 
-Times are seconds since the stage began, unless said otherwise.
+Times are seconds since the stage began, unless noted otherwise.
 """
 
 from __future__ import annotations
@@ -72,13 +72,13 @@ def load(path: Path) -> Campaign:
     try:
         document = json.loads(path.read_text("utf-8"))
         if not isinstance(document, dict) or document.get("format") != FORMAT:
-            raise ValueError(f"not of format {FORMAT}")
+            raise ValueError(f"expected format {FORMAT}")
         stages = [_stage(record) for record in document.pop("stages")]
         return Campaign(stages=stages, **document)
     except KeyError as error:
-        raise ValueError(f"{path} is no campaign: it says nothing of {error}") from None
+        raise ValueError(f"{path} is not a campaign result: {error} is missing") from None
     except (ValueError, TypeError, AttributeError) as error:
-        raise ValueError(f"{path} is no campaign: {error}") from None
+        raise ValueError(f"{path} is not a campaign result: {error}") from None
 
 
 def _stage(record: dict[str, Any]) -> Stage:

@@ -68,7 +68,7 @@ def _bad(campaign: Campaign) -> Iterator[str]:
 
 
 def _skipped(campaign: Campaign) -> Iterator[str]:
-    """By reason, since a missing tool skips many."""
+    """List skipped stages by reason, since one missing tool skips many."""
     reasons: dict[str, list[str]] = {}
     for stage in campaign.stages:
         if stage.verdict == Verdict.SKIPPED:
@@ -101,7 +101,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "Show the result of a campaign again.",
         {"report build/jepsen-20261121-200000-7/campaign.json -o report.html": ""},
     )
-    parser.add_argument("result", type=Path, help="campaign.json, as `run` has written it")
+    parser.add_argument("result", type=Path, help="the campaign.json that `run` wrote")
     parser.add_argument("-o", "--output", type=output, metavar="FILE", help="write an HTML page")
 
 

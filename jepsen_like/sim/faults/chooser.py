@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from jepsen_like.sim.member import Member
 
-DOWN_MS = (1, 20, 100, 500, 2000)  # how long a supervisor takes
+DOWN_MS = (1, 20, 100, 500, 2000)  # restart delays of the supervisor
 CHANCES = 1 << 32
 
 

@@ -66,7 +66,7 @@ def _draw_pause(chooser: FaultChooser) -> None:
 
 
 def _draw_cut(chooser: FaultChooser) -> None:
-    """From all others, or from half of them."""
+    """Cut an observer off from all other processes, or from half of them."""
     observer = _any(chooser)
     if observer is not None:
         others = [

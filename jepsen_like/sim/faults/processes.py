@@ -37,7 +37,7 @@ def kill_at_step(cluster: Cluster, *, member: int, steps: int) -> None:
 
 
 def power(cluster: Cluster, *, member: int, calls: int, mode: str, chance: int, ms: int) -> None:
-    """The machine stops; the write under way still makes `calls` disk calls."""
+    """Cut the power after the write in progress has made `calls` more disk calls."""
     victim = cluster.members.get(member)
     if victim is not None and victim.up:
         victim.cut_power(calls, mode, chance)
@@ -65,7 +65,7 @@ def crash_in_recovery(
 
 
 def pause(cluster: Cluster, *, member: int) -> None:
-    """SIGSTOP: not scheduled; what arrives waits in the sockets."""
+    """Pause the process (SIGSTOP); incoming data waits in its sockets."""
     victim = cluster.members.get(member)
     if victim is not None and victim.up:
         victim.pause()
@@ -192,7 +192,7 @@ def _draw_power_everywhere(chooser: FaultChooser) -> None:
 
 
 def _draw_pause(chooser: FaultChooser) -> None:
-    """From less than an election timeout up to half a minute, short ones more often."""
+    """Pause for between less than an election timeout and 30 s; short pauses are more likely."""
     member = chooser.leader_or_any()
     if member is not None:
         chooser.act("pause", member=member.number)

@@ -73,7 +73,7 @@ def run_layer(layer: str, seed: int) -> LayerRun:
     finally:
         logging.disable(silenced)
     if lost and not failure:
-        failure = f"Violation: errors that nobody heard of: {'; '.join(lost)}"
+        failure = f"Violation: unhandled errors: {'; '.join(lost)}"
     layer_run.result = CheckResult(Verdict.FAILED if failure else Verdict.PASSED, failure, layer)
     layer_run.requests = len(calls)
     layer_run.fingerprint = zlib.crc32("\n".join([*calls, *layer_run.lines]).encode())
@@ -83,16 +83,20 @@ def run_layer(layer: str, seed: int) -> LayerRun:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     set_help(
         parser,
-        "Let fleets, networks, locks and files that follow keys live through faults, one from each "
-        "seed,\nin virtual time, and check what they promise.",
+        "Simulate fleet, flannel, confd and locks under faults in virtual time, one run per "
+        "seed,\nand check their guarantees.",
         {
-            "sim-layers": "2 000 seeds, some minutes",
-            "sim-layers --seed 17": "one, step for step the same each time, with its story",
-            "sim-layers --layer fleet --runs 100": "a hundred fleets",
+            "sim-layers": "run 2,000 seeds (several minutes)",
+            "sim-layers --seed 17": "run one seed, and print its events",
+            "sim-layers --layer fleet --runs 100": "simulate 100 fleets",
         },
     )
     add_seeds(parser)
-    parser.add_argument("--layer", choices=list(LAYERS), help="one layer (drawn by the seed)")
+    parser.add_argument(
+        "--layer",
+        choices=list(LAYERS),
+        help="simulate only this layer (default: chosen by the seed)",
+    )
 
 
 def run(options: argparse.Namespace) -> int:

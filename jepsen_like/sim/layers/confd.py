@@ -37,17 +37,17 @@ BETWEEN_S: Final = 2.0
 READ_S: Final = 0.01
 READ_TIMEOUT_S: Final = 1.0  # timeout of a read
 LONGEST_S: Final = 20.0  # outage
-COMMAND_S: Final = 0.3  # that a check or a reload takes, at most
+COMMAND_S: Final = 0.3  # maximum duration of a check or reload command
 RETRY_S: Final = 2.0  # `reload_retry` of the resource
 CURRENT_S: Final = 5.0  # after the last fault, until the file agrees with its keys
 
 
 class Killed(BaseException):
-    """The program was killed."""
+    """confd was killed."""
 
 
 class ConfdSim:
-    """The store, the clock and the commands of the program, and the faults."""
+    """The store, the clock and the commands that confd uses, and their faults."""
 
     def __init__(self, run: LayerRun, dest: Path) -> None:
         self.calls: list[str] = []
@@ -101,7 +101,7 @@ class ConfdSim:
         self._run.log("all is well")
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass, with the events that are due. Raises Killed, and Closed in the end."""
+        """Advance time and run due events. Raises Killed, or Closed at the end of the run."""
         end_s = now() + seconds
         while self._events and self._events[0][0] <= end_s:
             time_s, happen = self._events.pop(0)
@@ -118,12 +118,12 @@ class ConfdSim:
         loop.now_s = max(loop.now_s, time_s)
 
     def check_file(self) -> None:
-        """Read the file, as any program may at any time."""
+        """Read the file, as an application may at any time."""
         if not self._dest.exists():
             return
         text = self._dest.read_text()
         if text not in self._indexes:
-            self.problems.append(f"the file is no whole one: {text!r}")
+            self.problems.append(f"the file is incomplete: {text!r}")
         elif newer := [index for index in self._indexes[text] if index >= self._shown]:
             self._shown = newer[0]
         else:
@@ -135,7 +135,9 @@ class ConfdSim:
             raise Violation(self.problems[0])
         wanted = text_of(self.values)
         if self._dest.read_text() != wanted:
-            raise Violation(f"the file says {self._dest.read_text()!r}, the keys {wanted!r}")
+            raise Violation(
+                f"the file contains {self._dest.read_text()!r}, but the keys require {wanted!r}"
+            )
         if self._reloaded_with != wanted:
             raise Violation(
                 f"the service was last reloaded with {self._reloaded_with!r}, not {wanted!r}"
@@ -179,7 +181,7 @@ class ConfdSim:
     def check(self, text: str, src: str, dest: str, timeout_s: float | None, name: str) -> None:
         self._command("check")
         if Path(src).read_text() not in self._indexes:
-            self.problems.append("a file that is no whole one was to be checked")
+            self.problems.append("an incomplete file was passed to the check command")
 
     def reload(self, text: str, dest: str, timeout_s: float | None) -> None:
         self._command("reload")
@@ -194,7 +196,7 @@ class ConfdSim:
 
 
 class NeverStopped(threading.Event):
-    """The program's stop event, which is never set. Waiting for it lets virtual time pass."""
+    """confd's stop event, which is never set. Waiting for it advances virtual time."""
 
     def __init__(self, sim: ConfdSim) -> None:
         super().__init__()
@@ -227,7 +229,7 @@ async def execute(run: LayerRun) -> list[str]:
 
 
 def _run_program(sim: ConfdSim, resource: Resource) -> bool:
-    """Run the program; False if it was killed."""
+    """Run confd; return False if it was killed."""
     updater = Updater(sim, None, cast(Commands, sim), RunSettings())
     try:
         GroupWatcher(sim, updater, (resource,), NeverStopped(sim), now).run()

@@ -272,7 +272,7 @@ class Host:
 
     @property
     def failure(self) -> str:
-        """Why its fleetd has ended by itself; "" if it has not."""
+        """The reason why its fleetd exited unexpectedly; "" if it has not."""
         if self._work is None or not self._work.done() or self._work.cancelled():
             return ""
         return repr(self._work.exception())

@@ -112,7 +112,7 @@ class FlannelSim:
         for host in self.hosts:
             others = {f"{net} at {at}" for net, at in subnets.items() if at != host.address}
             if missing := others - host.reachable():
-                found.append(f"{host.address} has no way to {sorted(missing)}")
+                found.append(f"{host.address} has no route to {sorted(missing)}")
         return found
 
     async def unleased(self) -> list[str]:

@@ -35,10 +35,10 @@ from kvraft.testing.virtual import now
 KEYS: Final = KeyLayout()
 TTLS_S: Final = (10, 10, 15, 30)  # short TTLs expose bugs sooner, and fit more events into a run
 ROLES: Final = ("web", "web", "db", "db", "cache")  # of the machines, in order
-SLOWEST_S: Final = 12.0  # for a unit to end
+SLOWEST_S: Final = 12.0  # maximum time for a unit to stop
 TAKEOVER_S: Final = 5.0  # in addition to the TTL, until a unit runs again
 HEALED_S: Final = 150.0  # longer than a unit that does not end delays a machine that leaves
-QUIET_S: Final = 10.0  # in which nothing moves any more
+QUIET_S: Final = 10.0  # period in which no unit may move
 
 
 class FleetSim:
@@ -78,7 +78,8 @@ class FleetSim:
             if other is not host and name in other.backend.alive:
                 if self._is_in_sync(host) and self._is_in_sync(other):
                     self.duplicates.append(
-                        f"{name} began on {host.name} at {now():.1f} and lived on {other.name}"
+                        f"{name} started on {host.name} at {now():.1f} while still running on "
+                        f"{other.name}"
                     )
 
     def _is_in_sync(self, host: Host) -> bool:
@@ -145,9 +146,9 @@ class FleetSim:
         before = len(self.moves())
         await asyncio.sleep(QUIET_S)
         if moved := self.moves()[before:]:
-            raise Violation(f"units move though nothing happens: {moved}")
+            raise Violation(f"units moved without a fault or command: {moved}")
         if found := self.duplicates + await self.problems():
-            raise Violation(f"nothing happens, and {'; '.join(found)}")
+            raise Violation(f"the fleet is idle, yet {'; '.join(found)}")
 
 
 async def execute(run: LayerRun) -> list[str]:
@@ -316,7 +317,7 @@ async def the_store_alone(sim: FleetSim) -> None:
         if call != "reload"
     ]
     if found or sim.moves()[moves:]:
-        raise Violation(f"only the store was away, and {found or sim.moves()[moves:]}")
+        raise Violation(f"only the store was unavailable, yet {found or sim.moves()[moves:]}")
     await sim.converge()
 
 
@@ -402,12 +403,12 @@ def misplaced(fleet: Fleet, hosts: Iterable[Host]) -> list[str]:
     for one in fleet.units.values():
         found += _misplaced(fleet, one, board, running)
     found += [
-        f"{name} runs on {machine}, and the registry does not know it"
+        f"{name} runs on {machine}, but is not in the registry"
         for machine, names in running.items()
         for name in sorted(names - fleet.units.keys())
     ]
     found += [
-        f"{name} is said to be on {machine}"
+        f"{name} is reported on {machine}"
         for name, machine in sorted(fleet.states)
         if name not in fleet.units
     ]
@@ -432,7 +433,7 @@ def _misplaced(
         found.append(f"{unit.name} is on {unit.target}: {against[unit.target]}")
     if not unit.target and len(against) < len(fleet.machines):
         free = sorted(fleet.machines.keys() - against.keys())
-        found.append(f"{unit.name} has no machine, and nothing speaks against {free}")
+        found.append(f"{unit.name} is unscheduled, although {free} could run it")
     return found
 
 
@@ -440,4 +441,6 @@ def unused_contents(store: FakeKeys, keys: KeyLayout) -> list[str]:
     """Unit files in the registry that no unit has."""
     jobs = [node.value for key, node in store.nodes.items() if key.endswith("/object")]
     used = {keys.content(decode_job_hash(job)) for job in jobs if "UnitHash" in job}
-    return [f"{key} is of no unit" for key in store.keys(f"{keys.root}/unit") if key not in used]
+    return [
+        f"{key} belongs to no unit" for key in store.keys(f"{keys.root}/unit") if key not in used
+    ]

@@ -97,7 +97,7 @@ class LocksSim:
             if other is not contender and other.kind == contender.kind and other.holds
         ]
         if others:
-            self.problems.append(f"{contender.name} got what {others} still hold")
+            self.problems.append(f"{contender.name} acquired what {others} still hold")
         if fence <= self._fences[contender.kind]:
             self.problems.append(f"{contender.name} has fence {fence} after {self._fences}")
         self._fences[contender.kind] = fence
@@ -134,13 +134,15 @@ async def execute(run: LayerRun) -> list[str]:
     healed_s = now()
 
     async def idle() -> list[str]:
-        return [f"nobody gets the {kind}" for kind in KINDS if sim.taken_s[kind] < healed_s]
+        return [
+            f"no contender acquires the {kind}" for kind in KINDS if sim.taken_s[kind] < healed_s
+        ]
 
     await wait_until_valid(OVERTIME_S + TTL_S + FREE_S, idle)
     await asyncio.gather(*(contender.end() for contender in sim.contenders))
     await asyncio.sleep(max(TTL_S, LATE_S) + 1)
     if left := sim.store.keys():
-        sim.problems.append(f"nobody is there, and {left} are left")
+        sim.problems.append(f"no contender remains, but the keys {left} do")
     if sim.problems:
         raise Violation("; ".join(sim.problems))
     return sim.store.calls

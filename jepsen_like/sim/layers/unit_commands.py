@@ -112,7 +112,8 @@ class UnitCommands:
         """Units whose state in the registry no command explains."""
         there = {unit.name: UnitState(unit.file.hash, unit.desired) for unit in units}
         return [
-            f"the registry has {there.get(name)} of {name}, and was told {sorted(map(str, known))}"
+            f"the registry has {there.get(name)} for {name}, but the commands were "
+            f"{sorted(map(str, known))}"
             for name in sorted(self._possible)
             if there.get(name) not in (known := self._may_be(name))
         ]

@@ -22,8 +22,8 @@ BAR_EVERY: Final = 500
 
 
 EXAMPLES: Final = {
-    "fuzz": "every bit of every byte, two minutes",
-    "fuzz --bits 1 --most 16": "one bit of each byte, a few seconds",
+    "fuzz": "flip every bit of every byte (two minutes)",
+    "fuzz --bits 1 --most 16": "flip one bit of each byte (a few seconds)",
 }
 
 
@@ -56,15 +56,30 @@ class Tally:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    what = "Damage a small log in every way, and cut the power at every moment."
+    what = (
+        "Test recovery from every corruption of a small log, and from a power cut at every disk "
+        "call."
+    )
     set_help(parser, what, EXAMPLES)
     parser.add_argument(
-        "--bits", type=int, default=ALL_BITS, choices=range(ALL_BITS + 1), help="of each byte (8)"
+        "--bits",
+        type=int,
+        default=ALL_BITS,
+        choices=range(ALL_BITS + 1),
+        help="number of bits to flip in each byte (default: 8)",
     )
     parser.add_argument(
-        "--most", type=natural, default=MOST, help=f"outcomes of one power cut tried ({MOST})"
+        "--most",
+        type=natural,
+        default=MOST,
+        help=f"maximum number of crash states to try per power cut (default: {MOST})",
     )
-    parser.add_argument("--seed", type=int, default=0, help="of what is sampled (0)")
+    parser.add_argument(
+        "--seed",
+        type=int,
+        default=0,
+        help="random seed for sampling bits and crash states (default: 0)",
+    )
 
 
 def corruptions(bits: int, seed: int) -> Iterator[FuzzCase]:

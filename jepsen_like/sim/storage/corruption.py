@@ -32,7 +32,7 @@ _ROOM_BYTES: Final = 700  # preallocated after the log of a member that was kill
 
 
 class Stored(NamedTuple):
-    """The files of a stopped member, and what they must be found to hold."""
+    """The files of a stopped member, and the state that recovery must find in them."""
 
     history: str
     files: dict[str, bytes]
@@ -131,11 +131,13 @@ def check(stored: Stored, case: CorruptionCase) -> RecoveryResult:
     try:
         found = check_recovery(files, SEGMENT_BYTES, stored.states, case.earlier)
     except Corrupt as error:  # found out only after the start
-        return RecoveryResult(RecoveryOutcome.WRONG, f"started, yet cannot go on: {error}")
+        return RecoveryResult(RecoveryOutcome.WRONG, f"started, but cannot continue: {error}")
     if found.outcome is RecoveryOutcome.REFUSED:
         for path, data in case.files.items():
             if not files.exists(path) or files.read(path) != data:
-                return RecoveryResult(RecoveryOutcome.WRONG, f"refused, but {path} was changed")
+                return RecoveryResult(
+                    RecoveryOutcome.WRONG, f"refused to start, but changed {path}"
+                )
     if found.outcome not in expected(case):
         return RecoveryResult(RecoveryOutcome.WRONG, found.reason or found.outcome)
     return found

@@ -119,7 +119,7 @@ class _Pieces:
         self.sizes = [len(self._lengths), *map(len, self._blocks)]
 
     def content(self, taken: Iterator[int]) -> bytes:
-        """The one that these choices make."""
+        """The file content that results from these choices."""
         length = self._lengths[next(taken)]
         return b"".join([variants[next(taken)] for variants in self._blocks])[:length]
 
@@ -132,10 +132,10 @@ def _options(versions: Sequence[T]) -> list[T]:
 
 
 def _choices(sizes: Sequence[int], most: int, rng: random.Random) -> Iterator[Sequence[int]]:
-    """One option out of each group of these sizes, in all combinations or a sample of them.
+    """One option from each group of these sizes: all combinations, or a sample.
 
-    It has the oldest and the newest of all, and some that lack a single change or block, as a
-    random one hardly ever does.
+    A sample includes the oldest and newest states, and some that lack a single change or block,
+    since random sampling rarely yields those.
     """
     if math.prod(sizes) <= most:
         yield from itertools.product(*map(range, sizes))

@@ -43,7 +43,7 @@ _SOON: Final = 6  # disk calls
 
 
 class PowerCutCase(NamedTuple):
-    """A disk after a power cut, and what may be found on it."""
+    """A disk after a power cut, and the states that recovery may find on it."""
 
     kind: str
     name: str
@@ -161,7 +161,7 @@ def after_a_kill(history: History, most: int, rng: random.Random) -> Iterator[Po
 
 
 def _start_again(disk: Disk, segment_bytes: int, killed: StepRunner) -> Model:
-    """Start the next process, which makes a member if there is none yet."""
+    """Start the next process, which creates a member if none exists yet."""
     files = DiskFiles(disk)
     if not exists(files):
         StepRunner(files, segment_bytes).run_steps([], BOOTSTRAPPED)
@@ -178,7 +178,7 @@ def _crash_states(
 ) -> Iterator[tuple[str, Disk]]:
     for left in disk.crash_states(most, rng):
         yield "power cut, blocks of 512", left
-    if history.segment_bytes > _LARGE_BLOCK:  # else it has no file with two of them
+    if history.segment_bytes > _LARGE_BLOCK:  # otherwise no file spans two blocks
         for left in disk.crash_states(most, rng, _LARGE_BLOCK):
             yield "power cut, of 4096", left
 
@@ -188,7 +188,7 @@ def check(cut: PowerCutCase) -> RecoveryResult:
     try:
         there = exists(files)
     except Corrupt as error:
-        return RecoveryResult(RecoveryOutcome.WRONG, f"neither a member nor none: {error}")
+        return RecoveryResult(RecoveryOutcome.WRONG, f"the member is only partly created: {error}")
     if not there:
         return (
             RecoveryResult(RecoveryOutcome.WRONG, "the member is gone")

@@ -60,10 +60,10 @@ class Model(NamedTuple):
         if hard[:2] != self.state[:2] or not self.durable_commit <= hard.commit <= max(
             self.state.commit, base
         ):
-            return f"{hard} in place of {self.state}"
+            return f"{hard} instead of {self.state}"
         expected = self.entries[base - self.floor :]
         if tuple(found.entries) != expected:
-            return f"entries {found.entries} in place of {expected}"
+            return f"entries {found.entries} instead of {expected}"
         return ""
 
 
@@ -317,8 +317,8 @@ HISTORIES: Final[dict[str, list[Step]]] = {
         Save((90,), advance=1),
         Save((5, 5), new_term=True),
     ],
-    # Old segments and snapshots are gone; what is left begins with a snapshot. The save behind the
-    # purge fills the segment: the next one knows of no snapshot itself.
+    # Old segments and snapshots are purged, so the remaining log begins with a snapshot. The save
+    # after the purge fills the segment, so the next segment has no snapshot record.
     "purged": [
         *_ROUNDS,
         Purge(),
@@ -333,7 +333,7 @@ HISTORIES: Final[dict[str, list[Step]]] = {
         _SNAPSHOT,
         Save((8,)),
     ],
-    # A segment begins behind a tail that its first record replaces.
+    # A segment begins after a log tail that its first record replaces.
     "replaced": [
         Save((60,), advance=1),
         Save((200, 200), new_term=True),
@@ -343,7 +343,7 @@ HISTORIES: Final[dict[str, list[Step]]] = {
         _SNAPSHOT,
         Save((8,)),
     ],
-    # What is received and not adopted counts for nothing, also when old files are removed.
+    # A snapshot that is received but not adopted has no effect, not even on purging.
     "declined": [
         *_ROUNDS,
         Decline(20),
@@ -383,7 +383,9 @@ def check_recovery(
             return RecoveryResult(RecoveryOutcome.REFUSED, str(error))
         return RecoveryResult(RecoveryOutcome.WRONG, f"ended with {error!r}")
     except Exception as error:
-        return RecoveryResult(RecoveryOutcome.WRONG, f"did not refuse, but failed: {error!r}")
+        return RecoveryResult(
+            RecoveryOutcome.WRONG, f"crashed instead of refusing to start: {error!r}"
+        )
     result = _compare(storage, found, states, earlier)
     storage.close()
     if result.outcome is RecoveryOutcome.WRONG:
@@ -424,4 +426,4 @@ def difference(storage: Storage, found: Recovered, state: Model) -> str:
         return reason
     content = b"".join(chunks(found.snapshot, dict(state.snapshots)[found.snapshot]))
     same = b"".join(storage.read_snapshot(found.snapshot)) == content
-    return "" if same else f"another content of {found.snapshot}"
+    return "" if same else f"unexpected content in {found.snapshot}"

@@ -21,7 +21,7 @@ from jepsen_like.cluster.deadline import Deadline, end_tasks
 from kvraft.lib.http.blocking import enable_keepalive
 from kvraft.lib.program.process import event_loop_runner
 
-OPENING: Final = 200  # connections opened at once: less than any backlog
+OPENING: Final = 200  # concurrent connection attempts; below any backlog
 CONNECT_S: Final = 5.0
 # The kernel of an unresponsive server still accepts some connections. On those the client receives
 # nothing for two minutes.
@@ -100,7 +100,7 @@ class DirectoryWatcher(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Request all changes since the last one."""
-        self._transport = cast("asyncio.Transport", transport)  # uvloop's is no subclass of it
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
         enable_keepalive(transport.get_extra_info("socket"))
         self._rest, self._streaming = b"", False
         self.begun.clear()
@@ -156,8 +156,8 @@ class DirectoryWatcher(asyncio.Protocol):
         if data.startswith(REFUSED):
             now_s = self._loop.time()
             self._pool.note(
-                f"{self._path} after {self.position}, told {now_s - self._received_at_s:.0f} s "
-                f"ago, by {self._server} until {now_s - self._lost_at_s:.0f} s ago: "
+                f"{self._path} after {self.position}, received {now_s - self._received_at_s:.0f} "
+                f"s ago, from {self._server} until {now_s - self._lost_at_s:.0f} s ago: "
                 f"{data.decode()}"
             )
         self._transport.abort()
@@ -241,7 +241,7 @@ async def hold(settings: HolderSettings) -> None:
     if line := await reading:  # else the findings are not wanted
         last = int(line)
         deadline = Deadline(LAST_LIMIT_S, REPORT_S)
-        with contextlib.suppress(Violation):  # the findings say how many are behind
+        with contextlib.suppress(Violation):  # the findings report how many lag
             while pool.status(last).behind:
                 await deadline.wait("watchers are behind")
         report(pool.findings(last))
@@ -265,7 +265,7 @@ def settings_from(text: str) -> HolderSettings:
 
 class Progress(NamedTuple):
     position: int
-    """The index of the last change that it knows now."""
+    """The index of the last change that the watcher has received."""
     events: int
 
 
@@ -318,12 +318,14 @@ class ChangeSequence:
     def _take(self, position: int, event: bytes) -> int:
         index: int = json.loads(event)["node"]["modifiedIndex"]
         if index <= position:
-            raise Violation(f"a watcher that knew {position} was told {index} again")
+            raise Violation(f"a watcher at {position} received {index} again")
         expected = self._next.setdefault(position, index)
         if index != expected:
-            raise Violation(f"after {position} one watcher was told {expected}, another {index}")
+            raise Violation(f"after {position} one watcher received {expected}, another {index}")
         if self._events.setdefault(index, event) != event:
-            raise Violation(f"index {index} was told as {self._events[index]!r} and as {event!r}")
+            raise Violation(
+                f"index {index} was delivered as {self._events[index]!r} and as {event!r}"
+            )
         return index
 
 

@@ -67,7 +67,7 @@ class Holder:
         while self.status.changes is None:
             line = await self._process.stdout.readline()
             if not line:
-                raise ChildProcessError("a process that held watchers has ended")
+                raise ChildProcessError("a process that held watchers has exited")
             self.status = PoolStatus(*json.loads(line))
             self.reports += 1
 
@@ -165,7 +165,7 @@ class FanoutWorkload:
 
     @property
     def breaks(self) -> int:
-        """How often one of them had to reconnect."""
+        """The number of reconnections of all watchers."""
         return sum(holder.status.breaks for holder in self.holders)
 
     def _problems(self, expected: Mapping[str, list[int]]) -> list[str]:
@@ -174,11 +174,11 @@ class FanoutWorkload:
             status = holder.status
             problems += status.problems
             if status.behind:
-                problems.append(f"{status.behind} watchers were not told of {self._last}")
+                problems.append(f"{status.behind} watchers did not receive {self._last}")
             for path, reported in (status.changes or {}).items():
                 if reported != expected[path]:
                     wrong = sorted(set(reported).symmetric_difference(expected[path]))
-                    problems.append(f"watchers of {path} were told other changes: {wrong[:10]}")
+                    problems.append(f"watchers of {path} received wrong changes: {wrong[:10]}")
         return problems
 
     # --- steps ----------------------------------------------------------------------------

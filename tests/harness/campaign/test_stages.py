@@ -94,10 +94,10 @@ def test_all_workloads_on_a_real_etcd(tmp_path: Path, seed: int) -> None:
 
 def test_writes_in_time_after_each_fault() -> None:
     verdict = recovery([1 * SECOND_NS, 6 * SECOND_NS], [0, 5 * SECOND_NS])
-    assert "2 times waited for, 1.0 s at most" in verdict
+    assert "2 recoveries, the longest in 1.0 s" in verdict
 
 
 def test_a_slow_recovery_is_a_violation() -> None:
     late_ns = round((RECOVERY_LIMIT_S + 0.5) * SECOND_NS)
-    with pytest.raises(Violation, match="10.5 s at most"):
+    with pytest.raises(Violation, match="the longest in 10.5 s"):
         recovery([late_ns, late_ns + SECOND_NS], [0, late_ns])

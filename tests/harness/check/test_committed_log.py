@@ -90,7 +90,7 @@ def test_a_write_applied_twice() -> None:
 def test_a_failed_write_that_took_effect() -> None:
     log = _reported()
     log.operations[1].outcome = Outcome.FAILED
-    with pytest.raises(Violation, match="answered failed, yet applied"):
+    with pytest.raises(Violation, match="reported as failed, yet applied"):
         _check_all(log)
 
 
@@ -158,7 +158,7 @@ def test_a_key_that_expires_late_since_its_end_had_to_wait_for_an_election() -> 
 def test_a_key_that_does_not_expire() -> None:
     log = ScriptedLog()
     log.write(_set(b"v", ttl=4))
-    with pytest.raises(Violation, match="still there"):
+    with pytest.raises(Violation, match="has not expired"):
         check_expired(log.agreed, [b"/a"])
 
 

@@ -52,7 +52,7 @@ def test_the_removal_of_a_directory_above_is_an_event() -> None:
 
 
 def test_an_event_from_elsewhere_is_none() -> None:
-    with pytest.raises(Violation, match="was shown"):
+    with pytest.raises(Violation, match="received"):
         merge([session(b"/a", 1, seen(4, "/b/x"))])
 
 

@@ -46,7 +46,7 @@ def test_the_recorded_history_passes() -> None:
     texts = {one.checker: one.text for one in found}
     explained = "181 changes explained, 19 of them of unknown outcome, and 15 expiries"
     assert texts["order"] == explained
-    assert texts["sight"] == f"{204 - 181 - 15} of 204 changes are the server's own"
+    assert texts["sight"] == f"{204 - 181 - 15} of 204 changes are internal to the server"
 
 
 # --- finding places ----------------------------------------------------------------------
@@ -147,7 +147,7 @@ def an_acknowledged_write_is_lost(evidence: Evidence) -> None:
         session.events.remove(seen)
 
 
-@plant("order", "or it was done twice")
+@plant("order", "or it was applied twice")
 def a_write_is_done_twice(evidence: Evidence) -> None:
     done = middle(writes(evidence, Op.CREATE_IN_ORDER))
     index = free_index(evidence)
@@ -155,18 +155,18 @@ def a_write_is_done_twice(evidence: Evidence) -> None:
     put_event(evidence, event_of(path, done.node_value, index))
 
 
-@plant("order", "or it was done twice")
+@plant("order", "or it was applied twice")
 def a_write_of_unknown_outcome_is_done_twice(evidence: Evidence) -> None:
     request, index = request_of(unknown_but_seen(evidence)), free_index(evidence)
     put_event(evidence, event_of(request.path, request.value, index))
 
 
-@plant("order", "nobody asked for this change")
+@plant("order", "no client requested this change")
 def a_value_appears_that_nobody_wrote(evidence: Evidence) -> None:
     put_event(evidence, event_of(b"/c/keys/k0", b"nobody's", free_index(evidence)))
 
 
-@plant("order", "answered failed, yet done")
+@plant("order", "reported as failed, yet applied")
 def a_failed_write_was_done(evidence: Evidence) -> None:
     unknown_but_seen(evidence).outcome = Outcome.FAILED
 
@@ -337,7 +337,7 @@ def a_watcher_misses_an_event(evidence: Evidence) -> None:
     del session.events[len(session.events) // 2]
 
 
-@plant("watchers", "was shown index 11 after 12")
+@plant("watchers", "received index 11 after 12")
 def a_watcher_is_shown_events_out_of_order(evidence: Evidence) -> None:
     events = evidence.sessions[0].events
     events[3], events[4] = events[4], events[3]
@@ -352,7 +352,7 @@ def two_watchers_are_told_different_things(evidence: Evidence) -> None:
     session.events[place] = seen._replace(text=b"planted", document=document)
 
 
-@plant("sight", "7 of 204 changes were seen by nobody", Verdict.UNKNOWN)
+@plant("sight", "7 of 204 changes were not seen by any watcher", Verdict.UNKNOWN)
 def the_beginning_was_seen_by_nobody(evidence: Evidence) -> None:
     for session in evidence.sessions:
         session.events = session.events[20:]
@@ -454,12 +454,12 @@ def expire_in_the_end(evidence: Evidence, key: str) -> None:
         seen.document["node"]["key"] = key
 
 
-@plant("replay", "the model refuses what watchers saw")
+@plant("replay", "the model rejects a change that watchers saw")
 def a_key_expires_twice(evidence: Evidence) -> None:
     expire_in_the_end(evidence, expiries(evidence)[0].key.decode())
 
 
-@plant("replay", "the model refuses what watchers saw")
+@plant("replay", "the model rejects a change that watchers saw")
 def a_key_expires_that_nobody_created(evidence: Evidence) -> None:
     expire_in_the_end(evidence, "/c/ttl/nobody")
 
@@ -502,18 +502,18 @@ def one_member_has_forgotten_a_key(evidence: Evidence) -> None:
     evidence.finals[0] = evidence.finals[0]._replace(document=document)
 
 
-@plant("convergence", "stand at index 204 and 203")
+@plant("convergence", "end at different indexes, 204 and 203")
 def one_member_stays_behind(evidence: Evidence) -> None:
     look = evidence.finals[1]
     evidence.finals[1] = look._replace(store_index=look.store_index - 1)
 
 
-@plant("convergence", "nobody looked", Verdict.UNKNOWN)
+@plant("convergence", "no final state was recorded", Verdict.UNKNOWN)
 def nobody_looked_in_the_end(evidence: Evidence) -> None:
     evidence.finals.clear()
 
 
-@plant("progress", "would prove something")
+@plant("progress", "a verdict needs")
 def hardly_anything_was_done(evidence: Evidence) -> None:
     evidence.writes_expected = 10_000
 

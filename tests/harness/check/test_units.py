@@ -94,21 +94,21 @@ def test_what_a_fleet_may_do(story: list[tuple[float, FleetSample]]) -> None:
 @pytest.mark.parametrize(
     ("says", "story"),
     [
-        ("no machine was silent", [(5, seen(HERE)), (5, seen(THERE, fails=True))]),
-        ("no machine was silent", [(5, seen(HERE)), (5, seen(program("m1", 7)))]),
-        ("none of which was silent", [(5, seen(HERE)), (1, seen(HERE | THERE))]),
+        ("no machine was unresponsive", [(5, seen(HERE)), (5, seen(THERE, fails=True))]),
+        ("no machine was unresponsive", [(5, seen(HERE)), (5, seen(program("m1", 7)))]),
+        ("none of which was unresponsive", [(5, seen(HERE)), (1, seen(HERE | THERE))]),
         (
-            "none of which was silent",
+            "none of which was unresponsive",
             [(5, seen(HERE)), (12, seen(HERE, "m1")), (16, seen(HERE | THERE))],
         ),
         ("started twice", [(5, seen(HERE)), (5, seen(HERE | program("m1", 7), "m1"))]),
         (
-            "none of which was silent",
+            "none of which was unresponsive",
             [(5, seen(HERE)), (3, seen(HERE | THERE)._replace(**LEAVING))],
         ),
         ("nothing runs, not 1", [(5, seen(HERE)), (17, seen(NOTHING, "m1"))]),
-        ("runs, not 0", [(5, seen(HERE)), (17, seen(HERE, wanted=NOT_AT_ALL))]),
-        ("runs, not 2", [(5, seen(HERE)), (17, seen(HERE, wanted=2))]),
+        ("s instead of 0", [(5, seen(HERE)), (17, seen(HERE, wanted=NOT_AT_ALL))]),
+        ("s instead of 2", [(5, seen(HERE)), (17, seen(HERE, wanted=2))]),
     ],
 )
 def test_what_a_fleet_must_not_do(says: str, story: list[tuple[float, FleetSample]]) -> None:

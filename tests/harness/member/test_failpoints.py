@@ -70,14 +70,14 @@ def test_disarmed_it_does_nothing(points: Failpoints) -> None:
 def test_an_invalid_action_is_rejected(
     points: Failpoints, name: str, order: FailpointAction
 ) -> None:
-    with pytest.raises(ValueError, match=r"no failpoint|cannot do"):
+    with pytest.raises(ValueError, match=r"unknown failpoint|cannot do"):
         points.arm(name, order)
 
 
 def test_a_disk_that_loses_nothing_has_no_power_cut() -> None:
     points = Failpoints(None)
     points.declare(["here"], None)
-    with pytest.raises(ValueError, match="does not lose"):
+    with pytest.raises(ValueError, match="cannot simulate data loss"):
         points.arm("here", FailpointAction("power"))
 
 

@@ -111,7 +111,7 @@ def test_the_control_socket_responds_while_the_loop_is_blocked(held: Held) -> No
         assert time.monotonic() - began_s > 0.5
         passed = await held.control.passed()
         assert passed["after log sync"] > 0
-        with pytest.raises(ConnectionError, match="no failpoint 'nowhere'"):
+        with pytest.raises(ConnectionError, match="unknown failpoint 'nowhere'"):
             await held.control.arm("nowhere", "kill")
         with pytest.raises(ConnectionError, match="a disk has no"):
             await held.control._call("disk", color=1)
@@ -135,5 +135,5 @@ def test_a_failed_sync_ends_it_with_a_message(held: Held) -> None:
 def test_invalid_failpoints_are_rejected_before_the_start(held: Held) -> None:
     held.start("--arm", "nowhere=kill")
     assert held.ended() == 1
-    assert "no failpoint 'nowhere'" in held.member.log_tail()
+    assert "unknown failpoint 'nowhere'" in held.member.log_tail()
     assert not held.member.data_dir.exists()

@@ -100,7 +100,7 @@ def test_a_run_that_fails_anyway_does_not_count() -> None:
     mutant = Mutant("none", "", "", list, (SimRuns(config, "Violation", seeds=1),))
     [result] = runner.run_mutant(mutant)
     assert not result.caught
-    assert "without the mistake" in result.verdict
+    assert "without the mutant" in result.verdict
 
 
 def test_a_run_without_an_end_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,7 +133,7 @@ def test_the_list_names_origin_and_runs(capsys: pytest.CaptureFixture[str]) -> N
 
 def test_an_unknown_name_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["mutants", "--only", "nonsense"]) == 2
-    assert "no such mutant" in capsys.readouterr().err
+    assert "unknown mutant" in capsys.readouterr().err
 
 
 def test_a_compiled_build_is_refused(
@@ -141,4 +141,4 @@ def test_a_compiled_build_is_refused(
 ) -> None:
     monkeypatch.setattr(command, "RaftCore", SimpleNamespace(step=len))  # no function of Python's
     assert main(["mutants", "--only", "apply twice"]) == 2
-    assert "run this on the sources" in capsys.readouterr().err
+    assert "run this command on the plain build" in capsys.readouterr().err

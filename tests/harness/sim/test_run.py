@@ -118,7 +118,7 @@ def test_a_failure_prints_seed_reason_events_and_the_command(
 def test_the_summary_counts_the_faults(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sim", "--seed", "8", "--runs", "2", "--jobs", "1"]) == 0
     output = capsys.readouterr().out
-    assert "done to the clusters:" in output
+    assert "injected faults and changes:" in output
     assert "simulated hours" in output
     assert "2 runs, 0 failed" in output
 

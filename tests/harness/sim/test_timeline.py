@@ -39,7 +39,7 @@ def test_lines_are_in_order_and_complete() -> None:
     assert [line.at_ns for line in found] == sorted(line.at_ns for line in found)
     text = "\n".join(map(render, found))
     for words in (
-        "LEADER in term 2", "starts, life 2", "ENDS: killed", "is paused", "goes on",
+        "LEADER in term 2", "starts, incarnation 2", "ENDS: killed", "is paused", "resumes",
         "FAULT      partition side [1]", "LOST: cut off", "LOST: receiver down", "quorum get /r/k",
         "is told: ok", "Append term", "healed:",
     ):  # fmt: skip
@@ -82,7 +82,7 @@ def test_replay_writes_both(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
     arguments = ("--seed", SHORT, "--html", str(target), "--kind", "member", "--until-ms", "100")
     assert main(["replay", *arguments]) == 0
     printed = capsys.readouterr().out
-    assert "starts, life 1" in printed
+    assert "starts, incarnation 1" in printed
     assert "asks" not in printed
     assert printed.endswith(f"seed {SHORT}: passed\n")
     check_page(target.read_text("utf-8"))
@@ -119,7 +119,7 @@ def test_no_frame_reaches_a_process_that_started_after_it_was_sent() -> None:
     run = Run(2, CONFIG._replace(faults=("kill", "delay"), encoded=False))
     recorder = run.world.recorder = Taking(run.world)
     assert run.execute().failure == ""
-    late = [frame for frame in recorder.frames if frame.why == "receiver started anew"]
+    late = [frame for frame in recorder.frames if frame.why == "receiver restarted"]
     assert late
     assert not any(id(frame.content) in recorder.taken for frame in late)
     assert len(recorder.taken) > len(recorder.frames) // 2

@@ -81,7 +81,7 @@ def test_in_order_keys() -> None:
     keys[b"%b/%020d" % (ORDERED, 8)] = b"b"
     assert not check_keys(keys, posts)
     assert not check_keys(keys | {ORDERED + b"/9": b"c"}, posts)
-    assert "nobody asked" in check_keys(keys | {ORDERED + b"/9": b"d"}, posts)[0]
+    assert "no client requested" in check_keys(keys | {ORDERED + b"/9": b"d"}, posts)[0]
     assert "twice" in check_keys(keys | {ORDERED + b"/9": b"b"}, posts)[0]
     del keys[b"%b/%020d" % (ORDERED, 8)]
     assert "lost" in check_keys(keys, posts)[0]
@@ -120,7 +120,7 @@ def test_a_later_holder_with_a_smaller_token() -> None:
 
 def test_what_the_lock_was_taken_away_for() -> None:
     journal = journal_of({11: 10}, 10)
-    journal.early.append("taken away too early")
+    journal.early.append("the lock was lost too early")
     assert check_lock(journal)
 
 
@@ -172,13 +172,13 @@ def test_an_item_taken_twice() -> None:
 
 
 def test_an_item_that_is_there_after_it_was_taken() -> None:
-    assert "still there" in check_items([push(1, 0)], [take(1, 10)], {key(1): b"v1"})[0]
+    assert "still in the queue" in check_items([push(1, 0)], [take(1, 10)], {key(1): b"v1"})[0]
 
 
 def test_an_item_that_nobody_appended() -> None:
-    assert "nobody appended" in check_items([push(1, 0)], [take(1, 10)], {key(2): b"v2"})[0]
+    assert "no client appended" in check_items([push(1, 0)], [take(1, 10)], {key(2): b"v2"})[0]
     failed = [push(1, 0), push(2, 5, Outcome.FAILED)]
-    assert "nobody appended" in check_items(failed, [take(1, 10), take(2, 20)], {})[0]
+    assert "no client appended" in check_items(failed, [take(1, 10), take(2, 20)], {})[0]
 
 
 def test_a_changed_item() -> None:
@@ -249,7 +249,10 @@ def test_a_removed_member_comes_back() -> None:
         "c came back"
         in check_member_lists({1: [members("abc"), members("ab"), members("abc")]}, {})[0]
     )
-    assert "is there" in check_member_lists({1: [members("abc"), members("ab")]}, members("abc"))[0]
+    assert (
+        "is still listed"
+        in check_member_lists({1: [members("abc"), members("ab")]}, members("abc"))[0]
+    )
 
 
 def test_a_member_behind_may_show_the_past() -> None:
@@ -313,7 +316,7 @@ def test_a_refresh_that_may_have_shortened_it() -> None:
 def test_too_late_and_never() -> None:
     leases = lease((0, 1, Outcome.OK)).values()
     assert "late" in check_not_late(leases, expired(5), SECOND_NS)[0]
-    assert "not told" in check_not_late(leases, {}, SECOND_NS)[0]
+    assert "no expire event" in check_not_late(leases, {}, SECOND_NS)[0]
 
 
 ROOT = b"/c/tree/s1"

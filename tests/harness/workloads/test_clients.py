@@ -165,7 +165,7 @@ async def test_the_last_writes_are_repeated_with_new_values(
 
     monkeypatch.setattr(clients, "LAST_LIMIT_S", 0.0)
     async with server(lambda _: None) as member:
-        with pytest.raises(Violation, match="no answer though all faults are over"):
+        with pytest.raises(Violation, match="no response after all faults ended"):
             await client_of(member).last_read(KEY)
 
 

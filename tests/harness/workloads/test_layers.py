@@ -53,7 +53,7 @@ def test_a_file_that_is_written_in_place_is_reported(tmp_path: Path) -> None:
     file = ReadFile(path)
     file.read()
     path.write_text(text_of({}))
-    assert "changed under its reader" in file.read()
+    assert "changed while it was being read" in file.read()
     path.unlink()
     assert "was changed" in file.read()
     file.close()

@@ -22,11 +22,11 @@ def test_each_watcher_continues_where_it_is() -> None:
 @pytest.mark.parametrize(
     ("position", "lines", "why"),
     [
-        (4, chunk(7), "after 4 one watcher was told 5, another 7"),
-        (5, chunk(5), "that knew 5 was told 5 again"),
-        (7, chunk(5), "that knew 7 was told 5 again"),
-        (5, chunk(6) + chunk(7), "after 5 one watcher was told 7, another 6"),
-        (5, chunk(7, "something else"), "index 7 was told as"),
+        (4, chunk(7), "after 4 one watcher received 5, another 7"),
+        (5, chunk(5), "at 5 received 5 again"),
+        (7, chunk(5), "at 7 received 5 again"),
+        (5, chunk(6) + chunk(7), "after 5 one watcher received 7, another 6"),
+        (5, chunk(7, "something else"), "index 7 was delivered as"),
     ],
 )
 def test_a_difference_is_found(position: int, lines: bytes, why: str) -> None:

@@ -73,7 +73,7 @@ async def test_they_continue_after_the_last_change() -> None:
 
 async def test_a_change_that_comes_twice_is_noted() -> None:
     findings = await watched(lambda _: stream(document(5), document(5)), until_problem=True)
-    assert findings.problems[0] == "/c: a watcher that knew 5 was told 5 again"
+    assert findings.problems[0] == "/c: a watcher at 5 received 5 again"
 
 
 async def test_a_history_that_was_forgotten_is_noted() -> None:
