@@ -1,4 +1,4 @@
-"""`kvraftctl`, the command line client: etcdctl 2.3's commands, and some more.
+"""`kvraftctl`, the command-line client: the commands of etcdctl 2.3, plus kvraft's own.
 
 Start at `main.py` (dispatch) and `table.py` (all commands); `commands/` implements them.
 etcdctl's commands use the blocking `session.py` and load as few modules as possible. The others

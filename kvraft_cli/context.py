@@ -1,7 +1,7 @@
 """The options, the streams and the cluster that a command works with.
 
-Everything expensive is made when it is first used: endpoints, TLS, the password, the
-synchronisation. The order in which these may fail is etcdctl's: endpoints, files, password.
+Endpoints, TLS, the password and endpoint synchronization are expensive, and are set up lazily. They
+fail in the same order as in etcdctl: endpoints, files, password.
 """
 
 from __future__ import annotations

@@ -4,13 +4,13 @@ The module of such a command has `EPILOG`, the end of its help, `add_arguments(p
 coroutine `run(context, settings)`, which returns the exit code:
 
     0    done, or nothing differs
-    1    something differs, or not all could be done; the text says what
-    2    bad arguments or files, or no server can be reached; nothing was changed
+    1    something differs, or the work is incomplete; the message has the details
+    2    invalid arguments or files, or no server is reachable; nothing was changed
     130  interrupted by the user
 
 Errors go to stderr as `kvraftctl COMMAND: TEXT`, and name the argument and what to do.
 
-These commands use the client library, which makes many requests at the same time. It takes longer
+These commands use the client library, which sends many requests concurrently. It takes longer
 to load than the session of etcdctl's commands (`Context.api`).
 """
 
@@ -52,7 +52,7 @@ EXIT_INTERRUPTED: Final = 130
 TREE_TIMEOUT_S: Final = 120.0  # a tree of some millions of keys takes that long to be sent
 CONNECT_TIMEOUT_S: Final = 5.0
 NO_PROXY_NOTE: Final = (
-    "\nServers are connected to directly: http_proxy and its like are not used.\n"
+    "\nkvraftctl connects directly, and ignores http_proxy and similar variables.\n"
 )
 MAX_DIGITS: Final = 18  # of a number on the command line, so that it fits in 64 bits
 
@@ -114,7 +114,7 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
     except BrokenPipeError:
         if not is_diff:
             raise
-        text = "nobody reads the output any more"
+        text = "cannot write: the output pipe was closed"
     except MemoryError:
         text = "out of memory"
     except OSError as error:
@@ -149,14 +149,14 @@ def _split_command_line(parser: Parser, words: Sequence[str]) -> tuple[Sequence[
     end = words.index("--") if "--" in words else len(words)
     command_line = [word.encode("utf-8", "surrogateescape") for word in words[end + 1 :]]
     if not command_line and not {"-h", "--help"} & set(words):
-        parser.error("there is no COMMAND: write it behind `--`, as in `lock nightly -- report`")
+        parser.error("missing COMMAND: put it after `--`, as in `lock nightly -- report`")
     if command_line and not shutil.which(command_line[0]):
         name = words[end + 1]
         if found := shutil.which(command_line[0], os.F_OK):
             parser.error(f"{name!r} is not executable: run `chmod +x {os.fsdecode(found)}`")
         if "/" in name and os.path.isdir(command_line[0]):
             parser.error(f"{name!r} is a directory: give the path of a program")
-        parser.error(f"there is no program {name!r}: install it, or give its path")
+        parser.error(f"cannot find the program {name!r}: install it, or give its path")
     return words[:end], command_line
 
 
@@ -181,8 +181,8 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 def describe_error(error: Exception, user_option: str = "--username") -> str:
     """Describe an error for the user, with the remedy if there is one."""
     if isinstance(error, Unauthorized):
-        text = f"{error}: name or password is wrong or missing, or does not suffice"
-        return f"{text}; give a user that may: {user_option} NAME[:PASSWORD]"
+        text = f"{error}: the credentials are wrong or missing, or the user lacks permission"
+        return f"{text}; pass {user_option} NAME[:PASSWORD]"
     if isinstance(error, OSError) and error.filename is not None:
         return f"{error.filename}: {(error.strerror or str(error)).lower()}"
     return str(error)
@@ -220,42 +220,41 @@ def add_seconds(
 
 
 def add_prefix(parser: Parser) -> None:
-    add_value(parser, "--prefix", "KEY", "only what is at or below KEY", parse_key, "/")
+    add_value(
+        parser, "--prefix", "KEY", "include only keys at or below KEY (default: /)", parse_key, "/"
+    )
 
 
 def add_hidden(parser: Parser, text: str) -> None:
     parser.add_argument(
         "--hidden", action="append", default=[], type=parse_key, metavar="KEY", help=text
     )
-    skip = "do not include the hidden keys of fleet, locks, elections and discovery by default"
+    skip = "skip the hidden keys of fleet, locks, elections and discovery"
     add_switch(parser, "--no-auto-hidden", skip)
 
 
 def add_side_flags(parser: Parser, side: str) -> None:
     """Add the user and TLS flags of one side: `source` or `target`."""
     group = parser.add_argument_group(f"access to the {side} (default: the global options)")
-    user = f"user at the {side}; asks for a password"
+    user = f"user for the {side}; prompts for the password if it is omitted"
     add_value(group, f"--{side}-user", "NAME[:PASSWORD]", user)
-    add_value(group, f"--{side}-ca-file", "FILE", f"CA of the {side}'s certificate")
-    add_value(group, f"--{side}-cert-file", "FILE", "certificate to show it")
-    add_value(group, f"--{side}-key-file", "FILE", "key of that certificate")
+    add_value(group, f"--{side}-ca-file", "FILE", f"CA bundle for verifying the {side}")
+    add_value(group, f"--{side}-cert-file", "FILE", f"client certificate for the {side}")
+    add_value(group, f"--{side}-key-file", "FILE", "private key of the client certificate")
 
 
 def duration_parser(
-    lowest: float,
-    parse: Callable[[str], float] = parse_seconds,
-    invalid: str = "{text!r} has to be seconds, at least {lowest:g} ({error})",
-    too_short: str = "{text!r} has to be seconds, at least {lowest:g}",
+    lowest: float, parse: Callable[[str], float] = parse_seconds
 ) -> Callable[[str], float]:
-    """Make a duration parser for `add_value`; `invalid` and `too_short` are error templates."""
+    """Make a duration parser for `add_value`; `lowest` is the minimum in seconds."""
 
     def read(text: str) -> float:
         try:
             value = parse(text)
         except ValueError as error:
-            raise ArgumentTypeError(invalid.format(text=text, lowest=lowest, error=error)) from None
+            raise ArgumentTypeError(f"invalid value {text!r}: {error}") from None
         if value < lowest:
-            raise ArgumentTypeError(too_short.format(text=text, lowest=lowest))
+            raise ArgumentTypeError(f"invalid value {text!r}: expected at least {lowest:g}s")
         return value
 
     return read
@@ -267,9 +266,9 @@ def integer_parser(lowest: int, what: str, highest: float = math.inf) -> Callabl
     def read(text: str) -> int:
         digits = text.isascii() and text.isdecimal() and len(text) <= MAX_DIGITS
         if not digits or int(text) < lowest:
-            raise ArgumentTypeError(f"{text!r} has to be {what}, at least {lowest}")
+            raise ArgumentTypeError(f"{text!r} must be {what}, at least {lowest}")
         if int(text) > highest:
-            raise ArgumentTypeError(f"{text!r} has to be {what}, at most {highest}")
+            raise ArgumentTypeError(f"{text!r} must be {what}, at most {highest}")
         return int(text)
 
     return read
@@ -280,7 +279,7 @@ def parse_key(text: str) -> str:
     from kvraft_cli.mirror.tree import clean_key
 
     if ".." in text.split("/"):
-        raise ArgumentTypeError(f"{text!r} has to be a key without `..`")
+        raise ArgumentTypeError(f"{text!r} must be a key without `..`")
     return clean_key(text)
 
 
@@ -310,7 +309,7 @@ def side_login(context: Context, settings: Settings, side: str) -> Login:
     elif ":" not in given:
         from kvraft_cli.terminal import read_password
 
-        password = read_password(f"Password at the {side}: ", context.stdin.buffer, context.stderr)
+        password = read_password(f"Password for the {side}: ", context.stdin.buffer, context.stderr)
         given = f"{given}:{password}"
     defaults = context.tls_files()
     files = (getattr(settings, f"{side}_{kind}_file") for kind in defaults._fields)
@@ -350,7 +349,7 @@ def _make_client(context: Context, urls: str, login: Login, argument: str, *, sy
         server, *key = re.split(r"/+v2/+keys(?:/|$)", url)
         if key:
             raise CommandFailed(
-                f"{argument}: {url} is the URL of a key; give the server alone: {server}"
+                f"{argument}: {url} is the URL of a key; pass only the server's URL: {server}"
             )
     user, files = login
     try:
@@ -364,9 +363,7 @@ def _make_client(context: Context, urls: str, login: Login, argument: str, *, sy
             sync_endpoints=sync,
         )
     except ValueError as error:
-        raise CommandFailed(
-            f"{argument}: {error}; give URLs such as http://10.0.0.1:2379"
-        ) from None
+        raise CommandFailed(f"{argument}: {error}; use URLs such as http://10.0.0.1:2379") from None
 
 
 @asynccontextmanager

@@ -29,12 +29,12 @@ from kvraft_cli.help_text import align_columns
 from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
 
 _HINTS_BY_ERROR_CODE = {
-    100: f"`{PROGRAM} ls DIRECTORY` shows what there is",
-    101: f"`{PROGRAM} -o extended get KEY` shows the value and index that it has now",
-    102: "directories have commands of their own: ls, setdir, updatedir, rmdir, rm --recursive",
-    105: f"`{PROGRAM} set KEY VALUE` replaces what is there",
-    108: f"`{PROGRAM} rm --recursive KEY` removes it with all that is in it",
-    401: "the history reaches back 1000 changes; read the key again and watch from its index",
+    100: f"`{PROGRAM} ls DIRECTORY` lists the existing keys",
+    101: f"`{PROGRAM} -o extended get KEY` shows the current value and index",
+    102: "for a directory, use ls, setdir, updatedir, rmdir, rm --recursive",
+    105: f"`{PROGRAM} set KEY VALUE` overwrites an existing key",
+    108: f"`{PROGRAM} rm --recursive KEY` removes the directory and its contents",
+    401: "the history has only the last 1,000 events; read the key again and watch from its index",
 }
 # The names that other programs give to our commands.
 _SYNONYMS: Final = {
@@ -67,9 +67,7 @@ _SUBCOMMAND_SYNONYMS: Final = {
     "ls": "list",
     "show": "get",
 }
-_NO_SERVER_HINT: Final = (
-    "hint: is a server running there? `kvraft dev` starts one to try things out"
-)
+_NO_SERVER_HINT: Final = "hint: is a server running there? `kvraft dev` starts a local test cluster"
 _USERNAME_FLAGS: Final = ("--username", "-username", "-u", "--u")
 _INSUFFICIENT_CREDENTIALS: Final = (
     "Insufficient credentials"  # the only message that user, role and auth get
@@ -80,16 +78,19 @@ _MAX_LINE: Final = 400  # characters of a command in a hint: too many to type ag
 _TLS_HINTS: Final = (
     (
         "unknown authority|self.signed certificate|unable to get local issuer",
-        "give the CA that signed the server's certificate: --ca-file FILE, or ETCDCTL_CA_FILE",
+        "pass the CA that signed the server's certificate: --ca-file FILE, or ETCDCTL_CA_FILE",
     ),
     (
         "certificate is not valid for",
         (
             "use a name that the certificate lists; if members advertise other names, "
-            "--no-sync keeps to --endpoints"
+            "pass --no-sync to use only --endpoints"
         ),
     ),
-    ("certificate has expired|not yet valid", "renew the certificate, or check this clock"),
+    (
+        "certificate has expired|not yet valid",
+        "renew the certificate, or check this machine's clock",
+    ),
     (
         "bad certificate|certificate required|unknown (ca|certificate authority)",
         "the server requires a client certificate from its CA: --cert-file FILE --key-file FILE",
@@ -197,7 +198,7 @@ def _suggest_flag_order(words: Sequence[str]) -> str:
     ordered = _move_globals_first(words)
     if ordered == list(words):
         return ""
-    return f"hint: global options stand before the command: `{_command_line(ordered)}`\n"
+    return f"hint: global options go before the command: `{_command_line(ordered)}`\n"
 
 
 def _move_globals_first(words: Sequence[str]) -> list[str]:
@@ -225,7 +226,7 @@ def _move_globals_first(words: Sequence[str]) -> list[str]:
 def stdin_value_hint(command: str, key: str) -> str:
     """Return the hint that is shown before a value is read from the terminal."""
     line = _command_line([command, key, "VALUE"])
-    return f"hint: the value is read from here until Ctrl-D; or type Ctrl-C and `{line}`\n"
+    return f"hint: reading the value from stdin until Ctrl-D; or press Ctrl-C and run `{line}`\n"
 
 
 def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, str]) -> str:
@@ -236,14 +237,14 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
     if "unrecognized arguments" in failure.text:  # of our own commands
         return _suggest_flag_order(words)
     if "does not look like a TLS handshake" in failure.text:
-        return "hint: there is no https at this port; is the endpoint an http:// URL?\n"
+        return "hint: this port does not serve HTTPS; is the endpoint an http:// URL?\n"
     attempts = reason.attempts if isinstance(reason, ClusterUnavailable) else []
     texts = "\n".join([failure.text, *(error.text for error in attempts)])
     for symptom, hint in _TLS_HINTS:
         if re.search(symptom, texts):
             return f"hint: {hint}\n"
     if INVALID_JSON in failure.text:
-        return "hint: something else answers at this port; is the endpoint an https:// URL?\n"
+        return "hint: the response is not from the v2 API; is the endpoint an https:// URL?\n"
     if failure.text == f"{_INSUFFICIENT_CREDENTIALS}\n" or (
         isinstance(reason, ApiError) and reason.code == _UNAUTHORIZED
     ):
@@ -252,13 +253,15 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
         return f"hint: {_HINTS_BY_ERROR_CODE[reason.code]}\n"
     if isinstance(reason, ClusterUnavailable):
         if reason.all_unreachable:
-            return f"{_NO_SERVER_HINT}; --endpoints names others\n"
+            return f"{_NO_SERVER_HINT}; --endpoints selects another server\n"
         if reason.unavailable_reasons:
             return ""  # the messages already explain it
     # Without a quorum, members hold a request for longer than the default timeout.
     if re.search("no leader|timeout|request timed out|deadline exceeded|in time", texts):
         options = words[: len(words) - len(parse(GLOBAL_FLAGS, words).arguments)]
-        slow = "" if "no leader" in texts else "; if it has, raise --timeout and --total-timeout"
+        slow = (
+            "" if "no leader" in texts else "; if it does, increase --timeout and --total-timeout"
+        )
         line = _command_line([*options, "cluster-health"])
         return f"hint: `{line}` shows whether the cluster has a quorum{slow}\n"
     if reason is None and "connection refused" in failure.text:  # of our own commands
@@ -269,9 +272,9 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
 def _login_hint(name: str) -> str:
     """Return the hint for an authorization failure; an empty name means the guest."""
     if not name:
-        return f"hint: name a user that may: {PROGRAM} --username NAME ...\n"
-    lacks = "" if name == "root" else f", or {name} may not do this"
-    return f"hint: name or password is wrong{lacks}\n"
+        return f"hint: authenticate as a user with permission: {PROGRAM} --username NAME ...\n"
+    lacks = "" if name == "root" else f", or {name} lacks permission"
+    return f"hint: the user name or password is wrong{lacks}\n"
 
 
 def guest_write_hint(read: Sequence[str], write: Sequence[str]) -> str:
@@ -281,7 +284,9 @@ def guest_write_hint(read: Sequence[str], write: Sequence[str]) -> str:
     path = write[0]
     kind = "--readwrite" if path in read else "--write"
     line = _command_line(["-u", "root", "role", "revoke", "guest", "--path", path, kind])
-    return f"hint: everybody may still write to {path} without a password; `{line}` ends that\n"
+    return (
+        f"hint: any client can still write to {path} without a password; to stop that: `{line}`\n"
+    )
 
 
 def _suggest_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
@@ -301,7 +306,7 @@ def _suggest_schemes(words: Sequence[str], environ: Mapping[str, str]) -> str:
             place = next(at for at, word in enumerate(words) if word.endswith(given))
             changed = words[place].removesuffix(given) + urls
             command = _command_line([*words[:place], changed, *words[place + 1 :]])
-        return f"hint: an endpoint begins with http:// or https://: `{command}`\n"
+        return f"hint: an endpoint must begin with http:// or https://: `{command}`\n"
     return ""
 
 

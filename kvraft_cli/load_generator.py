@@ -255,7 +255,7 @@ async def run_watch(servers: Sequence[Server], workload: Workload) -> Measuremen
     await _wait_for_events(measured, sent * connections)
     measured.failed = max(0, sent * connections - len(measured.times))
     if measured.failed:
-        measured.problem = "events were lost: streams that are read too slowly are cut off"
+        measured.problem = "events were lost: the server closes watches that are read too slowly"
     measured.cpu_share = (time.process_time() - cpu_s) / measured.seconds
     for number, watcher in enumerate(watchers):
         servers[number % len(servers)].pool.cancel(watcher)

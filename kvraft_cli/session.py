@@ -275,7 +275,9 @@ class Session:
                 raise TransportError(text) from None
             if is_downgrade(url, target):
                 if has_password(url.path, body):
-                    raise TransportError(f"a password would go in clear text to {location}")
+                    raise TransportError(
+                        f"cannot redirect to {location}: the password would be unencrypted"
+                    )
                 headers = [header for header in headers if header[0] != "Authorization"]
             url = target
         raise TransportError("client: too many redirects")
@@ -362,7 +364,7 @@ def _server_error(endpoint: Url, response: Response) -> ServerError:
     from kvraft.client.responses import unavailable_reason
 
     if reason := unavailable_reason(response.status, response.body):
-        return MemberUnavailable(f"client: etcd member {endpoint} refuses: {reason}")
+        return MemberUnavailable(f"client: etcd member {endpoint} rejected the request: {reason}")
     return ServerError(codec.server_error_text(endpoint, response.status))
 
 

@@ -4,7 +4,7 @@ The file is one JSON document whose `Root` is the tree: every node has a `Path`,
 `ExpireTime` and `Children`, which a file has as null. Names that begin with `_` are hidden: a walk
 leaves them out below any directory, and finds them when it starts at one.
 
-Pure, and without recursion: the depth of a tree is the user's.
+Pure, and without recursion: the input determines the depth of the tree.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from kvraft.lib.cli.flags import BOOL, DURATION, HELP, INT, LIST, STRING, TTL, C
 # Linked as etcdctl, for scripts that call it so, its texts name the command that was typed.
 PROGRAM: Final = "etcdctl" if sys.argv[0].rpartition("/")[2] == "etcdctl" else "kvraftctl"
 VERSION: Final = "2.3.8"  # the etcdctl that the commands are compatible with
-SUMMARY: Final = "the command line client of a v2 key-value store"
+SUMMARY: Final = "command-line client for the etcd v2 API"
 
 
 class Group(NamedTuple):
@@ -25,39 +25,39 @@ class Group(NamedTuple):
 
 GLOBAL_FLAGS: Final = (
     Flag(("debug",), BOOL, "print each request as a cURL command"),
-    Flag(("no-sync",), BOOL, "do not ask the cluster for its endpoints before the request"),
-    Flag(("output", "o"), STRING, "print answers as `simple`, `extended` or `json`", "simple"),
-    Flag(("discovery-srv", "D"), STRING, "domain whose SRV records name the endpoints"),
-    Flag(("peers", "C"), STRING, "the oldest name of --endpoints"),
-    Flag(("endpoint",), STRING, "an older name of --endpoints"),
+    Flag(("no-sync",), BOOL, "use the given endpoints instead of the advertised client URLs"),
+    Flag(("output", "o"), STRING, "output format: `simple`, `extended` or `json`", "simple"),
+    Flag(("discovery-srv", "D"), STRING, "domain whose SRV records list the endpoints"),
+    Flag(("peers", "C"), STRING, "older alias of --endpoints"),
+    Flag(("endpoint",), STRING, "older alias of --endpoints"),
     Flag(
         ("endpoints",),
         STRING,
-        "client URLs of the cluster, separated by commas, reached without http_proxy"
+        "comma-separated client URLs of the cluster; http_proxy is ignored"
         ' (default: "http://127.0.0.1:2379,http://127.0.0.1:4001")',
     ),
-    Flag(("cert-file",), STRING, "certificate that identifies this client to HTTPS servers"),
-    Flag(("key-file",), STRING, "key of that certificate"),
-    Flag(("ca-file",), STRING, "CA certificates that HTTPS servers are verified with"),
-    Flag(("username", "u"), STRING, "name[:password]; asks for a password that is left out"),
-    Flag(("timeout",), DURATION, "time for one request until its answer begins", "1s"),
-    Flag(("total-timeout",), DURATION, "time for a whole command (watches have none)", "5s"),
+    Flag(("cert-file",), STRING, "client certificate for mutual TLS"),
+    Flag(("key-file",), STRING, "private key of the client certificate"),
+    Flag(("ca-file",), STRING, "CA bundle for verifying server certificates"),
+    Flag(("username", "u"), STRING, "name[:password]; prompts for the password if it is omitted"),
+    Flag(("timeout",), DURATION, "timeout for the response headers of each request", "1s"),
+    Flag(("total-timeout",), DURATION, "timeout for the whole command, except watches", "5s"),
     HELP,
     Flag(("version", "v"), BOOL, "print the version"),
 )
 
-_TTL = Flag(("ttl",), TTL, "seconds until the key goes away", "0")
-_DIR_TTL = Flag(("ttl",), TTL, "seconds until the directory goes away", "0")
-_SORT = Flag(("sort",), BOOL, "print in order of the names")
-_QUORUM = Flag(("quorum",), BOOL, "read what a majority agrees on")
-_AFTER_INDEX = Flag(("after-index",), INT, "begin with the changes after this index", "0")
+_TTL = Flag(("ttl",), TTL, "TTL of the key in seconds", "0")
+_DIR_TTL = Flag(("ttl",), TTL, "TTL of the directory in seconds", "0")
+_SORT = Flag(("sort",), BOOL, "sort by key")
+_QUORUM = Flag(("quorum",), BOOL, "use a linearizable (quorum) read")
+_AFTER_INDEX = Flag(("after-index",), INT, "start with the first change after this index", "0")
 _RECURSIVE_WATCH = Flag(("recursive",), BOOL, "also watch everything below the key")
-_ROLES = Flag(("roles",), LIST, "a role; repeat the flag for more")
+_ROLES = Flag(("roles",), LIST, "role name; can be repeated")
 _NO_ARGUMENTS = " "
 
 _SET_DESCRIPTION = (
-    "Sets a key to a value, whatever it was before. A value that begins with a dash\n"
-    "   is taken for a flag; write two dashes before the key to prevent that:\n"
+    "Creates or overwrites a key. A value that begins with a dash\n"
+    "   is parsed as a flag, unless you put two dashes before the key:\n"
     "   $ set -- <key> <value>"
 )
 
@@ -65,9 +65,9 @@ _SET_DESCRIPTION = (
 def _permission_flags(verb: str) -> tuple[Flag, ...]:
     return (
         Flag(("path",), STRING, "the key, or a prefix that ends in *"),
-        Flag(("read",), BOOL, f"{verb} reading"),
-        Flag(("write",), BOOL, f"{verb} writing"),
-        Flag(("readwrite",), BOOL, f"{verb} reading and writing"),
+        Flag(("read",), BOOL, f"{verb} read access"),
+        Flag(("write",), BOOL, f"{verb} write access"),
+        Flag(("readwrite",), BOOL, f"{verb} read and write access"),
     )
 
 
@@ -76,9 +76,9 @@ MEMBER: Final = Group(
     "list, add, remove and update members",
     (
         Command("list", "member:list_", "list the members of the cluster", _NO_ARGUMENTS),
-        Command("add", "member:add", "announce a new member to the cluster", "<name> <peerURL>"),
+        Command("add", "member:add", "add a member to the cluster", "<name> <peerURL>"),
         Command("remove", "member:remove", "remove a member from the cluster", "<memberID>"),
-        Command("update", "member:update", "change a member's addresses", "<memberID> <peerURLs>"),
+        Command("update", "member:update", "change a member's peer URLs", "<memberID> <peerURLs>"),
     ),
 )
 USER: Final = Group(
@@ -86,11 +86,11 @@ USER: Final = Group(
     "list, add, change and remove users",
     (
         Command("add", "access:add_user", "add a user", "<user>"),
-        Command("get", "access:get_user", "show a user and the roles it has", "<user>"),
+        Command("get", "access:get_user", "show a user's roles", "<user>"),
         Command("list", "access:list_users", "list all users", "<user>"),
         Command("remove", "access:remove_user", "remove a user", "<user>"),
-        Command("grant", "access:grant_roles", "give roles to a user", "<user>", (_ROLES,)),
-        Command("revoke", "access:revoke_roles", "take roles from a user", "<user>", (_ROLES,)),
+        Command("grant", "access:grant_roles", "grant roles to a user", "<user>", (_ROLES,)),
+        Command("revoke", "access:revoke_roles", "revoke roles from a user", "<user>", (_ROLES,)),
         Command("passwd", "access:change_password", "change a user's password", "<user>"),
     ),
 )
@@ -99,31 +99,31 @@ ROLE: Final = Group(
     "list, add, change and remove roles",
     (
         Command("add", "access:add_role", "add a role", "<role> "),
-        Command("get", "access:get_role", "show what a role permits", "<role>"),
+        Command("get", "access:get_role", "show a role's permissions", "<role>"),
         Command("list", "access:list_roles", "list all roles", _NO_ARGUMENTS),
         Command("remove", "access:remove_role", "remove a role", "<role>"),
         Command(
             "grant",
             "access:grant_path",
-            "permit a path to a role",
+            "grant a role access to a path",
             "<role>",
-            _permission_flags("permit"),
+            _permission_flags("grant"),
         ),
         Command(
             "revoke",
             "access:revoke_path",
-            "no longer permit a path to a role",
+            "revoke a role's access to a path",
             "<role>",
-            _permission_flags("no longer permit"),
+            _permission_flags("revoke"),
         ),
     ),
 )
 AUTH: Final = Group(
     "auth",
-    "switch authentication on and off",
+    "enable or disable authentication",
     (
-        Command("enable", "access:enable", "switch authentication on", _NO_ARGUMENTS),
-        Command("disable", "access:disable", "switch authentication off", _NO_ARGUMENTS),
+        Command("enable", "access:enable", "enable authentication", _NO_ARGUMENTS),
+        Command("disable", "access:disable", "disable authentication", _NO_ARGUMENTS),
     ),
 )
 
@@ -134,39 +134,37 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "copy the data directory of a member",
         _NO_ARGUMENTS,
         (
-            Flag(("data-dir",), STRING, "the data directory"),
-            Flag(("wal-dir",), STRING, "its log, if that is elsewhere"),
-            Flag(("backup-dir",), STRING, "where the copy goes"),
-            Flag(("backup-wal-dir",), STRING, "where the copy of the log goes, if elsewhere"),
+            Flag(("data-dir",), STRING, "data directory to copy"),
+            Flag(("wal-dir",), STRING, "WAL directory, if it is separate"),
+            Flag(("backup-dir",), STRING, "destination directory"),
+            Flag(("backup-wal-dir",), STRING, "separate destination directory for the WAL"),
         ),
     ),
     Command(
         "cluster-health",
         "health:run",
-        "ask every member for its health",
+        "check the health of every member",
         _NO_ARGUMENTS,
-        (Flag(("forever",), BOOL, "ask again every 10 seconds"),),
+        (Flag(("forever",), BOOL, "repeat the check every 10 seconds"),),
     ),
     Command(
         "mk",
         "keys:mk",
-        "make a key that does not exist yet",
+        "create a key; fail if it exists",
         "<key> <value>",
-        (Flag(("in-order",), BOOL, "make a key below <key>, named in order of creation"), _TTL),
+        (Flag(("in-order",), BOOL, "create an in-order key in the directory <key>"), _TTL),
     ),
-    Command(
-        "mkdir", "keys:mkdir", "make a directory that does not exist yet", "<key>", (_DIR_TTL,)
-    ),
+    Command("mkdir", "keys:mkdir", "create a directory; fail if it exists", "<key>", (_DIR_TTL,)),
     Command(
         "rm",
         "keys:rm",
         "remove a key or a directory",
         "<key>",
         (
-            Flag(("dir",), BOOL, "remove an empty directory, too"),
-            Flag(("recursive",), BOOL, "remove a directory with all that is in it"),
-            Flag(("with-value",), STRING, "only if this is the value"),
-            Flag(("with-index",), INT, "only if this is the modified index", "0"),
+            Flag(("dir",), BOOL, "also remove an empty directory"),
+            Flag(("recursive",), BOOL, "remove a directory and its contents"),
+            Flag(("with-value",), STRING, "remove only if the key has this value"),
+            Flag(("with-index",), INT, "remove only if the key has this modified index", "0"),
         ),
     ),
     Command("rmdir", "keys:rmdir", "remove a key or an empty directory", "<key>"),
@@ -178,7 +176,7 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "[key]",
         (
             _SORT,
-            Flag(("recursive",), BOOL, "list everything below, too"),
+            Flag(("recursive",), BOOL, "also list the contents of subdirectories"),
             Flag(("p",), BOOL, "append a slash to directories"),
             _QUORUM,
         ),
@@ -190,21 +188,25 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "<key> <value>",
         (
             _TTL,
-            Flag(("swap-with-value",), STRING, "only if this is the value before"),
-            Flag(("swap-with-index",), INT, "only if this is the modified index before", "0"),
+            Flag(("swap-with-value",), STRING, "write only if the key has this value"),
+            Flag(("swap-with-index",), INT, "write only if the key has this modified index", "0"),
         ),
         _SET_DESCRIPTION,
     ),
     Command(
-        "setdir", "keys:setdir", "make a directory, in place of a key too", "<key>", (_DIR_TTL,)
+        "setdir",
+        "keys:setdir",
+        "create a directory, replacing a key of that name",
+        "<key>",
+        (_DIR_TTL,),
     ),
     Command(
-        "update", "keys:update", "change the value of a key that exists", "<key> <value>", (_TTL,)
+        "update", "keys:update", "change the value of an existing key", "<key> <value>", (_TTL,)
     ),
     Command(
         "updatedir",
         "keys:updatedir",
-        "change the TTL of a directory that exists",
+        "change the TTL of an existing directory",
         "<key> <value>",
         (_DIR_TTL,),
     ),
@@ -213,7 +215,11 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         "watch:watch",
         "print changes of a key",
         "<key>",
-        (Flag(("forever",), BOOL, "go on after the first change"), _AFTER_INDEX, _RECURSIVE_WATCH),
+        (
+            Flag(("forever",), BOOL, "keep watching after the first change"),
+            _AFTER_INDEX,
+            _RECURSIVE_WATCH,
+        ),
     ),
     Command(
         "exec-watch",
@@ -230,8 +236,8 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
         _NO_ARGUMENTS,
         (
             Flag(("snap",), STRING, "the snapshot file"),
-            Flag(("hidden",), LIST, "a hidden directory that is wanted, too"),
-            Flag(("c",), INT, "how many requests run at the same time", "10"),
+            Flag(("hidden",), LIST, "also import this hidden directory"),
+            Flag(("c",), INT, "number of concurrent requests", "10"),
         ),
     ),
     USER,
@@ -244,11 +250,11 @@ COMMANDS: Final[tuple[Command | Group, ...]] = (
 # `extra_command.py` describes its module.
 EXTRA_COMMANDS: Final = (
     Command("export", "export:run", "write keys to a file, as JSON lines"),
-    Command("import-json", "import_json:run", "write the keys of an export"),
-    Command("diff", "diff:run", "compare the keys of two servers"),
-    Command("sync", "sync:run", "copy one server's keys to another, and follow"),
+    Command("import-json", "import_json:run", "import the keys of an export file"),
+    Command("diff", "diff:run", "compare the keys of two clusters"),
+    Command("sync", "sync:run", "mirror one cluster's keys to another"),
     Command("lock", "lock:run", "run a command on one machine at a time", verbatim=True),
-    Command("top", "top:run", "show how the members of a cluster stand"),
-    Command("bench", "bench:run", "measure how fast a server answers"),
-    Command("completion", "completion:run", "print a script for a shell"),
+    Command("top", "top:run", "show the live status of all members"),
+    Command("bench", "bench:run", "measure throughput and latency"),
+    Command("completion", "completion:run", "print a shell completion script"),
 )

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvraft.lib.cli.flags import Flags
     from kvraft_cli.context import Context
 
-_DIRECTORY_MODE: Final = 0o700  # a member refuses directories that others may enter
+_DIRECTORY_MODE: Final = 0o700  # a member rejects a directory that other users can access
 
 
 class BackupFailed(Exception):

@@ -58,10 +58,10 @@ MAX_KEYS: Final = 1_000_000  # a server needs about 400 bytes for each
 MAX_VALUE_BYTES: Final = 1 << 20  # a tenth of the largest request that a server accepts
 
 EPILOG: Final = """\
-It writes: below a directory of its own, which it removes in the end (not if it is killed). On a
-server that others use, it takes their time. Connections are spread over all members; each sends a
-request when it has the answer to the one before. watch: so many streams on one key that is set
-without a pause; the time is that from sending a value until its event is here.
+bench writes keys to a directory of its own, and removes them at the end unless it is killed. The
+load slows down other clients. Connections are spread over all members, and each has one request in
+flight. The `watch` workload opens N watches on one key that is written continuously, and measures
+the time from sending a value to receiving its event.
 
 examples:
   kvraftctl bench
@@ -69,7 +69,7 @@ examples:
   kvraftctl --endpoints http://10.0.0.1:2379 --no-sync bench       this endpoint only
   kvraftctl bench --json > today.json
 
-exit codes: 0 measured; 1 some requests failed; 2 bad arguments, or no server can be reached
+exit codes: 0 success; 1 some requests failed; 2 invalid arguments, or no server is reachable
 """
 BUSY_CPU_SHARE: Final = 0.9  # of a CPU: above this, the generator may have been the bottleneck
 FILL_CONNECTIONS: Final = 16
@@ -88,17 +88,17 @@ PROGRESS_INTERVAL_S: Final = 0.5  # between updates of the progress bar
 
 
 def add_arguments(parser: Parser) -> None:
-    kinds = f"what to measure, in this order ({','.join(KINDS)})"
+    kinds = f"workloads to run, in this order (default: {','.join(KINDS)})"
     add_value(parser, "--kinds", "LIST", kinds, _parse_kinds, list(KINDS))
     for names, default, highest, text in (
-        ("-c --connections", 32, MAX_CONNECTIONS, "connections, and watches (32)"),
-        ("--keys", 1000, MAX_KEYS, "different keys (1000)"),
-        ("--value-bytes", 100, MAX_VALUE_BYTES, "length of a value (100)"),
+        ("-c --connections", 32, MAX_CONNECTIONS, "number of connections or watches (default: 32)"),
+        ("--keys", 1000, MAX_KEYS, "number of distinct keys (default: 1000)"),
+        ("--value-bytes", 100, MAX_VALUE_BYTES, "size of each value in bytes (default: 100)"),
     ):
         add_value(parser, names, "N", text, integer_parser(1, "a number", highest), default)
-    add_seconds(parser, "--seconds", 5.0, "how long each kind runs (5)")
-    add_value(parser, "--prefix", "KEY", "a directory that is not there yet, to use", parse_key)
-    add_switch(parser, "--keep", "do not remove the keys in the end")
+    add_seconds(parser, "--seconds", 5.0, "duration of each workload (default: 5)")
+    add_value(parser, "--prefix", "KEY", "directory to write to; must not exist", parse_key)
+    add_switch(parser, "--keep", "do not remove the keys at the end")
     add_switch(parser, "--json", "print one JSON document")
 
 
@@ -106,7 +106,7 @@ def _parse_kinds(text: str) -> list[str]:
     kinds = text.split(",")
     wrong = [kind for kind in kinds if kind not in KINDS]
     if wrong:
-        raise ArgumentTypeError(f"{wrong[0]!r} is none of {', '.join(KINDS)}")
+        raise ArgumentTypeError(f"{wrong[0]!r} is not one of {', '.join(KINDS)}")
     return kinds
 
 
@@ -125,7 +125,7 @@ async def run(context: Context, settings: Settings) -> int:
             context.stderr,
             f"writing {plural(settings.keys, 'key')} below {prefix} at "
             f"{plural(len(servers), 'endpoint')}"
-            + ("" if settings.keep else "; they are removed in the end"),
+            + ("" if settings.keep else "; they will be removed at the end"),
         )
         try:
             await _create_keys(servers, workload)
@@ -170,7 +170,7 @@ async def _check_prefix_unused(client: Client, prefix: str) -> None:
         await client.get(prefix, quorum=True)
     except KeyNotFound:
         return
-    raise CommandFailed(f"--prefix: {prefix} is there already, and would be removed; give another")
+    raise CommandFailed(f"--prefix: {prefix} already exists and would be removed; choose another")
 
 
 async def _create_keys(servers: Sequence[Server], workload: Workload) -> None:
@@ -192,8 +192,8 @@ async def _create_keys(servers: Sequence[Server], workload: Workload) -> None:
     await asyncio.gather(*(loop(servers[n % len(servers)]) for n in range(FILL_CONNECTIONS)))
     if rejected:
         raise CommandFailed(
-            f"the server refuses writes below {workload.prefix} (status {rejected[0]}); give a "
-            "user that may write there: --username NAME"
+            f"cannot write below {workload.prefix}: status {rejected[0]}; pass a "
+            "user with write permission: --username NAME"
         )
 
 
@@ -223,7 +223,7 @@ async def _remove_keys(context: Context, client: Client, prefix: str) -> None:
     except ClientError as error:
         print_line(
             context.stderr,
-            f"kvraftctl bench: {prefix} could not be removed ({error}); remove it with "
+            f"kvraftctl bench: cannot remove {prefix}: {error}; remove it with "
             f"kvraftctl rm --recursive {prefix}",
         )
 
@@ -236,7 +236,7 @@ def _print_result(context: Context, measured: Measurement, first: bool) -> None:
     ordered = sorted(measured.times)
     if context.stdout.isatty():
         print_line(
-            context.stdout, f"{KIND_LABELS[measured.kind]}: {_format_rate(measured)} a second"
+            context.stdout, f"{KIND_LABELS[measured.kind]}: {_format_rate(measured)} per second"
         )
     else:
         if first:
@@ -297,7 +297,7 @@ def _warn(context: Context, results: Sequence[Measurement]) -> None:
             print_line(
                 context.stderr,
                 f"kvraftctl bench: {KIND_LABELS[measured.kind]}: {measured.failed} failed, "
-                f"the first: {measured.problem}",
+                f"first error: {measured.problem}",
             )
     busy = [
         KIND_LABELS[measured.kind] for measured in results if measured.cpu_share > BUSY_CPU_SHARE
@@ -305,6 +305,6 @@ def _warn(context: Context, results: Sequence[Measurement]) -> None:
     if busy:
         print_line(
             context.stderr,
-            f"note: this program itself used a whole processor ({', '.join(busy)}; there are "
-            f"{os.cpu_count()}): the server may be faster than that",
+            f"note: bench itself saturated one of {os.cpu_count()} CPUs ({', '.join(busy)}): "
+            "the server may be faster than measured",
         )

@@ -21,22 +21,22 @@ examples:
   kvraftctl completion zsh > ~/.zfunc/_kvraftctl          (~/.zfunc in $fpath)
   kvraftctl completion fish > ~/.config/fish/completions/kvraftctl.fish
 
-A link named etcdctl is completed, too, with --name etcdctl.
+For a symlink named etcdctl, add --name etcdctl.
 
-exit codes: 0 printed; 2 bad arguments
+exit codes: 0 success; 2 invalid arguments
 """
 
 
 def add_arguments(parser: Parser) -> None:
-    parser.add_argument("shell", choices=tuple(SHELLS), help="for which shell")
-    text = f"the command it is for ({PROGRAM})"
+    parser.add_argument("shell", choices=tuple(SHELLS), help="shell to generate the script for")
+    text = f"name of the command to complete (default: {PROGRAM})"
     add_value(parser, "--name", "PROGRAM", text, _parse_program_name, PROGRAM)
 
 
 def _parse_program_name(text: str) -> str:
     # The name becomes part of a shell function's name, so it must not contain shell syntax.
     if not (text.isascii() and text.replace("-", "").replace("_", "").replace(".", "").isalnum()):
-        raise ArgumentTypeError(f"{text!r} has to be a command's name, such as etcdctl")
+        raise ArgumentTypeError(f"{text!r} must be a command name, such as etcdctl")
     return text
 
 

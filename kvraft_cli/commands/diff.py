@@ -34,36 +34,36 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\
-SOURCE and TARGET are client URLs, several of one cluster separated by commas, and are used as they
-are. Each tree is read as a majority agrees, the two at about the same moment: on servers that are
-being written, what is on its way counts as different. Indices, users and roles are not compared.
-Of the hidden keys, those of fleet, locks, elections and discovery are; name others with --hidden.
+SOURCE and TARGET are comma-separated client URLs, and are used exactly as given. Both trees are
+read with quorum reads at about the same time, so a write in flight can appear as a difference.
+Indices, users and roles are not compared. The hidden keys of fleet, locks, elections and discovery
+are compared; add others with --hidden.
 
-  - /key "value"           only the source has it
-  + /key "value"           only the target has it
-  ~ /key "old" -> "new"    another value, or a file on one side and a directory on the other
-  t /key 30 s -> never     the same, but it expires at another time
+  - /key "value"           only in the source
+  + /key "value"           only in the target
+  ~ /key "old" -> "new"    different values, or a key on one side and a directory on the other
+  t /key 30 s -> never     same value, different expiry
 
 examples:
   kvraftctl diff http://10.0.0.4:2379 http://10.0.0.1:2379
   kvraftctl diff --prefix /config --quiet http://old:2379 http://new:2379 && echo same
   kvraftctl diff --json http://old:2379 http://new:2379 | jq .key
 
-exit codes: 0 the same; 1 different; 2 it cannot be told: bad arguments, no server, interrupted
+exit codes: 0 identical; 1 different; 2 invalid arguments, unreachable server, or interrupted
 """
 MARKS: Final = {DifferenceKind.MISSING: "-", DifferenceKind.EXTRA: "+", DifferenceKind.TTL: "t"}
 
 
 def add_arguments(parser: Parser) -> None:
-    parser.add_argument("source", metavar="SOURCE", help="client URLs of the one cluster")
-    parser.add_argument("target", metavar="TARGET", help="client URLs of the other one")
+    parser.add_argument("source", metavar="SOURCE", help="client URLs of the first cluster")
+    parser.add_argument("target", metavar="TARGET", help="client URLs of the second cluster")
     add_prefix(parser)
-    add_hidden(parser, "also compare this hidden key with all below it; may be repeated")
-    tolerance = "by how much expiry may differ (5); servers round it up to seconds"
+    add_hidden(parser, "also compare this hidden key and its subtree; can be repeated")
+    tolerance = "allowed difference in expiry, which servers round up to seconds (default: 5)"
     add_seconds(parser, "--tolerance", 5.0, tolerance, lowest=0)
     add_switch(parser, "--ignore-ttl", "do not compare expiry")
-    add_switch(parser, "--json", "one JSON document per difference")
-    add_switch(parser, "-q --quiet", "only the exit code")
+    add_switch(parser, "--json", "print one JSON document per difference")
+    add_switch(parser, "-q --quiet", "print nothing; only set the exit code")
     add_side_flags(parser, "source")
     add_side_flags(parser, "target")
 

@@ -38,33 +38,39 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\
-The file has a head, one line of JSON for each key, and an end with a count and a digest. It is for
-you alone (mode 0600), since values may be secrets. Listings do not show hidden keys (a component
-begins with `_`). Those of fleet, locks, elections and discovery are included; name others with
---hidden. Users and roles are not exported.
+The file has a header line, one JSON line per key, and an end line with a count and a digest. Its
+mode is 0600, because values may be secrets. Hidden keys (a path component begins with `_`) cannot
+be listed. Those of fleet, locks, elections and discovery are included; add others with --hidden.
+Users and roles are not exported.
 
 examples:
   kvraftctl export -o etcd.json                        all keys
-  kvraftctl export /config -o config.json              what is below /config
-  kvraftctl export --hidden /_private -o all.json      a hidden key, too
+  kvraftctl export /config -o config.json              the keys below /config
+  kvraftctl export --hidden /_private -o all.json      also a hidden key
   kvraftctl export | gzip > etcd.json.gz               to stdout
 
-exit codes: 0 written; 2 bad arguments, no server, or the file cannot be written (nothing is left)
+exit codes: 0 success; 2 invalid arguments, unreachable server, or write error (no file is left)
 """
 
 
 def add_arguments(parser: Parser) -> None:
-    parser.add_argument("key", nargs="?", default="/", type=parse_key, help="what to export (/)")
-    add_value(parser, "-o --output", "FILE", "where to; - is stdout, the default", default="-")
-    add_hidden(parser, "also export this hidden key with all below it; may be repeated")
-    add_switch(parser, "-q --quiet", "say nothing but errors")
+    parser.add_argument(
+        "key",
+        nargs="?",
+        default="/",
+        type=parse_key,
+        help="key or directory to export (default: /)",
+    )
+    add_value(parser, "-o --output", "FILE", "output file (default: - for stdout)", default="-")
+    add_hidden(parser, "also export this hidden key and its subtree; can be repeated")
+    add_switch(parser, "-q --quiet", "print only errors")
 
 
 async def run(context: Context, settings: Settings) -> int:
     with closing(Progress(context, settings.quiet)) as progress, _output_errors():
         output = OutputFile(settings.output, context.stdout)
         if output.is_stdout and not sys.stdout:  # the context has /dev/null in its place
-            raise CommandFailed("standard output is closed; redirect it, or give --output FILE")
+            raise CommandFailed("standard output is closed; redirect it, or pass --output FILE")
         async with connect(context) as client:
             if not settings.no_auto_hidden:
                 settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))
@@ -99,7 +105,7 @@ async def _read_export(
         except KeyNotFound:
             argument = "KEY" if key == settings.key else "--hidden"
             raise CommandFailed(
-                f"{argument}: there is no key {key}; `kvraftctl ls` shows what there is"
+                f"{argument}: key {key} not found; `kvraftctl ls` lists the existing keys"
             ) from None
         if key == settings.key:
             index, taken_s = found_index, time.time()
@@ -168,8 +174,8 @@ def _report(
     if replaced:
         print_line(
             context.stderr,
-            f"kvraftctl export: warning: {plural(len(replaced), 'key')} with bytes that are "
-            f"no UTF-8, which the API does not show; {replaced[0]} is the first",
+            f"kvraftctl export: warning: {plural(len(replaced), 'key')} with invalid UTF-8, "
+            f"which the API replaces with U+FFFD (first: {replaced[0]})",
         )
     if not settings.quiet:
         where = "" if settings.output == "-" else f" to {settings.output}"

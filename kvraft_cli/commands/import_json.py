@@ -1,7 +1,7 @@
 """`import-json`: writes the keys of an `export` to a server.
 
-It checks the whole file before it writes anything, and first reads the keys of the server, so that
-a rejection leaves everything as it was.
+It validates the whole file and reads the server's keys before the first write, so a rejected import
+changes nothing.
 """
 
 from __future__ import annotations
@@ -54,47 +54,47 @@ ExistingKeys: TypeAlias = dict[str, str | None]
 """What a server holds under the wanted keys: values, None for directories."""
 
 EPILOG: Final = """\
-The file is checked as a whole first: a truncated or changed one is refused with the number of the
-line; say --edited if you changed it on purpose. Line ends and spacing do not matter.
+The whole file is validated first. A truncated or modified file is rejected; pass --edited if you
+modified it on purpose. Line endings and whitespace do not matter.
 
-Keys that are there already with the same value are left alone, so an import that was broken off
-goes on with the same command. Without --if-absent or --overwrite a key that holds something else
-ends the command before anything is written. A directory with content is never replaced.
+The import is idempotent: keys that already have the right value are skipped, so the same command
+resumes an interrupted import. Without --if-absent or --overwrite, a key with a different value
+stops the import before anything is written. A non-empty directory is never replaced.
 
-A TTL is what is left of it now; keys whose time is over are left out. Indices start anew.
+By default, keys keep their expiry time, and expired keys are skipped. Indices are not preserved.
 
 examples:
   kvraftctl import-json etcd.json
-  kvraftctl import-json --dry-run etcd.json                  only say what would be done
+  kvraftctl import-json --dry-run etcd.json                  only print the plan
   kvraftctl import-json --prefix /config --overwrite etcd.json
-  kvraftctl import-json --to /copy etcd.json                 all keys below /copy
+  kvraftctl import-json --to /copy etcd.json                 write all keys below /copy
   zcat etcd.json.gz | kvraftctl import-json -
 
-exit codes: 0 all keys are there; 1 some are not, the text says which; 2 bad arguments or file, a
-key that holds something else, or no server; 130 interrupted
+exit codes: 0 all keys were imported; 1 some were not (see the message); 2 invalid arguments or
+file, conflicting key, or unreachable server; 130 interrupted
 """
 
 
 def add_arguments(parser: Parser) -> None:
-    parser.add_argument("file", help="a file of `export`; - is stdin")
+    parser.add_argument("file", help="file written by `export`, or - for stdin")
     add_prefix(parser)
-    add_value(parser, "--to", "KEY", "put what was at the exported key at KEY instead", parse_key)
+    add_value(parser, "--to", "KEY", "import to KEY instead of the exported key", parse_key)
     choice = parser.add_mutually_exclusive_group()
-    add_switch(choice, "--if-absent", "leave keys alone that hold something else")
-    add_switch(choice, "--overwrite", "replace what keys of the file hold")
+    add_switch(choice, "--if-absent", "skip existing keys that have a different value")
+    add_switch(choice, "--overwrite", "overwrite existing keys that have a different value")
     parser.add_argument(
         "--ttl",
         choices=("left", "restart", "drop"),
         default="left",
-        help="left: expire when the original would (default); restart: what was left at the "
-        "export; drop: stay for good",
+        help="left: keep the expiry time; restart: use the TTL that remained at the export; "
+        "drop: never expire (default: left)",
     )
-    add_switch(parser, "--edited", "the file was changed on purpose: do not check that")
-    add_switch(parser, "--dry-run", "say what would be done, and end")
+    add_switch(parser, "--edited", "accept a modified file: skip the count and digest checks")
+    add_switch(parser, "--dry-run", "print the plan without writing anything")
     read = integer_parser(1, "a number of requests", MAX_CONCURRENCY)
-    text = f"requests at the same time ({DEFAULT_CONCURRENCY})"
+    text = f"number of concurrent requests (default: {DEFAULT_CONCURRENCY})"
     add_value(parser, "-c --concurrency", "N", text, read, DEFAULT_CONCURRENCY)
-    add_switch(parser, "-q --quiet", "say nothing but errors")
+    add_switch(parser, "-q --quiet", "print only errors")
 
 
 async def run(context: Context, settings: Settings) -> int:
@@ -226,14 +226,13 @@ def _check_conflicts(settings: Settings, existing: ExistingKeys, conflicts: Sequ
         return
     if not settings.overwrite:
         raise CommandFailed(
-            f"the server holds something else in {plural(len(conflicts), 'key')} of the file, "
-            f"{conflicts[0]} is the first; say --overwrite to replace, or --if-absent to keep "
-            "what is there (nothing was written)"
+            f"cannot import: the server has a different value for {plural(len(conflicts), 'key')} "
+            f"(first: {conflicts[0]}); pass --overwrite or --if-absent (nothing was written)"
         )
     full = next((key for key in conflicts if existing[key] is None), None)
     if full is not None:
         raise CommandFailed(
-            f"--overwrite: {full} is a directory at the server and a file in the export; "
+            f"--overwrite: {full} is a directory on the server but not in the export; "
             f"remove it first: kvraftctl rm --recursive {full}"
         )
 
@@ -261,8 +260,8 @@ def _show_plan(context: Context, settings: Settings, wanted: Tree, existing: Exi
 def _report_interruption(context: Context, importer: Importer, count: int) -> None:
     print_line(
         context.stderr,
-        f"kvraftctl import-json: broken off: {importer.written} of {count} keys written; "
-        "to go on, give the same command again",
+        f"kvraftctl import-json: interrupted: {importer.written} of {count} keys written; "
+        "run the same command again to resume",
     )
 
 
@@ -288,10 +287,10 @@ def _report(
 ) -> int:
     parts = [f"{plural(importer.written, 'key')} written"]
     for count, text in (
-        (already + importer.existing, "there already"),
-        (kept, "left alone"),
+        (already + importer.existing, "already present"),
+        (kept, "skipped"),
         (expired, "expired since the export"),
-        (len(importer.skipped), "changed by somebody else meanwhile"),
+        (len(importer.skipped), "changed by another client"),
         (len(lost), "not found afterwards"),
     ):
         if count:
@@ -302,7 +301,7 @@ def _report(
     if wrong:
         print_line(
             context.stderr,
-            f"kvraftctl import-json: {wrong[0]} is not as in the file; somebody else writes there: "
-            "give the same command again when that has ended",
+            f"kvraftctl import-json: {wrong[0]} differs from the file: another client is "
+            "writing to it; stop that client and run the same command again",
         )
     return EXIT_DIFFERENT if wrong else 0

@@ -1,7 +1,7 @@
 """`kvraftctl import`: several workers write the keys of an etcd 0.4 snapshot to a cluster.
 
-Unlike the original it ends only when every key has been written. A terminal shows a bar, other
-outputs get a line for each key.
+Unlike etcdctl, it exits only after every key has been written. A terminal gets a progress bar;
+other outputs get one line per key.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def run(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     context.stdout.write(f"finished importing {job.keys} keys\n")
     if snapshot.is_export:
         context.stderr.write(
-            f"hint: {path} is no snapshot but an export: {PROGRAM} import-json {path}\n"
+            f"hint: {path} is an export, not a snapshot: {PROGRAM} import-json {path}\n"
         )
     return SUCCESS
 

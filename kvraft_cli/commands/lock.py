@@ -62,17 +62,12 @@ examples:
   ExecStart=kvraftctl lock mailer -- mailer                     (unit on each machine)
   kvraftctl lock --claim tcp://10.0.0.1:8786 /dask/scheduler -- dask scheduler
 
-exit status: that of COMMAND; 0 if --once-per leaves nothing to do; 2 bad arguments, or no server
-is reachable; 75 the lock is taken (--try, --wait); 76 the lock was lost
+exit status: that of COMMAND; 0 if --once-per skips it; 2 invalid arguments, or no server is
+reachable; 75 the lock is taken (--try, --wait); 76 the lock was lost
 """
 EXIT_LOCK_HELD: Final = 75
 EXIT_LOCK_LOST: Final = 76
 _COMMAND_NAME: Final = "kvraftctl lock"
-_min_duration: Final = partial(
-    duration_parser,
-    invalid="invalid value {text!r}: {error}",
-    too_short="invalid value {text!r}: expected at least {lowest:g}s",
-)
 
 
 def add_arguments(parser: Parser) -> None:
@@ -87,7 +82,7 @@ def add_arguments(parser: Parser) -> None:
         "--wait",
         "DURATION",
         "wait at most this long (default: no limit)",
-        _min_duration(0),
+        duration_parser(0),
     )
     period = "do nothing if COMMAND has started on any machine within this time, such as 1h"
     add_value(parser, "--once-per", "DURATION", period, parse_ttl)
@@ -95,18 +90,18 @@ def add_arguments(parser: Parser) -> None:
     ttl = "time until the lock of a machine that is down expires (default: 30s)"
     add_value(parser, "--ttl", "DURATION", ttl, partial(parse_ttl, lowest=1), 30)
     grace = f"time from SIGTERM to SIGKILL (default: {GRACE_S:g}s)"
-    add_value(parser, "--kill-after", "DURATION", grace, _min_duration(0), GRACE_S)
+    add_value(parser, "--kill-after", "DURATION", grace, duration_parser(0), GRACE_S)
 
 
 def parse_ttl(text: str, lowest: float = 0) -> int:
     """Parse a duration for the TTL of a key, rounding up to whole seconds."""
-    return max(1, math.ceil(_min_duration(lowest)(text)))
+    return max(1, math.ceil(duration_parser(lowest)(text)))
 
 
 async def run(context: Context, settings: Settings) -> int:
     """Run the command under the lock and return its exit code, or die of the fatal signal."""
     if settings.name == "/":
-        raise CommandFailed("NAME is empty: give one such as `nightly`")
+        raise CommandFailed("NAME is empty: use a name such as `nightly`")
     with contextlib.closing(
         Supervisor(_COMMAND_NAME, settings.command, settings.kill_after)
     ) as supervisor:
@@ -243,7 +238,7 @@ class _Job:
             lost.cancel()
             if not supervisor.expired:
                 return status
-        self._report(f"{lock.directory} was lost, and COMMAND ended")
+        self._report(f"{lock.directory} was lost, and COMMAND was stopped")
         return EXIT_LOCK_LOST
 
     def _update_deadline(self) -> float:

@@ -57,7 +57,7 @@ class _Listing:
     def begin(self) -> Receive:
         """Prepare for a response. Raises RequestError if part of an earlier one was printed."""
         if self._printed:
-            raise BadResponse("client: the listing broke off, and is not complete")
+            raise BadResponse("client: the listing is incomplete: the response was truncated")
         self._reader, self._expects_root, self._received = Reader(), True, False
         return self._on_data
 

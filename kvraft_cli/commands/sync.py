@@ -53,25 +53,25 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\
-SOURCE and TARGET are client URLs, several of one cluster separated by commas, and are used as they
-are. The source is only read. Without --once the mirror goes on after the copy, until Ctrl-C (or
---until-idle): then it sets exact TTLs, compares both trees and says whether it is safe to switch.
-A second Ctrl-C ends it at once. To go on after an interruption, give the same command again.
+SOURCE and TARGET are comma-separated client URLs, and are used exactly as given. The source is only
+read. Without --once, sync follows changes after the copy, until Ctrl-C or --until-idle. It then
+sets exact TTLs, compares both trees, and reports whether it is safe to switch. A second Ctrl-C
+aborts. To resume after an interruption, run the same command again.
 
-How to move: 1. sync --dry-run. 2. sync, and wait for difference 0. 3. Stop what writes to the
-source. 4. Wait for difference 0 again, then Ctrl-C. 5. It says IDENTICAL: start the programs on the
-target. Between 4 and 5 nothing refreshes TTLs: what a lock has left is the time you have.
+To migrate: 1. Run sync --dry-run. 2. Run sync. 3. Stop all writes to the source. 4. Wait for
+difference 0, then press Ctrl-C. 5. When sync reports IDENTICAL, start the clients on the target.
+Nothing refreshes TTLs between steps 3 and 5, so locks can expire.
 
-What is deleted or expires at the source while the mirror runs goes at the target, too; a directory
-with all that the target has in it. Other keys that only the target has stay, unless --delete is
-given. Nothing outside the prefix is touched.
+A key that is deleted or expires in the source while sync runs is also removed from the target; a
+directory is removed with everything that the target has in it. Other keys that exist only in the
+target are kept, unless you pass --delete. Keys outside the prefix are never changed.
 
-No listing shows hidden keys (`_name`). Those of fleet, locks, elections and discovery are copied;
-name others with --hidden. Users and roles are not copied: the verdict names the missing ones.
+Hidden keys (`_name`) cannot be listed. Those of fleet, locks, elections and discovery are copied;
+add others with --hidden. Users and roles are not copied; the final report lists the missing ones.
 
-TTLs: while the mirror runs, copies live --grace seconds longer than their originals, since nobody
-is told when an original is refreshed; their end is followed as it happens. Indices (modifiedIndex,
-X-Etcd-Index) are the target's own: programs that remember one have to read anew.
+A TTL refresh produces no event, so while sync runs, copies expire --grace seconds later than their
+originals. Indices (modifiedIndex, X-Etcd-Index) are not preserved: a client that has stored an
+index must read again.
 
 examples:
   kvraftctl sync --dry-run http://10.0.0.4:2379 http://10.0.0.1:2379
@@ -79,8 +79,8 @@ examples:
   kvraftctl sync --once --prefix /config --merge http://old:2379 http://new:2379
   kvraftctl sync --hidden /_private http://old:2379 http://new:2379
 
-exit codes: 0 identical (with --dry-run: the plan is shown); 1 not identical in the end; 2 bad
-arguments, or refused, or a server cannot be reached; 130 aborted
+exit codes: 0 identical, or --dry-run succeeded; 1 not identical; 2 invalid arguments, rejected
+target, or unreachable server; 130 aborted
 """
 SETTLE_ROUNDS: Final = 4
 FINISH_TIMEOUT_S: Final = 60.0  # to finish after Ctrl-C; an unreachable target is not waited for
@@ -94,26 +94,26 @@ VERBS: Final = {
 
 def add_arguments(parser: Parser) -> None:
     parser.add_argument("source", metavar="SOURCE", help="client URLs of the old cluster")
-    parser.add_argument("target", metavar="TARGET", help="client URLs of the new one")
+    parser.add_argument("target", metavar="TARGET", help="client URLs of the new cluster")
     mode = parser.add_mutually_exclusive_group()
-    add_switch(mode, "--dry-run", "say what would be done, and end")
-    add_switch(mode, "--once", "copy and verify, and end")
-    add_switch(mode, "--live", "copy and follow: the default")
+    add_switch(mode, "--dry-run", "print the plan without writing anything")
+    add_switch(mode, "--once", "copy, verify and exit")
+    add_switch(mode, "--live", "copy, then follow changes (default)")
     add_prefix(parser)
-    hidden = "also this hidden key with all below it, which no listing shows; may be repeated"
+    hidden = "also copy this hidden key and its subtree; can be repeated"
     add_hidden(parser, hidden)
-    add_switch(parser, "--delete", "remove keys that only the target has")
-    merge = "the target may hold other keys, and keys with other values, which are overwritten"
+    add_switch(parser, "--delete", "remove keys that exist only in the target")
+    merge = "accept a target that has other keys, and overwrite values that differ"
     add_switch(parser, "--merge --force", merge)
-    same_ids = "go on though both clusters have the same ids: they are two all the same"
+    same_ids = "accept two distinct clusters that have the same member IDs"
     add_switch(parser, "--same-ids", same_ids)
-    grace = "how much longer copies live while the mirror runs (30); more than twice --ttl-poll"
+    grace = "extra TTL of copies while sync runs; must exceed twice --ttl-poll (default: 30)"
     add_seconds(parser, "--grace", 30, grace, lowest=0, parse=parse_whole)
-    idle = "end by itself when the source has not changed for so long and nothing is pending"
+    idle = "verify and exit once the source has been idle for this long and nothing is pending"
     for name, default, text in (
-        ("--ttl-poll", 5.0, "how often TTLs are compared (5)"),
-        ("--check", 60.0, "how often both trees are compared, at the latest (60)"),
-        ("--interval", 5.0, "how often a line is printed where there is no terminal (5)"),
+        ("--ttl-poll", 5.0, "interval between TTL comparisons (default: 5)"),
+        ("--check", 60.0, "maximum interval between full comparisons (default: 60)"),
+        ("--interval", 5.0, "interval between progress lines without a terminal (default: 5)"),
         ("--until-idle", None, idle),
     ):
         add_seconds(parser, name, default, text)
@@ -125,7 +125,7 @@ async def run(context: Context, settings: Settings) -> int:
     if settings.grace and settings.grace <= 2 * settings.ttl_poll:
         raise CommandFailed(
             f"--grace: {settings.grace} s is too short for --ttl-poll {settings.ttl_poll:g}: a "
-            "refresh might be seen too late; give more than twice as much, or 0 for no grace"
+            "refresh could be detected too late; use more than twice --ttl-poll, or 0 for no grace"
         )
     logins = {side: side_login(context, settings, side) for side in ("source", "target")}
     async with (
@@ -185,16 +185,16 @@ async def _check_distinct_clusters(source: Client, target: Client, settings: Set
         for side, client in (("SOURCE", source), ("TARGET", target)):
             await with_error_prefix(side, client.get("/"))
         raise CommandFailed(
-            f"{error}; so nobody can tell whether both are one cluster: say --same-ids if they "
-            "are two"
+            f"{error}; cannot check that SOURCE and TARGET are different clusters; if they are, "
+            "pass --same-ids"
         ) from None
     same = {member.id for member in ours} & {member.id for member in theirs}
     urls = {url for m in ours for url in m.client_urls} & {u for m in theirs for u in m.client_urls}
     if same:
         raise CommandFailed(
-            f"TARGET: it has the member {min(same)} in common with SOURCE"
-            f"{f' ({min(urls)})' if urls else ''}, so both seem to be one cluster; give another "
-            "one, or say --same-ids if they are two that were founded with the same names and URLs"
+            f"TARGET: shares the member {min(same)} with SOURCE"
+            f"{f' ({min(urls)})' if urls else ''}, so both appear to be the same cluster; "
+            "pass --same-ids if they are two clusters bootstrapped with the same names and URLs"
         )
 
 
@@ -207,10 +207,10 @@ def _check_no_foreign_keys(settings: Settings, found: Sequence[Difference]) -> N
     ]
     if foreign:
         raise CommandFailed(
-            f"TARGET: it is not empty: {plural(len(foreign), 'key')} below {settings.prefix} "
-            f"{'is' if len(foreign) == 1 else 'are'} not as at the source, {foreign[0]} is the "
-            "first; look at them with --dry-run, then say --merge to overwrite what differs "
-            "(with --delete also to remove what only the target has)"
+            f"TARGET: not empty: {plural(len(foreign), 'key')} below {settings.prefix} "
+            f"{'differs' if len(foreign) == 1 else 'differ'} from the source "
+            f"(first: {foreign[0]}); review with --dry-run, then pass --merge to overwrite "
+            "differing values, and also --delete to remove extra keys"
         )
 
 
@@ -224,8 +224,8 @@ def _show_survey(context: Context, mirror: Mirror, found: Sequence[Difference]) 
     if status.replaced:
         print_line(
             context.stderr,
-            f"kvraftctl sync: warning: {plural(status.replaced, 'key')} with bytes that are "
-            "no UTF-8, which the API does not show: those copies will not be exact",
+            f"kvraftctl sync: warning: {plural(status.replaced, 'key')} with invalid UTF-8, "
+            "which the API replaces with U+FFFD: those copies will not be exact",
         )
     if hidden := [key for key in mirror.roots if key in KNOWN_HIDDEN_KEYS]:
         print_line(context.stdout, f"including the hidden keys {', '.join(hidden)}")
@@ -243,7 +243,7 @@ def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]
     context.stdout.flush()
     if kept:
         print_line(
-            context.stdout, f"{plural(kept, 'key')} only at the target would stay (--delete)"
+            context.stdout, f"{plural(kept, 'key')} only at the target would be kept (see --delete)"
         )
     print_line(
         context.stdout, f"dry run: {plural(len(found) - kept, 'change')}, nothing was written"
@@ -282,7 +282,7 @@ class _SyncRun:
                 identical, lines = await self._verify()
                 lines.insert(0, f"done: {mirror.status.line()}")
             except asyncio.CancelledError:
-                line = f"aborted: {mirror.status.line()}; give the same command again to go on"
+                line = f"aborted: {mirror.status.line()}; run the same command again to resume"
                 print_line(self._context.stdout, line)
                 return EXIT_INTERRUPTED
             finally:
@@ -320,10 +320,10 @@ class _SyncRun:
                 omitted += await undetectable_data(self._source, self._settings.prefix)
                 return identical, [*(f"not copied: {text}" for text in omitted), *lines]
         except TimeoutError:
-            problem = mirror.status.last_error or "it took too long"
+            problem = mirror.status.last_error or "timed out"
         except ClientError as error:
             problem = describe_error(error)
-        return False, [f"NOT VERIFIED: {problem}; give the same command again to go on"]
+        return False, [f"NOT VERIFIED: {problem}; run the same command again to resume"]
 
     async def _settle(self) -> list[Difference]:
         """Settle the mirror, including well-known hidden keys that appeared while it ran."""
@@ -402,8 +402,8 @@ class _SyncRun:
             table.add_row(name, str(value), meaning)
         errors = [
             Text(escape_controls(f"{name}: {text}"), style="red")
-            for name, text in (("source", status.source_error), ("trouble", status.last_error))
+            for name, text in (("source", status.source_error), ("error", status.last_error))
             if text
         ]
-        end = "end at once" if self._stop_requested.is_set() else "verify and end"
+        end = "abort" if self._stop_requested.is_set() else "verify and exit"
         return Group(title, "", Text(state), table, *errors, "", Text(f"Ctrl-C: {end}"))

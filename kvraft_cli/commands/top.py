@@ -35,23 +35,21 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
 
 EPILOG: Final = """\
-One row for each member that the cluster lists, asked at its own client URL, or at a given endpoint
-if only that leads to it. lag: entries that it has not applied yet, of those that any member has
-committed. writes/s: what the store carried out, expiry included, whoever asked. A real etcd does
-not tell everything: a dash.
+top shows one row per member. It queries each member at its advertised client URL, or at a given
+endpoint if the member is reachable only there. lag: committed entries that the member has not yet
+applied. writes/s: changes applied to the store, including expirations. A dash marks a value that
+etcd does not report. Observers are indented below the member or observer that they follow.
 
-Below a member stand the observers that follow it, and below each the observers that follow that.
-
-Without a terminal, or with --once, one table is printed; the rate takes two looks, so that lasts
-one interval. The endpoints given get the name and password of --username, since something between
-here and the members may ask for them; the members' own URLs, which they advertise, do not.
+With --once, or without a terminal, top prints one table after one interval, because a rate needs
+two samples. The credentials of --username are sent to the given endpoints, where a reverse proxy
+may require them, but never to advertised URLs.
 
 examples:
   kvraftctl top
   kvraftctl --endpoints http://10.0.0.1:2379 top --once
   kvraftctl top --json | jq -r '.members[] | select(.state == "leader").name'
 
-exit codes: 0 shown; 2 bad arguments, or no member can be reached
+exit codes: 0 success; 2 invalid arguments, or no member is reachable
 """
 REQUEST_TIMEOUT_S: Final = 2.0
 _STATUS_PATHS: Final = (
@@ -63,13 +61,13 @@ _STATUS_PATHS: Final = (
 )
 _UNSTYLED_STATES: Final = ("follower", "candidate", "observer", "observers")
 _STYLES: Final = {"leader": "bold", **dict.fromkeys(_UNSTYLED_STATES, "")}
-_OTHER_LINES: Final = 5  # the summary, the head of the table, how to quit, and two empty ones
+_OTHER_LINES: Final = 5  # the summary, the table header, the quit hint, and two blank lines
 
 
 def add_arguments(parser: Parser) -> None:
-    add_switch(parser, "--once", "print one table, and end")
-    add_switch(parser, "--json", "print one JSON document, and end")
-    add_seconds(parser, "--interval", 1.0, "between two looks (1)")
+    add_switch(parser, "--once", "print one table and exit")
+    add_switch(parser, "--json", "print one JSON document and exit")
+    add_seconds(parser, "--interval", 1.0, "time between samples (default: 1)")
 
 
 async def run(context: Context, settings: Settings) -> int:
@@ -183,7 +181,7 @@ class _Poller:
                 try:
                     rows, last_error = await self.poll(), ""
                 except ClientError as error:
-                    last_error = f"nobody answers: {error}"
+                    last_error = f"no member is reachable: {error}"
 
 
 def _render(members: list[MemberRow], last_error: str, width: int, height: int) -> RenderableType:

@@ -106,13 +106,13 @@ class _PendingWrite:
 
     def time_out(self) -> None:
         sent = self.connection is not None
-        self.outcome = self._unknown_outcome("no answer in time") if sent else False
+        self.outcome = self._unknown_outcome("no response in time") if sent else False
 
     def _classify(self) -> Outcome:
         if self._status in _REDIRECTS:
             return False
         if self._status < _FIRST_ERROR_STATUS:
-            return self._unknown_outcome("the answer makes no sense")
+            return self._unknown_outcome("invalid response")
         disposition, text = classify(self._status, self._body)
         return self._unknown_outcome(text) if disposition is Disposition.UNKNOWN else False
 

@@ -271,7 +271,7 @@ class Mirror:
                     self._apply_event(root, item, now)
                 else:
                     self._resync(root, item, now)
-        raise ClientError(f"the watch of {root.key} at the source ended by itself")
+        raise ClientError(f"the watch of {root.key} at the source closed unexpectedly")
 
     def _apply_event(self, root: _Root, event: WatchEvent, now: float) -> None:
         self.status.events += 1

@@ -6,15 +6,13 @@
     {"key": "/d", "dir": true, "ttl": 30, "expiration": "2026-11-21T18:00:30Z", ...}
     {"end": true, "count": 2, "sha256": "..."}
 
-The first line is the head, the last one the end, and there is one line for each key between them,
-a directory before its content. `time` is when the response arrived, in seconds since 1970 (UTC);
-`ttl` are the seconds that were left then, `expiration` the same as the server writes it; both are
-missing where a key stays. Each key is at or below `key`, or one of `hidden`. The digest is that of
-all bytes before the end line. Unknown fields are ignored, unknown numbers of the format are
-rejected.
+The first line is the header and the last is the end line. Between them is one line per key, each
+directory before its contents. `time` is the Unix time at which the response arrived. `ttl` is the
+number of seconds left at that time, and `expiration` is the server's timestamp; a permanent key has
+neither. Each key is at or below `key`, or one of `hidden`. The digest covers all bytes before the
+end line. Unknown fields are ignored; unknown format versions are rejected.
 
-A file that breaks off has no end line, and is rejected as a whole, as is one that says something
-else than was written.
+A truncated file has no end line, and is rejected as a whole, as is a modified file.
 Pure: lines in, values out.
 """
 
@@ -33,7 +31,7 @@ from kvraft.errors import CallerError
 from kvraft_cli.mirror.tree import clean_key, sort_key
 
 FORMAT: Final = 1
-EDITED_HINT: Final = "or say --edited if that was on purpose"
+EDITED_HINT: Final = "or pass --edited if that was intended"
 # Characters that some programs treat as line ends, or that UTF-8 cannot encode.
 _ESCAPED: Final = re.compile("[\x85\u2028\u2029\ud800-\udfff]")
 
@@ -175,8 +173,8 @@ def _read_records(
         if "end" in document:
             follows = next(documents, None)
             if follows is not None:
-                reason = "something follows the end line"
-                raise BadExport(follows[0], reason, "it has to be one export")
+                reason = "unexpected data after the end line"
+                raise BadExport(follows[0], reason, "the file must contain exactly one export")
             if not edited:
                 _check_end(document, number, len(keys), digest)
             return
@@ -224,7 +222,7 @@ def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[s
                 reason = f"invalid JSON ({getattr(error, 'msg', error)})"
                 raise _parse_error(line, reason, "\n" not in text[place:]) from None
             if not isinstance(document, dict):
-                raise BadExport(line, "no JSON object", "it has to be a file of `export`")
+                raise BadExport(line, "not a JSON object", "use a file written by `export`")
             yield line, text[start:stop].encode("utf-8", "surrogatepass") + b"\n", document
             number, end = line + text.count("\n", start, stop), stop
         number += text.count("\n", end, start)
@@ -251,13 +249,13 @@ def _parse_error(number: int, reason: str, is_cut: bool) -> BadExport:
         return BadExport(
             number, "the file is truncated within this line", "export or copy it again"
         )
-    return BadExport(number, reason, "it has to be a file of `export`, saved as UTF-8")
+    return BadExport(number, reason, "use a file written by `export`, saved as UTF-8")
 
 
 def _parse_head(document: dict[str, Any], number: int) -> ExportHead:
     version = document.get("kvraft_export")
     if version is None:
-        raise BadExport(number, "no head of an export", "it has to be a file of `export`")
+        raise BadExport(number, "the export header is missing", "use a file written by `export`")
     if version != FORMAT:
         raise BadExport(
             number, f"format {version!r} is unknown", "use the version that exported the file"
@@ -265,7 +263,7 @@ def _parse_head(document: dict[str, Any], number: int) -> ExportHead:
     hidden = document.get("hidden", [])
     time_s = document.get("time")
     if not isinstance(hidden, list) or not isinstance(time_s, int | float):
-        raise BadExport(number, "the head has no list `hidden` or no `time`", "export again")
+        raise BadExport(number, "the header lacks `hidden` or `time`", "export again")
     return ExportHead(
         str(document.get("key", "/")),
         tuple(str(key) for key in hidden),
@@ -281,14 +279,14 @@ def _parse_record(document: dict[str, Any], number: int) -> KeyRecord:
     if not isinstance(key, str) or not _VALID_KEY(key):
         raise BadExport(
             number,
-            f"{key!r} is no key",
-            "keys begin with a slash and have neither an empty part nor `..`",
+            f"{key!r} is not a valid key",
+            "a key must begin with a slash, and must not have an empty or `..` component",
         )
     value = document.get("value")
     if document.get("dir") is True:
         value = None
     elif not isinstance(value, str):
-        raise BadExport(number, f"{key} has neither a text as `value` nor `dir`", "export again")
+        raise BadExport(number, f"{key} has neither a string `value` nor `dir`", "export again")
     return KeyRecord(
         key,
         value,
@@ -303,7 +301,7 @@ def _integer_field(document: dict[str, Any], name: str, number: int) -> int | No
     value = document.get(name)
     if value is None or type(value) is int:  # True would be an instance, too
         return value
-    raise BadExport(number, f"`{name}` is {value!r} and no whole number", "export again")
+    raise BadExport(number, f"`{name}` is {value!r}, not an integer", "export again")
 
 
 def _check_end(document: dict[str, Any], number: int, count: int, digest: _Digest) -> None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kvraft.client.client import Client
     from kvraft.client.model import KeyNode
 
-DIFFERENCE_MEANING: Final = "keys that are not yet the same on both sides"
+DIFFERENCE_MEANING: Final = "keys that still differ between the clusters"
 MAX_LISTED: Final = 10  # keys that the verdict lists
 
 
@@ -58,20 +58,20 @@ class MirrorStatus:
     def rows(self) -> list[tuple[str, int, str]]:
         """List the name, value and meaning of each counter other than `difference`."""
         always = (
-            ("keys", self.keys, "at the source"),
-            ("events", self.events, "changes that the source has told"),
-            ("writes", self.writes, "keys written at the target"),
-            ("removals", self.removals, "keys removed there"),
-            ("ttl", self.ttl_updates, "TTLs set anew there"),
-            ("resyncs", self.resyncs, "times that the whole source had to be read again"),
-            ("checks", self.checks, "comparisons of both sides"),
-            ("mended", self.repaired, "keys that these found to differ"),
+            ("keys", self.keys, "keys in the source"),
+            ("events", self.events, "changes received from the source"),
+            ("writes", self.writes, "keys written to the target"),
+            ("removals", self.removals, "keys removed from the target"),
+            ("ttl", self.ttl_updates, "TTLs updated in the target"),
+            ("resyncs", self.resyncs, "full rereads of the source"),
+            ("checks", self.checks, "full comparisons of both clusters"),
+            ("repaired", self.repaired, "differences that the checks found"),
         )
         unless_zero = (
-            ("retries", self.retries, "writes that failed and were tried again"),
-            ("unknown", self.unknown, "writes of which nobody said whether they had happened"),
+            ("retries", self.retries, "failed writes that were retried"),
+            ("unknown", self.unknown, "writes with an unknown outcome"),
             ("conflicts", len(self.conflicts), "keys that cannot be written"),
-            ("only at the target", self.extra, "keys that stay there (--delete removes them)"),
+            ("only at the target", self.extra, "keys that are kept (--delete removes them)"),
         )
         return [*always, *(row for row in unless_zero if row[1])]
 
@@ -94,7 +94,7 @@ class MirrorStatus:
         keys = [each.key for each in found]
         keys += [key for key in self.conflicts if key not in keys]
         if keys or self.difference:
-            reason = "the source is being written" if moved else "do not switch"
+            reason = "the source is still receiving writes" if moved else "do not switch"
             return False, [
                 f"NOT IDENTICAL: {max(len(keys), self.difference)} keys differ; {reason}",
                 *(f"  {key}: {self.conflicts.get(key, 'differs')}" for key in keys[:MAX_LISTED]),
@@ -103,7 +103,7 @@ class MirrorStatus:
         advice = "it is safe to switch" if is_complete else "review `not copied` before you switch"
         return True, [
             f"IDENTICAL: {self.keys} keys at the source's index {before}{more}",
-            f"the source's index has moved since (now {after}): stop what writes there, and run "
+            f"the source's index has since advanced to {after}: stop all writes to it, and run "
             "this again before you switch"
             if moved
             else f"the source did not change while both were compared: {advice}",

@@ -119,7 +119,7 @@ class TargetWriter:
             self._back_off(error)
         except EtcdError as error:
             self.pending.done(step)  # to repeat it would not help
-            self._status.conflicts[step.key] = f"the target refuses it: {error}"
+            self._status.conflicts[step.key] = f"rejected by the target: {error}"
         else:
             self._record_success(step)
 
@@ -191,7 +191,7 @@ class TargetWriter:
             self.add([Remove(step.key), Write(step.key)])
         else:
             self._status.conflicts[step.key] = (
-                "the target has a directory there; --delete lets it be replaced"
+                "the target has a directory of that name; pass --delete to replace it"
             )
 
     def _file_in_the_way(self, step: Step, error: EtcdError) -> None:

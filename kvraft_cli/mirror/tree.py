@@ -1,7 +1,7 @@
 """A part of a server's key space as plain values, and how two of them differ.
 
-A tree is a dict from key to `Entry`, each directory before its content. The root itself is no
-entry: every server has it. Times are seconds on a clock of the caller's; servers report how many
+A tree is a dict from key to `Entry`, each directory before its content. The root is not an
+entry, since every server has it. Times are seconds on the caller's clock; servers report how many
 seconds a key has left, rounded up, so `expires_at` is never early and at most a second late.
 
 Pure: no clock, no I/O.

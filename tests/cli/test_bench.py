@@ -38,7 +38,7 @@ def test_a_terminal_gets_one_table_in_the_end(start_member):
     ran = start_member().ctl(*words, terminal=True)
     assert ran.code == 0
     *before, head, get, put = ran.out.splitlines()
-    assert [line.split(":")[0] for line in before if "a second" in line] == ["GET", "PUT"]
+    assert [line.split(":")[0] for line in before if "per second" in line] == ["GET", "PUT"]
     assert head.split()[:3] == ["number", "per", "s"]
     assert [get.split()[0], put.split()[0]] == ["GET", "PUT"]
     assert max(map(len, ran.out.splitlines())) < 80
@@ -56,19 +56,19 @@ def test_json_a_prefix_and_keeping(start_member):
     assert len(member.keys("/load")) == 4
     ran = member.ctl(*words, "--prefix", "/load")
     assert ran.code == 2
-    assert "--prefix: /load is there already, and would be removed; give another" in ran.err
+    assert "--prefix: /load already exists and would be removed; choose another" in ran.err
     assert len(member.keys("/load")) == 4
 
 
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (("--kinds", "put,x"), "argument --kinds: 'x' is none of put, get, quorum, watch"),
-        (("--connections", "0"), "'0' has to be a number, at least 1"),
-        (("--connections", "1000000"), "'1000000' has to be a number, at most 10000"),
-        (("--keys", "9" * 5000), "has to be a number, at least 1"),
-        (("--seconds", "inf"), "'inf' has to be seconds, at least 0.1"),
-        (("--seconds", "soon"), "argument --seconds: 'soon' has to be seconds"),
+        (("--kinds", "put,x"), "argument --kinds: 'x' is not one of put, get, quorum, watch"),
+        (("--connections", "0"), "'0' must be a number, at least 1"),
+        (("--connections", "1000000"), "'1000000' must be a number, at most 10000"),
+        (("--keys", "9" * 5000), "must be a number, at least 1"),
+        (("--seconds", "inf"), "invalid value 'inf': expected a duration"),
+        (("--seconds", "soon"), "argument --seconds: invalid value 'soon': expected a duration"),
     ],
 )
 def test_bad_arguments_are_named(words, text):

@@ -96,4 +96,4 @@ def test_an_unknown_shell_is_refused_with_the_known_ones():
 def test_a_name_that_is_no_command_is_refused(name):
     ran = kvraftctl("completion", "bash", "--name", name)
     assert (ran.code, ran.out) == (2, "")
-    assert f"argument --name: {name!r} has to be a command's name" in ran.err
+    assert f"argument --name: {name!r} must be a command name" in ran.err

@@ -97,14 +97,14 @@ def test_the_password_prompt_is_not_part_of_an_export(source):
 
 def test_export_names_the_argument_that_is_wrong(source):
     for words, text in (
-        (["/nope"], "kvraftctl export: KEY: there is no key /nope; "),
-        (["--hidden", "/_no"], "kvraftctl export: --hidden: there is no key /_no; "),
-        (["-o", ""], "kvraftctl export: --output: '' is a directory or empty; name a file"),
+        (["/nope"], "kvraftctl export: KEY: key /nope not found; "),
+        (["--hidden", "/_no"], "kvraftctl export: --hidden: key /_no not found; "),
+        (["-o", ""], "kvraftctl export: --output: '' is a directory or empty; specify a file name"),
         (
             ["-o", "/no/such/place"],
             "kvraftctl export: --output: cannot write /no/such/place: no such",
         ),
-        (["/a/../b"], "argument key: '/a/../b' has to be a key without `..`\nsee: "),
+        (["/a/../b"], "argument key: '/a/../b' must be a key without `..`\nsee: "),
         (["--outputt"], "unrecognized arguments: --outputt\nsee: kvraftctl export --help\n"),
     ):
         ran = source.ctl("export", *words)
@@ -127,5 +127,5 @@ def test_the_bar_is_gone_before_the_keys_are_shown(source):
 def test_a_warning_about_bytes_that_are_no_utf8(source):
     source.client.set("/bytes", b"\xff")
     ran = source.ctl("export")
-    assert "warning: 1 key with bytes that are no UTF-8" in ran.err
-    assert "/bytes is the first" in ran.err
+    assert "warning: 1 key with invalid UTF-8" in ran.err
+    assert "(first: /bytes)" in ran.err

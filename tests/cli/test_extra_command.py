@@ -50,7 +50,7 @@ def test_the_url_of_a_key_is_rejected_as_an_endpoint(source, path):
         ran = kvraftctl(*words, typed=typed)
         assert (ran.code, ran.out) == (2, ""), words
         assert f": {argument}: " in ran.err
-        assert "is the URL of a key; give the server alone: " in ran.err
+        assert "is the URL of a key; pass only the server's URL: " in ran.err
         assert ran.err.endswith(host.partition("/v2/")[0] + "\n")
     assert kvraftctl("diff", f"{source.url}/", f"{source.url}, {source.url}").code == 0
 
@@ -61,7 +61,7 @@ def test_the_url_of_a_key_is_rejected_as_an_endpoint(source, path):
         (MemoryError(), "out of memory"),
         (RecursionError("too deep\nhere"), "failed: RecursionError: too deep"),
         (KeyboardInterrupt(), "interrupted"),
-        (BrokenPipeError(), "nobody reads the output any more"),
+        (BrokenPipeError(), "cannot write: the output pipe was closed"),
     ],
 )
 def test_a_crash_is_no_difference(source, monkeypatch, error, text):
@@ -114,7 +114,7 @@ def test_a_front_that_has_only_the_keys(source, target):
         assert kvraftctl("diff", "-q", front.url, source.url).code == 0
         ran = kvraftctl("sync", "--once", front.url, target.url)
         assert ran.code == 2
-        assert "nobody can tell whether both are one cluster: say --same-ids" in ran.err
+        assert "are different clusters; if they are, pass --same-ids" in ran.err
         assert kvraftctl("sync", "--once", "--same-ids", front.url, target.url).code == 0
     assert target.keys() == source.keys()
 

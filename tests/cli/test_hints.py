@@ -72,7 +72,7 @@ def test_commands_that_were_meant(typed, meant):
     ],
 )
 def test_global_options_behind_the_command(typed, meant):
-    hint = f"hint: global options stand before the command: `kvraftctl {meant}`\n"
+    hint = f"hint: global options go before the command: `kvraftctl {meant}`\n"
     assert told(*typed.split()) == hint
 
 
@@ -99,7 +99,7 @@ def test_a_long_line_is_cut():
 
 
 def test_endpoints_without_a_scheme(monkeypatch):
-    hint = "hint: an endpoint begins with http:// or https://: "
+    hint = "hint: an endpoint must begin with http:// or https://: "
     typed = ("--endpoints", "127.0.0.1:9,http://h:1", "ls")
     meant = "kvraftctl --endpoints http://127.0.0.1:9,http://h:1 ls"
     assert told(*typed) == f"{hint}`{meant}`\n"
@@ -131,12 +131,12 @@ def test_a_wrong_password_is_told():
     with Stub(by_path(routes)) as stub:
         access = ("--no-sync", "--endpoints", stub.url)
         for command in (("get", "/a"), ("user", "list")):
-            wrong = "hint: name or password is wrong"
+            wrong = "hint: the user name or password is wrong"
             assert told(*access, "-u", "root:x", *command) == f"{wrong}\n"
-            assert told(*access, "-u", "al:x", *command) == f"{wrong}, or al may not do this\n"
+            assert told(*access, "-u", "al:x", *command) == f"{wrong}, or al lacks permission\n"
             assert "--username" in told(*access, *command)
         ran = kvraftctl(*access, "-u", "root:x", "export", "/a")
-    assert "name or password is wrong" in ran.err
+    assert "the credentials are wrong or missing" in ran.err
 
 
 def test_a_url_with_the_wrong_scheme():
@@ -151,9 +151,10 @@ def test_a_hint_while_guests_may_write(start_member):
     member.client.auth.add_user("root", "pw")
     access = ("--endpoints", member.url, "-u", "root:pw", "auth")
     revoke = "kvraftctl -u root role revoke guest --path"
+    warning = "any client can still write to {} without a password; to stop that:".format
     for guest, hint in (
-        (None, f"everybody may still write to /* without a password; `{revoke} '/*' --readwrite`"),
-        ((["/r"], ["/w"]), f"everybody may still write to /w without a password; `{revoke} /w "),
+        (None, f"{warning('/*')} `{revoke} '/*' --readwrite`"),
+        ((["/r"], ["/w"]), f"{warning('/w')} `{revoke} /w "),
         ((["/*"], []), ""),
     ):
         if guest is not None:

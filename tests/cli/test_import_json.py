@@ -25,7 +25,7 @@ def test_all_keys_arrive_and_a_second_import_writes_nothing(source, dump, target
     assert target.client.get("/lock").node.ttl in range(295, 301)
     assert target.client.get("/session").node.ttl in range(295, 301)
     before = target.client.get("/").etcd_index
-    assert target.ctl("import-json", dump).err == "imported: 0 keys written, 11 there already\n"
+    assert target.ctl("import-json", dump).err == "imported: 0 keys written, 11 already present\n"
     assert target.client.get("/").etcd_index == before
 
 
@@ -36,12 +36,12 @@ def test_an_interrupted_import_says_how_to_go_on(tmp_path, target):
     target.at_next_write(interrupt)
     ran = target.ctl("import-json", "-c", "1", str(path))
     assert ran.code == 130
-    assert " of 1500 keys written; to go on, give the same command again\n" in ran.err
+    assert " of 1500 keys written; run the same command again to resume\n" in ran.err
     written = len(target.keys("/k")) - 1
     assert 0 < written < 1500
     ran = target.ctl("import-json", str(path))
     assert ran.code == 0
-    assert ran.err == f"imported: {1500 - written} keys written, {written} there already\n"
+    assert ran.err == f"imported: {1500 - written} keys written, {written} already present\n"
 
 
 def test_it_can_be_read_from_stdin_and_shown_without_writing(dump, target):
@@ -57,11 +57,11 @@ def test_other_values_are_refused_kept_or_replaced(dump, target):
     target.client.set("/session", "a file")
     ran = target.ctl("import-json", dump)
     assert ran.code == 2
-    assert "--overwrite to replace, or --if-absent to keep" in ran.err
+    assert "pass --overwrite or --if-absent" in ran.err
     assert target.keys() == {"/app": None, "/app/name": "mine", "/session": "a file"}
     ran = target.ctl("import-json", "--if-absent", dump)
     assert ran.code == 0
-    assert "2 left alone" in ran.err
+    assert "2 skipped" in ran.err
     assert target.keys()["/app/name"] == "mine"
     assert target.keys()["/session"] == "a file"
     ran = target.ctl("import-json", "--overwrite", dump)
@@ -104,7 +104,7 @@ def test_a_file_may_have_been_saved_by_an_editor(dump, encoding, end, source):
     mark = "\ufeff" if encoding == "utf-16-be" else ""
     Path(dump).write_bytes((mark + text).encode(encoding))
     assert source.ctl("import-json", dump) == Ran(
-        0, "", "imported: 0 keys written, 11 there already\n"
+        0, "", "imported: 0 keys written, 11 already present\n"
     )
 
 
@@ -121,7 +121,7 @@ def test_a_file_may_be_changed_on_purpose(dump, target):
     Path(dump).write_text(Path(dump).read_text("utf-8").replace('"web"', '"new"'), "utf-8")
     ran = target.ctl("import-json", dump)
     assert ran.code == 2
-    assert "say --edited if that was on purpose" in ran.err
+    assert "pass --edited if that was intended" in ran.err
     assert target.keys() == {}
     assert target.ctl("import-json", "--edited", dump).code == 0
     assert target.client.get("/app/name").value == "new"
@@ -141,7 +141,7 @@ def test_import_names_the_argument_that_is_wrong(dump, source):
     for words, text in (
         ([], "the following arguments are required: file"),
         (["/no/such"], "kvraftctl import-json: /no/such: no such file"),
-        (["-c", "0", dump], "argument -c/--concurrency: '0' has to be a number of requests"),
+        (["-c", "0", dump], "argument -c/--concurrency: '0' must be a number of requests"),
         (["--if-absent", "--overwrite", dump], "not allowed with"),
         (["--ttl", "half", dump], "argument --ttl: invalid choice"),
     ):

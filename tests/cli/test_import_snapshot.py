@@ -123,7 +123,7 @@ def test_an_export_is_no_snapshot(start_member, tmp_path):
         0,
         f"starting to import snapshot {path} with 10 clients\nfinished importing 0 keys\n",
     )
-    hint = f"hint: {path} is no snapshot but an export: kvraftctl import-json {path}"
+    hint = f"hint: {path} is an export, not a snapshot: kvraftctl import-json {path}"
     assert STAMP.sub("", ran.err).splitlines()[-1] == hint
 
 

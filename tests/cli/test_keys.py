@@ -170,7 +170,9 @@ def test_printed_keys_are_not_asked_for_again():
         made = kvraftctl("--no-sync", "--endpoints", f"{one.url},{other.url}", "ls")
         assert made in (
             Ran(0, "/k\n/k\n", ""),
-            Ran(4, "/k\n", "Error:  client: the listing broke off, and is not complete\n"),
+            Ran(
+                4, "/k\n", "Error:  client: the listing is incomplete: the response was truncated\n"
+            ),
         )
 
 

@@ -124,7 +124,7 @@ def test_deleting_the_key_ends_the_command(machines):
     machines.client.delete(key)
     out, complaint = process.communicate()
     assert out == "told to end\n"
-    assert complaint == "kvraftctl lock: /_locks/x was lost, and COMMAND ended\n"
+    assert complaint == "kvraftctl lock: /_locks/x was lost, and COMMAND was stopped\n"
     assert process.returncode == lock.EXIT_LOCK_LOST
 
 
@@ -231,9 +231,9 @@ def test_the_signal_that_ends_a_command(machines):
 @pytest.mark.parametrize(
     ("words", "problem"),
     [
-        ("", "there is no COMMAND: write it behind `--`, as in `lock nightly -- report`"),
-        ("x true", "there is no COMMAND: write it behind `--`, as in `lock nightly -- report`"),
-        ("x -- no-such", "there is no program 'no-such': install it, or give its path"),
+        ("", "missing COMMAND: put it after `--`, as in `lock nightly -- report`"),
+        ("x true", "missing COMMAND: put it after `--`, as in `lock nightly -- report`"),
+        ("x -- no-such", "cannot find the program 'no-such': install it, or give its path"),
         ("-- true", "the following arguments are required: NAME"),
         ("x -- /etc/passwd", "'/etc/passwd' is not executable: run `chmod +x /etc/passwd`"),
         ("x -- /etc", "'/etc' is a directory: give the path of a program"),
@@ -254,7 +254,7 @@ def test_bad_arguments(words, problem):
 
 def test_an_empty_name():
     code, _, error = finished("--endpoints", closed_url(), "lock", "", "--", "true")
-    assert (code, error) == (2, b"kvraftctl lock: NAME is empty: give one such as `nightly`\n")
+    assert (code, error) == (2, b"kvraftctl lock: NAME is empty: use a name such as `nightly`\n")
 
 
 def test_no_server():

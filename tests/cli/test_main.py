@@ -268,7 +268,7 @@ def test_an_empty_command_shows_everything():
 
 def test_help_for_a_group_is_a_stub():
     assert said("help", "auth") == (
-        f"NAME:\n   {PROGRAM} auth - switch authentication on and off\n\n"
+        f"NAME:\n   {PROGRAM} auth - enable or disable authentication\n\n"
         f"USAGE:\n   {PROGRAM} auth [arguments...]\n"
     )
 

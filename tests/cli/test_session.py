@@ -109,7 +109,7 @@ def test_a_member_that_says_why_it_refuses_is_quoted():
             api = session(stub.url)
             with pytest.raises(ClusterUnavailable) as caught:
                 api.request("PUT", "/x")
-        text = f"client: etcd member {stub.url} refuses: {cause}"
+        text = f"client: etcd member {stub.url} rejected the request: {cause}"
         assert [error.text for error in caught.value.attempts] == [text]
         assert bare_failure(caught.value).text == f"{caught.value.text}\n{text}\n"
 
@@ -368,7 +368,9 @@ def test_a_password_never_goes_from_https_to_http(tmp_path):
             assert clear.seen == []
             assert api.request("GET", "/v2/keys/moved").body == b"here"
             said = unavailable(lambda: api.request("PUT", "/v2/auth/users/al", b'{"password":1}'))
-            assert said == [f"a password would go in clear text to {clear.url}/v2/keys/a"]
+            assert said == [
+                f"cannot redirect to {clear.url}/v2/keys/a: the password would be unencrypted"
+            ]
     assert ["authorization" in asked.headers for asked in clear.seen] == [False]
 
 

@@ -31,7 +31,7 @@ def test_a_target_with_a_life_of_its_own_is_refused(source, target):
     target.client.set("/mine", "1")
     ran = kvraftctl("sync", "--once", source.url, target.url)
     assert ran.code == 2
-    assert "TARGET: it is not empty: 2 keys below / are not as at the source" in ran.err
+    assert "TARGET: not empty: 2 keys below / differ from the source" in ran.err
     assert set(target.keys()) == {"/app", "/app/name", "/mine"}
     ran = kvraftctl("sync", "--once", "--merge", source.url, target.url)
     assert ran.code == 0
@@ -112,7 +112,7 @@ def test_a_change_between_the_reads_of_two_roots_is_noticed(source, target, monk
 
     monkeypatch.setattr(Mirror, "_reread", write_then_reread)
     ran = kvraftctl("sync", "--once", "--hidden", "/_hidden", source.url, target.url)
-    assert "the source's index has moved" in ran.out
+    assert "the source's index has since advanced" in ran.out
 
 
 def test_users_and_roles_that_the_target_lacks_are_named(source, target):
@@ -144,7 +144,8 @@ def test_data_that_cannot_be_detected_is_mentioned(source, target, monkeypatch):
 def test_a_loop_is_refused(source):
     ran = kvraftctl("sync", "--once", source.url, source.url)
     assert ran.code == 2
-    assert "in common with SOURCE" in ran.err
+    assert "TARGET: shares the member" in ran.err
+    assert "with SOURCE" in ran.err
     assert "--same-ids" in ran.err
 
 
@@ -153,7 +154,10 @@ def test_sync_names_the_argument_that_is_wrong(source):
         ([source.url], "the following arguments are required: TARGET"),
         ([source.url, closed_url()], "kvraftctl sync: TARGET: "),
         (["--grace", "3", source.url, source.url], "--grace: 3 s is too short"),
-        (["--check", "x", source.url, source.url], "argument --check: 'x' has to be seconds"),
+        (
+            ["--check", "x", source.url, source.url],
+            "argument --check: invalid value 'x': expected a duration",
+        ),
         (["--once", "--live", source.url, source.url], "not allowed with"),
     ):
         ran = kvraftctl("sync", *words)
@@ -171,7 +175,7 @@ def test_the_side_that_wants_a_user_is_named(source, target):
         ran = kvraftctl(*words)
         assert (ran.code, ran.out) == (2, "")
         assert ran.err.startswith("kvraftctl sync: TARGET: 110: ")
-        assert ran.err.endswith("; give a user that may: --target-user NAME[:PASSWORD]\n")
+        assert ran.err.endswith("; pass --target-user NAME[:PASSWORD]\n")
         ran = kvraftctl(*words, "--target-user", "root:secret")
         assert ran.code == 0, ran
         assert root.get("/app/name").value == "web"
@@ -203,4 +207,4 @@ def test_an_interrupt_ends_with_the_verdict(source, target, terminal, monkeypatc
     assert target.keys() == source.keys()
     if terminal:
         assert "difference" in ran.out
-        assert "Ctrl-C: verify and end" in ran.out
+        assert "Ctrl-C: verify and exit" in ran.out

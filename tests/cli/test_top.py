@@ -223,4 +223,4 @@ def test_on_a_terminal_it_goes_on_until_ctrl_c(start_member):
 def test_an_interval_that_is_none():
     ran = kvraftctl("top", "--interval", "0")
     assert ran.code == 2
-    assert "argument --interval: '0' has to be seconds, at least 0.1" in ran.err
+    assert "argument --interval: invalid value '0': expected at least 0.1s" in ran.err

@@ -154,7 +154,7 @@ def require_utf8(text: str, what: str) -> str:
     try:
         text.encode()
     except UnicodeEncodeError:
-        advice = "if it is Latin-1, `iconv -f ISO-8859-1 -t UTF-8` converts it"
+        advice = "if it is Latin-1, convert it with `iconv -f ISO-8859-1 -t UTF-8`"
         raise Failure(f"Error:  {what} is not UTF-8; {advice}\n", BAD_ARGUMENTS) from None
     return text
 

@@ -66,14 +66,14 @@ class Parsed(NamedTuple):
 def parse_int(text: str) -> int:
     """Parse an integer: decimal, hex with 0x, or octal with a leading 0. Raises ValueError."""
     if not re.fullmatch(_INT, text):
-        raise ValueError(f"no integer: {text}")
+        raise ValueError(f"not an integer: {text}")
     digits = text.lstrip("+-")
     base = 16 if digits[1:2] in ("x", "X") else 8 if digits[0] == "0" and len(digits) > 1 else 10
     value = int(digits, base)
     if text[0] == "-":
         value = -value
     if not -_INT64 <= value < _INT64:
-        raise ValueError(f"no integer: {text}")
+        raise ValueError(f"not an integer: {text}")
     return value
 
 
@@ -84,7 +84,7 @@ def parse_duration(text: str) -> float:
     except ValueError:
         total = float("inf")  # not `math.inf`: importing `math` is slower than this function
     if total > MAX_DURATION_S:
-        raise ValueError(f"no duration: {text}")
+        raise ValueError(f"not a duration: {text}")
     return -total if text[0] == "-" else total
 
 

@@ -123,7 +123,7 @@ async def test_a_server_that_is_silent_or_away(monkeypatch):
     async def waits(*_):
         await silent.wait()
 
-    assert str(await outcome(waits)).endswith("no answer in time")
+    assert str(await outcome(waits)).endswith("no response in time")
 
 
 async def test_a_connection_that_ends_is_replaced():

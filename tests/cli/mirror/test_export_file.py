@@ -101,23 +101,23 @@ def with_line(number, text):
 @pytest.mark.parametrize(
     ("number", "text", "reason"),
     [
-        (1, "{}", "no head"),
+        (1, "{}", "header is missing"),
         (1, '{"kvraft_export": 2}', "format 2"),
-        (1, '{"kvraft_export": 1}', "no `time`"),
-        (1, '{"kvraft_export": 1, "time": 1, "etcd_index": "7"}', "whole number"),
-        (2, "[]", "no JSON object"),
+        (1, '{"kvraft_export": 1}', "lacks `hidden` or `time`"),
+        (1, '{"kvraft_export": 1, "time": 1, "etcd_index": "7"}', "not an integer"),
+        (2, "[]", "not a JSON object"),
         (2, "{", "line 3: invalid JSON"),
         (2, "[" * 100_000, "line 2: invalid JSON"),
-        (2, '{"key": "a", "value": ""}', "'a' is no key"),
-        (2, '{"key": "/", "dir": true}', "'/' is no key"),
-        (2, '{"key": "/a//b", "value": ""}', "is no key"),
+        (2, '{"key": "a", "value": ""}', "'a' is not a valid key"),
+        (2, '{"key": "/", "dir": true}', "'/' is not a valid key"),
+        (2, '{"key": "/a//b", "value": ""}', "is not a valid key"),
         (2, '{"key": "/a"}', "neither"),
         (2, '{"key": "/a", "value": 5}', "neither"),
-        (2, '{"key": "/a", "value": "", "ttl": true}', "whole number"),
+        (2, '{"key": "/a", "value": "", "ttl": true}', "not an integer"),
         (3, '{"key": "/a", "value": ""}', "twice"),
         (5, '{"end": true, "count": 2, "sha256": ""}', "3 keys were read"),
         (5, '{"end": true, "count": 3, "sha256": "00"}', "digest"),
-        (2, '{"end": true, "count": 0, "sha256": ""}', "follows the end"),
+        (2, '{"end": true, "count": 0, "sha256": ""}', "data after the end"),
     ],
 )
 def test_errors_name_the_line(number, text, reason):
@@ -128,13 +128,11 @@ def test_errors_name_the_line(number, text, reason):
 
 def test_a_changed_value_is_noticed():
     changed = [line.replace(b'"x"', b'"y"') for line in lines()]
-    with pytest.raises(
-        BadExport, match="line 5: the digest .* say --edited if that was on purpose"
-    ):
+    with pytest.raises(BadExport, match="line 5: the digest .* pass --edited if that was intended"):
         decode(changed)
     assert decode(changed, edited=True)[1][0].value == "y"
     del changed[1]
-    with pytest.raises(BadExport, match="line 4: 2 keys were read.* say --edited"):
+    with pytest.raises(BadExport, match="line 4: 2 keys were read.* pass --edited"):
         decode(changed)
     assert decode(changed, edited=True)[1] == RECORDS[1:]
     with pytest.raises(BadExport, match="truncated"):

@@ -140,7 +140,7 @@ def test_integers(text, value):
     ],
 )
 def test_invalid_integers(text):
-    with pytest.raises(ValueError, match="no integer"):
+    with pytest.raises(ValueError, match="not an integer"):
         parse_int(text)
 
 
@@ -174,7 +174,7 @@ def test_durations(text, seconds):
     ["", "5", "s", ".s", "1", "1.5", "1 s", "1w", "00", "--0", "1s ", "s1", "9999999h", "1s\n"],
 )
 def test_invalid_durations(text):
-    with pytest.raises(ValueError, match="no duration"):
+    with pytest.raises(ValueError, match="not a duration"):
         parse_duration(text)
 
 
