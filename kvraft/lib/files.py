@@ -361,7 +361,7 @@ def write_all(files: Files, handle: int, data: bytes) -> None:
     while written < len(data):
         more = files.write(handle, data[written:])
         if more <= 0:
-            raise OSError(errno.EIO, "write took no bytes")
+            raise OSError(errno.EIO, "write returned 0 bytes")
         written += more
 
 

@@ -39,7 +39,7 @@ class OutputFile:
     def __init__(self, name: str, stdout: TextIO) -> None:
         """Examine the destination `name`. Raises OutputError."""
         if not os.path.basename(name) or (name != "-" and os.path.isdir(name)):
-            raise OutputError(f"{name!r} is a directory or empty; name a file")
+            raise OutputError(f"{name!r} is a directory or empty; specify a file name")
         self.name = name
         self._stdout = stdout
         self._path = os.path.realpath(name)

@@ -102,7 +102,7 @@ class Announcer:
 
     def _log_promotions(self, status: RaftStatus) -> None:
         for member in self._learners.intersection(status.voters):
-            _log.info("member %s has caught up and takes part in votes", format_id(member))
+            _log.info("member %s has caught up and is now a voter", format_id(member))
         self._learners = frozenset(status.learners)
 
     def _log_publication(self, own: MemberInfo | None) -> None:

@@ -140,7 +140,7 @@ def backup_directory(
     rng = rng or random.SystemRandom()
     identity = Identity(rng.getrandbits(64) | 1, rng.getrandbits(64) | 1)
     if Storage.exists(files, backup_dir, backup_wal_dir, restoring=True):
-        raise Corrupt(backup_dir, 0, "file already exists", "give another --backup-dir")
+        raise Corrupt(backup_dir, 0, "file already exists", "choose another --backup-dir")
 
     def copy() -> None:
         found = datadir_status.read(files, data_dir, wal_dir)

@@ -48,11 +48,10 @@ class Diverged(StorageError):
 
     def __init__(self, at: int, own: bytes, majority: bytes) -> None:
         super().__init__(
-            f"the data of this member differs from that of the majority after log entry {at} "
-            f"(digest {_abbreviate(own)}, theirs {_abbreviate(majority)}): "
-            "it stops rather than serve it; "
-            "remove this member from the cluster, put its data directory aside, and add it again; "
-            "check memory and disk of this machine"
+            "data corruption detected: this member's data differs from the majority's at log "
+            f"index {at} (digest {_abbreviate(own)}, expected {_abbreviate(majority)}), so it is "
+            "stopping; remove it from the cluster, move its data directory aside, add it again, "
+            "and check this machine's memory and disk"
         )
 
 
@@ -183,7 +182,11 @@ class CorruptionCheck:
         self._metrics.checks += 1
         if not result.deviating:
             self._metrics.check_index = own.at
-            _log.debug("%d members have the same data after log entry %d", len(digests), own.at)
+            _log.debug(
+                "corruption check passed: %d members have the same data at log index %d",
+                len(digests),
+                own.at,
+            )
         else:
             self._metrics.check_failures += 1
             self._log_mismatch(result, digests, own.at)
@@ -197,18 +200,18 @@ class CorruptionCheck:
         )
         if result.majority is None:
             _log.critical(
-                "the members' data differs after log entry %d, and no digest has a majority: %s; "
-                "all go on, as nobody knows who is right: decide which member to trust, remove "
-                "the others and add them again with empty data directories",
+                "the members' data differs at log index %d, and no digest has a majority: %s; "
+                "all members keep running; decide which member to trust, then remove the others "
+                "and add them again with empty data directories",
                 at,
                 listing,
             )
             return
         for member in result.deviating:
             _log.critical(
-                "the data of member %s differs from that of the majority after log entry %d (%s): "
-                "it has to stop; remove it from the cluster and add it again with an empty data "
-                "directory",
+                "the data of member %s differs from the majority's at log index %d (%s), so that"
+                " member must stop; remove it from the cluster and add it again with an empty "
+                "data directory",
                 format_id(member),
                 at,
                 listing,

@@ -62,7 +62,7 @@ class MemberDiagnostics:
             cause, share_s = known
             return f"{cause.value} ({share_s:.3f}s)"
         if local:
-            return "the answer itself took so long"
+            return "building the response was slow"
         status = status_of(parts.replica)
         if not status.is_leader:
             return f"waited for the leader {format_id(status.leader)} and a quorum"

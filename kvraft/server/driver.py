@@ -263,12 +263,12 @@ class Driver:
         elif abs(ahead_s) > replica_limits.CLOCK_DIFFERENCE_S and not self._clock_differs:
             self._clock_differs = True
             _log.warning(
-                "the time of the log, by which keys expire, is %s %s this machine's clock: %s",
+                "log time, which determines key expiry, is %s %s this machine's clock: %s",
                 go_duration(abs(round(ahead_s, 1))),
                 "ahead of" if ahead_s > 0 else "behind",
-                "that was wrong before, or is now; log time goes slower until they agree"
+                "a clock is or was wrong; log time runs slower until they agree"
                 if ahead_s > 0
-                else "if that is wrong, correct it before all members are started anew",
+                else "if this clock is wrong, correct it before restarting all members",
             )
 
     def _warn_of_skipped_command(self) -> None:
@@ -277,8 +277,8 @@ class Driver:
         if skipped_command is not self._skipped_command and skipped_command is not None:
             self._skipped_command = skipped_command
             _log.warning(
-                "entry %d of the log is %s: nobody has carried it out, and it is passed over; if "
-                "it is still wanted, submit it again as bytes",
+                "skipping log entry %d, which is %s: no member has applied it; if it is still "
+                "needed, submit it again as bytes",
                 *skipped_command,
             )
 

@@ -78,17 +78,17 @@ def _decode_forward(fields: tuple[Any, ...]) -> Forward:
     _validate_numbers(fields[:5] + fields[7:])
     timed, payloads = fields[5:7]
     if type(timed) is not bool or type(payloads) is not tuple:
-        raise MalformedFrame("forwarded batch: wrong kind of field")
+        raise MalformedFrame("forwarded batch: wrong field type")
     if not all(type(payload) is bytes and payload for payload in payloads):
-        raise MalformedFrame("forwarded batch: a proposal is empty or no bytes")
+        raise MalformedFrame("forwarded batch: a proposal is empty or not bytes")
     return frame
 
 
 def _decode_forward_reply(fields: tuple[Any, ...]) -> ForwardReply:
-    frame: ForwardReply = _build_frame(ForwardReply, fields, "answer to a forwarded batch")
+    frame: ForwardReply = _build_frame(ForwardReply, fields, "forward reply")
     _validate_numbers(fields)
     if frame.verdict not in tuple(ForwardVerdict):
-        raise MalformedFrame(f"answer to a forwarded batch: unknown verdict {frame.verdict}")
+        raise MalformedFrame(f"forward reply: unknown verdict {frame.verdict}")
     return frame
 
 
@@ -96,25 +96,25 @@ def _decode_change_request(fields: tuple[Any, ...]) -> ChangeRequest:
     frame: ChangeRequest = _build_frame(ChangeRequest, fields, "membership change")
     _validate_numbers(fields[:6] + fields[7:])
     if frame.kind not in _REQUESTED_CHANGES or frame.member == 0:
-        raise MalformedFrame("membership change of an impossible kind or member")
+        raise MalformedFrame("membership change: invalid kind or member")
     context = fields[6]
     if type(context) is not bytes or len(context) > _MAX_CONTEXT_BYTES:
-        raise MalformedFrame("membership change with a context that is too long or no bytes")
+        raise MalformedFrame("membership change: the context is too long or not bytes")
     return frame
 
 
 def _decode_change_reply(fields: tuple[Any, ...]) -> ChangeReply:
-    frame: ChangeReply = _build_frame(ChangeReply, fields, "answer to a membership change")
+    frame: ChangeReply = _build_frame(ChangeReply, fields, "membership change reply")
     _validate_numbers(fields[:5])
     if frame.verdict not in CHANGE_VERDICTS or type(fields[5]) is not bytes:
-        raise MalformedFrame("answer to a membership change: unknown verdict, or text no bytes")
+        raise MalformedFrame("membership change reply: unknown verdict, or the text is not bytes")
     if frame.verdict == ChangeVerdict.OUTDATED and not _match_index(frame.text):
-        raise MalformedFrame("answer to a membership change: no index where there has to be one")
+        raise MalformedFrame("membership change reply: missing index")
     return frame
 
 
 def _decode_check_report(fields: tuple[Any, ...]) -> CheckReport:
-    frame: CheckReport = _build_frame(CheckReport, fields, "digest of the data")
+    frame: CheckReport = _build_frame(CheckReport, fields, "corruption check report")
     _validate_numbers(fields[:5])
     for digest in fields[5:]:
         _validate_digest(digest)
@@ -122,17 +122,17 @@ def _decode_check_report(fields: tuple[Any, ...]) -> CheckReport:
 
 
 def _decode_check_verdict(fields: tuple[Any, ...]) -> CheckVerdict:
-    frame: CheckVerdict = _build_frame(CheckVerdict, fields, "outcome of a comparison")
+    frame: CheckVerdict = _build_frame(CheckVerdict, fields, "corruption check verdict")
     _validate_numbers(fields[:5])
     if type(fields[5]) is not bool:
-        raise MalformedFrame("outcome of a comparison: wrong kind of field")
+        raise MalformedFrame("corruption check verdict: wrong field type")
     _validate_digest(fields[6])
     return frame
 
 
 def _validate_digest(field: Any) -> None:
     if type(field) is not bytes or len(field) > CHECK_DIGEST_BYTES:
-        raise MalformedFrame("a digest or version that is too long or no bytes")
+        raise MalformedFrame("a digest or version is too long or not bytes")
 
 
 def _validate_numbers(fields: tuple[Any, ...]) -> None:

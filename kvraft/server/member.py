@@ -337,9 +337,7 @@ class Member:
                 if outcome.reason is ChangeRejection.NOT_SAFE:
                     _log.warning("%s", outcome.text)
             elif isinstance(outcome, Unavailable):
-                _log.error(
-                    "error on a change of the members (%s): %s", change.kind.value, outcome[0]
-                )
+                _log.error("membership change (%s) failed: %s", change.kind.value, outcome[0])
             done(outcome)
 
         self._replica.change_membership(change, log_outcome, authorizer)
@@ -437,7 +435,7 @@ class Member:
             await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
             return False
         except (OSError, TimeoutError, MalformedFrame, CorruptSnapshot) as error:
-            _log.warning("a snapshot from the leader could not be taken: %s", error)
+            _log.warning("cannot receive a snapshot from the leader: %s", error)
             return False
         except StorageError as error:
             self._driver.fail(error)
@@ -459,7 +457,7 @@ class Member:
         restorer = Restorer()
         try:
             async for chunk in parts:
-                assert type(chunk) is bytes, "and goes on with its content"
+                assert type(chunk) is bytes, "chunks follow the message"
                 await run(partial(file.write, chunk))
                 restorer.feed(chunk)
             store = Store(restorer.finish())

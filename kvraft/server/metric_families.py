@@ -93,7 +93,7 @@ def process_collectors() -> CollectorRegistry:
 def format_families(families: Iterable[Metric]) -> bytes:
     """Format the body of `/metrics`; takes some milliseconds and reads system files."""
     about = {"version": __version__, "build": BUILD}
-    own = InfoMetricFamily("kvraft", "The version of this server, and how it was built.", about)
+    own = InfoMetricFamily("kvraft", "Version and build type of this server.", about)
     written = generate_latest(_Families([*families, own, *process_collectors().collect()]))
     # The library writes every number as a float; etcd's are whole where they can be.
     return _ZERO_FRACTION.sub(b"\n", written)
@@ -165,37 +165,37 @@ def _server_metrics(parts: MemberParts) -> Iterator[Metric]:
     )
     yield _gauge(
         "etcd_server_pending_proposal_total",
-        "Writes of this member's clients that are not answered yet.",
+        "Writes from this member's clients that are waiting for a response.",
         len(proposals),
     )
     yield _counter(
         "etcd_server_proposal_failed_total",
-        "Writes that were given up or refused for want of a cluster.",
+        "Writes that timed out or were rejected because the cluster was unavailable.",
         proposals.failed,
     )
     yield _gauge(
         "etcd_server_file_descriptors_used_total",
-        "File descriptors that this process has open.",
+        "Open file descriptors.",
         metrics.descriptors,
     )
     yield _histogram(
         "etcd_wal_fsync_durations_seconds",
-        "Seconds that a sync of the log took.",
+        "Duration of WAL syncs in seconds.",
         metrics.wal_syncs,
     )
     yield _gauge(
         "etcd_wal_last_index_saved",
-        "The last entry that is durable in the log.",
+        "Index of the last entry saved to the WAL.",
         metrics.wal_last_index,
     )
     yield _histogram(
         "etcd_snapshot_save_total_durations_seconds",
-        "Seconds from the begin of a snapshot until it was durable.",
+        "Seconds from the start of a snapshot until it is durable.",
         metrics.snapshot_saves,
     )
     yield _histogram(
         "etcd_snapshot_save_marshalling_durations_seconds",
-        "Seconds of a snapshot that went into its encoding.",
+        "Seconds spent encoding a snapshot.",
         metrics.snapshot_encoding,
     )
 
@@ -203,12 +203,12 @@ def _server_metrics(parts: MemberParts) -> Iterator[Metric]:
 def _http_metrics(http: HttpMetrics) -> Iterator[Metric]:
     received = CounterMetricFamily(
         "etcd_http_received_total",
-        "Well-formed and permitted requests on keys, watches left out, by method.",
+        "Valid, authorized key requests by method, excluding watches.",
         labels=("method",),
     )
     durations = HistogramMetricFamily(
         "etcd_http_successful_duration_second",
-        "Seconds that a successful request on keys took, watches left out, by method.",
+        "Duration of successful key requests in seconds by method, excluding watches.",
         labels=("method",),
     )
     for kind, method in enumerate(METHOD_LABELS):
@@ -218,7 +218,7 @@ def _http_metrics(http: HttpMetrics) -> Iterator[Metric]:
             durations.add_metric((method,), *_buckets(http.durations[kind]))
     failed = CounterMetricFamily(
         "etcd_http_failed_total",
-        "Requests on keys that were answered with an error, by method and status.",
+        "Failed key requests by method and HTTP status.",
         labels=("method", "code"),
     )
     for (kind, status), count in sorted(http.failed.items()):
@@ -229,12 +229,12 @@ def _http_metrics(http: HttpMetrics) -> Iterator[Metric]:
 def _sent_message_metrics(parts: MemberParts) -> Iterator[Metric]:
     latency = HistogramMetricFamily(
         "etcd_rafthttp_message_sent_latency_seconds",
-        "Seconds to hand a message for another member to the network.",
+        "Seconds spent sending a message to a peer.",
         labels=_SENT_LABELS,
     )
     failed = CounterMetricFamily(
         "etcd_rafthttp_message_sent_failed_total",
-        "Messages that could not be handed to the network for another member.",
+        "Messages that could not be sent to a peer.",
         labels=_SENT_LABELS,
     )
     for member_id in _other_members(parts):
@@ -262,7 +262,7 @@ def _store_metrics(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Itera
     store = parts.replica.store
     reads = CounterMetricFamily(
         "etcd_store_reads_total",
-        "Reads served by the store of this member, failed ones included, by action.",
+        "Reads served by this member's store by action, including failed reads.",
         labels=("action",),
     )
     plain = stats.gets_success + stats.gets_fail - http.recursive_reads
@@ -271,7 +271,7 @@ def _store_metrics(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Itera
             reads.add_metric((action,), count)
     writes = CounterMetricFamily(
         "etcd_store_writes_total",
-        "Writes applied to the store of this member, failed ones included, by action.",
+        "Writes applied to this member's store by action, including failed writes.",
         labels=("action",),
     )
     for action, name in _WRITE_ACTIONS:
@@ -282,10 +282,10 @@ def _store_metrics(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Itera
     yield _counter("etcd_store_expires_total", "Keys that have expired.", stats.expire_count)
     yield _counter(
         "etcd_store_watch_requests_total",
-        "Watches that clients have asked for.",
+        "Watch requests received.",
         http.watch_requests,
     )
-    yield _gauge("etcd_store_watchers", "Watches that are open.", store.hub.count)
+    yield _gauge("etcd_store_watchers", "Open watches.", store.hub.count)
 
 
 def _with_samples(*metrics: Metric) -> Iterator[Metric]:
@@ -298,42 +298,44 @@ def _with_samples(*metrics: Metric) -> Iterator[Metric]:
 def _consensus_metrics(parts: MemberParts) -> Iterator[Metric]:
     replica, metrics = parts.replica, parts.metrics
     status = status_of(replica)
-    yield _gauge("kvraft_term", "The term of consensus.", status.term)
+    yield _gauge("kvraft_term", "Current Raft term.", status.term)
     yield _gauge(
-        "kvraft_commit_index", "The last entry known to be committed.", status.commit_index
+        "kvraft_commit_index", "Index of the last entry known to be committed.", status.commit_index
     )
     yield _gauge(
-        "kvraft_applied_index", "The last entry applied to the store.", replica.applied_index
+        "kvraft_applied_index",
+        "Index of the last entry applied to the store.",
+        replica.applied_index,
     )
     lag = max(0, status.commit_index - replica.applied_index)
     yield _gauge("kvraft_apply_lag_entries", "Committed entries that are not applied yet.", lag)
-    yield _gauge("kvraft_is_leader", "1 if this member leads.", float(status.is_leader))
-    yield _gauge("kvraft_has_leader", "1 if this member knows a leader.", float(status.leader != 0))
+    yield _gauge("kvraft_is_leader", "1 if this member is the leader.", float(status.is_leader))
+    yield _gauge("kvraft_has_leader", "1 if this member has a leader.", float(status.leader != 0))
     yield _gauge("kvraft_observers", "Observers that follow this member.", metrics.observers)
     yield _gauge(
         "kvraft_voters",
-        "Members that count for majorities; a new one does once it has caught up.",
+        "Voting members. A learner becomes a voter once it has caught up.",
         len(status.voters),
     )
     yield _counter(
         "kvraft_leader_changes_total",
-        "Leaders seen by this member since it started.",
+        "Leader changes seen by this member since it started.",
         metrics.leader_changes,
     )
-    yield _histogram(
-        "kvraft_batch_entries", "Entries per record of the log.", metrics.batch_entries
-    )
+    yield _histogram("kvraft_batch_entries", "Entries per WAL record.", metrics.batch_entries)
     yield _gauge(
-        "kvraft_disk_full", "1 while writes are refused for want of space.", replica.disk_full
+        "kvraft_disk_full",
+        "1 while writes are rejected because the disk is full.",
+        replica.disk_full,
     )
     yield _gauge(
         "kvraft_snapshot_index",
-        "The last entry contained in the newest snapshot.",
+        "Index of the last entry in the newest snapshot.",
         replica.snapshot_index,
     )
     yield _counter(
         "kvraft_snapshot_failed_total",
-        "Snapshots that could not be saved for want of space.",
+        "Snapshots that could not be saved.",
         metrics.snapshots_failed,
     )
     yield _counter(
@@ -347,17 +349,17 @@ def _consensus_metrics(parts: MemberParts) -> Iterator[Metric]:
 def _corruption_metrics(metrics: Metrics) -> Iterator[Metric]:
     yield _counter(
         "kvraft_corrupt_check_total",
-        "Comparisons of the members' data made by this member as the leader.",
+        "Corruption checks run by this member as the leader.",
         metrics.checks,
     )
     yield _counter(
         "kvraft_corrupt_check_failures_total",
-        "Comparisons in which the data of some member differed.",
+        "Corruption checks that found a mismatch.",
         metrics.check_failures,
     )
     yield _gauge(
         "kvraft_corrupt_check_index",
-        "The last entry at which this member's data was compared and found equal.",
+        "Log index at which this member last passed a corruption check.",
         metrics.check_index,
     )
 
@@ -365,24 +367,24 @@ def _corruption_metrics(metrics: Metrics) -> Iterator[Metric]:
 def _peer_metrics(parts: MemberParts) -> Iterator[Metric]:
     labels = ("remoteID",)
     connected = GaugeMetricFamily(
-        "kvraft_peer_connected", "1 if frames can be sent to this member.", labels=labels
+        "kvraft_peer_connected", "1 if the peer is connected.", labels=labels
     )
     round_trip = GaugeMetricFamily(
         "kvraft_peer_round_trip_seconds",
-        "From a request or heartbeat to its answer, the last time.",
+        "Latest round-trip time to the peer in seconds.",
         labels=labels,
     )
     clock = GaugeMetricFamily(
         "kvraft_peer_clock_difference_seconds",
-        "How far the clock of this member is ahead of the own one, at the last look.",
+        "Seconds by which the peer's clock was ahead of this member's at the last probe.",
         labels=labels,
     )
     sent = CounterMetricFamily(
-        "kvraft_peer_sent_bytes_total", "Bytes of frames sent to this member.", labels=labels
+        "kvraft_peer_sent_bytes_total", "Bytes sent to the peer.", labels=labels
     )
     received = CounterMetricFamily(
         "kvraft_peer_received_bytes_total",
-        "Bytes of frames received from this member.",
+        "Bytes received from the peer.",
         labels=labels,
     )
     connected_members = parts.hub.connected()
@@ -407,32 +409,32 @@ def _other_members(parts: MemberParts) -> list[int]:
 def _process_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
     metrics, store = parts.metrics, parts.replica.store
     queued = [len(watcher.events) for watcher in store.hub.watchers()]
-    yield _gauge("kvraft_connections", "Connections of clients.", http.connections)
+    yield _gauge("kvraft_connections", "Open client connections.", http.connections)
     yield _counter(
         "kvraft_slow_requests_total", "Requests slower than --slow-request-ms.", http.slow
     )
-    yield _gauge("kvraft_watch_queue_events", "Events that wait for slow watchers.", sum(queued))
+    yield _gauge("kvraft_watch_queue_events", "Events queued for slow watchers.", sum(queued))
     yield _gauge(
         "kvraft_watch_queue_max_events",
-        "Events that wait for the slowest watcher.",
+        "Events queued for the slowest watcher.",
         max(queued, default=0),
     )
     yield _gauge(
         "kvraft_db_keys",
-        "Keys and directories in memory, removed ones not yet freed included.",
+        "Keys and directories in memory, including deleted ones that are not yet freed.",
         store.count_nodes(),
     )
     yield _histogram(
         "kvraft_ttl_error_seconds",
-        "How late keys have expired, by the time of the log.",
+        "Delay of key expiry in seconds of log time.",
         store.expiry_delays,
     )
-    yield _histogram(
-        "kvraft_loop_lag_seconds", "How late the event loop runs what is due.", metrics.loop_lag
-    )
+    yield _histogram("kvraft_loop_lag_seconds", "Event loop lag in seconds.", metrics.loop_lag)
     yield _gauge(
-        "kvraft_loop_lag_max_seconds", "The longest such delay so far.", metrics.loop_lag_max_s
+        "kvraft_loop_lag_max_seconds",
+        "Longest event loop lag since startup in seconds.",
+        metrics.loop_lag_max_s,
     )
     yield _histogram(
-        "kvraft_gc_pause_seconds", "Pauses of the garbage collector.", metrics.gc_pauses
+        "kvraft_gc_pause_seconds", "Garbage collection pauses in seconds.", metrics.gc_pauses
     )

@@ -32,11 +32,11 @@ _MIN_SHARE: Final = 0.3  # of a request's duration that a cause must cover
 class DelayCause(Enum):
     """A reason for delays; the value continues the line "slow request: ... took 1s: "."""
 
-    START = "held at the start, until everything committed before was applied"
+    START = "waited for the member to catch up after startup"
     LEADER = "waited for a leader"
     DISK = "waited for the disk"
     DISK_FULL = "the disk is full"
-    APPLY = "waited until earlier entries were applied"
+    APPLY = "waited for earlier entries to be applied"
     LOOP = "the process was busy"
 
 
@@ -177,9 +177,9 @@ class Metrics:
     def disk_full(self, error: DiskFull | None) -> None:
         self.delays.set(DelayCause.DISK_FULL, error is not None, self.now_s())
         if error is None:
-            _log.info("there is space in the data directory again, writes are accepted")
+            _log.info("disk space is available again; accepting writes")
         else:
-            _log.error("%s; refusing writes until there is space", error)
+            _log.error("%s; rejecting writes until there is space", error)
 
     def snapshot_saved(self, meta: SnapshotMeta, took_s: float, encoding_s: float) -> None:
         self.snapshot_encoding.observe(encoding_s)
@@ -189,15 +189,15 @@ class Metrics:
     def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
         self.snapshots_failed += 1
         if not again:
-            until = "there is space" if isinstance(error, DiskFull) else "it works"
-            _log.error("cannot save a snapshot: %s; trying again until %s", error, until)
+            until = "there is space" if isinstance(error, DiskFull) else "it succeeds"
+            _log.error("cannot save a snapshot: %s; retrying until %s", error, until)
 
     def purged(self, paths: list[str]) -> None:
         for path in paths:
             _file_log.info("purged file %s successfully", path)
 
     def purge_deferred(self, error: DiskFull) -> None:
-        _file_log.warning("cannot remove old files: %s; trying again until it works", error)
+        _file_log.warning("cannot remove old files: %s; retrying", error)
 
     # --- events of the driver ------------------------------------------------------------
 

@@ -78,7 +78,7 @@ def test_members_come_move_and_go(lines: pytest.LogCaptureFixture) -> None:
     cluster.join(member, "n")
     cluster.tick(3)
     logger.log_changes()
-    assert taken(lines) == [f"member {member:x} has caught up and takes part in votes"]
+    assert taken(lines) == [f"member {member:x} has caught up and is now a voter"]
 
 
 def test_a_removal_is_logged_once(lines: pytest.LogCaptureFixture) -> None:

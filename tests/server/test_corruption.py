@@ -97,8 +97,8 @@ async def test_a_flipped_bit_is_found_and_stops_that_follower(
     await until(lambda: bool(victim.fatal))
     (error,) = victim.fatal
     assert isinstance(error, Diverged)
-    assert "remove this member from the cluster" in str(error)
-    assert f"log entry {leader.replica.applied_index} " in str(error)
+    assert "remove it from the cluster" in str(error)
+    assert f"log index {leader.replica.applied_index} " in str(error)
     assert leader.member.metrics.check_failures == 1
     assert victim.member.metrics.check_failures == 1
     assert not any(m.fatal for m in cluster.others(victim))
@@ -128,7 +128,7 @@ async def test_without_a_majority_no_member_stops(
         assert len(result.deviating) == 2
         assert leader.member.metrics.check_failures == 1
         (line,) = critical(caplog)
-        assert "nobody knows who is right" in line
+        assert "decide which member to trust" in line
         await leader.put("goes on")
         assert not any(member.fatal for member in cluster.members)
 

@@ -313,10 +313,10 @@ async def test_a_clock_that_disagrees_with_the_log_is_logged_once(
         await member.put("a")
         clock.ahead_ns = 0
         for _ in range(2):
-            await until(lambda: any("the time of the log" in text for text in caplog.messages))
+            await until(lambda: any("log time" in text for text in caplog.messages))
             await member.put("b")
-        (text,) = [text for text in caplog.messages if "the time of the log" in text]
-        assert text.startswith("the time of the log, by which keys expire, is ")
+        (text,) = [text for text in caplog.messages if "log time" in text]
+        assert text.startswith("log time, which determines key expiry, is ")
         assert " ahead of this machine's clock: " in text
 
 

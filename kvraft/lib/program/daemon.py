@@ -76,7 +76,9 @@ class Shutdown:
             self.future.set_result(exit_status)
         elif isinstance(exit_status, signal.Signals):
             _os_log.log(
-                logs.NOTICE, "received %s signal again, not waiting", _SIGNAL_NAMES[exit_status]
+                logs.NOTICE,
+                "received %s signal again, exiting immediately",
+                _SIGNAL_NAMES[exit_status],
             )
             process.die_by(exit_status)
 

@@ -35,4 +35,4 @@ def missing_library_text(package: str, purpose: str) -> str:
     python, distribution = shlex.quote(sys.executable), _DISTRIBUTIONS.get(package, package)
     has_pip = PathFinder.find_spec("pip")  # setuptools' import hook warns if it is asked for pip
     pip = f"{python} -m pip install" if has_pip else f"uv pip install --python {python}"
-    return f"{purpose} needs {package}, which is missing: {pip} {distribution}"
+    return f"{purpose} needs {package}, which is not installed; run {pip} {distribution}"

@@ -25,7 +25,7 @@ _ARGUMENTS: Final = slice(45, 47)
 def adopt_orphans(wanted: bool = True) -> None:
     """Become the parent of all descendants whose own parent exits, or stop doing so."""
     if ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, wanted, 0, 0, 0):
-        raise OSError("the kernel does not let this process adopt orphans")
+        raise OSError("cannot become a child subreaper")
 
 
 def die_with_parent() -> None:

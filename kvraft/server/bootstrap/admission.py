@@ -73,7 +73,9 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
                         _log.info("waiting to be added to the cluster: %s", why)
                 await asyncio.sleep(limits.ADMISSION_PAUSE_S)
     except TimeoutError:
-        raise _join_error(settings, f"not added within {ADMISSION_TIMEOUT_S} s: {why}") from None
+        raise _join_error(
+            settings, f"cannot join the cluster within {ADMISSION_TIMEOUT_S} s: {why}"
+        ) from None
     except KvraftError as error:
         raise _join_error(settings, error) from error
 
@@ -113,9 +115,9 @@ async def release_name(settings: ServerSettings, own_id: int, member: Service) -
 
 def _join_error(settings: ServerSettings, cause: object) -> JoinError:
     if isinstance(cause, Unauthorized) and settings.join_password_file:
-        cause = f"{cause}: the password is wrong, or the user lacks the role root"
+        cause = f"{cause}: the password is wrong, or the user does not have the root role"
     elif isinstance(cause, Unauthorized):
-        cause = f"{cause}: give the password of the user root with --join-password-file FILE"
+        cause = f"{cause}: pass the root password with --join-password-file FILE"
     return JoinError(f"--join {','.join(settings.join)}: {cause}")
 
 
@@ -131,7 +133,7 @@ async def _connect(settings: ServerSettings, context: ContextSource) -> AsyncIte
     }
     urls = [url for url in settings.join if parse_address(url)[1:] not in own]
     if not urls:
-        raise JoinError("these are this member's own client URLs: give those of others")
+        raise JoinError("these are this member's own client URLs; use those of other members")
     # The members may accept either of this member's certificates from a client.
     identities = [files for files in (settings.peer_tls, settings.client_tls) if files.cert_file]
     for identity in identities or [settings.peer_tls]:
@@ -173,7 +175,7 @@ async def _reject_peer_urls(urls: list[str], context: ContextSource) -> None:
         if remote := await running_cluster.query_peer(url, limits.BOOTSTRAP_PROBE_S, context):
             if url not in (client_urls := remote.client_urls()) and client_urls:
                 raise JoinError(
-                    f"{url} is a peer URL; give client URLs: --join {','.join(client_urls)}"
+                    f"{url} is a peer URL; use client URLs: --join {','.join(client_urls)}"
                 )
 
 
@@ -187,16 +189,16 @@ async def _inspect_cluster(
     urls, probe_s = settings.initial_advertise_peer_urls, limits.BOOTSTRAP_PROBE_S
     leader = await client.leader()
     if leader is None:
-        raise DidNotHappen("it has no leader")
+        raise DidNotHappen("the cluster has no leader")
     try:  # a member that has just started may know only some of the others; the leader knows all
         remote = await running_cluster.fetch_members(leader.peer_urls, probe_s, context)
     except JoinError:
         raise DidNotHappen(
-            f"cannot reach its leader at {','.join(leader.peer_urls)}; check the network and,"
-            " with https, --peer-cert-file and --peer-trusted-ca-file"
+            f"cannot reach the leader at {','.join(leader.peer_urls)}; check the network and, "
+            "with https, --peer-cert-file and --peer-trusted-ca-file"
         ) from None
     if remote.version is None:
-        raise DidNotHappen("it has just been bootstrapped")
+        raise DidNotHappen("the cluster is still bootstrapping")
     running_cluster.require_compatible(remote)
     replaced = [
         m for m in remote.members if m.name == settings.name != "" or {*urls} & {*m.peer_urls}
@@ -204,7 +206,7 @@ async def _inspect_cluster(
     for old in replaced:
         if await running_cluster.already_bootstrapped(old.id, old.peer_urls, probe_s, context):
             raise JoinError(
-                f"{_describe_member(old)} runs: stop it, or give this one another --name"
+                f"{_describe_member(old)} is still running; stop it, or choose another --name"
             )
     return remote, replaced
 

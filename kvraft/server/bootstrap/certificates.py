@@ -60,7 +60,7 @@ class Certificates:
     def reload(self) -> None:
         """Check the files soon; called on SIGHUP."""
         if self._watched_sides():
-            _log.info("looking for changed TLS files")
+            _log.info("checking for changed TLS files")
         self._reload_requested.set()
 
     async def stop(self) -> None:
@@ -92,26 +92,28 @@ def peer_port_warnings(settings: ServerSettings, client: Tls, peer: Tls) -> Iter
     """Yield warnings about non-members that the peer port admits: it knows peers only by CA."""
     plain = [url for url in settings.listen_peer_urls if url.startswith("http:")]
     if plain and settings.proxy == "observe" and settings.peer_tls.cert_file:
-        yield f"Anyone who reaches {plain[0]} can copy all keys: use https in --listen-peer-urls."
+        yield (
+            f"Anyone who can reach {plain[0]} can copy all keys; use https in --listen-peer-urls."
+        )
     secure = [url for url in settings.listen_peer_urls if url.startswith("https:")]
     if not secure:
         return
-    risk = "can speak as a member and copy all keys"
+    risk = "can impersonate a member and copy all keys"
     if not settings.peer_tls.client_cert_auth:
         yield (
-            f"{secure[0]} asks nobody for a certificate, so anyone who reaches it {risk}: "
-            "set --peer-client-cert-auth and --peer-trusted-ca-file."
+            f"{secure[0]} does not require a certificate, so anyone who can reach it {risk}; set "
+            "--peer-client-cert-auth and --peer-trusted-ca-file."
         )
     elif not settings.peer_tls.trusted_ca_file:
         yield (
-            f"Anyone with a certificate of any authority that this system trusts {risk}: "
-            "name the members' CA with --peer-trusted-ca-file."
+            f"Anyone with a certificate from any CA that this system trusts {risk}; set "
+            "--peer-trusted-ca-file to the peer CA."
         )
     if client.authorities & peer.authorities:
         yield (
-            f"{settings.client_tls.trusted_ca_file} and {settings.peer_tls.trusted_ca_file} hold "
-            f"the same authority, so every client with a certificate of it {risk}: "
-            "sign the members' certificates with a CA that signs no client certificates."
+            f"{settings.client_tls.trusted_ca_file} and {settings.peer_tls.trusted_ca_file} "
+            f"contain the same CA, so any client with a certificate from that CA {risk}; use "
+            "separate CAs for peers and clients."
         )
 
 
@@ -125,9 +127,9 @@ def open_proxy_warning(settings: ServerSettings) -> str:
     if not certificate or not open_to_all:
         return ""
     return (
-        f"whoever reaches {' or '.join(open_to_all)} needs no certificate, but members are asked "
-        f"with the one in {certificate}, and so take everybody for its owner: listen on https with "
-        "--client-cert-auth, or where only programs that may do the same can connect"
+        f"clients of {' or '.join(open_to_all)} need no certificate, but their requests are "
+        f"forwarded with {certificate} and get its privileges; use https with --client-cert-auth,"
+        " or listen only where trusted clients can connect"
     )
 
 

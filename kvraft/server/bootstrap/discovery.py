@@ -273,8 +273,8 @@ def _check_members(
     for member in members:
         if member.id_hex not in by_id:
             _log.warning(
-                "the id %s of %s does not follow from its URLs and %s: it was given another "
-                "spelling of the discovery URL, and will not find the other members",
+                "the ID %s of %s does not match its URLs and %s: that member uses a different "
+                "spelling of the discovery URL and will not find the other members",
                 member.id_hex,
                 member.value,
                 token,

@@ -291,7 +291,7 @@ class DiscoveryClient:
             transport.write(encode_request("CONNECT", address.header, headers))
             status_line = await reader.status_line
             if status_line.split()[1:2] != ["200"]:
-                raise OSError(f"the proxy does not connect with {address.header}: {status_line}")
+                raise OSError(f"the proxy cannot connect to {address.header}: {status_line}")
             connection = factory()
             secured = await asyncio.get_running_loop().start_tls(
                 transport, connection, default_context(), server_hostname=address.tls_server_name
@@ -318,7 +318,7 @@ class _ConnectResponse(asyncio.Protocol):
 
     def connection_lost(self, _error: Exception | None) -> None:
         if not self.status_line.done():
-            self.status_line.set_exception(OSError("the proxy has closed the connection"))
+            self.status_line.set_exception(OSError("the proxy closed the connection"))
 
 
 def _auth_headers(url: str, header: str = "Authorization") -> Pairs:

@@ -89,7 +89,7 @@ async def force_new_cluster(
     kept = last_index(recovered) - recovered.hard_state.commit
     if kept:
         _log.warning(
-            "entries behind the commit index are kept, as their writers may have been answered: %d",
+            "keeping entries after the commit index, because they may have been acknowledged: %d",
             kept,
         )
     commit = forced.hard_state.commit
@@ -181,9 +181,9 @@ def _not_lost_message(own_id: int, active: Sequence[ActiveMember]) -> str:
     leader = format_id(active[0].leader)
     own = format_id(own_id)
     return (
-        f"--force-new-cluster refused: the cluster is not lost. Of its members {where} answered and"
-        f" follow leader {leader}; a second cluster with the same id would part the data in two."
-        f" Start this member without the flag. If its data are damaged: kvraftctl member remove"
-        f" {own}, empty its data directory, kvraftctl member add. If the others are to be given up,"
-        " stop them first"
+        f"cannot use --force-new-cluster: the cluster is still running, with leader {leader} and "
+        f"members {where}; a second cluster with the same ID would cause a split brain. Start "
+        "this member without the flag. If its data is corrupt, run `kvraftctl member remove "
+        f"{own}`, empty its data directory, and run `kvraftctl member add`. To abandon the other "
+        "members, stop them first"
     )

@@ -2,7 +2,7 @@
 
 A member with a log resumes from it, regardless of the bootstrap flags; a member without one
 bootstraps a cluster or joins one. Nothing is created until all possible checks have passed:
-docs/server.md, "The data directory", promises that order.
+docs/server.md, "Data directory", promises that order.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 START_RETRY_S: Final = 5  # while the disk is full; each attempt reads the whole log
 
 _NOTHING_TO_FORCE = (
-    "--force-new-cluster needs the data of a member, and %s holds none; give the --data-dir of the"
-    " member that is to go on alone, or make a new one out of a backup: kvraft restore --help"
+    "cannot use --force-new-cluster: %s contains no member data; set --data-dir to the directory"
+    " of the surviving member, or restore a backup (see kvraft restore --help)"
 )
 
 _log = logs.logger("etcdserver")
@@ -134,7 +134,9 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
             if settings.join:
                 follow_up = partial(update_record, recovered.identity, urls, context)
         if exists and (ignored := cluster_mismatch_warning(settings, recovered, store)):
-            _log.warning("%s; these flags are ignored, as the cluster has been founded", ignored)
+            _log.warning(
+                "%s; ignoring these flags because the cluster is already bootstrapped", ignored
+            )
         start = next_start(files, settings.data_dir, int(time.time()))
     except BaseException:
         storage.close()
@@ -177,7 +179,7 @@ async def _open_storage_with_retry(
             return Storage.open(files, settings.data_dir, settings.wal_dir)
         except DiskFull as error:
             if not waiting:
-                _log.error("%s; the member goes on starting once there is space", error)
+                _log.error("%s; startup will continue once there is space", error)
             waiting = True
         await asyncio.sleep(START_RETRY_S)
 
@@ -250,8 +252,8 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
             return ""
     member, cluster = (format_id(i) for i in recovered.identity)
     return (
-        f"the data directory {settings.data_dir} belongs to member {member} of cluster {cluster}, "
-        "which is not the one that --initial-cluster and --initial-cluster-token describe"
+        f"the data directory {settings.data_dir} belongs to member {member} of cluster {cluster},"
+        " which does not match --initial-cluster and --initial-cluster-token"
     )
 
 

@@ -60,7 +60,7 @@ async def fetch(url: str, path: str, context: ContextSource | None, max_bytes: i
             if data:
                 response.feed(data)
             elif not (left and response.end()):
-                raise ValueError("the answer breaks off, or is too long")
+                raise ValueError("the response is truncated or too long")
         if response.status != 200:
             raise NotServed(f"status {response.status}")
         cluster_id = header_value(response.fields, b"x-etcd-cluster-id") or b""
@@ -75,16 +75,16 @@ def read_members(body: bytes) -> tuple[MemberInfo, ...]:
     try:
         document = json.loads(body)
     except RecursionError:
-        raise ValueError("no JSON") from None
+        raise ValueError("invalid JSON") from None
     if not isinstance(document, list):
-        raise ValueError("no list of members")
+        raise ValueError("the response is not a list of members")
     members = []
     for item in document:
         if not isinstance(item, dict) or type(item.get("id")) is not int:
-            raise ValueError("a member without an id")
+            raise ValueError("a member has no ID")
         name = item.get("name", "")
         if not 0 < item["id"] < 1 << 64 or not isinstance(name, str):
-            raise ValueError("a member with an impossible id or name")
+            raise ValueError("a member has an invalid ID or name")
         peer_urls = _parse_url_list(item.get("peerURLs"))
         members.append(
             MemberInfo(item["id"], name, peer_urls, _parse_url_list(item.get("clientURLs")))
@@ -96,5 +96,5 @@ def _parse_url_list(value: object) -> tuple[str, ...]:
     if value in (None, []):
         return ()
     if not isinstance(value, list) or not all(isinstance(url, str) for url in value):
-        raise ValueError("URLs are no list of texts")
+        raise ValueError("the URLs are not a list of strings")
     return normalize_urls(value)

@@ -2,7 +2,7 @@
 
 `member/` means a member, and `proxy/` a proxy: a restart with other flags must not change the kind
 and abandon the data. The messages are etcd 2.3's, with Go's wording for system errors. See
-docs/server.md, "The data directory".
+docs/server.md, "Data directory".
 """
 
 from __future__ import annotations
@@ -71,14 +71,16 @@ def name_warning(directory: str) -> str:
     """
     quoted = len(directory) > 1 and directory[0] == directory[-1] and directory[0] in "'\""
     if quoted:
-        problem = "has quotes around it, which are taken for a part of the name"
+        problem = "is enclosed in quotes, which are treated as part of the name"
     elif directory.startswith("~"):
-        problem = "begins with ~, which only a shell replaces by a home directory"
+        problem = "begins with ~, which only a shell expands to a home directory"
     elif directory != directory.strip() or not directory.isprintable():
-        problem = "has blanks or control characters in it, such as the line ends of Windows"
+        problem = (
+            "contains surrounding whitespace or control characters, such as Windows line endings"
+        )
     else:
         return ""
-    return f"the name of the directory {directory!r} {problem}: correct it where it is set"
+    return f"the directory name {directory!r} {problem}; correct the flag or environment variable"
 
 
 def make_data_dir(files: Files, data_dir: str) -> None:

@@ -19,7 +19,7 @@ from kvraft.lib.net.urls import UrlError, normalize_urls
 
 DIRECTORY: Final = "proxy"
 _FILE_NAME: Final = "cluster"
-_ADVICE: Final = "remove it to let the proxy look for the members again"
+_ADVICE: Final = "remove the file so that the proxy discovers the members again"
 
 
 def cluster_file(data_dir: str) -> str:

@@ -153,8 +153,8 @@ def require_compatible(remote: RemoteCluster) -> None:
         raise JoinError("incomptible with current running cluster")
     if remote.callers is None:
         raise JoinError(
-            "kvraft cannot be added to a cluster of etcd members; start a cluster of its own and "
-            "copy the keys"
+            "kvraft cannot be added to a cluster of etcd members; start a separate kvraft "
+            "cluster and copy the keys"
         )
 
 
@@ -226,7 +226,7 @@ def _match_own_member(
         left.remove(found)
         if name == own_name:
             own = found
-    assert own is not None, "the own name was looked for before"
+    assert own is not None, "the local name was validated earlier"
     return own
 
 
@@ -284,7 +284,7 @@ def read_callers(body: bytes) -> frozenset[int]:
     document = json.loads(body)
     callers = document.get("callers") if isinstance(document, dict) else None
     if not isinstance(callers, list) or not all(isinstance(one, str) for one in callers):
-        raise ValueError("no list of callers")
+        raise ValueError("the response is not a list of member IDs")
     return frozenset(parse_id(one) for one in callers)
 
 
@@ -366,8 +366,8 @@ async def has_moved(
     own, old, new = format_id(identity.member_id), ",".join(recorded), ",".join(urls)
     if await serves_at(identity, recorded, context):
         raise start_refused(
-            f"member {own} already runs at {old}, and {settings.data_dir} is a copy of its data;"
-            " stop that member, or start this one with an empty data directory"
+            f"member {own} is already running at {old}, and {settings.data_dir} is a copy of its "
+            "data; stop that member, or start this one with an empty data directory"
         )
     remedy = (
         "updating the record"
@@ -395,9 +395,11 @@ async def update_record(
             continue
         # An outdated flag must not undo a `member update`.
         if not await serves_at(identity, urls, context):
-            problems.update(f"{cannot}: they do not lead to this member; correct the flag")
+            problems.update(
+                f"{cannot}: they do not reach this member; correct --initial-advertise-peer-urls"
+            )
             continue
         outcome: asyncio.Future[ChangeOutcome] = asyncio.get_running_loop().create_future()
         member.change_membership(change, outcome.set_result)
         if isinstance(await asyncio.shield(outcome), MemberChangeError):
-            problems.update(f"{cannot}: another member has them; see kvraftctl member list")
+            problems.update(f"{cannot}: another member uses them; see kvraftctl member list")

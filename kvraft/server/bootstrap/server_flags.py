@@ -1,4 +1,4 @@
-"""The server's flags: names, defaults and help.
+"""The server's flags: names, defaults and help, from which docs/flags.md is generated too.
 
 The names and defaults are etcd 2.3's, so that its unit files, scripts and manuals keep working.
 `settings.py` validates and combines the values.
@@ -22,24 +22,24 @@ _HELP_WIDTH: Final = 92
 _HELP_INDENT: Final = " " * 6
 
 USAGE: Final = """\
-usage: kvraft [flags]           start a member of a cluster, or a proxy
-       kvraft --check [flags]   say what these flags would run into; start nothing
-       kvraft --version         show the version
-       kvraft --help            show every flag, with examples
-       kvraft dev               start a cluster in memory, for trying things out
-       kvraft lab               start the hosts of a CoreOS guide on this machine
+usage: kvraft [flags]           start a cluster member or a proxy
+       kvraft --check [flags]   validate the configuration and exit
+       kvraft --version         print the version
+       kvraft --help            list all flags, with examples
+       kvraft dev               start an in-memory cluster for development
+       kvraft lab               simulate the hosts of a CoreOS guide on this machine
        kvraft backup, kvraft verify, kvraft restore
-                                copy, prove and restore data; each has a --help
+                                create, verify and restore backups; see their --help
 """
 
 EXAMPLES: Final = """\
 examples:
-  One member, for trying things out; it listens on this machine only:
+  A one-member cluster that listens only on localhost:
 
       kvraft --data-dir /tmp/one
       curl http://localhost:2379/v2/keys/greeting -XPUT -d value=hello
 
-  The first of three members; the others differ in name and addresses only:
+  The first of three members; the other two differ only in name and addresses:
 
       kvraft --name a --data-dir /var/lib/kvraft \\
           --listen-client-urls http://10.0.0.1:2379 \\
@@ -49,12 +49,11 @@ examples:
           --initial-cluster \\
           a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-  A fourth that joins later: the same with --join http://10.0.0.1:2379 in the place of
-  --initial-cluster.
+  To add a fourth member later, use --join http://10.0.0.1:2379 instead of --initial-cluster.
 
-  Every flag can be given as a variable too: ETCD_DATA_DIR for --data-dir.
-  The command line wins. Booleans take a value as --flag=false only.
-  A flag that counts seconds or milliseconds also takes a duration: 500ms, 30s, 1h30m, 1d.
+  Flags can also be set as environment variables, such as ETCD_DATA_DIR for --data-dir.
+  The command line takes precedence. To turn off a boolean flag, write --flag=false.
+  Flags in seconds or milliseconds also accept a duration: 500ms, 30s, 1h30m, 1d.
 """
 
 
@@ -84,15 +83,15 @@ def _choice(name: str, *choices: str, help_: str) -> Flag:
 
 
 def _tls(prefix: str, callers: str) -> tuple[Flag, ...]:
-    """Define the five TLS flags of one port; `callers` names those who connect there."""
+    """Define the five TLS flags of one port; `callers` is "clients" or "peers"."""
     return (
-        _text(f"{prefix}cert-file", f"Certificate shown to {callers}, PEM; for https URLs."),
-        _text(f"{prefix}key-file", "The key that belongs to it, PEM."),
-        _boolean(f"{prefix}client-cert-auth", f"Ask {callers} for a certificate."),
-        _text(f"{prefix}trusted-ca-file", f"Who must have signed the certificates of {callers}."),
+        _text(f"{prefix}cert-file", f"TLS certificate (PEM) presented to {callers}"),
+        _text(f"{prefix}key-file", f"Private key (PEM) for --{prefix}cert-file"),
+        _boolean(f"{prefix}client-cert-auth", f"Require certificates from {callers} (mutual TLS)"),
+        _text(f"{prefix}trusted-ca-file", f"CA bundle for verifying certificates of {callers}"),
         _text(
             f"{prefix}ca-file",
-            f"Deprecated: --{prefix}trusted-ca-file and --{prefix}client-cert-auth in one.",
+            f"Deprecated; use --{prefix}trusted-ca-file and --{prefix}client-cert-auth",
         ),
     )
 
@@ -101,47 +100,55 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
     (
         "member",
         (
-            _text("name", "Name of this member; unique in the cluster.", DEFAULT_NAME),
-            _text("data-dir", "Where everything is kept. Default: <name>.etcd right here."),
-            _text("wal-dir", "Another place, such as a faster disk, for the log alone."),
+            _text("name", "Member name, unique in the cluster", DEFAULT_NAME),
+            _text("data-dir", "Data directory"),
+            _text(
+                "wal-dir",
+                "Separate directory for the write-ahead log (WAL), such as on a faster disk",
+            ),
             _number(
                 "snapshot-count",
                 DEFAULT_SNAPSHOT_COUNT,
-                "Changes between snapshots, or 64 MB of them; 0 stands for the default.",
+                "Log entries between snapshots; 64 MB of entries also trigger one; 0 selects"
+                " the default",
             ),
-            _time("heartbeat-interval", 100, "ms", "Milliseconds between two heartbeats."),
+            _time("heartbeat-interval", 100, "ms", "Milliseconds between heartbeats"),
             _time(
                 "election-timeout",
                 1000,
                 "ms",
-                "Milliseconds without a leader before an election; "
-                "from 5 heartbeats to 50000, alike on all members.",
+                "Milliseconds without a leader before an election, from 5 heartbeat "
+                "intervals to 50000; use the same value on all members",
             ),
-            _urls("listen-peer-urls", DEFAULT_PEER_URLS, "Where to listen for other members."),
-            _urls("listen-client-urls", DEFAULT_CLIENT_URLS, "Where to listen for clients."),
-            _number("max-snapshots", 5, "Snapshot files to keep; 0 keeps all."),
-            _number("max-wals", 5, "Log files to keep; 0 keeps all."),
-            _number("max-observers", 64, "Observers that may follow this member or observer."),
+            _urls("listen-peer-urls", DEFAULT_PEER_URLS, "URLs to listen on for other members"),
+            _urls("listen-client-urls", DEFAULT_CLIENT_URLS, "URLs to listen on for clients"),
+            _number("max-snapshots", 5, "Snapshot files to keep; 0 keeps all"),
+            _number("max-wals", 5, "WAL files to keep; 0 keeps all"),
+            _number(
+                "max-observers",
+                64,
+                "Maximum number of observers that follow this member or observer",
+            ),
             Flag(
                 "cors",
                 flags.read_origins,
                 (),
-                help="Origins, separated by commas, whose web pages may call the API; * for all.",
+                help="Comma-separated origins allowed by CORS; * allows all",
             ),
             _choice(
                 "ui",
                 "read",
                 "off",
                 "edit",
-                help_="What the web page at the client URLs may do: read, edit, or off for none.",
+                help_="Web UI mode: read, edit or off",
             ),
             Flag(
                 "host-whitelist",
                 flags.read_words,
                 (),
-                help="Further host names, separated by commas, under which clients may call this "
-                "member; * for all. Addresses, localhost and own names are always allowed. "
-                "Without this flag other names are refused to web browsers only.",
+                help="Comma-separated host names that clients may use in addition to IP "
+                "addresses, localhost and the member's own names; * allows all. If unset, "
+                "only browsers are restricted",
             ),
         ),
     ),
@@ -151,42 +158,53 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _urls(
                 "initial-advertise-peer-urls",
                 DEFAULT_PEER_URLS,
-                "Where other members reach this one.",
+                "URLs at which other members reach this member",
             ),
-            _text("initial-cluster", "All first members: name=url,name=url,... Default: this one."),
+            _text(
+                "initial-cluster",
+                "Initial members, as name=url,name=url; if unset, only this member with the "
+                "default peer URLs",
+            ),
             _choice(
                 "initial-cluster-state",
                 "new",
                 "existing",
-                help_="Whether the cluster is founded (new) or joined (existing). No effect once "
-                "there are data.",
+                help_="Bootstrap a cluster (new) or join one (existing); ignored once the member "
+                "has data",
             ),
             _text(
                 "initial-cluster-token",
-                "A word that tells clusters with equal addresses apart.",
+                "Token that distinguishes clusters with the same peer URLs",
                 "etcd-cluster",
             ),
-            _urls("advertise-client-urls", DEFAULT_CLIENT_URLS, "Where clients reach this member."),
+            _urls(
+                "advertise-client-urls",
+                DEFAULT_CLIENT_URLS,
+                "URLs at which clients reach this member",
+            ),
             _urls(
                 "join",
                 (),
-                "Client URLs of a running cluster that is to add this member, or to replace it "
-                "after its disk was lost. A member with data only updates its peer URLs.",
+                "Client URLs of a running cluster to join, or to rejoin after a disk loss; a"
+                " member with data only updates its peer URLs",
                 allow_path=True,
             ),
-            _text("join-password-file", "File with the password of root, for --join with auth."),
-            _text("discovery", "URL under which the first members find each other."),
+            _text(
+                "join-password-file",
+                "File with the root password, for --join when authentication is enabled",
+            ),
+            _text("discovery", "Discovery URL for bootstrapping the cluster"),
             _choice(
                 "discovery-fallback",
                 "proxy",
                 "exit",
-                help_="What to do when the discovered cluster is full: proxy or exit.",
+                help_="Action if the discovered cluster is full: proxy or exit",
             ),
-            _text("discovery-proxy", "HTTP proxy for the way to the discovery URL only."),
-            _text("discovery-srv", "Domain whose SRV records name the first members."),
+            _text("discovery-proxy", "HTTP proxy for requests to the discovery URL"),
+            _text("discovery-srv", "Domain whose DNS SRV records list the initial members"),
             _boolean(
                 "strict-reconfig-check",
-                "Refuse changes of the membership that would cost the majority.",
+                "Reject membership changes that would cause quorum loss",
                 True,
             ),
         ),
@@ -200,51 +218,72 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "readonly",
                 "on",
                 "observe",
-                help_="Pass requests on to the members of a cluster instead of being one: off, "
-                "readonly, on, or observe, which answers reads and watches from a copy.",
+                help_="Proxy mode: off, readonly, on, or observe, which serves reads and watches "
+                "from a local copy",
             ),
             _time(
                 "proxy-failure-wait",
                 5000,
                 "ms",
-                "Milliseconds for which a member that did not answer is left alone.",
+                "Milliseconds to skip a member after it fails to respond",
             ),
-            _time("proxy-refresh-interval", 30000, "ms", "Milliseconds between looks for members."),
-            _time("proxy-dial-timeout", 1000, "ms", "Milliseconds to reach a member; 0: no limit."),
             _time(
-                "proxy-write-timeout", 5000, "ms", "Milliseconds to hand over a request; 0: none."
+                "proxy-refresh-interval",
+                30000,
+                "ms",
+                "Milliseconds between refreshes of the member list",
+            ),
+            _time(
+                "proxy-dial-timeout",
+                1000,
+                "ms",
+                "Timeout in milliseconds for connecting to a member; 0 disables it",
+            ),
+            _time(
+                "proxy-write-timeout",
+                5000,
+                "ms",
+                "Timeout in milliseconds for sending a request; 0 disables it",
             ),
             _time(
                 "max-behind",
                 0,
                 "s",
-                "Staleness in seconds beyond which an observer rejects reads; 0: never.",
+                "Staleness in seconds beyond which an observer rejects reads; 0 disables the limit",
             ),
             _time(
-                "proxy-read-timeout", 0, "ms", "Milliseconds to wait for an answer; 0: for ever."
+                "proxy-read-timeout",
+                0,
+                "ms",
+                "Timeout in milliseconds for receiving a response; 0 disables it",
             ),
         ),
     ),
-    ("security", (*_tls("", "clients"), *_tls("peer-", "other members"))),
+    ("security", (*_tls("", "clients"), *_tls("peer-", "peers"))),
     (
-        "logging and diagnosis",
+        "logging and diagnostics",
         (
-            _boolean("debug", "Log everything."),
-            _text("log-package-levels", "Levels of parts: etcdserver=WARNING,raft=CRITICAL"),
-            _choice("log-format", "text", "json", help_="How a line of the log is written."),
+            _boolean("debug", "Enable debug logging"),
+            _text(
+                "log-package-levels",
+                "Log levels by package, such as etcdserver=WARNING,raft=DEBUG; * means all "
+                "packages",
+            ),
+            _choice("log-format", "text", "json", help_="Log format: text or json"),
             _time(
                 "slow-request-ms",
                 500,
                 "ms",
-                "Log requests that take longer than so many milliseconds, and why; 0: none.",
+                "Log requests slower than this many milliseconds, with the cause; 0 disables it",
             ),
             _time(
                 "corrupt-check-interval",
                 600,
                 "s",
-                "Seconds between comparisons of the members' key spaces; 0: none.",
+                "Seconds between corruption checks, which compare the members' data; 0 "
+                "disables them",
             ),
-            _boolean("enable-pprof", "Serve what the process is doing under /debug/pprof."),
+            _boolean("enable-pprof", "Serve runtime diagnostics at /debug/pprof"),
         ),
     ),
     (
@@ -252,8 +291,9 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
         (
             _boolean(
                 "force-new-cluster",
-                "Make a cluster of one out of this member's data, when the majority is lost for "
-                "good. Never while another member runs; leave it out at the next start.",
+                "Create a one-member cluster from this member's data after permanent quorum "
+                "loss. Stop all other members first, and remove the flag before the next "
+                "start",
             ),
         ),
     ),
@@ -262,20 +302,22 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
         (
             _boolean(
                 "check",
-                "Say what these flags would run into, and end; changes nothing.",
+                "Validate the configuration and exit",
                 action=True,
             ),
-            _boolean("version", "Show the version.", action=True),
-            _boolean("enable-v2", "Accepted for scripts made for etcd 3; always the case."),
+            _boolean("version", "Print the version and exit", action=True),
+            _boolean(
+                "enable-v2", "Accepted for compatibility with etcd 3; the v2 API is always enabled"
+            ),
         ),
     ),
 )
 
-# The preview of the v3 API is known to etcd 2.3; it is not served here.
+# etcd 2.3 has a preview of the v3 API, which kvraft does not implement.
 _EXPERIMENTAL_FLAGS: Final = (
-    _boolean("experimental-v3demo", "Refused."),
-    _text("experimental-gRPC-addr", "Without effect.", "127.0.0.1:2378"),
-    _number("experimental-auto-compaction-retention", 0, "Without effect."),
+    _boolean("experimental-v3demo", "Rejected"),
+    _text("experimental-gRPC-addr", "Ignored", "127.0.0.1:2378"),
+    _number("experimental-auto-compaction-retention", 0, "Ignored"),
 )
 _V3_NAMES: Final = tuple(flag.name for flag in _EXPERIMENTAL_FLAGS)
 _OLD_ADDRESS_FLAGS: Final = ("addr", "bind-addr", "peer-addr", "peer-bind-addr")
@@ -296,12 +338,14 @@ _IGNORED_FLAGS: Final = (
     "vv",
 )
 
+# Defaults that `settings.py` derives from other flags.
+_DERIVED_DEFAULTS: Final = {"data-dir": "NAME.etcd"}
 
 _OBSOLETE_HELP: Final = (
-    ("flags of etcd 0.4 that stand for a URL each (deprecated)", _OLD_ADDRESS_FLAGS),
-    ("flags of etcd 0.4 that are ignored", _IGNORED_FLAGS),
-    ("flags of etcd 0.4 that are refused", _REMOVED_FLAGS),
-    ("flags for etcd's preview of the v3 API, which is not served", _V3_NAMES),
+    ("deprecated address flags of etcd 0.4", _OLD_ADDRESS_FLAGS),
+    ("flags of etcd 0.4 that are ignored with a warning", _IGNORED_FLAGS),
+    ("flags of etcd 0.4 that are rejected", _REMOVED_FLAGS),
+    ("flags of etcd's v3 API preview (the first is rejected, the others are ignored)", _V3_NAMES),
 )
 
 
@@ -322,8 +366,9 @@ def help_text() -> str:
     for title, group in _GROUPS:
         parts.append(f"\n{title} flags:\n")
         for flag in group:
-            parts.append(f"  --{flag.name}{_format_default(flag.default)}\n")
-            parts.append(_wrap_help(flag.help))
+            default = default_text(flag)
+            parts.append(f"  --{flag.name}\n")
+            parts.append(_wrap_help(f"{flag.help} (default: {default})" if default else flag.help))
     for title, names in _OBSOLETE_HELP:
         parts.append(f"\n{title}:\n")
         parts.append(_wrap_help(", ".join(f"--{name}" for name in names)))
@@ -342,9 +387,9 @@ def _wrap_help(text: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _format_default(default: object) -> str:
+def default_text(flag: Flag) -> str:
+    """Format a flag's default for `--help` and docs/flags.md; "" if it is empty or false."""
+    default = _DERIVED_DEFAULTS.get(flag.name, flag.default)
     if isinstance(default, bool):
-        return "=true" if default else ""
-    if isinstance(default, tuple):
-        default = ",".join(default)
-    return f" '{default}'" if default != "" else ""
+        return "true" if default else ""
+    return ",".join(default) if isinstance(default, tuple) else str(default)

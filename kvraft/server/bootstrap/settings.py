@@ -271,9 +271,12 @@ def _check_bootstrap_flags(flags: FlagSet) -> None:
     if flags.items("join"):
         for name in ("initial-cluster", "discovery", "discovery-srv", "proxy"):
             if name in flags.given and flags.text(name) != "off":
-                raise _flag_error(f"--join finds the others by itself: leave out --{name}.")
+                raise _flag_error(f"cannot use --join together with --{name}; remove one of them.")
         if not flags.given & {"initial-advertise-peer-urls", "peer-addr"}:
-            raise _flag_error("--join needs --initial-advertise-peer-urls: the others call there.")
+            raise _flag_error(
+                "--join requires --initial-advertise-peer-urls, so that other members can reach "
+                "this member."
+            )
     for old, bind in (("peer-addr", "peer-bind-addr"), ("addr", "bind-addr")):
         if old in flags.given and bind not in flags.given:
             _host, _colon, port = flags.text(old).rpartition(":")

@@ -59,15 +59,17 @@ class RecordDecoder:
         while end <= len(data):
             length, inverse, crc = _HEADER.unpack_from(data, start)
             if length ^ inverse != _ALL_BITS:
-                raise MalformedFrame("no frame begins here")
+                raise MalformedFrame("invalid frame header")
             if length > self._max_bytes:
-                raise MalformedFrame(f"{length} bytes are more than the {self._max_bytes} allowed")
+                raise MalformedFrame(
+                    f"frame of {length} bytes exceeds the limit of {self._max_bytes}"
+                )
             body = data[end : end + length]
             if len(body) < length:
                 end += length
                 break
             if crc32(body) != crc:
-                raise MalformedFrame("damaged on its way: the checksum does not fit")
+                raise MalformedFrame("corrupt frame: checksum mismatch")
             start = end + length
             end = start + _HEADER.size
             yield body

@@ -148,11 +148,11 @@ class HandshakeParser:
         except httptools.HttpParserUpgrade as upgrade:
             return data[upgrade.args[0] :]
         except httptools.HttpParserError as error:
-            raise HandshakeError(f"no HTTP answer: {error}") from error
+            raise HandshakeError(f"invalid HTTP response: {error}") from error
         if self._response.complete:
             reason = self._response.body.decode("utf-8", "replace").strip()
             status = self._parser.get_status_code()
-            raise HandshakeError(f"refused with status {status}: {reason}", status)
+            raise HandshakeError(f"rejected with status {status}: {reason}", status)
         return None
 
 

@@ -132,7 +132,7 @@ class PeerConnection(asyncio.Protocol):
         transport = cast("asyncio.Transport", transport)
         self._transport = transport
         if len(self._connections) >= limits.MAX_PEER_CONNECTIONS and not self._evict_idle():
-            self._port.warn("too many connections on the peer port, one was refused")
+            self._port.warn("rejected a connection: too many connections on the peer port")
             transport.abort()
             return
         self._connections.add(self)
@@ -258,13 +258,13 @@ class PeerConnection(asyncio.Protocol):
         """Start a feed for an observer, which is not a member and may follow any member."""
         position = pair_from_headers(self._headers, POSITION_HEADER)
         if hello is None or position is None or hello.cluster_id != self._port.cluster_id:
-            self._reject(412, "an observer of another cluster, or without a position")
+            self._reject(412, "the observer belongs to another cluster or sent no log position")
             return
         feed = self._port.admit_observer(
             *position, hello.peer_urls, pair_from_headers(self._headers, VERIFY_HEADER)
         )
         if not isinstance(feed, asyncio.Protocol):
-            self._reject(503, "\n".join(["it feeds no further observers", *feed]))
+            self._reject(503, "\n".join(["observer limit reached", *feed]))
             return
         transport = self._transport
         assert transport is not None
@@ -317,7 +317,7 @@ class PeerConnection(asyncio.Protocol):
             frames = list(self._decoder.feed(data))
             for frame in frames:
                 if frame[0] != self._port.member_id or frame[1] != self.sender:
-                    raise MalformedFrame("a frame for or from another member")
+                    raise MalformedFrame("frame has the wrong sender or recipient")
         except MalformedFrame as error:
             self._port.warn(f"closing the stream from member {self.sender:x}: {error}")
             self.abort()

@@ -63,7 +63,7 @@ class MemoryNetwork:
         Each callback gets another member's ID: `on_unreachable` if frames to that member are lost,
         `on_removed` if that member reports that the sender has been removed.
         """
-        assert port.member_id not in self._ports, "two members with one id"
+        assert port.member_id not in self._ports, "duplicate member ID"
         self._ports[port.member_id] = port
         self._on_removed[port.member_id] = on_removed
         loop = asyncio.get_running_loop()
@@ -172,7 +172,7 @@ class MemoryLinks:
                 await asyncio.gather(receiver, return_exceptions=True)
             await parts.aclose()
         if receiver.cancelled() or not receiver.result():
-            raise HandshakeError("the member could not take the snapshot")
+            raise HandshakeError("the member rejected the snapshot")
         return True
 
     async def _snapshot_parts(
@@ -181,7 +181,7 @@ class MemoryLinks:
         yield message
         async for chunk in chunks:
             if self._closed or self._network.reachable_port(self._own_id, message.to) is not port:
-                raise ConnectionError("the snapshot broke off")
+                raise ConnectionError("the snapshot transfer was interrupted")
             yield chunk
 
     def connected(self) -> set[int]:

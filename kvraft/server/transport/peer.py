@@ -184,14 +184,14 @@ def context_for(url: str, source: ContextSource | None) -> ssl.SSLContext | None
     if not url.startswith("https:"):
         return None
     if source is None:
-        raise HandshakeError("this member is not set up to dial https")
+        raise HandshakeError("this member is not configured for https peers")
     return source()
 
 
 def describe_failure(error: BaseException) -> str:
     """Describe a connection failure, in words that are stable across attempts."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"the member's certificate does not verify: {error.verify_message}"
+        return f"cannot verify the member's certificate: {error.verify_message}"
     if text := remote_alert(error):
         return text
     if isinstance(error, ssl.SSLError) and error.reason:

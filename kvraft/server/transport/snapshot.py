@@ -66,7 +66,7 @@ async def send_snapshot(
         async with asyncio.timeout(_TIMEOUT_S):
             response = await reader.read(1)
         if response != _ACK:
-            raise HandshakeError("the member could not take the snapshot")
+            raise HandshakeError("the member rejected the snapshot")
     finally:
         writer.close()
 
@@ -74,7 +74,7 @@ async def send_snapshot(
 def _require_open(writer: asyncio.StreamWriter) -> None:
     """Raise ConnectionError if the receiver is gone; uvloop's transports raise another type."""
     if writer.is_closing():
-        raise ConnectionError("the connection broke off")
+        raise ConnectionError("the connection was lost")
 
 
 async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
@@ -87,7 +87,7 @@ async def read_records(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
         async with asyncio.timeout(_TIMEOUT_S):
             data = await reader.read(_READ_BYTES)
         if not data:
-            raise ConnectionError("the snapshot broke off")
+            raise ConnectionError("the snapshot transfer was interrupted")
         for body in decoder.feed(data):
             if not body:
                 return
@@ -101,7 +101,7 @@ async def read_snapshot_parts(
     stream = read_records(reader)
     message = decode_frame(await anext(stream, b""), from_wire)
     if type(message) is not InstallSnapshot or message.to != member_id:
-        raise MalformedFrame("this is no snapshot for this member")
+        raise MalformedFrame("the stream is not a snapshot for this member")
     yield message
     async for chunk in stream:
         yield chunk

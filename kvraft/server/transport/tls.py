@@ -211,13 +211,13 @@ class Tls:
             self._loaded = _load(self.files, self.side == "peer")
         except TlsError as error:
             _log.error(
-                "the changed TLS files of the %s side cannot be used, those read before stay: %s",
+                "cannot load the changed %s TLS files, keeping the previous ones: %s",
                 self.side,
                 error,
             )
             return
         _log.info(
-            "new connections on the %s side use the changed files %s",
+            "reloaded the %s TLS files for new connections: %s",
             self.side,
             ", ".join(self.files.paths),
         )
@@ -272,7 +272,7 @@ def prepare(files: TlsFiles, urls: Sequence[str], *, peer: bool) -> tuple[Tls, l
     plain = [url for url in urls if not url.startswith("https:")]
     warnings = []
     if files.cert_file or files.key_file:
-        elsewhere = "; this member uses them to call others by https" if peer else ""
+        elsewhere = "; this member uses them to connect to https peers" if peer else ""
         warnings = [
             f"The scheme of {side} url {url} is http while {side} key/cert files are presented. "
             f"Ignored {side} key/cert files there{elsewhere}."
@@ -280,8 +280,10 @@ def prepare(files: TlsFiles, urls: Sequence[str], *, peer: bool) -> tuple[Tls, l
         ]
     elif files.client_cert_auth:
         warnings = [
-            f"The scheme of {side} url {url} is http: no certificate is asked for there, "
-            f"whatever the {side} flags say."
+            (
+                f"The scheme of {side} url {url} is http: certificates are not required there, "
+                f"regardless of the {side} TLS flags."
+            )
             for url in plain
         ]
     unused = not peer and len(plain) == len(urls)
@@ -317,8 +319,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
             )
         except ssl.SSLError as error:
             remarks.append(
-                f"the certificate in {files.cert_file} will not do: {openssl_error_text(error)}"
-                + ("; members need it for both the server's and the client's role" * peer)
+                f"the certificate in {files.cert_file} is not usable: {openssl_error_text(error)}"
+                + ("; a peer certificate must allow both server and client authentication" * peer)
             )
     load_trusted_cas(client, files.trusted_ca_file)
     if server is not None and files.client_cert_auth:
@@ -341,7 +343,7 @@ def _server_context() -> ssl.SSLContext:
 
 def _key_file_warnings(path: str) -> list[str]:
     if _files.mode(path) & _OTHERS_MAY_READ:
-        return [f"every user of this machine may read the private key: run chmod 600 {path}"]
+        return [f"the private key is readable by all users; run chmod 600 {path}"]
     return []
 
 
@@ -391,11 +393,11 @@ def _date_problems(dates: Sequence[Validity], now_s: float) -> Iterator[str]:
     for what, begin_s, end_s in dates:
         if now_s < begin_s:
             begin = _format_date(begin_s)
-            yield f"{what} is not valid before {begin}: others will refuse it until then"
+            yield f"{what} is not valid before {begin} and will be rejected until then"
         elif now_s >= end_s:
-            yield f"{what} expired on {_format_date(end_s)}: others refuse it"
+            yield f"{what} expired on {_format_date(end_s)}; renew it"
         elif now_s >= end_s - CERTIFICATE_NOTICE_S:
-            yield f"{what} expires on {_format_date(end_s)}: others will refuse it from then on"
+            yield f"{what} expires on {_format_date(end_s)}; renew it before then"
 
 
 def _format_date(seconds: float) -> str:

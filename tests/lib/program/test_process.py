@@ -132,9 +132,11 @@ def test_too_few_descriptors(monkeypatch, limit):
 @pytest.mark.parametrize("module", ["yaml", "jinja2.sandbox", "pyroute2", "dbus_fast"])
 def test_the_advice_installs_the_library_for_this_interpreter(monkeypatch, module):
     monkeypatch.setitem(sys.modules, module, None)
-    with pytest.raises(NotInstalled, match=r"^this needs \w+, which is missing: ") as caught:
+    with pytest.raises(
+        NotInstalled, match=r"^this needs \w+, which is not installed; run "
+    ) as caught:
         import_optional(module, "this")
-    *pip, distribution = shlex.split(str(caught.value).partition("missing: ")[2])
+    *pip, distribution = shlex.split(str(caught.value).partition("; run ")[2])
     assert pip == [sys.executable, "-m", "pip", "install"]
     assert "kvraft" not in distribution
     assert version(distribution)

@@ -161,7 +161,9 @@ def _one_round(monkeypatch):
 async def test_joining_a_cluster_that_adds_no_member_fails():
     async with FakeCluster() as cluster:
         cluster.intercept = lambda _: answer(500, {"message": "Internal Server Error"})
-        with pytest.raises(JoinError, match=r"not added within 60 s: .*Internal Server Error"):
+        with pytest.raises(
+            JoinError, match=r"cannot join the cluster within 60 s: .*Internal Server Error"
+        ):
             await _admit(cluster.url)
 
 
@@ -169,7 +171,7 @@ async def test_joining_a_cluster_that_adds_no_member_fails():
 async def test_a_cluster_without_a_leader_is_not_changed():
     async with FakeCluster(LOST) as cluster:
         cluster.has_leader = False
-        with pytest.raises(JoinError, match="it has no leader"):
+        with pytest.raises(JoinError, match="the cluster has no leader"):
             await _admit(cluster.url)
         assert not cluster.changes()
 
@@ -177,7 +179,7 @@ async def test_a_cluster_without_a_leader_is_not_changed():
 async def test_a_member_of_that_name_that_runs_elsewhere_is_left_alone():
     async with FakeCluster() as cluster:
         cluster.members[0]["name"] = "own"
-        with pytest.raises(JoinError, match=r"member 5 \(name own, .*give this one another --name"):
+        with pytest.raises(JoinError, match=r"member 5 \(name own, .*choose another --name"):
             await _admit(cluster.url)
         assert not cluster.changes()
 
@@ -208,7 +210,9 @@ async def test_the_password_comes_from_a_url_or_a_file(tmp_path):
         with pytest.raises(JoinError, match="password: No such file"):
             await _admit(cluster.url, flags=flags)
         (tmp_path / "password").write_text("wrong\n")
-        with pytest.raises(JoinError, match="the password is wrong, or the user lacks the role"):
+        with pytest.raises(
+            JoinError, match="the password is wrong, or the user does not have the root role"
+        ):
             await _admit(cluster.url, flags=flags)
         (tmp_path / "password").write_text("secret\n")
         for url in (cluster.url, f"http://root@{cluster.host}"):
@@ -284,6 +288,6 @@ async def test_a_name_that_another_process_has_reserved_is_not_added():
             return reply
 
         cluster.reserved_by, cluster.act = "http://elsewhere:2380", sends(other_starts)
-        with pytest.raises(JoinError, match="give this one another --name"):
+        with pytest.raises(JoinError, match="choose another --name"):
             await _admit(cluster.url)
         assert not cluster.changes()

@@ -234,7 +234,7 @@ async def test_another_spelling_of_the_url_is_pointed_out(world, logged):
     path = await world.new(2)
     both = [join(world.url + path, 0), join(f"{world.url}{path}/", 1)]
     await asyncio.gather(*both)
-    assert sum("another spelling of the discovery URL" in line for line in logged()) == 2
+    assert sum("a different spelling of the discovery URL" in line for line in logged()) == 2
 
 
 async def test_the_vector_of_the_reference():

@@ -194,7 +194,7 @@ async def test_a_forced_log_is_durable(tmp_path, caplog):
 async def test_a_living_cluster_is_not_parted_in_two(tmp_path):
     storage, recovered = opened(tmp_path / "a")
     probe = probe_finding(ActiveMember(2, "http://two:1", 3))
-    with pytest.raises(ClusterNotLost, match=r"2 \(http://two:1\) answered and follow leader 3"):
+    with pytest.raises(ClusterNotLost, match=r"leader 3 and members 2 \(http://two:1\)"):
         await force_new_cluster(storage, recovered, Store(), FALLBACK, probe)
     storage.close()
     again, found = Storage.open(PosixFiles(), str(tmp_path / "a"))

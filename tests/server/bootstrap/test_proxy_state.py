@@ -47,7 +47,7 @@ def test_a_relative_directory(tmp_path, monkeypatch):
 def test_a_damaged_file_is_refused_with_advice(tmp_path, text):
     proxy_state.prepare(str(tmp_path))
     (tmp_path / "proxy" / "cluster").write_text(text)
-    with pytest.raises(Corrupt, match="remove it"):
+    with pytest.raises(Corrupt, match="remove the file"):
         proxy_state.load(str(tmp_path))
 
 

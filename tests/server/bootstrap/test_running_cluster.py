@@ -259,7 +259,7 @@ async def test_malformed_documents_are_refused():
             breaks(b"HTTP/1.1 200 OK\r\n\r\n" + too_long),
         ):
             peer.act = act
-            with pytest.raises(ValueError, match="answer"):
+            with pytest.raises(ValueError, match="response"):
                 await fetch(peer.url, "/members", None, MAX_BYTES)
         peer.act = says(404, BODY)
         with pytest.raises(NotServed):

@@ -14,7 +14,7 @@ from tests.server.bootstrap.helpers import parsed, refusal, shown
 
 HINT = " See 'etcd --help'."
 MUST_ADVERTISE = "-advertise-client-urls is required when -listen-client-urls is set explicitly."
-LEAVE_OUT = "--join finds the others by itself: leave out"
+LEAVE_OUT = "cannot use --join together with"
 MULTIPLE = (
     "multiple discovery or bootstrap flags are set. "
     'Choose one of "initial-cluster", "discovery" or "discovery-srv".'
@@ -149,9 +149,18 @@ def test_values_that_cannot_be_read(flag, value, reason):
         ("--debug false", "'false' is not a valid flag."),
         ("--initial-cluster a=b --discovery x", MULTIPLE),
         ("--discovery-srv a --discovery x", MULTIPLE),
-        ("--join http://a:1 --initial-cluster a=http://a:1", f"{LEAVE_OUT} --initial-cluster."),
-        ("--join http://a:1 --proxy on", f"{LEAVE_OUT} --proxy."),
-        ("--join http://a:1", "--join needs --initial-advertise-peer-urls: the others call there."),
+        (
+            "--join http://a:1 --initial-cluster a=http://a:1",
+            f"{LEAVE_OUT} --initial-cluster; remove one of them.",
+        ),
+        ("--join http://a:1 --proxy on", f"{LEAVE_OUT} --proxy; remove one of them."),
+        (
+            "--join http://a:1",
+            (
+                "--join requires --initial-advertise-peer-urls, "
+                "so that other members can reach this member."
+            ),
+        ),
         ("--listen-client-urls http://127.0.0.1:1", MUST_ADVERTISE),
         (
             "--election-timeout 400",

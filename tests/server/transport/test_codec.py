@@ -120,7 +120,7 @@ def test_oversized_arrays_are_refused_at_once(body: bytes) -> None:
 
 
 def test_a_frame_that_is_too_long_is_refused_at_its_head() -> None:
-    with pytest.raises(MalformedFrame, match="more than"):
+    with pytest.raises(MalformedFrame, match="exceeds the limit"):
         decode(sealed(bytes(limits.MAX_FRAME_BYTES + 1))[:12])
 
 

@@ -83,5 +83,5 @@ def test_long_reasons_are_kept_short() -> None:
 
 @pytest.mark.parametrize("data", [b"SSH-2.0-OpenSSH\r\n", b"\x15\x03\x01\x00\x02\x02\x28"])
 def test_other_protocols_are_recognized(data: bytes) -> None:
-    with pytest.raises(HandshakeError, match="no HTTP answer"):
+    with pytest.raises(HandshakeError, match="invalid HTTP response"):
         HandshakeParser().feed(data)

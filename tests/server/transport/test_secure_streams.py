@@ -85,7 +85,7 @@ async def test_a_member_that_shows_a_wrong_certificate(
             await asyncio.sleep(0.05)
         ((connected, text),) = dialler.states
         assert not connected
-        assert text.startswith(f"{port.url}: the member's certificate does not verify: ")
+        assert text.startswith(f"{port.url}: cannot verify the member's certificate: ")
         assert reason in text
 
 
@@ -119,5 +119,5 @@ async def test_renewed_authorities_are_dialled_with(authority: Authority, tmp_pa
 
 
 async def test_https_needs_a_context() -> None:
-    with pytest.raises(HandshakeError, match="not set up to dial https"):
+    with pytest.raises(HandshakeError, match="not configured for https peers"):
         await dial("https://127.0.0.1:1", STREAM_PATH, HELLO, _StreamProtocol)

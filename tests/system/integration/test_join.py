@@ -91,7 +91,7 @@ def test_a_refused_member_leaves_no_data(cluster: Cluster) -> None:
     second.name = first.name
     done = run_member(second)
     assert done.returncode == 1
-    assert "runs: stop it, or give this one another --name" in done.stderr
+    assert "is still running; stop it, or choose another --name" in done.stderr
     assert not list(second.data_dir.glob("member/wal/*.wal"))
     assert len(members_of(first)) == 1
 
@@ -106,7 +106,7 @@ def test_a_peer_url_is_named_as_the_cause(cluster: Cluster) -> None:
     second.extra_flags = (f"--join={first.peer_url}",)
     done = run_member(second)
     assert done.returncode == 1
-    assert f"is a peer URL; give client URLs: --join {first.client_url}\n" in done.stderr
+    assert f"is a peer URL; use client URLs: --join {first.client_url}\n" in done.stderr
 
 
 def test_one_of_two_processes_with_the_same_name_joins(tmp_path: Path) -> None:

@@ -134,7 +134,7 @@ def test_a_living_cluster_is_not_forced(start_cluster: StartCluster) -> None:
     stopped.terminate()
     done = run_member(stopped, "--force-new-cluster")
     assert done.returncode == 1
-    assert "--force-new-cluster refused: the cluster is not lost" in done.stderr
+    assert "cannot use --force-new-cluster: the cluster is still running" in done.stderr
     assert "kvraftctl member remove" in done.stderr
     start(stopped)
     assert len(member_names(stopped)) == 3
@@ -203,7 +203,7 @@ def test_the_files_of_a_busy_member_are_verified_and_copied(one: Member, tmp_pat
 def test_force_without_data_is_refused(one: Member) -> None:
     done = run_member(one, "--force-new-cluster")
     assert done.returncode == 1
-    assert "--force-new-cluster needs the data of a member" in done.stderr
+    assert f"--force-new-cluster: {one.data_dir} contains no member data" in done.stderr
 
 
 def test_kvraftctl_backup_of_one_of_three_becomes_a_cluster(

@@ -197,7 +197,7 @@ def test_renewed_certificates_need_no_restart(cluster: Cluster, authority: Autho
         assert cluster.members[0].call("PUT", "/v2/keys/a", {"value": "2"}).status in (200, 201)
         assert b'"value":"2"' in open_before.recv(1000), "old connections live on"
     for side in ("client", "peer"):
-        wait_for_log(member, f"new connections on the {side} side use the changed files")
+        wait_for_log(member, f"reloaded the {side} TLS files for new connections")
     follower = cluster.followers()[0]
     follower.kill()
     follower.start()  # both dial each other anew, one of them with the new certificate
@@ -250,14 +250,14 @@ def test_members_of_different_authorities_do_not_talk_and_say_why(tmp_path: Path
             member.start()
         first = apart.members[0]
         wait_until("it serves", lambda: first.call("GET", "/version").status == 200)
-        text = "the member's certificate does not verify: "
+        text = "cannot verify the member's certificate: "
         wait_until("the reason is logged", lambda: log_of(first).count(text) >= 2)
         wait_for_log(first, "rejected connection from")
         assert first.call("GET", "/version").body["etcdcluster"] == "not_decided"
         assert first.call("GET", "/v2/members/leader").status == 503
         assert first.call("GET", "/v2/keys/").status == 200
         log = log_of(first)
-        assert "certificate does not verify: self-signed certificate" in log
+        assert text + "self-signed certificate" in log
         assert log.count(text) == 2, "once for each of the others"
         assert "became leader" not in log
 

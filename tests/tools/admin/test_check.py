@@ -89,10 +89,10 @@ def _the(mark, found, part):
 def test_all_is_well_and_nothing_is_changed(place):
     found = _examine(place)
     assert _of(ERROR, found) == []
-    _the(OK, found, "This will be a member.")
-    _the(OK, found, f"{place.client} can be listened at.")
-    _the(OK, found, "founds cluster")
-    _the(OK, found, "a start makes a new one")
+    _the(OK, found, "The process will run as a member.")
+    _the(OK, found, f"Can listen on {place.client}.")
+    _the(OK, found, "Will bootstrap cluster")
+    _the(OK, found, "a new member will be created")
     assert os.listdir(place.directory) == []
 
 
@@ -101,11 +101,11 @@ def test_the_report(place):
     assert check.run(place.settings(), out) == 0
     *lines, last = out.getvalue().splitlines()
     assert all(line.startswith(("ok       ", "warning  ")) for line in lines)
-    assert last.startswith("It could start: ")
+    assert last.startswith("Ready to start: ")
     out = io.StringIO()
     assert check.run(place.settings("--initial-cluster", "b=http://127.0.0.1:1"), out) == 1
     assert "error    couldn't find local name" in out.getvalue()
-    assert out.getvalue().endswith("It would not start: 1 error.\n")
+    assert out.getvalue().endswith("The start would fail: 1 error.\n")
 
 
 def test_a_closed_pipe_causes_no_traceback(place):
@@ -141,21 +141,21 @@ UNKNOWN = "http://no.such.host.invalid:1"
     [
         ("--listen-peer-urls http://192.0.2.7:1", ERROR, "192.0.2.7.*machine does not have"),
         (f"--listen-client-urls {UNKNOWN}", ERROR, f"{UNKNOWN}.*correct --listen-client-urls"),
-        (f"--advertise-client-urls {UNKNOWN}", WARNING, f"{UNKNOWN}.*cannot be looked up"),
+        (f"--advertise-client-urls {UNKNOWN}", WARNING, f"Cannot resolve the host of {UNKNOWN}"),
         (
             "--advertise-client-urls http://0.0.0.0:2379",
             WARNING,
-            "http://0.0.0.0:2379 in --advertise-client-urls is no address",
+            "http://0.0.0.0:2379 in --advertise-client-urls is a wildcard address",
         ),
         (
             "--initial-cluster default=PEER,b=http://b.invalid:2380",
             WARNING,
-            "PEER in --initial-advertise-peer-urls leads every machine",
+            "PEER in --initial-advertise-peer-urls is a loopback address",
         ),
         ("--initial-cluster default=http://127.0.0.1:9", ERROR, "must include default=PEER"),
         ("--name x", ERROR, 'couldn\'t find local name "x"'),
-        ("--discovery http://127.0.0.1:1/token", OK, "http://127.0.0.1:1/token.*registers"),
-        (f"--discovery {UNKNOWN}", ERROR, f"--discovery {UNKNOWN} cannot be looked up"),
+        ("--discovery http://127.0.0.1:1/token", OK, "http://127.0.0.1:1/token.*would register"),
+        (f"--discovery {UNKNOWN}", ERROR, f"Cannot resolve the host in --discovery {UNKNOWN}"),
     ],
 )
 def test_findings_about_flags(place, flags, mark, pattern):
@@ -165,14 +165,14 @@ def test_findings_about_flags(place, flags, mark, pattern):
 
 def test_an_address_that_is_taken(place):
     with socket.create_server(("127.0.0.1", int(place.peer.rpartition(":")[2]))):
-        text = _the(ERROR, _examine(place), "Cannot listen at")
+        text = _the(ERROR, _examine(place), "Cannot listen on")
     assert place.peer in text
     assert "choose another port in --listen-peer-urls" in text
 
 
 def test_one_address_for_two_purposes(place):
     found = _examine(place, "--listen-peer-urls", place.client)
-    assert "another of these flags" in _the(ERROR, found, "Cannot listen at")
+    assert "another listen URL" in _the(ERROR, found, "Cannot listen on")
 
 
 # --- certificates -----------------------------------------------------------------------
@@ -187,8 +187,13 @@ def _https(place):
     ("host", "dates", "mark", "pattern"),
     [
         ("127.0.0.1", {}, OK, "cert.pem.* days"),
-        ("elsewhere.example", {}, WARNING, "is not for https://127.0.0.1.*add the name or address"),
-        ("127.0.0.1", OUTDATED, WARNING, "expired on 2020-01-02.*others refuse it"),
+        (
+            "elsewhere.example",
+            {},
+            WARNING,
+            "is not valid for the advertised URL https://127.0.0.1.*add the name or address",
+        ),
+        ("127.0.0.1", OUTDATED, WARNING, "expired on 2020-01-02.*; renew it"),
     ],
 )
 def test_the_name_and_the_dates_of_a_certificate(place, host, dates, mark, pattern):
@@ -200,10 +205,10 @@ def test_the_name_and_the_dates_of_a_certificate(place, host, dates, mark, patte
 
 
 def test_certificates_that_cannot_be_used(place):
-    text = _the(ERROR, _examine(place, *_https(place)), "TLS of the client side")
+    text = _the(ERROR, _examine(place, *_https(place)), "Client TLS")
     assert "KeyFile and CertFile are not presented" in text
     words = ["--peer-cert-file", "/no/such", "--peer-key-file", "/no/such"]
-    text = _the(ERROR, _examine(place, *words), "TLS of the peer side")
+    text = _the(ERROR, _examine(place, *words), "Peer TLS")
     assert "open /no/such: no such file or directory" in text
 
 
@@ -227,7 +232,7 @@ def test_one_authority_for_clients_and_members(place):
     clients = Authority(place.directory, "clients")
     members = Authority(place.directory, "members")
     words = [*_secure(place, clients, members), "--peer-client-cert-auth"]
-    text = "can speak as a member"
+    text = "can impersonate a member"
     assert not [found for found in _of(WARNING, _examine(place, *words)) if text in found]
     _the(WARNING, _examine(place, *words, "--trusted-ca-file", str(members.file)), text)
     bundle = place.directory / "bundle.pem"
@@ -240,9 +245,9 @@ def test_members_that_require_no_certificates(place):
     members = Authority(place.directory, "members")
     words = _secure(place, clients, members)
     found = _examine(place, *words)
-    assert "set --peer-client-cert-auth" in _the(WARNING, found, "asks nobody")
+    assert "set --peer-client-cert-auth" in _the(WARNING, found, "does not require a certificate")
     found = _examine(place, *words, "--peer-client-cert-auth", "--peer-trusted-ca-file", "")
-    _the(WARNING, found, "any authority that this system trusts")
+    _the(WARNING, found, "any CA that this system trusts")
 
 
 def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
@@ -255,15 +260,15 @@ def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
     assert not [text for text in _of(WARNING, found) if "copy all keys" in text]
     found = _examine(place, *words, "--listen-peer-urls", place.peer)
     _the(WARNING, found, f"The scheme of peer url {place.peer} is http")
-    _the(OK, found, f"{place.peer} can be listened at")
+    _the(OK, found, f"Can listen on {place.peer}")
     assert place.peer in _the(WARNING, found, "copy all keys")
 
 
 def test_a_proxy_that_lends_its_certificate(place):
     ours = Authority(place.directory).issue("proxy")
     words = ["--proxy", "on", "--peer-cert-file", ours.cert_file, "--peer-key-file", ours.key_file]
-    text = _the(WARNING, _examine(place, *words), "needs no certificate")
-    assert f"{place.client} needs no certificate" in text
+    text = _the(WARNING, _examine(place, *words), "need no certificate")
+    assert f"{place.client} need no certificate" in text
 
 
 # --- the first members ------------------------------------------------------------------
@@ -273,14 +278,14 @@ def test_an_even_cluster(place):
     (port,) = free_ports(1)
     cluster = f"default={place.peer},b=http://127.0.0.1:{port}"
     found = _examine(place, "--initial-cluster", cluster)
-    _the(WARNING, found, "A cluster of 2 survives no more failures than one of 1")
+    _the(WARNING, found, "A cluster of 2 tolerates no more failures than a cluster of 1")
 
 
 def test_a_cluster_to_join_that_does_not_respond(place):
     (port,) = free_ports(1)
     cluster = f"default={place.peer},b=http://127.0.0.1:{port}"
     words = ["--initial-cluster", cluster, "--initial-cluster-state", "existing"]
-    text = _the(ERROR, _examine(place, *words), "would not take this member")
+    text = _the(ERROR, _examine(place, *words), "Cannot join the running cluster")
     assert "cannot fetch cluster info from peer urls" in text
 
 
@@ -293,8 +298,8 @@ def test_a_member_that_is_to_join_by_itself(place):
 def test_a_proxy(place):
     found = _examine(place, "--proxy", "on", "--initial-cluster", "b=http://127.0.0.1:2")
     assert _of(ERROR, found) == []
-    _the(OK, found, "This will be a proxy.")
-    _the(OK, found, "looks for members at http://127.0.0.1:2")
+    _the(OK, found, "The process will run as a proxy.")
+    _the(OK, found, "the proxy will query http://127.0.0.1:2")
     assert not any(place.peer in text for text in _of(OK, found))
 
 
@@ -315,7 +320,7 @@ def test_a_directory_in_use(place):
     place.found()
     lock = PosixFiles().lock(f"{place.data}/member/lock")
     try:
-        _the(ERROR, _examine(place), "Another process works on")
+        _the(ERROR, _examine(place), "Another process is using")
     finally:
         os.close(lock)
 
@@ -334,11 +339,11 @@ def test_a_directory_is_shown_with_its_whole_path(place, monkeypatch):
 @pytest.mark.parametrize(
     ("name", "part"),
     [
-        ('"/var/lib/kvraft"', "has quotes around it"),
-        ("'data'", "has quotes around it"),
+        ('"/var/lib/kvraft"', "is enclosed in quotes"),
+        ("'data'", "is enclosed in quotes"),
         ("~/data", "begins with ~"),
-        ("data\r", "line ends of Windows"),
-        (" data", "has blanks"),
+        ("data\r", "Windows line endings"),
+        (" data", "contains surrounding whitespace"),
     ],
 )
 def test_suspicious_names_of_directories(place, monkeypatch, name, part):
@@ -352,7 +357,7 @@ def test_a_damaged_log(place):
     data = bytearray(segment.read_bytes())
     data[40] ^= 1
     segment.write_bytes(data + data)
-    _the(ERROR, _examine(place), "The data directory cannot be used")
+    _the(ERROR, _examine(place), "Cannot use the data directory")
 
 
 def test_both_kinds_of_data(place):
@@ -366,14 +371,14 @@ def test_the_clock_is_behind_the_log(place):
     (segment,) = (place.data / "member" / "wal").glob("*.wal")
     future_s = time.time() + 7200
     os.utime(segment, (future_s, future_s))
-    _the(WARNING, _examine(place), "behind the newest file of the log")
+    _the(WARNING, _examine(place), "earlier than the newest WAL file")
 
 
 @pytest.mark.parametrize(
     ("sync_ms", "mark", "part"),
     [
-        (5, OK, "at most 5.0 ms: fine"),
-        (50, WARNING, "slow, each write waits"),
+        (5, OK, "at most 5.0 ms."),
+        (50, WARNING, "slow, and every write waits"),
         (150, WARNING, "too slow for a heartbeat every 100 ms"),
     ],
 )
@@ -386,7 +391,7 @@ def test_the_speed_of_the_disk(place, sync_ms, mark, part):
 
 def test_a_log_on_a_disk_of_its_own(place):
     found = _examine(place, "--wal-dir", f"{place.directory}/wal")
-    assert sum("GiB are free" in text for _mark, text in found) == 2
+    assert sum("GiB is free" in text for _mark, text in found) == 2
 
 
 def test_the_owner(place):
@@ -429,10 +434,10 @@ def _on(place, disk, monkeypatch):
 @pytest.mark.parametrize(
     ("disk", "mark", "part"),
     [
-        (_Disk(free=100 << 20), ERROR, "Only 0.1 GiB are free"),
-        (_Disk(free=1 << 30), WARNING, "Only 1.0 GiB are free"),
-        (_Disk(writable=False), ERROR, "This user may not create files in"),
-        (_Disk(writable=False, read_only=True), ERROR, "is mounted read-only"),
+        (_Disk(free=100 << 20), ERROR, "Only 0.1 GiB is free"),
+        (_Disk(free=1 << 30), WARNING, "Only 1.0 GiB is free"),
+        (_Disk(writable=False), ERROR, "Cannot create files in"),
+        (_Disk(writable=False, read_only=True), ERROR, "is on a read-only file system"),
         (_Disk(syncs_directories=False), WARNING, "cannot sync directories"),
     ],
 )
@@ -444,9 +449,9 @@ def test_the_disk(place, monkeypatch, disk, mark, part):
     ("kind", "mark", "part"),
     [
         ("ext4", OK, "is on ext4"),
-        ("tmpfs", WARNING, "in memory"),
-        ("nfs4", WARNING, "over a network"),
-        ("fuse.sshfs", WARNING, "over a network"),
+        ("tmpfs", WARNING, "a reboot loses all data"),
+        ("nfs4", WARNING, "locks and syncs may be unreliable"),
+        ("fuse.sshfs", WARNING, "locks and syncs may be unreliable"),
         ("fuseblk", OK, "is on fuseblk"),
         ("overlay", WARNING, "mount a volume there"),
     ],
@@ -475,8 +480,8 @@ def test_a_clock_that_was_never_set():
     ("limit", "mark", "part"),
     [
         (150, ERROR, "file descriptor limit[150] of etcd process is too low"),
-        (500, WARNING, "leaves room for"),
-        (20000, OK, "leaves room for"),
+        (500, WARNING, "open file limit allows"),
+        (20000, OK, "open file limit allows"),
     ],
 )
 def test_open_files(monkeypatch, limit, mark, part):
