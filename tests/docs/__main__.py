@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from tests.docs import flag_reference
 from tests.docs.playground import Playground
 from tests.docs.runner import ROOT, pages, run_page
 
@@ -19,6 +20,8 @@ def main() -> int:
     parser.add_argument("pages", nargs="*", type=Path, metavar="PAGE", help="default: all")
     arguments = parser.parse_args()
     chosen = [path.absolute() for path in arguments.pages] or pages()
+    if arguments.update and flag_reference.PAGE in chosen:
+        flag_reference.PAGE.write_text(flag_reference.page_text(), "utf-8")
     wrong, ran = 0, 0
     reasons: Counter[str] = Counter()
     with Playground() as playground:
