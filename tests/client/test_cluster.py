@@ -144,7 +144,7 @@ def test_certificates(tmp_path: Path) -> None:
                 with pytest.raises(DidNotHappen, match=r"(?i)certificate"):
                     await client.set("/a", "3")
             async with Client(url) as client:
-                with pytest.raises(DidNotHappen, match="cannot verify the certificate"):
+                with pytest.raises(DidNotHappen, match="cannot verify the server's certificate"):
                     await client.set("/a", "3")
 
         asyncio.run(main())
