@@ -237,7 +237,7 @@ def test_commit_beyond_the_log_after_data_loss() -> None:
     core = member(terms=(1, 1))
     with pytest.raises(DataLost, match="up to 9, but its log ends at"):
         core.step(Heartbeat(1, 2, 1, 9, 0, 9))
-    with pytest.raises(AssertionError, match="lost"):
+    with pytest.raises(AssertionError, match="beyond the end of the log"):
         member(state=HardState(1, 0, 9))
 
 

@@ -157,7 +157,7 @@ def test_foreign_data_is_not_called_damaged(
 
 def test_an_error_says_how_to_find_the_process_that_uses_the_directory(disk: FakeDisk) -> None:
     storage, _ = run(disk, ROUNDS)
-    with pytest.raises(Locked, match=r"stop it first \(fuser /data/member/lock names it\)"):
+    with pytest.raises(Locked, match=r"stop it first \(fuser /data/member/lock shows it\)"):
         reopen(disk)
     storage.close()
 

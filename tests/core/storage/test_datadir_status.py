@@ -76,5 +76,5 @@ def test_a_torn_end_is_remarked_but_no_problem(disk: FakeDisk) -> None:
 
 
 def test_an_empty_directory_is_rejected_with_advice(tmp_path: Path) -> None:
-    with pytest.raises(Corrupt, match="there is no log.*--data-dir"):
+    with pytest.raises(Corrupt, match="there is no log.*data directory"):
         datadir_status.read_status(PosixFiles(), str(tmp_path))

@@ -140,7 +140,7 @@ def _with_torn_record(position: int, commit: int) -> FakeDisk:
 def test_a_torn_record_is_cut_only_above_the_commit() -> None:
     found = started(_with_torn_record(4, 3))
     assert [entry.index for entry in found.entries] == [1, 2, 3, 4]
-    with pytest.raises(Corrupt, match="below the commit 3"):
+    with pytest.raises(Corrupt, match="within the commit index 3"):
         reopen(_with_torn_record(3, 3))
 
 
@@ -273,8 +273,8 @@ def test_a_snapshot_the_log_never_recorded_does_not_count() -> None:
     [
         ([Entry(1, 3, 0, b"")], HardState(1, 0, 1), "entry 3 follows 1"),
         ([Entry(1, 1, 0, b"")], HardState(1, 0, 1), "replaces a committed one"),
-        ([Entry(1, 2, 0, b""), Entry(1, 4, 0, b"")], HardState(1, 0, 1), "where 3 was due"),
-        ([Entry(2, 2, 0, b""), Entry(1, 3, 0, b"")], HardState(2, 0, 1), "where 3 was due"),
+        ([Entry(1, 2, 0, b""), Entry(1, 4, 0, b"")], HardState(1, 0, 1), "expected entry 3"),
+        ([Entry(2, 2, 0, b""), Entry(1, 3, 0, b"")], HardState(2, 0, 1), "expected entry 3"),
         ([Entry(1, 2, 0, b"")], HardState(1, 0, 0), "after HardState"),
         ([Entry(1, 2, 0, b"")], HardState(1, 0, 9), "up to 9 were committed"),
         ([], HardState(1, 0, 1), "index does not match"),
