@@ -120,10 +120,9 @@ def test_every_alert_is_explained() -> None:
 
 
 def test_every_page_is_in_the_index() -> None:
-    index = (DOCS / "operations" / "README.md").read_text()
-    for page in PAGES:
-        if page.parent.name == "operations" and page.name != "README.md":
-            assert f"]({page.name})" in index
+    index = (DOCS / "index.md").read_text().splitlines()
+    pages = {str(page.relative_to(DOCS).with_suffix("")) for page in DOCS.rglob("*.md")}
+    assert pages - set(index) == {"index"}
 
 
 def test_units_and_files_are_documented() -> None:
