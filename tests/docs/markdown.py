@@ -29,7 +29,9 @@ RUNNABLE: Final = ("console", "python", "sh")
 _FENCE: Final = re.compile(r"^(?P<indent> {0,3})(?P<ticks>`{3,})\s*(?P<language>[\w{}-]*)")
 _COMMENT: Final = re.compile(r"^\s*<!-- (?P<text>.*?) -->\s*$")
 # An operations page names the machine on which a block is typed: there are three of them.
-_MACHINE: Final = re.compile(r"^# (?:anywhere|on each|on 10\.\d+\.\d+\.\d+)$")
+_MACHINE: Final = re.compile(
+    r"^# (?:anywhere|on each|on each client machine|on 10\.\d+\.\d+\.\d+)$"
+)
 _LOOKS_TYPED: Final = re.compile(
     r"^(?:\$ |(?:kvraft|kvraftctl|kvraft-discovery|etcdctl|curl|make|pip|export|openssl|python3?) )"
 )
@@ -169,7 +171,7 @@ VARYING: Final = tuple(
         (r"\bisLeader=(?:true|false)\b", "isLeader=<yes or no>"),
         # of `kvraft dev`: the columns are as wide as the ports, and chance decides who leads next
         (r"^(\s*m\d  http://\S+) +(\w+) +term \d+, index \d+", r"\1 \2"),
-        (r"^m\d leads in term \d+", "<member> leads"),
+        (r"^m\d is the leader in term \d+", "<member> leads"),
     )
 )
 _ANY: Final = "..."
