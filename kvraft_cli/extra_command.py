@@ -98,7 +98,7 @@ def run(command: Command, context: Context, words: Sequence[str]) -> int:
     Python exits with 1 after an unexpected error, which for `diff` means that the servers differ.
     """
     prog = f"{PROGRAM} {command.name}"
-    is_diff = command.name == "diff"  # its scripts know three codes, and no signal
+    is_diff = command.name == "diff"  # like diff(1), it exits only with 0, 1 or 2
     context.prompts = context.stderr  # stdout may be a pipe that takes an export
     try:
         code = _run(command, context, words)
@@ -287,7 +287,7 @@ def parse_key(text: str) -> str:
 
 
 class Login(NamedTuple):
-    """Name and password, None where none is given, and the files of TLS."""
+    """The user name and password (None if omitted), and the TLS files."""
 
     user: tuple[str | None, str | None]
     files: TlsFiles

@@ -74,7 +74,7 @@ _INSUFFICIENT_CREDENTIALS: Final = (
 )
 _UNAUTHORIZED: Final = 110
 _MAX_LINE: Final = 400  # characters of a command in a hint: too many to type again
-# Each pattern has Go's wording, then OpenSSL's, which our own commands pass on.
+# Each pattern has Go's wording, then OpenSSL's, which kvraft's own commands report.
 _TLS_HINTS: Final = (
     (
         "unknown authority|self.signed certificate|unable to get local issuer",

@@ -141,7 +141,7 @@ def _user_exists(api: Session, name: str) -> bool:
 def get_user(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     name = _single_argument(arguments, "username")
     name, roles = user_of(_fetch_user(_session(context), name))
-    # the original has one space too many for each role, and scripts compare bytes
+    # etcdctl prints an extra space per role, and scripts compare bytes
     spaces = " " * len(roles)
     context.stdout.write(f"User: {name}\nRoles: {spaces}{' '.join(roles)}\n")
     return SUCCESS
@@ -195,7 +195,7 @@ def add_role(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
     try:
         _fetch_role(api, name)
     except RequestError:
-        pass  # the attempt to add the role meets any other problem again
+        pass  # any other error recurs in the attempt to add the role
     else:
         raise Failure(f"Role {name} already exists\n", BAD_ARGUMENTS)
     _put_role(api, name)
@@ -237,7 +237,7 @@ grant_path: Final = partial(_change_role, change="grant")
 revoke_path: Final = partial(_change_role, change="revoke")
 
 
-# --- the switch -------------------------------------------------------------------------
+# --- enable and disable -----------------------------------------------------------------
 
 
 @bare_failures()

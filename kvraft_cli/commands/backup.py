@@ -68,7 +68,7 @@ def back_up(paths: BackupPaths) -> None:
 
 
 def _make_directories(path: str) -> list[str]:
-    """Make a directory and what is missing above it. Returns the new ones, outermost first."""
+    """Create a directory and its missing parents. Return the new ones, outermost first."""
     missing: list[str] = []
     while not os.path.lexists(path):
         missing.append(path)

@@ -80,7 +80,7 @@ def _describe_extra_command(command: Command) -> CompletedCommand:
     flags: list[CompletedFlag] = []
     files = False
     choices: tuple[str, ...] = ()
-    for action in parser._actions:  # argparse shows them in no other way
+    for action in parser._actions:  # argparse has no public accessor
         words = tuple(str(choice) for choice in action.choices or ())
         wants_file = action.metavar == "FILE" or action.dest == "file"
         if not action.option_strings:

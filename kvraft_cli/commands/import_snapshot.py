@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvraft_cli.context import Context
     from kvraft_cli.session import Session
 
-MIN_TTL_S: Final = 300  # a key must not be gone before the import is over
+MIN_TTL_S: Final = 300  # a key must not expire before the import ends
 
 Write = Callable[[Key], None]
 Show = Callable[[Directory | Key], None]
@@ -88,7 +88,7 @@ class SnapshotImport:
         """Write all keys, and call `show` for each directory and key.
 
         Raises the error of the first failing worker, or LookupFailed for a directory that is not in
-        the snapshot; the keys begun before that have ended then.
+        the snapshot; all writes that had started have finished by then.
         """
         threads = [
             threading.Thread(target=self._work, args=(write, show), daemon=True)

@@ -41,7 +41,7 @@ def list_(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
 
 
 def add(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
-    """Announce a new member, and print the settings that it is to be started with."""
+    """Add a member, and print the settings to start it with."""
     _require(len(arguments) == 2, "Provide a name and a single member peerURL")
     name, url = arguments
     api = context.api
@@ -87,7 +87,7 @@ def remove(context: Context, flags: Flags, arguments: Sequence[str]) -> int:
         # 410: a member that is already gone counts as removed.
         request(api, "DELETE", join_path(MEMBERS, member_id), expected=(204, 410), with_message=())
     except RequestError as error:
-        # the original forgets the line end here, and scripts compare bytes
+        # etcdctl omits the newline here, and scripts compare bytes
         text = f"Received an error trying to remove member {member_id}: {error.text}"
         raise _failure(text, error) from error
     context.stdout.write(f"Removed member {member_id} from cluster\n")

@@ -166,7 +166,7 @@ class _Poller:
             ConnectError,
             ConnectionLost,
             ValueError,
-        ):  # the last for a URL that makes no sense
+        ):  # the last is for an invalid URL
             return None
 
     async def show(self, rows: list[MemberRow], interval_s: float) -> None:

@@ -43,7 +43,7 @@ _VALID_KEY: Final = re.compile(r"(?:/(?!\.\.?(?:/|\Z))[^/]+)+").fullmatch
 
 
 class BadExport(CallerError):
-    """The file is not a whole export; the text names the line and what to do."""
+    """The file is not a valid export; the message names the line and the fix."""
 
     def __init__(self, line: int, reason: str, fix: str) -> None:
         super().__init__(f"line {line}: {reason}; {fix}")
@@ -214,7 +214,7 @@ def _read_documents(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes, dict[s
             line = number + text.count("\n", end, start)
             try:
                 document, stop = _JSON.raw_decode(text, start)
-            except (ValueError, RecursionError) as error:  # the latter: nested without an end
+            except (ValueError, RecursionError) as error:  # the latter: nested too deeply
                 place = getattr(error, "pos", start)
                 if raw is not None and place == len(text):
                     break  # it continues in the next line

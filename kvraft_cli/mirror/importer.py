@@ -45,7 +45,7 @@ class MissingKey(NamedTuple):
 
     key: str
     entry: Entry
-    other: bool  # the server holds something else there; otherwise nothing
+    other: bool  # True if the key exists with a different value
 
 
 def entries_of(

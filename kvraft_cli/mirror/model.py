@@ -119,7 +119,7 @@ class Model:
         """Apply one event that arrived at `now`. Returns the steps for the target."""
         key = event.key
         if event.action in REMOVING:
-            if is_within(self.root, key):  # a directory above the root goes, and takes it along
+            if is_within(self.root, key):  # removing an ancestor removes the root
                 key = self.root
             gone = self.remove(key) if self.covers(key) else ()
             return [Remove(key, gone)] if gone else []

@@ -22,7 +22,7 @@ REPLACEMENT_CHAR = "\N{REPLACEMENT CHARACTER}"  # what a server shows for a byte
 class Entry(NamedTuple):
     """A file (`value` is text) or a directory (`value` is None).
 
-    `expires_at` is None for a key that stays; `modified` is the node's modifiedIndex, 0 if unknown.
+    `expires_at` is None for a permanent key; `modified` is the node's modifiedIndex, 0 if unknown.
     """
 
     value: str | None
@@ -64,7 +64,7 @@ def clean_key(key: str) -> str:
 
 
 def sort_key(key: str) -> str:
-    """A sort key that puts the content of a directory right behind it."""
+    """A sort key that puts the content of a directory immediately after it."""
     return key.replace("/", "\0")
 
 

@@ -226,7 +226,7 @@ def _request_bytes(
 
 
 def _without_zone(host: str) -> str:
-    """Drop the zone of an address: it means something on this machine only."""
+    """Drop the IPv6 zone of an address, which is valid only on this machine."""
     if "%" not in host:
         return host
     name, _, rest = host.partition("%")

@@ -18,7 +18,7 @@ class TlsFiles(NamedTuple):
 
 
 def make_context(files: TlsFiles) -> ssl.SSLContext:
-    """A context that verifies servers and shows the client's certificate. Raises ConfigError."""
+    """A context that verifies servers and presents the client certificate. Raises ConfigError."""
     try:
         return command_context(*files)
     except TlsError as error:
