@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Runs tests on the wheels in dist as they are installed: each on the Pythons that are handed over.
+# Runs tests against the installed wheels from dist, on each Python given as an argument.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 both=(tests/core/raft tests/core/replica tests/core/store)
-# These put objects of their own into modules, which takes no compiled one.
+# These tests monkeypatch modules, which requires the plain build.
 plain=(tests/server/http tests/server/api tests/server/http tests/client tests/embedded tests/server/transport)
 tools=(cryptography hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist trustme)
 place=$(mktemp -d)
@@ -19,7 +19,7 @@ for python in "$@"; do
             "kvraft[confd] @ file://$PWD/$wheel" "${tools[@]}"
         tests=("${both[@]}")
         [[ $wheel != *-py3-none-any.whl ]] || tests+=("${plain[@]}")
-        # Keeps the sources that lie here out of the way of what is installed.
+        # Import the installed package instead of the source tree.
         PYTHONSAFEPATH=1 "$place/bin/python" -m pytest -q -n 2 --dist worksteal "${tests[@]}" |
             tail -n 1
     done

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Makes all that is published of a version, into dist. `make release` names the Pythons to build for.
+# Builds all release artifacts into dist. `make release` passes the Pythons to build for.
 #
-# Each wheel is installed into an empty environment, where a member has to take a write, and an
-# observer to show it. So have those of the package for Debian.
+# Each wheel is installed into an empty environment, where a member must accept a write and an
+# observer must return it. The Debian package gets the same smoke test.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -16,7 +16,7 @@ say() { printf -- '--- %s\n' "$*"; }
 # quietly COMMAND...: its output is shown if it fails.
 quietly() { "$@" >"$place/log" 2>&1 || { cat "$place/log" >&2; exit 1; }; }
 
-# build PYTHON: a compiled wheel for it, whose tag says which systems it runs on.
+# build PYTHON: a compiled wheel for it, tagged with the platforms it supports.
 build() {
     "$1" -m venv "$place/built" # Debian's Python has no pip outside a virtual environment
     KVRAFT_COMPILED=1 quietly "$place/built/bin/pip" wheel --no-deps --wheel-dir "$place/built" .
@@ -24,7 +24,7 @@ build() {
     rm -r "$place/built"
 }
 
-# try FOLDER BUILD PYTHON...: see that the programs there, run by that Python, are this build and work.
+# try DIRECTORY BUILD PYTHON...: check that the commands there are this build and work on that Python.
 try() {
     local folder=$1 build=$2 member url
     shift 2
@@ -50,7 +50,7 @@ try_wheel() {
     rm -r "$home"
 }
 
-# debian PYTHON: the packages. tests/system/packaging/test_deb.py tries them on a Debian of their own.
+# debian PYTHON: the packages. tests/system/packaging/test_deb.py tests them in an isolated Debian.
 debian() {
     local packages=$place/deb/usr/lib/kvraft/lib/python3.11/site-packages
     quietly packaging/deb/build.sh "$1" dist/kvraft-*-cp311-*.whl
@@ -63,20 +63,20 @@ python3 -m venv "$place/tools"
 quietly "$place/tools/bin/pip" install auditwheel patchelf build
 PATH=$place/tools/bin:$PATH
 
-say "the source archive, and the wheel without a compiler"
+say "building the source archive and the plain wheel"
 quietly pyproject-build --outdir dist .
 for python in "$@"; do
     version=$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-    say "the compiled wheel for Python $version: a minute"
+    say "building the compiled wheel for Python $version (about a minute)"
     build "$python"
-    say "both wheels, each alone on Python $version"
+    say "testing both wheels on Python $version"
     try_wheel "$python" dist/kvraft-*-py3-none-any.whl plain
     try_wheel "$python" dist/kvraft-*-cp"${version/./}"-*.whl compiled
     if [[ $version == 3.11 ]] && command -v dpkg-deb >/dev/null; then
-        say "the packages for Debian 12"
+        say "building the packages for Debian 12"
         debian "$python"
     fi
 done
 [[ $(echo dist/*.deb) != 'dist/*.deb' ]] ||
-    say "no packages for Debian: they need dpkg-deb and Python 3.11"
+    say "skipped the Debian packages: they require dpkg-deb and Python 3.11"
 (cd dist && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)

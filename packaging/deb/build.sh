@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Makes dist/kvraft_VERSION_ARCH.deb and dist/kvraft-coreos-names_VERSION_all.deb for Debian 12.
+# Builds dist/kvraft_VERSION_ARCH.deb and dist/kvraft-coreos-names_VERSION_all.deb for Debian 12.
 #
 #   packaging/deb/build.sh PYTHON WHEEL
 #
-# PYTHON is a Python 3.11, WHEEL the compiled wheel for it. Everything lies in a virtual environment
-# at /usr/lib/kvraft that runs on Debian's own Python. The same input gives the same bytes.
+# PYTHON is a Python 3.11, WHEEL the compiled wheel for it. Everything is installed in a virtual environment
+# at /usr/lib/kvraft that runs on Debian's own Python. The build is reproducible.
 set -euo pipefail
 python=$1 wheel=$(realpath "$2")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -15,7 +15,7 @@ trap 'rm -rf "$place"' EXIT
 umask 022
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || stat -c %Y setup.cfg)}
 export SOURCE_DATE_EPOCH PYTHONHASHSEED=0 PIP_DISABLE_PIP_VERSION_CHECK=1
-# With the time of the commit: apt installs nothing in the place of the same version.
+# Append the commit time, because apt does not replace a package with the same version.
 version=$(basename "$wheel" | cut -d- -f2)-$(date --utc --date "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M%S)
 arch=$(dpkg --print-architecture)
 
@@ -27,8 +27,8 @@ site=$home/lib/python3.11/site-packages
 "$python" -m venv "$place/pip"
 "$place/pip/bin/pip" install --quiet --no-compile --only-binary :all: --constraint constraints.txt \
     --target "$site" "kvraft[cloudinit,confd,flannel,fleet] @ file://$wheel"
-# What no program runs: commands of the dependencies, their tests, sources and types, pip's notes, and
-# what rich shows source code and Markdown with.
+# Remove unused files: the dependencies' commands, tests, C sources and type stubs, pip's metadata,
+# and the libraries with which rich renders source code and Markdown.
 rm -r "$site"/{bin,pygments,markdown_it,mdurl}*
 find "$site" \( -name tests -o -name testing -path '*/site-packages/[!k]*' -o -name __pycache__ \) \
     -type d -prune -exec rm -r {} +
@@ -46,10 +46,10 @@ mkdir -p "$home/bin" "$root/usr/bin"
 ln -s /usr/bin/python3 "$home/bin/python3"
 printf 'home = /usr/bin\ninclude-system-site-packages = false\n' >"$home/pyvenv.cfg"
 
-# run COMMAND...: a program of the package, before it is installed.
+# run COMMAND...: runs a command of the package before it is installed.
 run() { PYTHONPATH=$site PYTHONDONTWRITEBYTECODE=1 "$place/pip/bin/python" "$root/usr/bin/$1" "${@:2}"; }
 
-# manual NAME WHAT-IT-DOES: its page is what --help says.
+# manual NAME SUMMARY: prints a man page generated from --help.
 manual() {
     printf '.TH %s 1\n.SH NAME\n%s \\- %s\n.SH DESCRIPTION\n.nf\n' "${1^^}" "$1" "$2"
     run "$1" --help 2>&1 | sed -e 's/\\/\\e/g' -e "s/^[.']/\\\\\&&/" -e 's/-/\\-/g'
@@ -58,7 +58,7 @@ manual() {
 mkdir -p "$root"/usr/share/man/man1
 while read -r name what; do
     module=$(sed -n "s/^ *$name = \(.*\):main$/\1/p" setup.cfg)
-    # -I: neither variables of a user nor files in /usr/bin change what is imported.
+    # -I: neither environment variables nor files in /usr/bin change what is imported.
     printf '#!/usr/lib/kvraft/bin/python3 -I\nimport sys\n\nfrom %s import main\n\nsys.exit(main())\n' \
         "$module" >"$root/usr/bin/$name"
     chmod 755 "$root/usr/bin/$name"
@@ -75,7 +75,7 @@ done
 # --- units and settings -------------------------------------------------------------------------
 mkdir -p "$root"/{lib/systemd/system,etc/kvraft,etc/confd/conf.d,etc/confd/templates}
 for unit in packaging/systemd/*.service; do
-    # The lines above [Unit] tell how to install it by hand.
+    # The lines above [Unit] describe manual installation.
     sed -e '1,/^$/d' -e 's,/opt/kvraft/bin/,/usr/bin/,' "$unit" \
         >"$root/lib/systemd/system/$(basename "$unit")"
 done
@@ -101,10 +101,10 @@ while read -r name unit program; do
 done <$deb/names/services
 
 # --- the packages -------------------------------------------------------------------------------
-# needed: the oldest C library that has all that the libraries ask for.
+# needed: the oldest C library that has every symbol that the extensions require.
 needed=$(find "$site" -name '*.so*' -type f -exec objdump -T {} + |
     grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -n 1)
-# pack ROOT FILES ARCHITECTURE: FILES has what dpkg reads and runs.
+# pack ROOT FILES ARCHITECTURE: FILES is the directory with the control files and scripts.
 pack() {
     local name=${1##*/} size
     mkdir -p "$1/DEBIAN" "$1/usr/share/doc/$name"

@@ -3,11 +3,11 @@
 #   docker build -f packaging/docker/Dockerfile -t kvraft .
 #   docker run --rm -p 127.0.0.1:2379:2379 -v kvraft:/var/lib/kvraft kvraft
 #
-# Without settings it is a cluster of one. Settings are variables: -e ETCD_NAME=..., or flags behind
-# the name of the image. compose.yml beside this file starts three members.
+# Without settings it runs a single-member cluster. Configure it with variables (-e ETCD_NAME=...)
+# or with flags after the image name. compose.yml in this directory starts three members.
 
 FROM python:3.12-slim AS build
-# The compiler stays in this stage: it makes the compiled build, which takes a minute.
+# Only this stage has the compiler, for the compiled build, which takes a minute.
 RUN apt-get update -qq && apt-get install -qq -y --no-install-recommends gcc libc6-dev
 WORKDIR /src
 RUN python -m venv /opt/kvraft
@@ -20,7 +20,7 @@ RUN KVRAFT_COMPILED=1 PIP_CONSTRAINT=/src/constraints.txt PIP_BUILD_CONSTRAINT=/
     /opt/kvraft/bin/pip install --no-cache-dir .
 
 FROM python:3.12-slim
-# The same number on all machines, so that files on a shared volume keep their owner.
+# The same UID on all machines, so that files on a shared volume keep their owner.
 RUN useradd --system --uid 2379 --home-dir /var/lib/kvraft --create-home kvraft \
     && chmod 700 /var/lib/kvraft
 COPY --from=build /opt/kvraft /opt/kvraft
@@ -33,9 +33,9 @@ ENV PATH=/opt/kvraft/bin:$PATH \
 USER kvraft
 VOLUME /var/lib/kvraft
 EXPOSE 2379 2380
-# A leader hands over, running requests are answered: the process ends by itself, also as pid 1.
+# Graceful shutdown, also as PID 1: transfer leadership, finish the requests in flight, and exit.
 STOPSIGNAL SIGTERM
-# Health means that a majority of the members agrees, so one question tells about the cluster, too.
+# /health requires a quorum, so it also reflects the state of the cluster.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
     CMD ["python", "/opt/kvraft/healthcheck.py"]
 ENTRYPOINT ["kvraft"]

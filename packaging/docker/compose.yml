@@ -1,7 +1,7 @@
-# Three members on one machine, for trying things out: docker compose -f packaging/docker/compose.yml up
+# Three members on one machine, for evaluation: docker compose -f packaging/docker/compose.yml up
 #
-# Clients on this machine: http://127.0.0.1:2379, :22379 and :32379. For real use each member belongs on
-# a machine of its own, since three of them on one disk fail together.
+# Clients on this machine: http://127.0.0.1:2379, :22379 and :32379. In production, run each member on
+# its own machine, because members on one disk fail together.
 
 x-member: &member
   image: kvraft
@@ -12,7 +12,7 @@ x-member: &member
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
-# Once they run, a member whose volume was lost comes back by itself with this line in the place of
+# After the bootstrap, a member that loses its volume rejoins automatically if this line replaces
 # ETCD_INITIAL_CLUSTER:  ETCD_JOIN: http://infra0:2379,http://infra1:2379,http://infra2:2379
 x-cluster: &cluster
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
@@ -52,7 +52,7 @@ services:
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://infra2:2380
     ports: ["127.0.0.1:32379:2379"]
     volumes: ["infra2:/var/lib/kvraft"]
-  # Answers reads and watches from a copy, at :42379, if you add `--profile observer` before `up`.
+  # Serves reads and watches from a local copy at :42379, if you add `--profile observer` before `up`.
   observer:
     <<: *member
     profiles: [observer]

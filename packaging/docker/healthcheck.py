@@ -1,8 +1,8 @@
-"""Asks the member in this container for its health: exit status 0 if all is well.
+"""Health check for the member in this container: exits with status 0 if it is healthy.
 
-Takes the first URL in `ETCD_LISTEN_CLIENT_URLS`, or `HEALTHCHECK_URL` if that is set; for https
-`HEALTHCHECK_CA`, `HEALTHCHECK_CERT` and `HEALTHCHECK_KEY` name files. A proxy passes the
-question on. Only the standard library is used, and nothing of the server: it may be what is broken.
+Uses the first URL in `ETCD_LISTEN_CLIENT_URLS`, or `HEALTHCHECK_URL` if that is set; for https
+`HEALTHCHECK_CA`, `HEALTHCHECK_CERT` and `HEALTHCHECK_KEY` name files. A proxy forwards the
+request. The script uses only the standard library, because kvraft itself may be broken.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _WILDCARDS: Final = ("://0.0.0.0:", "://[::]:", "://:")
 
 
 def url_of(environ: Mapping[str, str]) -> str:
-    """Where to ask."""
+    """Return the URL of the health endpoint."""
     url = environ.get("HEALTHCHECK_URL", "")
     if not url:
         url = environ.get("ETCD_LISTEN_CLIENT_URLS", "http://localhost:2379").split(",")[0].strip()
@@ -30,9 +30,9 @@ def url_of(environ: Mapping[str, str]) -> str:
 
 
 def context_of(environ: Mapping[str, str]) -> ssl.SSLContext:
-    """Whom to trust, and what to show."""
+    """Return a TLS context with the configured CA and client certificate."""
     context = ssl.create_default_context(cafile=environ.get("HEALTHCHECK_CA"))
-    # As in etcd: an authority needs no keyUsage, and the server's own certificate is one, too.
+    # As in etcd: a CA needs no keyUsage, and the server's own certificate can be the trust anchor.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if certificate := environ.get("HEALTHCHECK_CERT"):
@@ -41,7 +41,7 @@ def context_of(environ: Mapping[str, str]) -> ssl.SSLContext:
 
 
 def is_healthy(environ: Mapping[str, str]) -> bool:
-    """Ask. Raises OSError or ValueError if there is no sensible answer."""
+    """Query the endpoint. Raises OSError or ValueError without a valid response."""
     url = url_of(environ)
     context = context_of(environ) if url.startswith("https:") else None
     # Docker passes http_proxy to containers, and a proxy cannot reach this container's loopback.
@@ -53,7 +53,7 @@ def is_healthy(environ: Mapping[str, str]) -> bool:
 
 
 def main() -> int:
-    """The exit status; what is wrong is shown by `docker inspect`."""
+    """Return the exit status, and print any error for `docker inspect`."""
     try:
         if is_healthy(os.environ):
             return 0

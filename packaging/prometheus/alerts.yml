@@ -1,9 +1,9 @@
 # Alerts for members and proxies of kvraft. docs/operations/monitoring.md explains the metrics,
-# and what to do about an alert.
+# and has a runbook entry for each alert.
 #
 #   rule_files: [alerts.yml]
 #
-# "page": data or service are at stake now. "ticket": look at it during working hours.
+# Severity "page": data or availability is at risk now. "ticket": investigate during working hours.
 # The rules work with a scrape interval of up to 1m, the default of Prometheus.
 
 groups:
@@ -14,39 +14,39 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not answer; one more like it may cost the majority"
+          summary: "{{ $labels.instance }} is down; another failure may lose the quorum"
 
       - alert: KvraftNoLeader
         expr: kvraft_has_leader == 0
         for: 10s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader: no writes, no quorum reads"
+          summary: "{{ $labels.instance }} has no leader and cannot serve writes or quorum reads"
 
       - alert: KvraftManyLeaderChanges
         expr: increase(kvraft_leader_changes_total[1h]) > 3
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} saw {{ $value | humanize }} changes of the leader in an hour"
+          summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in an hour"
 
       - alert: KvraftDiskFull
         expr: kvraft_disk_full == 1
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} refuses writes: its disk is full"
+          summary: "{{ $labels.instance }} rejects writes: its disk is full"
 
       - alert: KvraftDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(etcd_wal_fsync_durations_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "syncing the log takes {{ $labels.instance }} {{ $value | humanizeDuration }}"
+          summary: "WAL syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
 
       - alert: KvraftDataDiffer
         expr: increase(kvraft_corrupt_check_failures_total[1d]) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} found members whose data differ"
+          summary: "{{ $labels.instance }} found members whose data differs"
 
       - alert: KvraftProposalsFail
         expr: increase(etcd_server_proposal_failed_total[5m]) > 5
@@ -59,15 +59,15 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value | humanize }} entries behind with applying"
+          summary: "{{ $labels.instance }} has {{ $value | humanize }} committed entries waiting to be applied"
 
-      # The offset: members are scraped up to a minute apart, and the log grows meanwhile.
+      # The offset is needed because members are scraped up to a minute apart, and the log grows meanwhile.
       - alert: KvraftMemberFallsBehind
         expr: max by (job) (kvraft_commit_index offset 1m) - on (job) group_right kvraft_applied_index > 10000
         for: 2m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value | humanize }} entries behind the others"
+          summary: "{{ $labels.instance }} is {{ $value | humanize }} entries behind the other members"
 
       - alert: KvraftPeerLost
         expr: kvraft_peer_connected == 0
@@ -81,7 +81,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizeDuration }} from {{ $labels.instance }} to member {{ $labels.remoteID }} and back"
+          summary: "the round trip from {{ $labels.instance }} to member {{ $labels.remoteID }} takes {{ $value | humanizeDuration }}"
 
       - alert: KvraftClocksDiffer
         expr: abs(kvraft_peer_clock_difference_seconds) > 1
@@ -101,7 +101,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "the event loop of {{ $labels.instance }} is late by {{ $value | humanizeDuration }}"
+          summary: "the event loop of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}"
 
       - alert: KvraftDescriptorsRunOut
         expr: process_open_fds{job="kvraft"} / process_max_fds{job="kvraft"} > 0.8
@@ -116,4 +116,4 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "the proxy {{ $labels.instance }} reaches no member"
+          summary: "the proxy {{ $labels.instance }} cannot reach any member"

@@ -80,7 +80,7 @@ def state_of(data_dir: Path) -> dict[str, Any]:
 def test_a_data_directory_is_read_to_the_last_bit(name: str, data: Path) -> None:
     """The digest covers every key with its indices and its time to live, users and roles."""
     assert state_of(data / name) == EXPECTED["states"][name]
-    assert kvraft_("verify", data / name).endswith("whole and readable\n")
+    assert kvraft_("verify", data / name).endswith("no corruption found\n")
 
 
 @pytest.mark.parametrize("name", DIRECTORIES)
@@ -100,7 +100,7 @@ def test_a_backup_is_verified_and_restored(tmp_path: Path, start: Start) -> None
     backup = RELEASE / "all.backup"
     told = kvraft_("verify", backup)
     assert EXPECTED["backup"] in told
-    assert told.endswith("whole and readable\n")
+    assert told.endswith("no corruption found\n")
     kvraft_("restore", backup, "--data-dir", tmp_path / "restored")
     assert contents(start(tmp_path / "restored").client_url) == EXPECTED["contents"]["1"]
 

@@ -67,9 +67,9 @@ def hostname_steps(name: str, host: Host) -> Iterator[Step]:
 def _not_applied_steps(root: Item) -> Iterator[Step]:
     for name in ("ssh_authorized_keys", "users"):
         if root.at(name).items:
-            yield NotApplied(f"{name}: this program changes no user")
+            yield NotApplied(f"{name}: managing users is not supported")
     if root.at("coreos", "oem").items:
-        yield NotApplied("coreos.oem: it describes images of CoreOS")
+        yield NotApplied("coreos.oem: it applies only to CoreOS images")
 
 
 def _file_steps(root: Item, host: Host) -> Iterator[Write]:

@@ -54,7 +54,7 @@ class RootDirectory:
             if (parts or follow) and os.path.islink(here):
                 links += 1
                 if links > MAX_LINKS:
-                    raise ApplyError(f"{path}: too many links")
+                    raise ApplyError(f"{path}: too many levels of symbolic links")
                 target = os.readlink(here)
                 if target.startswith("/"):
                     found.clear()
@@ -77,7 +77,7 @@ class RootDirectory:
         except OSError as error:
             raise file_error("read", path, error) from None
         if len(text) > MAX_HOST_FILE_CHARS:
-            raise ApplyError(f"read {path}: it is larger than a file of settings can be")
+            raise ApplyError(f"read {path}: too large for a configuration file")
         return text
 
     def is_read_only(self, path: str) -> bool:
@@ -115,7 +115,7 @@ def _stage(step: Write, tree: RootDirectory, files: ExitStack) -> AtomicFile:
     """Write the new file beside the old one."""
     path = tree.resolve(step.path)
     if os.path.isdir(path) and not os.path.islink(path):
-        raise ApplyError(f"write {step.path}: there is a directory of that name")
+        raise ApplyError(f"write {step.path}: is a directory")
     _make_directories(os.path.dirname(path), files)
     uid, gid = _resolve_owner(step, tree)
     staged = files.enter_context(AtomicFile(path))
@@ -162,9 +162,9 @@ def _look_up_id(name: str, table: str, step: Write, tree: RootDirectory) -> int:
                 number = fields[2]
                 break
         else:
-            raise ApplyError(f"write {step.path}: {table} has no {name}")
+            raise ApplyError(f"write {step.path}: {name} not found in {table}")
     if not _ID.fullmatch(number) or int(number) > _MAX_ID:
-        raise ApplyError(f"write {step.path}: {name} has no number that can own a file")
+        raise ApplyError(f"write {step.path}: {name} does not have a valid numeric ID")
     return int(number)
 
 
@@ -209,4 +209,4 @@ def _run(call: RunCommand, report: Callable[[str], None]) -> None:
         report(f"{call.argv[0]}: {(error.strerror or str(error)).lower()}")
     else:
         if status:
-            report(f"{call.argv[0]}: status {status}")
+            report(f"{call.argv[0]}: exit status {status}")

@@ -1,7 +1,7 @@
-"""Makes the steps for the files and units of an Ignition 2.0.0 configuration.
+"""Plans the steps for the files and units of an Ignition 2.0.0 configuration.
 
 Ignition runs before the system starts, and can format disks. This program runs later, and reports
-what it cannot apply. Pure. JSON is read as YAML, which gives every key its line.
+what it cannot apply. Pure. JSON is parsed as YAML, which provides a line number for every key.
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ def _not_applied_steps(root: Item) -> Iterator[NotApplied]:
     config = root.at("ignition", "config")
     for item in config.items:
         if item.items:
-            yield NotApplied(f"ignition.config.{item.name}: other documents are not fetched")
+            yield NotApplied(
+                f"ignition.config.{item.name}: fetching other documents is not supported"
+            )
     for section, name in _NOT_APPLIED:
         if root.at(section).mappings(name):
             yield NotApplied(f"{section}.{name}")
@@ -70,7 +72,7 @@ def _file_steps(root: Item) -> Iterator[Step]:
     for file in root.at("storage").mappings("files"):
         system, path = file.text_of("filesystem"), file.text_of("path")
         if system != _ROOT_FILESYSTEM:
-            yield NotApplied(f"{path}: it is for the file system {quote(system)}")
+            yield NotApplied(f"{path}: file system {quote(system)} is not supported")
             continue
         ids = [file.at(name).text_of("id") for name in ("user", "group")]
         contents = _decode_contents(file)
@@ -90,7 +92,7 @@ def _decode_contents(file: Item) -> bytes:
     if not source:
         return b""
     if scheme != "data" or not comma:
-        raise BadContent(f"line {contents.line}: contents.source: only data: URLs are read")
+        raise BadContent(f"line {contents.line}: contents.source: only data: URLs are supported")
     data = unquote_to_bytes(text)
     try:
         if kind.endswith(";base64"):
@@ -102,7 +104,10 @@ def _decode_contents(file: Item) -> bytes:
     hashes = [f"{_HASH_PREFIX}{hashlib.sha512(each).hexdigest()}" for each in (data, content)]
     expected_hash = contents.at("verification").text_of("hash")
     if expected_hash and expected_hash.lower() not in hashes:
-        raise BadContent(f"line {contents.line}: contents.verification.hash: it is {hashes[0]}")
+        raise BadContent(
+            f"line {contents.line}: contents.verification.hash: mismatch; the content has "
+            f"{hashes[0]}"
+        )
     return content
 
 

@@ -37,22 +37,22 @@ _SYNTAX_STATUS: Final = 2
 
 USAGE: Final = """\
 Usage: kvraft-cloudinit --from-file FILE [OPTION]...
-Makes a host what a cloud-config says: its files, its units, and what is to be started.
+Configure a host from a cloud-config: write its files, and install and start its units.
 
-  kvraft-cloudinit --from-file cloud-config.yml --validate      what is wrong with it?
-  kvraft-cloudinit --from-file cloud-config.yml --dry-run       what would be done?
-  kvraft-cloudinit --from-file cloud-config.yml --root image/   files only, below a directory
-  sudo kvraft-cloudinit --from-file cloud-config.yml            this host
+  kvraft-cloudinit --from-file cloud-config.yml --validate      check the document
+  kvraft-cloudinit --from-file cloud-config.yml --dry-run       preview the steps
+  kvraft-cloudinit --from-file cloud-config.yml --root image/   write the files under a directory
+  sudo kvraft-cloudinit --from-file cloud-config.yml            configure this host
 
-  --from-file FILE     the cloud-config, a script, or the files and units of an Ignition 2.0.0
-                       configuration; - is the standard input
-  --validate           check it, and do nothing; status 1 if there is anything to say
-  --root DIR           write below this directory, and run no command
-  --dry-run            print each step in order, and take none
-  --workspace DIR      where a script is kept (default /var/lib/coreos-cloudinit)
-  --ignore-failure     status 0 also for a document that cannot be used
+  --from-file FILE     read this cloud-config, script or Ignition 2.0.0 configuration (files
+                       and units only); - is standard input
+  --validate           only check the document; exit with status 1 on any error or warning
+  --root DIR           write files under this directory, and do not run commands
+  --dry-run            print the steps without executing them
+  --workspace DIR      directory for saving scripts (default: /var/lib/coreos-cloudinit)
+  --ignore-failure     exit with status 0 even if the document is invalid
   --version, --help
-$private_ipv4 and $public_ipv4 are COREOS_PRIVATE_IPV4 and COREOS_PUBLIC_IPV4 of the environment.
+$private_ipv4 and $public_ipv4 expand to $COREOS_PRIVATE_IPV4 and $COREOS_PUBLIC_IPV4.
 """
 
 

@@ -1,6 +1,6 @@
-"""The keys of cloud-configs and Ignition files, and the kind of their values.
+"""The keys of cloud-configs and Ignition files, and the types of their values.
 
-The settings of etcd, fleet and others become variables, in the order of these tables.
+The settings of etcd, fleet and other services become variables, in the order of these tables.
 """
 
 from __future__ import annotations

@@ -47,9 +47,7 @@ class Finding(NamedTuple):
 def check(root: Item, is_read_only: Callable[[str], bool]) -> list[Finding]:
     """Return all findings in a cloud-config, rule by rule."""
     if root.kind != MAP:
-        return [
-            Finding(root.line, ERROR, "this is no map: each line wants a key, a colon, a blank")
-        ]
+        return [Finding(root.line, ERROR, "the document is not a YAML mapping; write `key: value`")]
     return [
         *_check_discovery(root),
         *_check_contents(root),
@@ -102,8 +100,8 @@ def _check_permissions(root: Item) -> Iterator[Finding]:
         if not (mode >> 3 | mode) & 0o7 & ~(mode >> 6):
             continue
         text = (
-            f"permissions {item.text} are {stat.filemode(mode)[1:]}: others may do what the owner "
-            "may not"
+            f"permissions {item.text} are {stat.filemode(mode)[1:]}: other users have more "
+            "access than the owner"
         )
         if item.kind == INT and not item.text.startswith("0") and int(item.text) <= _MAX_MODE:
             text += f"; if {item.text} is meant as a decimal number, write '{int(item.text):04o}'"

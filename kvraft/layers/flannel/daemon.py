@@ -167,7 +167,7 @@ class Daemon:
         except KeyExists:
             pass
         except ClientError as error:
-            _log.warning("%s could not be written: %s", key, error)
+            _log.warning("cannot write %s: %s", key, error)
             return False
         return True
 
@@ -217,7 +217,7 @@ class Daemon:
                     async for event in events:
                         if logged:
                             logged = ""
-                            _log.info("the leases can be watched again")
+                            _log.info("resumed watching the leases")
                         changed = self._tree.take(event)
                         self._leases_changed.set()
                         if own_key in changed or isinstance(event, Resync):
@@ -225,7 +225,7 @@ class Daemon:
             except ClientError as error:
                 if str(error) != logged:
                     logged = str(error)
-                    _log.error("the leases cannot be watched (trying again): %s", logged)
+                    _log.error("cannot watch the leases (retrying): %s", logged)
             await asyncio.sleep(RETRY_S)
 
     async def _repair(self, sync: KernelSync, own: IPv4Network) -> None:
@@ -241,7 +241,10 @@ class Daemon:
             listing = read_listing(node for key, node in files if parent_of(key) == self._tree.root)
             invalid = listing.invalid.items()
             self._invalid_keys.update(
-                *(f"{key} is no lease and does not count: {reason}" for key, reason in invalid)
+                *(
+                    f"ignoring {key}, which is not a valid lease: {reason}"
+                    for key, reason in invalid
+                )
             )
             leases = self._lost_leases.with_held(listing.leases, now_s)
             # A store without our lease may have lost those of others, too.
@@ -277,7 +280,7 @@ class Daemon:
                 self._own_lease_changed.set()
             except ClientError as error:
                 if changed:  # other hosts keep the routes of a lost lease for a few seconds only
-                    failed_checks.update(f"the lease cannot be looked at (trying again): {error}")
+                    failed_checks.update(f"cannot read this host's lease (retrying): {error}")
                     await asyncio.sleep(RETRY_S)
                     self._own_lease_changed.set()
                 else:
@@ -309,7 +312,7 @@ class Daemon:
         else:
             if lease is None and self._settings.keep_subnet:
                 lease = await self._leases.create(subnet, own)
-                _log.warning("the lease of %s was lost and is taken back", subnet)
+                _log.warning("reacquired the lost lease for %s", subnet)
         if lease is not None and lease.attributes.public_ip != own.public_ip:
             lost = f"it now belongs to {lease.attributes.public_ip}"
             lease = None
@@ -317,8 +320,8 @@ class Daemon:
             _log.error("Lease has been revoked. Shutting down daemon. (%s: %s)", subnet, lost)
         elif lease.attributes != own:
             _log.warning(
-                "the lease of %s says something else and is written again in a minute; if two "
-                "hosts use public IP %s, choose with -iface or -public-ip",
+                "the lease for %s was modified and will be rewritten in a minute; if two hosts "
+                "use public IP %s, set -iface or -public-ip",
                 subnet,
                 own.public_ip,
             )

@@ -113,10 +113,10 @@ def find_faults(state: NetworkState) -> Iterator[Fault]:
     if here.subnet not in state.listing.taken:
         yield Fault(f"this host has no lease: {here.subnet} is not in the store", restart)
     if here.network != state.config.network:
-        text = f"the network is {state.config.network} now, and this host is still in"
+        text = f"the network is now {state.config.network}, but this host still uses"
         yield Fault(f"{text} {here.network}", restart)
     if not state.forwards_packets:
-        yield Fault("this host forwards no packets", "sysctl -w net.ipv4.ip_forward=1")
+        yield Fault("IP forwarding is disabled", "sysctl -w net.ipv4.ip_forward=1")
     (forward, *_) = rule_sets(here.network, here.subnet, False)
     if "-P FORWARD DROP" in state.forward_rules:
         for rule in forward.rules:
@@ -134,7 +134,7 @@ def find_faults(state: NetworkState) -> Iterator[Fault]:
     desired = desired_state(state.config.backend, here, state.listing.leases)
     for lease, reason in desired.skipped.items():
         host = lease.attributes.public_ip
-        yield Fault(f"{lease.subnet} on {host} is not reachable: {reason}", f"see to {host}")
+        yield Fault(f"{lease.subnet} on {host} is not reachable: {reason}", f"check {host}")
     for entry in diff_entries(desired.entries, state.entries).put:
         yield Fault(f"the kernel does not have {entry}", restart)
 
@@ -150,7 +150,7 @@ def _route_faults(state: NetworkState) -> Iterator[Fault]:
         if not device:
             yield Fault(f"there is no route to {', '.join(addresses)}", "ip route add ...")
         elif device not in (state.here.device, _LOOPBACK):
-            text = f"the network sends by {state.here.device}, but {device} leads to"
+            text = f"the network uses {state.here.device}, but {device} has the route to"
             yield Fault(f"{text} {', '.join(addresses)}", f"kvraft-flanneld -iface {device}")
 
 
@@ -160,7 +160,7 @@ def _interface_faults(state: NetworkState, interface: Interface) -> Iterator[Fau
         return
     networks = [address.network for address in interface.addresses]
     if here.subnet in networks and interface.mtu > state.mtu:
-        text = f"{name} has an MTU of {interface.mtu}, the network one of {state.mtu}"
+        text = f"{name} has an MTU of {interface.mtu}, but the network's MTU is {state.mtu}"
         yield Fault(text, f"ip link set {name} mtu {state.mtu}")
     if name == _DOCKER_BRIDGE and networks and here.subnet not in networks:
         bridge = f"{here.subnet.network_address + 1}/{here.subnet.prefixlen}"
@@ -195,7 +195,7 @@ async def check(
     for fault in found:
         write(f"{fault.text}\n    {fault.remedy}\n")
     if not found:
-        write("nothing is wrong on this host\n")
+        write("no problems found on this host\n")
     return 1 if found else 0
 
 
@@ -274,10 +274,11 @@ def _require_subnet_file(settings: FlannelSettings) -> SubnetFile:
     try:
         file = read_subnet_file(settings.subnet_file)
     except (OSError, ValueError) as error:
-        raise CallerError(f"{settings.subnet_file} cannot be read: {error}") from None
+        raise CallerError(f"cannot read {settings.subnet_file}: {error}") from None
     if file is None:
         raise CallerError(
-            f"there is no {settings.subnet_file}: kvraft-flanneld has not joined a network on this "
-            "host, or was given another -subnet-file"
+            f"{settings.subnet_file} does not exist: kvraft-flanneld has not joined a network on "
+            "this "
+            "host, or uses another -subnet-file"
         )
     return file

@@ -1,4 +1,4 @@
-"""`GET /healthz`, for watchdogs."""
+"""`GET /healthz`, a liveness probe."""
 
 from __future__ import annotations
 

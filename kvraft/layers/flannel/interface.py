@@ -1,7 +1,7 @@
-"""The choice of the interface and the address on which the network is built.
+"""Selects the interface and the address that carry the overlay network.
 
-Pure: `kernel` lists the interfaces. Other hosts send to the chosen address, unless the operator
-names another one with `-public-ip`.
+Pure: `kernel` lists the interfaces. Other hosts send to the selected address, unless `-public-ip`
+overrides it.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ def choose_interface(
     available = ", ".join(interface.name for interface in interfaces)
     raise NoInterface(
         "Failed to find interface to use that matches the interfaces and/or regexes provided: "
-        f"there are {available}"
+        f"available: {available}"
     )
 
 
@@ -127,7 +127,9 @@ def _compile_pattern(pattern: str) -> re.Pattern[str]:
     try:
         return re.compile(_IN_BRACKETS.sub(_expand_posix_classes, pattern))
     except re.error as error:
-        raise NoInterface(f"-iface-regex {pattern!r} is no regular expression: {error}") from None
+        raise NoInterface(
+            f"-iface-regex {pattern!r} is not a valid regular expression: {error}"
+        ) from None
 
 
 def _expand_posix_classes(found: re.Match[str]) -> str:
@@ -137,7 +139,7 @@ def _expand_posix_classes(found: re.Match[str]) -> str:
         return text
     for name in _POSIX_CLASS.findall(text[1:]):
         if name not in _POSIX_CLASSES:
-            raise re.error(f"[:{name}:] is none of [:{':], [:'.join(_POSIX_CLASSES)}:]")
+            raise re.error(f"[:{name}:] is not one of [:{':], [:'.join(_POSIX_CLASSES)}:]")
     return text[0] + _POSIX_CLASS.sub(lambda each: _POSIX_CLASSES[each[1]], text[1:])
 
 

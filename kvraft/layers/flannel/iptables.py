@@ -167,7 +167,7 @@ async def _call(program: str, *words: str, given: str = "") -> str:
         async with asyncio.timeout(IPTABLES_TIMEOUT_S):
             output, _ = await process.communicate(given.encode())
     except TimeoutError:
-        raise RuleError(f"{program} has not ended within {IPTABLES_TIMEOUT_S} s") from None
+        raise RuleError(f"{program} timed out after {IPTABLES_TIMEOUT_S} s") from None
     finally:
         if process.returncode is None:
             process.kill()

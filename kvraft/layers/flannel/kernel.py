@@ -37,8 +37,8 @@ _CAP_NET_ADMIN: Final = 12
 _NOT_FOUND_ERRNOS: Final = frozenset((errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL))
 _NO_ROUTE_ERRNOS: Final = frozenset((errno.ENETUNREACH, errno.EHOSTUNREACH))
 _ADVICE: Final = {
-    errno.EPERM: "run as root or with CAP_NET_ADMIN; without, only the backend alloc works",
-    errno.EOPNOTSUPP: "try `modprobe vxlan`; without it, the backends host-gw and udp work",
+    errno.EPERM: "run as root or with CAP_NET_ADMIN; only the alloc backend works unprivileged",
+    errno.EOPNOTSUPP: "run `modprobe vxlan`, or use the host-gw or udp backend",
 }
 
 
@@ -87,8 +87,8 @@ class Kernel:
             claim.bind(f"\0kvraft-flanneld {device}")
         except OSError:
             raise KernelError(
-                f"another kvraft-flanneld works on {device}: stop it, or give each network a VNI "
-                "of its own"
+                f"another kvraft-flanneld is using {device}; stop it, or give each network its own "
+                "VNI"
             ) from None
 
     def has_net_admin(self) -> bool:
@@ -284,7 +284,7 @@ class Kernel:
                 # The rest of the dump would be mistaken for the next response.
                 await self._ip.__aexit__(None, None, None)
                 await self._open()
-        raise KernelError("the network of this host changes all the time, and cannot be read")
+        raise KernelError("cannot read this host's network state: it keeps changing")
 
     @contextmanager
     def _translating_errors(self, doing: str, ignored: Collection[int] = ()) -> Iterator[None]:

@@ -70,8 +70,8 @@ class KernelSync:
         backend = self._config.backend
         if backend.kind != ALLOC and not self._kernel.has_net_admin():
             raise KernelError(
-                f"the backend {backend.kind} changes this host's network: run as root or with "
-                "CAP_NET_ADMIN; without, only the backend alloc works"
+                f"the {backend.kind} backend changes this host's network: run as root or with "
+                "CAP_NET_ADMIN; only the alloc backend works unprivileged"
             )
         if backend.kind == HOST_GW and self._public_ip != self._address.ip:
             raise KernelError(

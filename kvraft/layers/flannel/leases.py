@@ -99,7 +99,7 @@ def read_listing(nodes: Iterable[KeyNode]) -> Listing:
     for node in nodes:
         subnet = subnet_of(node.key)
         if subnet is None:
-            invalid[node.key] = "its name is no subnet, such as 10.5.34.0-24"
+            invalid[node.key] = "its name is not a subnet such as 10.5.34.0-24"
             continue
         taken.append(subnet)
         try:
@@ -117,12 +117,12 @@ def read_lease(node: KeyNode, subnet: IPv4Network) -> Lease:
     except (ValueError, RecursionError):
         fields = None
     if not isinstance(fields, dict):
-        raise ValueError("its value is no JSON object")
+        raise ValueError("its value is not a JSON object")
     fields = lower_names(fields)
     try:
         public_ip = IPv4Address(str(fields.get("publicip")))
     except AddressValueError:
-        raise ValueError("its PublicIP is no IPv4 address") from None
+        raise ValueError("its PublicIP is not an IPv4 address") from None
     kind, data = fields.get("backendtype"), fields.get("backenddata")
     mac = lower_names(data).get("vtepmac") if isinstance(data, dict) else None
     attributes = Attributes(
@@ -180,7 +180,7 @@ def next_step(
     if not free:
         raise LeaseError(
             f"out of subnets: {config.subnet_min} to {config.subnet_max} are taken; "
-            "delete leases of hosts that are gone, or widen the Network"
+            "delete the leases of retired hosts, or widen the Network"
         )
     picking = f"Picking subnet in range {config.subnet_min} ... {config.subnet_max}"
     return CreateLease(free, picking)

@@ -1,7 +1,7 @@
 """The network's configuration, as operators write it to `PREFIX/config`.
 
-Pure. Error texts are those of flanneld, because people search for them; only where flanneld accepts
-what cannot work, they are ours. `daemon` reads the text from the store.
+Pure. Error texts are flanneld's, because people search for them. Ours cover only configurations
+that flanneld accepts but that cannot work. `daemon` reads the text from the store.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def parse(text: str) -> NetworkConfig:
     """Read a configuration. Raises ConfigError, or BackendError if only the backend is wrong."""
     fields = _parse_object(text)
     if "network" not in fields:
-        raise ConfigError('Network is missing: write for example {"Network": "10.5.0.0/16"}')
+        raise ConfigError('Network is missing; example: {"Network": "10.5.0.0/16"}')
     network = _parse_network(fields["network"])
     subnet_len = _parse_subnet_len(fields.get("subnetlen"), network)
     subnet_min = _parse_address(fields.get("subnetmin"))
@@ -102,7 +102,7 @@ def parse(text: str) -> NetworkConfig:
 
 def _parse_object(text: str) -> dict[str, object]:
     if len(text) > MAX_CONFIG_BYTES:
-        raise ConfigError(f"it has more than {MAX_CONFIG_BYTES} characters")
+        raise ConfigError(f"it is longer than {MAX_CONFIG_BYTES} characters")
     text = text.removeprefix("\ufeff")
     try:
         document = gojson.load(text)
@@ -131,7 +131,7 @@ def _parse_network(value: object) -> IPv4Network:
     if not (slash and length.isascii() and length.isdecimal()):
         raise ConfigError(f"invalid CIDR address: {text}")
     if ":" in address:
-        raise ConfigError(f"Network {text} is IPv6; this network has IPv4 subnets only")
+        raise ConfigError(f"Network {text} is IPv6; only IPv4 is supported")
     try:
         return IPv4Network(text, strict=False)
     except (AddressValueError, NetmaskValueError):
@@ -177,7 +177,7 @@ def _parse_backend(fields: Mapping[str, object]) -> Backend:
     if kind in OVERHEAD_BYTES:
         return Backend(kind)
     known = ", ".join(OVERHEAD_BYTES)
-    raise BackendError(f"Error fetching backend: unknown backend type: {kind} (there are {known})")
+    raise BackendError(f"Error fetching backend: unknown backend type: {kind} (supported: {known})")
 
 
 def _integer_option(
@@ -186,7 +186,7 @@ def _integer_option(
     value = fields.get(name.lower(), default)
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value <= highest:
         return value
-    raise _bad_option(kind, name, f"a whole number up to {highest}", value)
+    raise _bad_option(kind, name, f"an integer up to {highest}", value)
 
 
 def _boolean_option(kind: str, fields: Mapping[str, object], name: str) -> bool:

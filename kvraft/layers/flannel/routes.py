@@ -163,14 +163,14 @@ def _unreachable_reason(backend: Backend, here: Attachment, lease: Lease) -> str
     A lease must not be able to attract packets that do not belong to the network.
     """
     if not lease.subnet.subnet_of(here.network):
-        return f"it is outside of {here.network}"
+        return f"it is outside {here.network}"
     if lease.subnet.overlaps(here.subnet):
         return f"it overlaps this host's subnet {here.subnet}"
     kind = lease.attributes.kind or UDP
     if backend.kind != UDP and kind != backend.kind:
         return f"its backend is {kind}, not {backend.kind}"
     if backend.kind == VXLAN and not lease.attributes.mac:
-        return "error decoding subnet lease JSON: VtepMAC is missing or no MAC"
+        return "error decoding subnet lease JSON: VtepMAC is missing or invalid"
     return ""
 
 

@@ -34,29 +34,29 @@ _MAX_PORT: Final = 0xFFFF
 
 USAGE: Final = """\
 Usage: kvraft-flanneld [OPTION]...
-  -etcd-endpoints URLS            where the store is, comma separated
-                                  (default http://127.0.0.1:4001,http://127.0.0.1:2379)
-  -etcd-prefix KEY                the network's keys (default /coreos.com/network)
-  -etcd-cafile, -etcd-certfile, -etcd-keyfile FILE    for https endpoints
-  -etcd-username, -etcd-password TEXT                 if the store wants them
-  -iface NAME|ADDRESS             the interface between the hosts; may be repeated, the first that
-                                  exists counts (default: the one that has the -public-ip, or else
-                                  that of the default route)
-  -iface-regex PATTERN            the same by its address or name
-  -public-ip ADDRESS              what other hosts reach this one by, if not the interface's address
-  -subnet-file FILE               for container runtimes (default /run/flannel/subnet.env)
-  -subnet-lease-renew-margin MIN  renew the lease so many minutes before its end (default 60)
-  -ip-masq                        hide containers behind this host towards the outside
-  -healthz-ip, -healthz-port      answer GET /healthz there (default: port 0, not at all)
-  -v LEVEL                        from 1 on: log details
+  -etcd-endpoints URLS            comma-separated client URLs of the cluster
+                                  (default: http://127.0.0.1:4001,http://127.0.0.1:2379)
+  -etcd-prefix KEY                key prefix of the network (default: /coreos.com/network)
+  -etcd-cafile, -etcd-certfile, -etcd-keyfile FILE    TLS files for https endpoints
+  -etcd-username, -etcd-password TEXT                 credentials, if auth is enabled
+  -iface NAME|ADDRESS             interface for traffic between hosts; if repeated, the first that
+                                  exists is used (default: the interface with -public-ip, or else
+                                  the interface of the default route)
+  -iface-regex PATTERN            select the interface by matching its address or name
+  -public-ip ADDRESS              address advertised to other hosts (default: the interface's)
+  -subnet-file FILE               file for container runtimes (default: /run/flannel/subnet.env)
+  -subnet-lease-renew-margin MIN  minutes before expiry at which to renew the lease (default: 60)
+  -ip-masq                        masquerade traffic leaving the overlay network
+  -healthz-ip, -healthz-port      serve GET /healthz on this address (default: port 0, disabled)
+  -v LEVEL                        log verbosity; 1 or more logs details (default: 0)
   -version, -help
 Not in flanneld:
   -net-config JSON                write the network's configuration if there is none
-  -keep-subnet                    take a lost lease back rather than end; the network stays up
-  -status [-json]                 show the network as this host sees it
-  -check                          name what is wrong on this host, and the commands that mend it
-  -cleanup                        remove what the daemon has left: device, routes, rules, file
-Each option can be a variable: FLANNELD_IP_MASQ=true for -ip-masq.
+  -keep-subnet                    reacquire a lost lease instead of exiting
+  -status [-json]                 list all subnets and this host's routes to them
+  -check                          diagnose this host and print commands that fix the problems
+  -cleanup                        remove a stopped daemon's device, routes, rules and subnet file
+Every option has an environment variable, such as FLANNELD_IP_MASQ=true for -ip-masq.
 """
 
 
@@ -109,7 +109,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> FlannelSettings | 
         if flags.boolean("version"):
             return Exit(0, f"kvraft-flanneld {__version__}\n")
         if positional:
-            advice = "a boolean takes its value as in -ip-masq=true"
+            advice = "write boolean values as -ip-masq=true"
             raise FlagSyntaxError(f"unexpected argument: {positional[0]} ({advice})")
         flags.read_environment(environ, ENV_PREFIX)
         logged = tuple(line for line in flags.lines if "PASSWORD" not in line.text)
@@ -154,14 +154,14 @@ def _validate(settings: FlannelSettings) -> FlannelSettings:
             f"1 to {MAX_RENEW_MARGIN_MINUTES} minutes"
         )
     if settings.healthz_port > _MAX_PORT:
-        raise FlagValueError(f"-healthz-port: {settings.healthz_port} is no port")
+        raise FlagValueError(f"-healthz-port: {settings.healthz_port} is not a valid port")
     for endpoint in settings.etcd_endpoints:
         if not endpoint.startswith(("http://", "https://")):
             text = f"{endpoint!r} does not begin with http:// or https://"
             raise FlagValueError(f"Failed to create SubnetManager: -etcd-endpoints: {text}")
     actions = [name for name in ("status", "check", "cleanup") if getattr(settings, name)]
     if len(actions) > 1:
-        raise FlagSyntaxError(f"give only one of -{' and -'.join(actions)}")
+        raise FlagSyntaxError(f"use only one of -{' and -'.join(actions)}")
     if settings.net_config:
         network_config.parse(settings.net_config)
     return settings._replace(etcd_prefix="/" + settings.etcd_prefix.strip("/"))

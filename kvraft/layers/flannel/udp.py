@@ -141,7 +141,7 @@ class Forwarder:
             self.close()
             reason = str(error.strerror).lower()
             if error.errno == errno.EADDRINUSE:
-                reason += "; each network of a host needs a Port of its own"
+                reason += "; each network on a host needs its own Port"
             raise KernelError(
                 f"failed to start listening on UDP socket: listen udp4 {address}:{port}: "
                 f"bind: {reason}"
@@ -203,19 +203,17 @@ class Forwarder:
 
 def _open_tun() -> tuple[str, int]:
     """Make a tun device; returns its name and its open file."""
-    advice = "the backends vxlan and host-gw work without it"
+    advice = "or use the vxlan or host-gw backend"
     try:
         handle = os.open(_TUN_PATH, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError as error:
         reason = f"{_TUN_PATH}: {error.strerror}"
-        raise KernelError(
-            f"{reason}; the backend udp needs it (`modprobe tun`); {advice}"
-        ) from None
+        raise KernelError(f"{reason}; run `modprobe tun` for the udp backend, {advice}") from None
     try:
         request = struct.pack("16sH14x", b"flannel%d", _IFF_TUN_NO_PI)
         response = fcntl.ioctl(handle, _TUNSETIFF, request)
     except OSError as error:
         os.close(handle)
-        reason = f"no tun device can be made: {error.strerror}"
+        reason = f"cannot create a tun device: {error.strerror}"
         raise KernelError(f"{reason}; run as root or with CAP_NET_ADMIN") from None
     return response[:16].rstrip(b"\0").decode(), handle

@@ -112,9 +112,9 @@ def run(settings: ServerSettings, out: TextIO) -> int:
     colour = out.isatty() and not os.environ.get("NO_COLOR")
     counts = write_findings(examine(settings), out, colour)
     if counts[Severity.ERROR]:
-        out.write(f"It would not start: {_pluralize(counts[Severity.ERROR], 'error')}.\n")
+        out.write(f"The start would fail: {_pluralize(counts[Severity.ERROR], 'error')}.\n")
         return 1
-    out.write(f"It could start: {_pluralize(counts[Severity.WARNING], 'warning')}.\n")
+    out.write(f"Ready to start: {_pluralize(counts[Severity.WARNING], 'warning')}.\n")
     return 0
 
 
@@ -161,7 +161,7 @@ def _check_process_kind(settings: ServerSettings) -> Generator[Finding, None, Pr
         kind = ProcessKind.MEMBER if settings.proxy == "off" else ProcessKind.PROXY
     elif kind is ProcessKind.MEMBER and settings.proxy != "off":
         yield warning("The data directory belongs to a member, so --proxy has no effect.")
-    yield ok(f"This will be a {kind.value}.")
+    yield ok(f"The process will run as a {kind.value}.")
     return kind
 
 
@@ -183,20 +183,20 @@ async def _check_listen_urls(settings: ServerSettings) -> list[Finding]:
             if isinstance(outcome, OSError):
                 findings.append(error(_bind_advice(outcome, url, flag)))
             else:
-                findings.append(ok(f"{url} can be listened at."))
+                findings.append(ok(f"Can listen on {url}."))
                 addresses.close({url: outcome})
     return findings
 
 
 def _bind_advice(problem: OSError, url: str, flag: str) -> str:
     advice = {
-        errno.EADDRINUSE: "another process, or another of these flags, has this address; stop that "
+        errno.EADDRINUSE: "another process or another listen URL uses this address; stop that "
         f"process or choose another port in --{flag}",
-        errno.EADDRNOTAVAIL: "this machine does not have that address; name one that it has, or "
-        f"0.0.0.0 for all, in --{flag}",
-        errno.EACCES: f"ports below 1024 are for root; choose another one in --{flag}",
+        errno.EADDRNOTAVAIL: f"this machine does not have that address; use one of its addresses, "
+        f"or 0.0.0.0 for all, in --{flag}",
+        errno.EACCES: f"ports below 1024 require root; choose another port in --{flag}",
     }.get(problem.errno or 0, f"correct --{flag}")
-    return f"Cannot listen at {url} ({problem.strerror or problem}): {advice}."
+    return f"Cannot listen on {url} ({problem.strerror or problem}): {advice}."
 
 
 def _check_advertised_urls(settings: ServerSettings) -> Iterator[Finding]:
@@ -215,19 +215,21 @@ def _check_advertised_urls(settings: ServerSettings) -> Iterator[Finding]:
 def _check_reachable(url: str, flag: str, is_distributed: bool) -> Iterator[Finding]:
     host = parse_address(url).host
     if _is_wildcard(host):
-        yield warning(f"{url} in {flag} is no address that others can call; name a real one.")
+        yield warning(
+            f"{url} in {flag} is a wildcard address; use an address that other machines can reach."
+        )
     elif is_distributed and _is_loopback(host):
         yield warning(
-            f"{url} in {flag} leads every machine to itself, but the cluster has members "
-            "elsewhere; name an address of this machine."
+            f"{url} in {flag} is a loopback address, but the cluster has members on other "
+            "machines; use an address that they can reach."
         )
     else:
         try:
             resolve_host(host)
         except OSError as problem:
             yield warning(
-                f"The host of {url} in {flag} cannot be looked up ({problem.strerror or problem}): "
-                "correct it, or put it into DNS or /etc/hosts before others need it."
+                f"Cannot resolve the host of {url} in {flag} ({problem.strerror or problem}); "
+                "correct it, or add it to DNS or /etc/hosts."
             )
 
 
@@ -271,24 +273,24 @@ def _check_certificates(
 def _check_tls(
     files: TlsFiles, listening: Sequence[str], advertised: Sequence[str], *, peer: bool = False
 ) -> Generator[Finding, None, Tls | None]:
-    side = "peer" if peer else "client"
+    side = "Peer" if peer else "Client"
     try:
         tls, warnings = prepare(files, listening, peer=peer)
     except TlsError as problem:
-        yield error(f"TLS of the {side} side: {problem}.")
+        yield error(f"{side} TLS: {problem}.")
         return None
     for text in (*warnings, *tls.problems(time.time())):
-        yield warning(f"TLS of the {side} side: {text.removesuffix('.')}.")
+        yield warning(f"{side} TLS: {text.removesuffix('.')}.")
     for what, _begin_s, end_s in tls.validities:
         days = int((end_s - time.time()) // _DAY_S)
         if days * _DAY_S >= transport_limits.CERTIFICATE_NOTICE_S:
-            yield ok(f"{what[0].upper()}{what[1:]} is good for another {days} days.")
+            yield ok(f"{what[0].upper()}{what[1:]} is valid for another {days} days.")
     for url in advertised:
         reason = tls.hostname_error(parse_address(url).host) if url.startswith("https:") else ""
         if reason:
             yield warning(
-                f"The certificate in {tls.files.cert_file} is not for {url}, where others are told "
-                f"to connect ({reason}): add the name or address to the certificate."
+                f"The certificate in {tls.files.cert_file} is not valid for the advertised URL "
+                f"{url} ({reason}); add the name or address to the certificate."
             )
     return tls
 
@@ -319,13 +321,11 @@ def _check_new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterato
     own_id = bootstrapped.identity.member_id
     own, cluster = (format_id(i) for i in bootstrapped.identity)
     size = len(bootstrapped.members)
-    yield ok(
-        f"A start founds cluster {cluster} of {_pluralize(size, 'member')}; this one is {own}."
-    )
+    yield ok(f"Will bootstrap cluster {cluster} of {_pluralize(size, 'member')} as member {own}.")
     if size % 2 == 0:
         yield warning(
-            f"A cluster of {size} survives no more failures than one of {size - 1}: an odd number "
-            "of members is better."
+            f"A cluster of {size} tolerates no more failures than a cluster of {size - 1}; use an "
+            "odd number of members."
         )
     others = [url for one in bootstrapped.members if one.id != own_id for url in one.peer_urls]
     context = None if peer_tls is None else peer_tls.client_context
@@ -333,7 +333,7 @@ def _check_new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterato
         return
     probe_s = start_limits.BOOTSTRAP_PROBE_S
     if seen := asyncio.run(running_cluster.already_bootstrapped(own_id, others, probe_s, context)):
-        yield error(f"The cluster runs, and {seen.data_lost(own_id)}.")
+        yield error(f"The cluster is already running, and {seen.data_lost(own_id)}.")
 
 
 def _check_admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
@@ -344,15 +344,16 @@ def _check_admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
     urls = " ".join(settings.join)
     if obstacle:
         return warning(
-            f"The cluster at {urls} cannot add this member now ({obstacle}); a start retries for "
+            f"The cluster at {urls} cannot add this member now ({obstacle}); the member will retry "
+            "for "
             f"{ADMISSION_TIMEOUT_S} s."
         )
-    return ok(f"A start has the cluster at {urls} add this member.")
+    return ok(f"The cluster at {urls} will add this member when it starts.")
 
 
 def _check_join_existing(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
     if settings.discovery:
-        yield error("--discovery is for new clusters; leave it out to join an existing one.")
+        yield error("--discovery is for new clusters; omit it to join an existing one.")
         return
     try:
         settings = asyncio.run(initial_members.with_initial_members(settings))
@@ -363,12 +364,12 @@ def _check_join_existing(settings: ServerSettings, peer_tls: Tls | None) -> Iter
         yield error(_failure_text(failure))
     except JoinError as problem:
         yield error(
-            f"The running cluster would not take this member: {problem}. Add it there first, and "
-            "name all members in --initial-cluster as the cluster does."
+            f"Cannot join the running cluster: {problem}. Run kvraftctl member add first, and set "
+            "--initial-cluster to the list that it prints."
         )
     else:
         own, cluster = (format_id(i) for i in joined.identity)
-        yield ok(f"A start joins cluster {cluster} as member {own}.")
+        yield ok(f"Will join cluster {cluster} as member {own}.")
 
 
 def _check_discovery(settings: ServerSettings) -> Iterator[Finding]:
@@ -379,12 +380,12 @@ def _check_discovery(settings: ServerSettings) -> Iterator[Finding]:
         found = False
     if found:
         yield ok(
-            f"The members will be found through {settings.discovery}; it is not asked now, as "
-            "asking registers this member."
+            f"Will discover the members through {settings.discovery}. The service was not "
+            "contacted, because that would register this member."
         )
     else:
         yield error(
-            f"The host in --discovery {settings.discovery} cannot be looked up; correct it."
+            f"Cannot resolve the host in --discovery {settings.discovery}; correct the URL."
         )
 
 
@@ -398,7 +399,7 @@ def _check_proxy_members(settings: ServerSettings) -> Iterator[Finding]:
     except StartRefused as failure:
         yield error(_failure_text(failure))
     else:
-        yield ok(f"The proxy looks for members at {' '.join(urls)}, if it knows none yet.")
+        yield ok(f"Without a saved member list, the proxy will query {' '.join(urls)}.")
 
 
 # --- the machine ------------------------------------------------------------------------
@@ -408,11 +409,11 @@ def _check_clock(now_s: float) -> Iterator[Finding]:
     shown = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(now_s))
     if now_s < _MIN_CLOCK_S:
         yield warning(
-            f"The clock says {shown}, which cannot be: keys would expire at the wrong time and "
-            "certificates be refused; set it, and run a time service."
+            f"The system time {shown} is in the past, so keys would expire at the wrong time and "
+            "certificates would be rejected; set the clock and enable NTP."
         )
     else:
-        yield ok(f"The clock says {shown}.")
+        yield ok(f"The system time is {shown}.")
 
 
 def _check_descriptor_limit() -> Iterator[Finding]:
@@ -422,7 +423,7 @@ def _check_descriptor_limit() -> Iterator[Finding]:
         yield error(f"{_failure_text(failure)}; raise it with ulimit -n or LimitNOFILE=.")
         return
     clients = connection_cap()
-    text = f"The limit of open files leaves room for {clients} clients at once"
+    text = f"The open file limit allows {clients} client connections"
     if clients < _MIN_CLIENTS:
         yield warning(f"{text}; raise it with ulimit -n or LimitNOFILE=.")
     else:
@@ -464,8 +465,8 @@ def check_disk(
         yield from _check_permissions(files, paths, own_uid)
     except OSError as problem:
         yield error(
-            f"{problem.filename or paths.data} cannot be looked at ({problem.strerror}); give the "
-            "directory to the user that runs kvraft, or name another with --data-dir."
+            f"Cannot access {problem.filename or paths.data} ({problem.strerror}); chown the "
+            "directory to the user that runs kvraft, or choose another --data-dir."
         )
         return
     directories = dict.fromkeys((paths.data, paths.wal) if settings.wal_dir else (paths.data,))
@@ -475,20 +476,20 @@ def check_disk(
             yield ok(f"{directory} does not exist and will be created in {existing_dir}.")
         if files.is_read_only(existing_dir):
             yield error(
-                f"{existing_dir} is on a file system that is mounted read-only; mount it for "
-                "writing, or name another directory with --data-dir."
+                f"{existing_dir} is on a read-only file system; remount it read-write, or choose "
+                "another --data-dir."
             )
             continue
         if not files.may_write(existing_dir):
             yield error(
-                f"This user may not create files in {existing_dir}; give the directory to the "
-                "user that runs kvraft, or name another with --data-dir."
+                f"Cannot create files in {existing_dir}: permission denied; chown the directory to "
+                "the user that runs kvraft, or choose another --data-dir."
             )
             continue
         if not files.sync_dir(existing_dir):
             yield warning(
-                f"The file system of {existing_dir} cannot sync directories, so a power cut may "
-                "take new files of the log, and acknowledged writes with them; use a local disk."
+                f"The file system of {existing_dir} cannot sync directories, so a power failure "
+                "can lose new WAL files and the acknowledged writes in them; use a local disk."
             )
         yield from _check_free_space(files, existing_dir)
         yield from _check_file_system(files, existing_dir)
@@ -510,19 +511,19 @@ def _check_data_dir_content(
         if kind is ProcessKind.PROXY:
             saved = proxy_state.load(settings.data_dir)
             urls = " ".join(saved or ())
-            yield ok(f"{paths.data} belongs to a proxy that knows the members {urls or '-'}.")
+            yield ok(f"{paths.data} belongs to a proxy; saved members: {urls or '-'}.")
         elif Storage.exists(files, settings.data_dir, settings.wal_dir):
             lock = find_held_lock(files, settings.data_dir, settings.wal_dir)
             if lock:
                 yield error(
-                    f"Another process works on {paths.data} (it holds {lock}); stop it first, or "
-                    "name another --data-dir."
+                    f"Another process is using {paths.data} (it holds {lock}); stop it first, or "
+                    "choose another --data-dir."
                 )
             yield from _check_member_data(files, settings, paths)
         else:
-            yield ok(f"There is no member in {paths.data} yet: a start makes a new one.")
+            yield ok(f"{paths.data} has no member data yet; a new member will be created.")
     except StorageError as problem:
-        yield error(f"The data directory cannot be used: {problem}.")
+        yield error(f"Cannot use the data directory: {problem}.")
 
 
 def _check_member_data(
@@ -534,17 +535,17 @@ def _check_member_data(
     yield ok(
         f"{paths.data} belongs to member {own} of cluster {cluster}, at commit index "
         f"{recovered.hard_state.commit}; {found.segments} log segments, {found.snapshots} "
-        "snapshots. It will be restarted; flags about founding a cluster have no effect."
+        "snapshots. The member will restart from this data and ignore the bootstrap flags."
     )
     for text in found.problems:  # in files that a start does not need, such as old snapshots
-        yield warning(f"There is damage that a start would get around: {text}.")
+        yield warning(f"The member can start, but a file is corrupt: {text}.")
     for text in [*found.remarks, *recovered.repaired]:
         yield warning(f"{text}.")
     newest = max(files.modified_s(f"{paths.wal}/{name}") for name in files.list_dir(paths.wal))
     if newest > time.time() + CLOCK_BACKWARD_S:
         yield warning(
-            "The clock of this machine is behind the newest file of the log, so it was set back "
-            "or has not been set yet: check that the time service runs."
+            "The system time is earlier than the newest WAL file, so the clock was set back or is "
+            "not set yet; check that NTP is running."
         )
 
 
@@ -555,24 +556,24 @@ def _check_permissions(files: PosixFiles, paths: Paths, own_uid: int) -> Iterato
         mode = files.mode(path)
         if mode & _GROUP_AND_OTHERS:
             yield warning(
-                f"{path} has mode {mode:04o}, which lets other users in; run: "
+                f"{path} has mode {mode:04o}, which gives other users access; run: "
                 f"chmod {DIRECTORY_MODE:o} {path}"
             )
         owner = files.owner(path)
         if owner != own_uid:
             yield warning(
-                f"{path} belongs to user {owner}, and this is user {own_uid}: files made now could "
-                "not be read when kvraft runs as the other one."
+                f"{path} belongs to user {owner}, but this process runs as user {own_uid}, and the "
+                "owner could not read its files; run kvraft as the owner."
             )
 
 
 def _check_free_space(files: PosixFiles, path: str) -> Iterator[Finding]:
     free = files.free_bytes(path)
-    text = f"{free / 2**30:.1f} GiB are free in {path}"
+    text = f"{free / 2**30:.1f} GiB is free in {path}"
     if free < DISK_TOO_FULL_BYTES:
-        yield error(f"Only {text}; the log needs at least a segment of 64 MB: make room.")
+        yield error(f"Only {text}; the log needs at least one 64 MB segment; free some space.")
     elif free < DISK_NEARLY_FULL_BYTES:
-        yield warning(f"Only {text}; a full disk stops all writes: make room.")
+        yield warning(f"Only {text}; a full disk stops all writes, so free some space.")
     else:
         yield ok(f"{text}.")
 
@@ -581,18 +582,15 @@ def _check_file_system(files: PosixFiles, path: str) -> Iterator[Finding]:
     kind = _file_system_type(files, path)
     if kind in _MEMORY_FILE_SYSTEMS:
         yield warning(
-            f"{path} is on {kind}, in memory: everything is gone when the machine restarts. Only "
-            "for trying things out."
+            f"{path} is on {kind}, so a reboot loses all data; use a disk, except for tests."
         )
     elif kind in _NETWORK_FILE_SYSTEMS or kind.split(".")[0] == "fuse":  # unlike `fuseblk`
         yield warning(
-            f"{path} is on {kind}: locks and syncs over a network may promise more than they keep; "
-            "use a local disk."
+            f"{path} is on {kind}, where locks and syncs may be unreliable; use a local disk."
         )
     elif kind in _OVERLAY_FILE_SYSTEMS:
         yield warning(
-            f"{path} is on {kind}, inside of a container's image: it goes when the container goes; "
-            "mount a volume there."
+            f"{path} is on {kind}, so removing the container loses all data; mount a volume there."
         )
     elif kind:
         yield ok(f"{path} is on {kind}.")
@@ -622,20 +620,21 @@ def _check_sync_latency(
     try:
         times_ms = sorted(_sync_times_ms(files, directory, timer))
     except OSError as problem:
-        yield error(f"Writing in {directory} failed: {problem.strerror or problem}.")
+        yield error(f"Cannot write in {directory}: {problem.strerror or problem}.")
         return
     median, worst = times_ms[len(times_ms) // 2], times_ms[-1]
     text = f"Syncing 4 KiB in {directory} takes {median:.1f} ms (median) and at most {worst:.1f} ms"
     if worst <= max(_RECOMMENDED_SYNC_MS, heartbeat_ms / 10):
-        yield ok(f"{text}: fine.")
+        yield ok(f"{text}.")
     elif worst <= heartbeat_ms:
         yield warning(
-            f"{text}: slow, each write waits for a sync; a faster disk, or one of its own for the "
-            "log (--wal-dir), would help."
+            f"{text}: slow, and every write waits for a sync; use a faster disk, or a dedicated "
+            "disk for --wal-dir."
         )
     else:
         yield warning(
-            f"{text}: too slow for a heartbeat every {heartbeat_ms} ms, leaders will be lost; use "
+            f"{text}: too slow for a heartbeat every {heartbeat_ms} ms, which causes leader "
+            "elections; use "
             "a faster disk, or raise --heartbeat-interval and --election-timeout on all members."
         )
 

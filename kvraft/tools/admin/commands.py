@@ -59,52 +59,52 @@ _CONNECTION_FLAGS: Final = (
         "URLS",
         f"client URLs (default: {options.DEFAULT_ENDPOINTS})",
     ),
-    ("--discovery-srv -D", "DOMAIN", "domain whose SRV records name the endpoints"),
-    ("--username --user -u", "NAME[:PASSWORD]", "user; prompts for a password that is left out"),
+    ("--discovery-srv -D", "DOMAIN", "domain whose SRV records list the endpoints"),
+    ("--username --user -u", "NAME[:PASSWORD]", "user name; prompts if the password is omitted"),
     ("--ca-file --cacert", "FILE", "CA bundle for verifying the members' certificates"),
     ("--cert-file --cert", "FILE", "client certificate"),
-    ("--key-file --key", "FILE", "key of the client certificate"),
+    ("--key-file --key", "FILE", "private key of the client certificate"),
 )
-# Part of an error, what the user can do about it, and the flags for that.
+# Hints: a substring of the error, the remedy, and the flags that apply it.
 _REMEDIES: Final = (
-    (NO_QUORUM, "to save what this member has, which may lack the last writes", "--local"),
-    ("x509: certificate signed by unknown", "give the CA of the members", "--ca-file CA.pem"),
+    (NO_QUORUM, "to save this member's local state, which may be stale", "--local"),
+    ("x509: certificate signed by unknown", "specify the members' CA", "--ca-file CA.pem"),
     (
         "remote error: tls:",
-        "give a client certificate that the members trust",
+        "specify a client certificate that the members trust",
         "--cert-file CERT.pem --key-file KEY.pem",
     ),
 )
 
 _BACKUP_HELP: Final = """\
-Copy everything a cluster holds into one file, or a data directory into another one.
+Save a cluster's keys, users and roles to a file, or copy a data directory.
 
-  of a running cluster, with every write that was acknowledged before:
+  Back up a running cluster, including every write acknowledged so far:
     kvraft backup --endpoint http://10.0.0.1:2379 --out /backup/monday.backup
     kvraft backup --endpoint https://10.0.0.1:2379 --ca-file ca.pem --user root --out m.backup
     kvraft backup --out - | gzip > monday.backup.gz
-  of a member that cannot reach the others any more, what it has:
+  Back up the local state of a member that has lost its quorum:
     kvraft backup --endpoint http://10.0.0.1:2379 --local --out m.backup
-  of the files of a member, running or stopped:
+  Back up the data directory of a running or stopped member:
     kvraft backup --data-dir /var/lib/kvraft --out m.backup
-  of a data directory under new ids, as etcdctl does; to be started with --force-new-cluster:
+  Copy a data directory with new IDs, as etcdctl does; start it with --force-new-cluster:
     kvraft backup --data-dir /var/lib/kvraft --backup-dir /backup/kvraft
 
 The ETCDCTL_* variables apply as in kvraftctl.
-Members are connected to directly: http_proxy and its like are not used.
+Proxy variables such as http_proxy are ignored.
 """
 _VERIFY_HELP: Final = """\
-Read a backup, a snapshot file or a whole data directory, prove every byte of it, and say what it
-holds. Changes nothing; the member may be running.
+Check the integrity of a backup, a snapshot file or a data directory, and print a summary.
+Nothing is modified, so the member may be running.
 
     kvraft verify /backup/monday.backup
     kvraft verify /var/lib/kvraft --wal-dir /ssd/wal
 """
 _RESTORE_HELP: Final = """\
-Make the data directory of a new cluster out of a backup. Keys, their indices and TTLs, users and
-roles are kept. The ids are new, so that nothing of the old cluster is taken for a part of it.
+Create a data directory for a new cluster from a backup. Keys, indices, TTLs, users and roles
+are kept. The cluster and member IDs are new, so members of the old cluster cannot join.
 
-Run it once for each member, with the same file and the same flags but for --name,
+Run it once for each member, with the same file and the same flags except --name,
 --initial-advertise-peer-urls and --data-dir; then start the members with these flags.
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft
@@ -119,25 +119,29 @@ def backup(argv: list[str]) -> int:
     parser = _new_parser("backup", _BACKUP_HELP)
     for names, metavar, text in _CONNECTION_FLAGS:
         parser.add_argument(*names.split(), metavar=metavar, default="", help=text)
-    parser.add_argument("--no-sync", action="store_true", help="use only the given URLs (always)")
+    parser.add_argument(
+        "--no-sync", action="store_true", help="accepted for compatibility; has no effect"
+    )
     for name, text in (
-        ("--timeout", f"limit until a member responds (default: {BACKUP_READ_TIMEOUT_S}s)"),
-        ("--total-timeout", "limit for the whole download (default: none)"),
+        ("--timeout", f"time limit for a member to respond (default: {BACKUP_READ_TIMEOUT_S}s)"),
+        ("--total-timeout", "time limit for the whole download (default: none)"),
     ):
         parser.add_argument(name, type=_parse_duration, metavar="DURATION", help=text)
-    parser.add_argument("--local", action="store_true", help="do not ask the other members")
-    parser.add_argument("--data-dir", help="copy this data directory instead")
-    parser.add_argument("--wal-dir", help="its log, if that is elsewhere")
+    parser.add_argument(
+        "--local", action="store_true", help="save the member's local state, without a quorum"
+    )
+    parser.add_argument("--data-dir", help="read this data directory instead of an endpoint")
+    parser.add_argument("--wal-dir", help="WAL directory of --data-dir, if separate")
     parser.add_argument("--out", metavar="FILE", help="file to write; - is standard output")
-    parser.add_argument("--backup-dir", help="data directory to write")
-    parser.add_argument("--backup-wal-dir", help="its log, if that is to be elsewhere")
+    parser.add_argument("--backup-dir", help="write a data directory instead of a file")
+    parser.add_argument("--backup-wal-dir", help="separate WAL directory for --backup-dir")
     flags = parser.parse_args(argv)
     if flags.data_dir and (flags.endpoints or flags.discovery_srv):
-        parser.error("give either --endpoint or --data-dir")
+        parser.error("cannot use --endpoint together with --data-dir")
     if bool(flags.out) == bool(flags.backup_dir):
-        parser.error("give either --out FILE or --backup-dir DIR")
+        parser.error("specify either --out FILE or --backup-dir DIR")
     if flags.backup_dir and not flags.data_dir:
-        parser.error("--backup-dir needs --data-dir")
+        parser.error("--backup-dir requires --data-dir")
     if flags.data_dir is None:
         return _run_reporting_errors(lambda: _backup_online(parser, flags, argv))
     if flags.backup_dir:
@@ -148,7 +152,7 @@ def backup(argv: list[str]) -> int:
 def verify(argv: list[str]) -> int:
     parser = _new_parser("verify", _VERIFY_HELP)
     parser.add_argument("path", metavar="FILE|DIR")
-    parser.add_argument("--wal-dir", help="the log of the data directory, if that is elsewhere")
+    parser.add_argument("--wal-dir", help="WAL directory of DIR, if separate")
     flags = parser.parse_args(argv)
     if PosixFiles().is_dir(flags.path):
         return _run_reporting_errors(lambda: _verify_directory(flags.path, flags.wal_dir))
@@ -158,12 +162,12 @@ def verify(argv: list[str]) -> int:
 def restore(argv: list[str]) -> int:
     parser = _new_parser("restore", _RESTORE_HELP)
     parser.add_argument("file", metavar="FILE", help="a backup, or a member's snapshot file")
-    parser.add_argument("--data-dir", required=True, help="directory to make")
-    parser.add_argument("--wal-dir", help="directory for the log, if it is to be elsewhere")
+    parser.add_argument("--data-dir", required=True, help="data directory to create")
+    parser.add_argument("--wal-dir", help="separate WAL directory to create")
     given = (
         ("name", "name of this member (default: default)"),
-        ("initial-cluster", "all members: NAME=PEER-URL,..."),
-        ("initial-cluster-token", "sets clusters apart that are restored from one file"),
+        ("initial-cluster", "all members, as NAME=PEER-URL,... (default: only this member)"),
+        ("initial-cluster-token", "token that distinguishes clusters restored from the same file"),
         ("initial-advertise-peer-urls", "peer URLs of this member"),
     )
     for name, text in given:
@@ -226,10 +230,10 @@ def _resolve_endpoints(parser: argparse.ArgumentParser, flag: options.FlagValue)
 def _read_password(user: str) -> str:
     """Prompt for a password, or read the first line of piped input. Raises DownloadFailed."""
     if sys.stdin and sys.stdin.isatty():
-        return getpass.getpass(f"Password of {user}: ")
+        return getpass.getpass(f"Password for {user}: ")
     line = sys.stdin.buffer.readline() if sys.stdin else b""
     if not line:
-        raise DownloadFailed(f"there is no password of {user} on standard input")
+        raise DownloadFailed(f"cannot read the password for {user}: standard input is empty")
     return line.rstrip(b"\r\n").decode("utf-8", "surrogateescape")
 
 
@@ -237,7 +241,7 @@ def _prepare_output(name: str) -> tuple[OutputFile, Callable[[str], None]]:
     """Return the backup's destination, and a function that prints messages to another stream."""
     output = OutputFile(name, sys.stdout)
     if output.is_stdout and sys.stdout.isatty():
-        raise OutputError("cannot write a backup to a terminal: redirect it, or give --out FILE")
+        raise OutputError("cannot write a backup to a terminal: redirect it, or use --out FILE")
     return output, _print_error if output.is_stdout else _print
 
 
@@ -282,9 +286,7 @@ def _backup_online(
         return _fail("\n".join([str(error), *hints]))
     report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
     if left_out:
-        report(
-            f"left out the {left_out} of users, and the user root: give --user root to have them"
-        )
+        report(f"omitted the users' {left_out} and the user root; use --user root to include them")
     return 0
 
 
@@ -296,7 +298,7 @@ def _backup_offline(flags: argparse.Namespace) -> int:
         f"saved {flags.out}: etcd index {replica.store.index}, raft index {replica.applied_index}"
     )
     if found.uncertain_entries:
-        report(f"left out {_describe_uncommitted(found)}")
+        report(f"omitted {_describe_uncommitted(found)}")
     return 0
 
 
@@ -310,14 +312,14 @@ def _backup_directory(flags: argparse.Namespace) -> int:
     )
     member, cluster = (format_id(number) for number in identity)
     _print(f"saved {flags.backup_dir}: member {member} of cluster {cluster}")
-    _print("start it with --force-new-cluster once, then without")
+    _print("use --force-new-cluster for its first start only")
     return 0
 
 
 def _describe_uncommitted(found: DataDirState) -> str:
     return (
-        f"the last {found.uncertain_entries} of the log's entries, which this member alone cannot"
-        " know to be committed; a backup of the running cluster has them if they are"
+        f"the last {found.uncertain_entries} of the log's entries, which may be uncommitted; a "
+        "backup of the running cluster includes all committed entries"
     )
 
 
@@ -330,7 +332,7 @@ def _verify_file(path: str) -> int:
     rows = [("cluster id", format_id(info.cluster_id))]
     if info.created_unix_s is not None:
         made = datetime.fromtimestamp(info.created_unix_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
-        rows.append(("made by member", f"{format_id(info.member_id)}, {made}, {info.program}"))
+        rows.append(("source member", f"{format_id(info.member_id)}, {made}, {info.program}"))
     rows += [
         ("raft index", f"{info.meta.index} of term {info.meta.term}"),
         ("etcd index", str(verified.etcd_index)),
@@ -340,7 +342,7 @@ def _verify_file(path: str) -> int:
     kind = "backup" if info.created_unix_s is not None else "snapshot"
     _print(f"{kind} {path}")
     _print_table(rows)
-    _print("whole and readable")
+    _print("no corruption found")
     return 0
 
 
@@ -357,7 +359,10 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
         [
             ("cluster id", cluster),
             ("member id", member),
-            ("term", f"{hard.term}, voted for {format_id(hard.vote) if hard.vote else 'nobody'}"),
+            (
+                "term",
+                f"{hard.term}, voted for {format_id(hard.vote) if hard.vote else 'no member'}",
+            ),
             ("log", f"ends at {last_index(recovered)}, {found.segments} segments"),
             ("committed", f"up to {replica.applied_index} of term {replica.applied_term}"),
             ("snapshots", f"{found.snapshots}, in use: {'none' if meta is None else meta.index}"),
@@ -369,15 +374,16 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     for remark in found.remarks:
         _print(f"note: {remark}")
     if state.uncertain_entries:
-        _print(f"note: not counted are {_describe_uncommitted(state)}")
+        _print(f"note: the summary excludes {_describe_uncommitted(state)}")
     if not found.problems:
-        _print("whole and readable")
+        _print("no corruption found")
         return 0
     for problem in found.problems:
-        _print_error(f"damaged: {problem}")
+        _print_error(f"corrupt: {problem}")
     return _fail(
-        "the member can start, but has lost a reserve. Make a backup of the running cluster now;"
-        f" then kvraftctl member remove {member}, empty {path}, and add the member again"
+        "the member can start, but a file it keeps for recovery is corrupt. Back up the running "
+        f"cluster now; then run kvraftctl member remove {member}, empty {path}, and add the member "
+        "again"
     )
 
 
@@ -401,7 +407,9 @@ def _format_member_ids(info: BackupInfo) -> str:
 def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings) -> int:
     files = PosixFiles()
     if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
-        return _fail(f"{flags.data_dir} holds a member already; give another --data-dir")
+        return _fail(
+            f"cannot restore: {flags.data_dir} already contains a member; choose another --data-dir"
+        )
     with mark_incomplete(files, flags.data_dir):
         verified = new_cluster.verify_backup(files, flags.file)
         restored = new_cluster.restored_cluster(
@@ -417,7 +425,7 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     _print_table(
         [
             ("keys", f"{verified.summary.keys}, etcd index {verified.etcd_index}"),
-            ("before", f"cluster {format_id(verified.info.cluster_id)}"),
+            ("source cluster", format_id(verified.info.cluster_id)),
             *(
                 ("member", f"{format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
                 for info in restored.members
@@ -426,9 +434,13 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     )
     others = [info.name for info in restored.members if info.name != settings.name]
     if others:
-        _print(f"restore the same file with the same --initial-cluster as {', '.join(others)}, too")
+        _print(
+            f"next, restore the same file with the same --initial-cluster on {', '.join(others)}"
+        )
     elif "initial-cluster" not in settings.given:
-        _print_error("note: this is a cluster of one; for several members give --initial-cluster")
+        _print_error(
+            "note: this is a single-member cluster; use --initial-cluster for more members"
+        )
     return 0
 
 

@@ -29,7 +29,7 @@ from kvraft.lib.net.addresses import path_prefix
 if TYPE_CHECKING:
     from kvraft.lib.output_file import OutputFile, Write
 
-BACKUP_READ_TIMEOUT_S: Final = 60  # a member that is silent for this long will not resume
+BACKUP_READ_TIMEOUT_S: Final = 60  # a member that is unresponsive for this long will not resume
 
 Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""
@@ -38,7 +38,7 @@ NO_QUORUM: Final = "no quorum"
 
 
 class DownloadFailed(KvraftError):
-    """No member sent a backup; the text says why."""
+    """No member sent a backup; the message has the reasons."""
 
 
 class BackupSource(NamedTuple):
@@ -140,9 +140,9 @@ def _describe_error_response(status: int, body: bytes, user: str) -> str:
     if status == 401 and user:
         return f"{text}; the name or password is wrong, or the user lacks the role root"
     if status == 401:
-        return f"{text}; auth is on: give --user root"
+        return f"{text}; auth is enabled: use --user root"
     if status == 404:
-        return "this server makes no backups (is it the client URL of a kvraft member?)"
+        return "this server does not support backups; use the client URL of a kvraft member"
     if "timed out" in text or "leader" in text:
         return f"{NO_QUORUM}: {text}"
     return f"{status}: {text}"

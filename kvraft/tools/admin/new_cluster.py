@@ -49,15 +49,17 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
         found = summarize(_feed_and_yield(state.chunks(), restorer))
         store = Store(restorer.finish())
     except CorruptSnapshot as error:
-        advice = "this file cannot be used: take an older backup"
+        advice = "this file cannot be used: restore an older backup"
         raise Corrupt(path, 0, str(error), advice) from error
     finally:
         state.close()
     info = state.info
     if info.etcd_index not in (None, store.index):
-        raise Corrupt(path, 0, "the head tells another etcd index than the keys", "take another")
+        raise Corrupt(
+            path, 0, "the etcd index in the header does not match the keys", "use another backup"
+        )
     if not (info.meta.index and info.meta.term):
-        raise Corrupt(path, 0, "nothing had been written yet", "start a new cluster instead")
+        raise Corrupt(path, 0, "the backup contains no log entry", "start a new cluster instead")
     return VerifiedBackup(info, found, store.index)
 
 

@@ -424,8 +424,8 @@ def test_ignition_reports_that_it_fetches_nothing(tmp_path, capsys):
     document = {"ignition": {"version": "2.0.0", "config": config}}
     render(tmp_path, json.dumps(document))
     assert capsys.readouterr().err.splitlines() == [
-        "not applied: ignition.config.append: other documents are not fetched",
-        "not applied: ignition.config.replace: other documents are not fetched",
+        "not applied: ignition.config.append: fetching other documents is not supported",
+        "not applied: ignition.config.replace: fetching other documents is not supported",
     ]
 
 

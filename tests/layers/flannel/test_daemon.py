@@ -82,11 +82,11 @@ async def test_routes_follow_the_leases(store, kernel, tmp_path, caplog):
         await until(lambda: kernel.state == [fourth])
         await passes(kernel)
     assert kernel.state == [fourth]  # a restart interrupts nothing
-    no_lease = "is no lease and does not count:"
+    no_lease = "which is not a valid lease:"
     invalid = [line for line in caplog.messages if no_lease in line]
     assert invalid == [
-        f"{SUBNETS}/notes {no_lease} its name is no subnet, such as 10.5.34.0-24",
-        f"{SUBNETS}/10.5.3.0-24 {no_lease} its value is no JSON object",
+        f"ignoring {SUBNETS}/notes, {no_lease} its name is not a subnet such as 10.5.34.0-24",
+        f"ignoring {SUBNETS}/10.5.3.0-24, {no_lease} its value is not a JSON object",
     ]
 
 
@@ -215,7 +215,7 @@ async def test_a_renewal_that_fails_is_repeated(store, tmp_path, monkeypatch, ca
         await store.set(key, "by mistake")
         await until(daemon.done)
     assert "Error renewing lease (trying again in 1 min): no answer" in caplog.text
-    assert "its lease was overwritten: its value is no JSON object" in caplog.text
+    assert "its lease was overwritten: its value is not a JSON object" in caplog.text
 
 
 async def test_an_existing_device_is_kept_if_it_fits(store, tmp_path, caplog):
@@ -324,9 +324,9 @@ async def test_a_lasting_refusal_of_the_store_is_logged_once(
     monkeypatch.setattr(store, "watch", refuse_first)
     async with running(store, kernel, given(tmp_path)):
         await until(lambda: kernel.state == [ROUTE])
-    assert [line for line in caplog.messages if "the leases can" in line] == [
-        "the leases cannot be watched (trying again): not now",
-        "the leases can be watched again",
+    assert [line for line in caplog.messages if "the leases" in line] == [
+        "cannot watch the leases (retrying): not now",
+        "resumed watching the leases",
     ]
 
 

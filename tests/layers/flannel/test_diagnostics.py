@@ -73,10 +73,14 @@ BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
 @pytest.mark.parametrize(
     ("changes", "text", "remedy"),
     [
-        ({"forwards_packets": False}, "forwards no packets", "sysctl -w net.ipv4.ip_forward"),
+        ({"forwards_packets": False}, "forwarding is disabled", "sysctl -w net.ipv4.ip_forward"),
         ({"forward_rules": HALF_OPEN}, "drops forwarded", "FORWARD -d 10.5.0.0/16 -j ACCEPT"),
-        ({"config": MOVED, "entries": VIA_UDP}, "is 10.6.0.0/16 now, and this host", "restart"),
-        ({"devices": OTHERS}, "eth0, but eth1 leads to 192.168.77.2, 192.168.77.3", "-iface eth1"),
+        ({"config": MOVED, "entries": VIA_UDP}, "is now 10.6.0.0/16, but this host", "restart"),
+        (
+            {"devices": OTHERS},
+            "eth0, but eth1 has the route to 192.168.77.2, 192.168.77.3",
+            "-iface eth1",
+        ),
         ({"devices": NO_ROUTE}, "there is no route to 192.168.77.2", "ip route add"),
         (
             {"interfaces": [interface("eth1", "10.5.0.0/14")]},
@@ -90,7 +94,7 @@ BARE = {"entries": [], "listing": WELL.listing._replace(leases=(lease(2, 2),))}
         (BARE, "the kernel does not have 10.5.2.0/24 via", "systemctl restart"),
         (facts(lease(2, 2)), "this host has no lease", "systemctl restart"),
         (facts(lease(1, 1), lease(2, 2), lease(3, 2)), "2 leases have the public IP", "-iface"),
-        (facts(lease(1, 1), lease(2, 2, "")), "its backend is udp", "see to 192.168.77.2"),
+        (facts(lease(1, 1), lease(2, 2, "")), "its backend is udp", "check 192.168.77.2"),
     ],
 )
 def test_each_fault_has_a_remedy(changes, text, remedy):

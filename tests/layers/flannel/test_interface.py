@@ -43,13 +43,13 @@ def test_choice(names, patterns, name, address):
     ("default", "names", "patterns", "text"),
     [
         ("", [], [], "Unable to find default route; choose one with -iface"),
-        ("eth0", ["eth9"], ["wlan"], "regexes provided: there are lo, eth0, eth1,"),
+        ("eth0", ["eth9"], ["wlan"], "regexes provided: available: lo, eth0, eth1,"),
         ("eth0", ["lo"], [], "failed to find IPv4 address for interface lo"),
         ("eth0", ["127.0.0.1"], [], "failed to find IPv4 address for interface lo"),
         ("eth0", ["eth3"], [], "failed to find IPv4 address for interface eth3"),
         ("eth0", ["eth4"], [], "failed to determine MTU for 10.9.0.1 interface eth4"),
-        ("eth0", [], ["("], "is no regular expression"),
-        ("eth0", [], ["[[:^digit:]]"], "[:^digit:] is none of [:alnum:], [:alpha:], [:digit:]"),
+        ("eth0", [], ["("], "is not a valid regular expression"),
+        ("eth0", [], ["[[:^digit:]]"], "[:^digit:] is not one of [:alnum:], [:alpha:], [:digit:]"),
     ],
 )
 def test_no_choice(default, names, patterns, text):

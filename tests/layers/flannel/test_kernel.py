@@ -87,8 +87,8 @@ def use(monkeypatch, make):
 @pytest.mark.parametrize(
     ("code", "text"),
     [
-        (errno.EOPNOTSUPP, "operation not supported; try `modprobe vxlan`; without it, the"),
-        (errno.EPERM, "operation not permitted; run as root or with CAP_NET_ADMIN; without,"),
+        (errno.EOPNOTSUPP, "operation not supported; run `modprobe vxlan`, or use the"),
+        (errno.EPERM, "operation not permitted; run as root or with CAP_NET_ADMIN; only the"),
         (errno.ENETUNREACH, "network is unreachable"),
     ],
 )
@@ -116,7 +116,7 @@ async def test_an_interrupted_list_is_read_again(monkeypatch):
         assert await kernel.default_device() == socket.if_indextoname(1)
     monkeypatch.setattr(Busy, "opened", -MAX_DUMP_ATTEMPTS)
     async with Kernel() as kernel:
-        with pytest.raises(KernelError, match="changes all the time"):
+        with pytest.raises(KernelError, match="keeps changing"):
             await kernel.default_device()
 
 
@@ -133,6 +133,6 @@ async def test_a_device_has_one_daemon(monkeypatch):
     async with Kernel() as second:
         async with Kernel() as first:
             first.claim(device)
-            with pytest.raises(KernelError, match=f"another kvraft-flanneld works on {device}"):
+            with pytest.raises(KernelError, match=f"another kvraft-flanneld is using {device}"):
                 second.claim(device)
         second.claim(device)

@@ -86,10 +86,10 @@ def test_a_wrong_lease_is_named_and_takes_its_subnet():
     assert listing.leases == (Lease(subnet(3), Attributes(IPv4Address("192.168.77.3")), 60, 7),)
     assert listing.taken == (subnet(1), subnet(2), subnet(3), subnet(4))
     assert {key.rpartition("/")[2]: reason for key, reason in listing.invalid.items()} == {
-        "notes": "its name is no subnet, such as 10.5.34.0-24",
-        "10.5.1.0-24": "its value is no JSON object",
-        "10.5.2.0-24": "its PublicIP is no IPv4 address",
-        "10.5.4.0-24": "its value is no JSON object",
+        "notes": "its name is not a subnet such as 10.5.34.0-24",
+        "10.5.1.0-24": "its value is not a JSON object",
+        "10.5.2.0-24": "its PublicIP is not an IPv4 address",
+        "10.5.4.0-24": "its value is not a JSON object",
     }
 
 

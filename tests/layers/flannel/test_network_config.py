@@ -134,8 +134,8 @@ DECODING = "Error registering network: error decoding"
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("{}", "Error fetching backend: unknown backend type:  (there are"),
-        ('{"Type": "nope"}', "Error fetching backend: unknown backend type: nope (there are"),
+        ("{}", "Error fetching backend: unknown backend type:  (supported:"),
+        ('{"Type": "nope"}', "Error fetching backend: unknown backend type: nope (supported:"),
         ('{"Type": "udp", "Port": "x"}', f"{DECODING} UDP backend config: Port must be"),
         ('{"Type": "vxlan", "VNI": 16777216}', f"{DECODING} VXLAN backend config: VNI must be"),
         ('{"Type": "vxlan", "GBP": 1}', f"{DECODING} VXLAN backend config: GBP must be"),

@@ -95,9 +95,9 @@ def test_leases_that_cannot_be_reached_are_named():
     assert list(found.skipped.values()) == [
         "its backend is host-gw, not vxlan",
         "its backend is udp, not vxlan",
-        "error decoding subnet lease JSON: VtepMAC is missing or no MAC",
+        "error decoding subnet lease JSON: VtepMAC is missing or invalid",
         f"another host has the same VtepMAC {MAC}",
-        "it is outside of 10.5.0.0/16",
+        "it is outside 10.5.0.0/16",
         "it overlaps this host's subnet 10.5.1.0/24",
     ]
 

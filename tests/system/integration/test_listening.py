@@ -101,5 +101,5 @@ def test_the_flags_of_etcd_0_4(tmp_path: Path) -> None:
 def test_the_check_finds_nothing_wrong(tmp_path: Path) -> None:
     check = "import sys; from kvraft.main import main; main(sys.argv[1:])"
     found = ipv4_only.run_there(tmp_path, check, "--check", "--data-dir", str(tmp_path / "d"))
-    assert "http://localhost:2379 can be listened at" in found
-    assert "http://localhost:2380 can be listened at" in found
+    assert "Can listen on http://localhost:2379" in found
+    assert "Can listen on http://localhost:2380" in found

@@ -135,14 +135,14 @@ def test_from_the_first_installation_to_the_purge(debian: Debian) -> None:
 
     # purged, without a person to ask, and with one who says yes
     output = debian.do(apt("purge kvraft"))
-    assert "still in /var/lib/kvraft" in output
+    assert "kept in /var/lib/kvraft" in output
     assert debian.run("ls /etc/kvraft")[0] != 0
     debian.do("test -d /var/lib/kvraft/member")
     debian.do(apt("install ./kvraft.deb"))
     terminal = Terminal(
         ROOT, os.environ, shlex.join(debian.command("sh", "-c", apt("purge kvraft", "teletype")))
     )
-    wait_until("it asks", lambda: "They are in" in "\n".join(terminal.peek()))
+    wait_until("it asks", lambda: "The data is in" in "\n".join(terminal.peek()))
     terminal.type("yes")
     wait_until("the data is gone", lambda: debian.run("ls /var/lib/kvraft")[0] != 0)
     terminal.close()
