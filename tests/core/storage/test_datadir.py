@@ -456,7 +456,7 @@ def test_a_snapshot_damaged_while_running_is_rejected_when_read(disk: FakeDisk) 
         list(storage.read_snapshot(model.snapshot))
     other = model.snapshot._replace(membership=MEMBERS._replace(learners=(9,)))
     disk.put(f"{SNAP}/{name}", whole)
-    with pytest.raises(Corrupt, match="differs"):
+    with pytest.raises(Corrupt, match="does not match the log"):
         list(storage.read_snapshot(other))
     storage.close()
 
