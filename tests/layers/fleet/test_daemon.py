@@ -139,7 +139,7 @@ async def test_a_bad_unit_does_not_affect_others(world, one, caplog):
     messages = [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
     assert sorted(messages) == [
         "cannot load bad.service: no ExecStart",
-        "could not start worse.service: no",
+        "cannot start worse.service: no",
     ]
 
 

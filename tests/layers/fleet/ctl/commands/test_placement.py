@@ -111,8 +111,8 @@ def test_a_unit_that_cannot_leave(fleet):
     assert ran.err.splitlines() == [
         "aaaaaaaa still has units, and accepts no new units until drain --undo:",
         (
-            f"  a.service: bbbbbbbb does not match MachineID= {A}; cccccccc does not match "
-            f"MachineID= {A}"
+            f"  a.service: bbbbbbbb does not match MachineID={A}; cccccccc does not match "
+            f"MachineID={A}"
         ),
     ]
     assert ran.code == 1
