@@ -33,7 +33,7 @@ def connector_dialer(
         except aiohttp.ClientConnectorError as error:
             raise error.os_error from error
         transport, connection = pooled.transport, factory()
-        assert transport is not None, "it has just been made"
+        assert transport is not None, "a new connection has a transport"
         connection.on_close = pooled.close
         transport.set_protocol(connection)
         connection.connection_made(transport)

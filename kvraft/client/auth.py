@@ -162,7 +162,7 @@ class Auth:
 
 def _name_list(names: Sequence[str]) -> list[str]:
     if isinstance(names, str):  # it would be taken as a sequence of characters
-        raise TypeError(f"a sequence of names is needed, not the text {names!r}")
+        raise TypeError(f"expected a sequence of names, not the string {names!r}")
     return list(names)
 
 

@@ -73,7 +73,7 @@ class BackgroundLoop:
             )
         if self._in_loop_thread():
             raise RuntimeError(
-                "cannot use a client or node in its own callback: it would wait for itself"
+                "cannot use a client or node in its own callback: the call would deadlock"
             )
         if not self._loop_threads and not self.closed:
             self._start()

@@ -1,11 +1,11 @@
-"""A lock on one given key: the client that wrote the key holds it, and keeps it alive.
+"""A lock on a well-known key, held by the client that wrote the key and keeps refreshing it.
 
-A `Lock` makes its own keys. A claim is for a key whose name and value other applications rely on,
-such as a role that different implementations compete for. Waiters are not served in order.
+A `Lock` generates its own keys. A claim is for a key whose name and value other applications rely
+on, such as a role that different implementations compete for. Waiters are not served in order.
 `kvraft.client.lock` explains what a TTL does and does not guarantee.
 
-The value identifies the holder, so each client needs its own. A client that finds its own value
-resumes that key, which an earlier process or a request with a lost response has written. With
+The value identifies the holder, so it must be unique to each client. A client that finds its own
+value resumes that key, which an earlier process or a request with a lost response has written. With
 `resume=False` it waits for such a key as for any other, so clients may share a value. Refreshes and
 deletes are conditional on the modified index, so they never affect another client's key.
 """
@@ -44,7 +44,7 @@ def outranks_none(_value: str) -> bool:
 
 
 class Claim(MutexBase):
-    """A lock on one given key; made by `client.claim(key, value, ttl=30)`. Used like a `Lock`:
+    """A lock on a fixed key; created by `client.claim(key, value, ttl=30)`. Use it like `Lock`:
 
         async with client.claim("/roles/scheduler", "host-7", ttl=10):
             ...  # interrupted, with LockLost, if the key is lost
@@ -113,7 +113,7 @@ class _ClaimedKey:
         return self._lease.lost_keys.get(self.key, "")
 
     def remaining_s(self) -> float:
-        """Return for how many seconds the key is certainly still ours."""
+        """Return the seconds for which the key is guaranteed to remain ours."""
         return self._lease.remaining_s(self.key)
 
     async def acquire(self, *, wait: bool = True) -> bool:
@@ -143,8 +143,8 @@ class _ClaimedKey:
             async with asyncio.timeout(RELEASE_TIMEOUT_S):
                 await self._delete_if_ours()
         except (ClientError, TimeoutError) as error:
-            why = str(error) or "no answer in time"
-            log.warning("claim %s: the key is left to its TTL: %s", self.key, why)
+            why = str(error) or "no response in time"
+            log.warning("cannot release the claim %s; its key will expire: %s", self.key, why)
 
     def _report_loss(self) -> None:
         if self.on_lost is not None:

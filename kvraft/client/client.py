@@ -1,4 +1,4 @@
-"""The asyncio client of a cluster that speaks the v2 API, be it kvraft or etcd 2.x and 3.4.
+"""The asyncio client of the v2 API, for kvraft and etcd.
 
     async with kvraft.Client(["http://10.0.0.1:2379", "http://10.0.0.2:2379"]) as client:
         await client.set("/config/color", "blue")
@@ -46,24 +46,24 @@ DEFAULT_ENDPOINT: Final = "http://127.0.0.1:2379"
 
 
 class Client(KeyMethods):
-    """A connection to a cluster, for use within one event loop.
+    """An asyncio client of a cluster, for use within one event loop.
 
     `endpoints` are client URLs of members or proxies, as a sequence or a comma-separated string.
-    `timeout_s` applies to one call with all its attempts, `connect_timeout_s` to one connection,
-    and `attempt_timeout_s`, if given, to one attempt. The first DNS lookup of the hosts does not
-    count: it may add 10 s while a name server is dead. With `sync_endpoints` the members' client
-    URLs are fetched before the first call and once a minute; the given endpoints stay as a
-    fallback.
+    `timeout_s` limits a call including its retries, `connect_timeout_s` a connection attempt, and
+    `attempt_timeout_s`, if given, a request to one endpoint. The first DNS lookup is excluded, and
+    can add 10 s if a name server is unreachable. With `sync_endpoints` the members' client URLs are
+    fetched before the first call and once a minute; the given endpoints remain as a fallback.
 
-    TLS: either a context, or files (`ca_file` verifies the servers instead of the system's CAs;
-    `cert_file` and `key_file` are the client certificate). Credentials go only to the endpoints and
-    the members' own URLs, never to another server by a redirect, and never from https to http.
+    For TLS, pass either a context or files. `ca_file` verifies the servers instead of the system's
+    CAs; `cert_file` and `key_file` are the client certificate for mutual TLS. Credentials are sent
+    only to the endpoints and the members' advertised URLs. They never follow a redirect to another
+    server, or from https to http.
 
-    `rng` makes the choice of endpoints repeatable. Deprecated: `connector`, of aiohttp, makes the
-    connections if it is given; it is not closed with the client.
+    `rng` makes the choice of endpoints reproducible. `connector` is deprecated: it is an aiohttp
+    connector that opens the connections, and is not closed with the client.
 
-    Text is UTF-8. A value that is not comes back with U+FFFD instead of each bad byte, as the
-    servers send it; values may be given as bytes.
+    Values may be text, which is sent as UTF-8, or bytes. Servers return U+FFFD for each byte that
+    is not valid UTF-8.
     """
 
     def __init__(
@@ -337,8 +337,8 @@ class Client(KeyMethods):
             self._dispatcher = Dispatcher(self._http, self._endpoints, self._timeouts, self._rng)
         elif loop is not self._loop:
             raise RuntimeError(
-                "a Client belongs to the event loop that used it first; "
-                "make one for each loop, or use SyncClient"
+                "cannot use this Client here: it belongs to the event loop that used it first; "
+                "create one per loop, or use SyncClient"
             )
         return self._dispatcher
 
@@ -356,7 +356,7 @@ class Client(KeyMethods):
 def _authorization(username: str | None, password: str | None) -> str:
     if username is None:
         if password is not None:
-            raise ValueError("a password is given, but no username")
+            raise ValueError("cannot use a password without a username")
         return ""
     return basic_authorization(username, password or "")
 
@@ -367,10 +367,10 @@ def _tls_context(
     """Return the TLS context, or None for the default. Raises ValueError, OSError, ssl.SSLError."""
     if tls is not None:
         if ca_file or cert_file or key_file:
-            raise ValueError("give either a TLS context or files, not both")
+            raise ValueError("pass either a TLS context or TLS files, not both")
         return tls
     if key_file and not cert_file:
-        raise ValueError("key_file is given, but no cert_file")
+        raise ValueError("cannot use key_file without cert_file")
     if not (ca_file or cert_file):
         return None
     for path in filter(None, (ca_file, cert_file, key_file)):

@@ -52,7 +52,7 @@ class _Call:
     def outcome_unknown_error(self, url: str, text: str) -> OutcomeUnknown:
         request = self.request
         return OutcomeUnknown(
-            f"{request.method} {_path(request)} may have been executed, or may yet be: "
+            f"{request.method} {_path(request)} may have been executed, or may still be: "
             f"{url}: {text}"
         )
 

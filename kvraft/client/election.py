@@ -36,13 +36,13 @@ class Leader:
 
 
 class Election(LockBase):
-    """An election to campaign in or only to follow; made by `client.election(name, value, ttl=30)`.
+    """An election to campaign in or to observe; created by `client.election(name, value, ttl=30)`.
 
         async with client.election("scheduler", "host-7") as leadership:
             ...  # leading; interrupted, with LockLost, if the leadership is lost
 
         async for leader in client.election("scheduler").observe():
-            print(leader.value if leader else "nobody leads")
+            print(leader.value if leader else "no leader")
 
     The leadership is held like a lock. Tasks and threads that campaign with one object take turns.
     """
@@ -68,7 +68,7 @@ class Election(LockBase):
     async def campaign(self, *, timeout_s: float | None = None) -> Self:
         """Wait until this candidate leads. Raises the same errors as `Lock.acquire`."""
         if self._observes_only:
-            raise TypeError("a candidate's value is a str, not NoneType")
+            raise TypeError("a candidate's value must be a str, not NoneType")
         await self._acquire(timeout_s)
         return self
 

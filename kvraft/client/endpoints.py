@@ -53,9 +53,11 @@ def normalize_url(text: str) -> str:
             f"the endpoint {shown!r} is not of the form http://host:port: {error}"
         ) from None
     if parts.scheme not in ("http", "https"):
-        raise ValueError(f"the endpoint {text!r} is neither http nor https")
+        raise ValueError(f"the endpoint {text!r} must use http or https")
     if parts.username is not None or parts.password is not None:
-        raise ValueError("an endpoint holds credentials; give them as username and password")
+        raise ValueError(
+            "an endpoint must not contain credentials; pass them as username and password"
+        )
     if not parts.hostname or parts.query or parts.fragment:
         raise ValueError(f"the endpoint {text!r} is not of the form http://host:port")
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
@@ -96,7 +98,7 @@ class Endpoints:
         """Replace the list. Endpoints that stay keep their order and their failures."""
         normalized = list(dict.fromkeys(normalize_url(url) for url in urls))
         if not normalized:
-            raise ValueError("no endpoint is given")
+            raise ValueError("at least one endpoint is required")
         added = [url for url in normalized if url not in self._states]
         self._rng.shuffle(added)
         self._order = [url for url in self._order if url in normalized] + added
@@ -146,5 +148,5 @@ def attempt_budget_s(
 def format_failures(problems: Sequence[tuple[str, str]]) -> str:
     """Join the (URL, message) pairs of failed attempts into one message, without duplicates."""
     if not problems:
-        return "the time was up before any endpoint was asked"
+        return "timed out before any endpoint was tried"
     return "; ".join(f"{url}: {text}" for url, text in dict.fromkeys(problems))

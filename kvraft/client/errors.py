@@ -169,7 +169,7 @@ def fork_error_text(pid: int) -> str:
         return ""
     return (
         f"process {os.getpid()} is a fork of {pid}, which owns the connections and locks; "
-        "make a new client or node after the fork"
+        "create a new client or node after the fork"
     )
 
 

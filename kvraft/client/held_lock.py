@@ -1,6 +1,6 @@
 """The base classes of locks, claims and elections: hold a key, detect its loss, guard a block.
 
-A claim is a lock on one given key; the leadership of an election is a lock, too.
+A claim is a lock on a well-known key; the leadership of an election is a lock, too.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from kvraft.client.refresher import RETRY_PAUSE_S, KeyOwners
 
 WARN_INTERVAL_S: Final = 60  # between warnings while a lock cannot reach the cluster
 
-CANCEL_MESSAGE: Final = "the place was lost"  # message of the cancellation
+CANCEL_MESSAGE: Final = "the lock was lost"  # message of the cancellation
 
 CALLING_THREAD: Final[ContextVar[object]] = ContextVar("calling_thread")
 """The thread on whose behalf a task acquires. If it is unset, the task itself is the caller."""
@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 
 
 class KeyRefresher(Protocol):
-    """Keeps a key alive, and knows until when it certainly lives; a `Refresher`, for instance."""
+    """Keeps a key alive, and tracks its earliest possible expiry; for example a `Refresher`."""
 
     key: str
     lost: asyncio.Event
@@ -47,7 +47,7 @@ class KeyRefresher(Protocol):
         """Why the key was lost."""
 
     def remaining_s(self) -> float:
-        """Return for how many seconds the key certainly lives."""
+        """Return the key's guaranteed remaining lifetime in seconds."""
 
 
 class Contender(Protocol):
@@ -75,7 +75,7 @@ class LockBase:
     that share one object take turns.
     """
 
-    _noun = "place"  # what messages call this object
+    _noun = "lock"  # what messages call this object
 
     def __init__(self, contender: Contender, directory: str) -> None:
         self.directory = directory
@@ -100,11 +100,11 @@ class LockBase:
 
     @property
     def held(self) -> bool:
-        """Whether the lock is certainly held at this moment, according to the local clock."""
+        """Whether the lock is guaranteed to be held now, according to the local clock."""
         return self.remaining_s() > 0
 
     def remaining_s(self) -> float:
-        """Return how many seconds the lock is certainly held even if all further refreshes fail."""
+        """Return how many seconds the lock remains held even if all further refreshes fail."""
         refresher = self._contender.refresher
         return refresher.remaining_s() if self._held and refresher is not None else 0.0
 
@@ -134,7 +134,7 @@ class LockBase:
         return index
 
     def check(self) -> None:
-        """Raise LockLost unless the lock is certainly held at this moment."""
+        """Raise LockLost unless the lock is guaranteed to be held now."""
         if not self.held:
             raise LockLost(self._loss_message())
 
@@ -145,7 +145,9 @@ class LockBase:
         reject_fork(self._pid)
         caller = CALLING_THREAD.get(asyncio.current_task())
         if caller is self._holder or caller in self._waiters:
-            raise RuntimeError(f"the {self._noun} {self.directory} is in use: it is not reentrant")
+            raise RuntimeError(
+                f"the {self._noun} {self.directory} cannot be acquired twice: it is not reentrant"
+            )
         self._key_owners.add(self)
         wait = timeout_s is None or timeout_s > 0
         limit = asyncio.timeout(timeout_s if wait else None)
@@ -171,10 +173,13 @@ class LockBase:
         if aborted and self._key_owners.closed:
             raise RuntimeError("the client was closed")
         if aborted:
-            raise LockLost(f"the {self._noun} {self.directory} was given up while waiting for it")
+            raise LockLost(
+                f"stopped waiting for the {self._noun} {self.directory}: the attempt was withdrawn"
+            )
         if not acquired:
             cause = f"; last error: {self._last_error}" if self._last_error else ""
-            raise LockTimeout(f"the {self._noun} {self.directory}: not within {timeout_s} s{cause}")
+            what = f"{self._noun} {self.directory}"
+            raise LockTimeout(f"timed out after {timeout_s} s waiting for the {what}{cause}")
 
     async def _acquire_with_retries(self, wait: bool) -> bool:
         """With `wait`, retry during outages, and log them: a wrong URL looks the same."""

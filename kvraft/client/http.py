@@ -147,7 +147,7 @@ class Http:
                 head.close()
             if head.status == _SEE_OTHER and request.changes:
                 # 303 means "applied, see this URL", which no v2 server sends.
-                raise AttemptFailed(f"a change was answered with 303 to {location}", sent=True)
+                raise AttemptFailed(f"unexpected 303 redirect of a write to {location}", sent=True)
             try:
                 before, url = url, redirect_url(url, location)
             except ValueError as error:
@@ -155,7 +155,7 @@ class Http:
             if is_downgrade(before, url):
                 with_credentials = False
                 if has_password(request.target, request.body):
-                    text = f"{url}: a password would go there in clear text"
+                    text = f"cannot redirect to {url}: it would send a password in clear text"
                     raise AttemptFailed(text, sent=False)
         raise AttemptFailed(f"more than {MAX_REDIRECTS} redirects", sent=False)
 
@@ -182,7 +182,7 @@ def _split_url(url: str) -> tuple[str, str]:
 def basic_authorization(username: str, password: str) -> str:
     """Build a Basic Authorization header value. Raises ValueError for a colon in the name."""
     if ":" in username:
-        raise ValueError("a user name cannot hold a colon")
+        raise ValueError("a user name cannot contain a colon")
     return basic_auth(f"{username}:{password}", errors="strict")
 
 
@@ -200,13 +200,13 @@ def error_text(error: BaseException) -> str:
     if alert := remote_alert(cause):
         return alert
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return f"the server's certificate is not good: {cause.verify_message}"
+        return f"cannot verify the server's certificate: {cause.verify_message}"
     if is_not_tls(cause):
-        return "the server speaks no TLS; is it an http:// URL?"
+        return "the server does not use TLS; try an http:// URL"
     if isinstance(cause, ssl.SSLError):
         return f"TLS: {cause.reason or cause}"
     if isinstance(cause, OSError) and cause.errno and cause.errno > 0:
         return os.strerror(cause.errno).lower()
     if isinstance(cause, TimeoutError):
-        return "no answer in time"
+        return "no response in time"
     return str(cause) or type(cause).__name__

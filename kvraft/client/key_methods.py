@@ -196,7 +196,7 @@ class KeyMethods(KeyOperations):
         directory: str = ELECTIONS,
         clock: Clock = boot_time,
     ) -> Election:
-        """Return an election, to campaign in with `value` or only to follow; see `Election`."""
+        """Return an election, for campaigning with `value` or for observing; see `Election`."""
         return self._track(Election(self, name, value, ttl=ttl, directory=directory, clock=clock))
 
     def lease(self, ttl: int, *, clock: Clock = boot_time) -> Lease:

@@ -42,7 +42,7 @@ log = logging.getLogger(__name__)
 
 
 class _LeasedKey:
-    """One key of a lease: the version that is ours, and until when it certainly lives."""
+    """One key of a lease: our version of it, and the earliest time at which it can expire."""
 
     __slots__ = ("deadline_s", "refresh_task", "node", "index_unknown")
 
@@ -54,7 +54,7 @@ class _LeasedKey:
 
 
 class Lease:
-    """Keys with one TTL, kept alive together; made by `client.lease(ttl)`.
+    """Keys with one TTL, kept alive together; created by `client.lease(ttl)`.
 
         async with client.lease(10) as lease:
             await lease.set("/services/web/host-7", "10.0.0.7:80")
@@ -88,7 +88,7 @@ class Lease:
         return tuple(self._keys)
 
     def remaining_s(self, key: str) -> float:
-        """Return how many seconds a key certainly lives even if all refreshes fail; 0 if lost."""
+        """Return a key's guaranteed remaining lifetime in seconds; 0 if the key is lost."""
         leased = self._keys.get(stored_key(key))
         return 0.0 if leased is None else max(0.0, leased.deadline_s - self._clock())
 
@@ -132,7 +132,7 @@ class Lease:
         reason = self.lost_keys[key]
         sent_s = self._clock()
         result = await self._operations.create(key, self._lost_values[key], ttl=self.ttl)
-        log.info("lease: %s is back; %s", key, reason)
+        log.info("lease: restored %s, which was lost: %s", key, reason)
         return self._start_refreshing(result, sent_s)
 
     def detach(self, key: str) -> None:
@@ -160,7 +160,7 @@ class Lease:
         try:
             await self.revoke()
         except ClientError as error:
-            log.warning("lease: keys are left to their TTL: %s", error)
+            log.warning("lease: cannot delete its keys; they will expire: %s", error)
 
     def _close(self) -> Awaitable[None]:
         """Mark all keys as lost, and delete them; see `KeyOwner`."""
@@ -244,7 +244,7 @@ class Lease:
         except (OutcomeUnknown, ReadFailed, TimeoutError):
             pass
         except ClientError as error:
-            log.warning("lease: %s is not refreshed: %s", key, error)
+            log.warning("lease: cannot refresh %s: %s", key, error)
         else:
             leased.node = result.node
             leased.index_unknown = False
@@ -253,14 +253,14 @@ class Lease:
         return False
 
     async def _is_still_ours(self, leased: _LeasedKey) -> bool:
-        """Read which version of a key is there; if it is not ours, the key is lost."""
+        """Read a key and return whether it is still our version; if not, mark it as lost."""
         try:
             node = (await self._operations.get(leased.node.key, quorum=True)).node
         except KeyNotFound:
             self._mark_lost(leased, "it has expired or was deleted")
             return False
         if node.created_index != leased.node.created_index or node.value != leased.node.value:
-            self._mark_lost(leased, "somebody else has changed it")
+            self._mark_lost(leased, "another client has changed it")
             return False
         leased.node = node
         leased.index_unknown = False

@@ -34,7 +34,7 @@ LOCKS = "/_locks"
 
 
 class Lock(MutexBase):
-    """A lock; made by `client.lock(name, ttl=30)`.
+    """A lock; created by `client.lock(name, ttl=30)`.
 
         async with client.lock("migration", ttl=10) as lock:
             await storage.write(data, fence=lock.fencing_index)

@@ -84,7 +84,7 @@ class QueueEntry:
         self._create_task: asyncio.Task[Result] | None = None
         # when the first create with an unknown outcome was sent, until that is resolved
         self._unresolved_create_s: float | None = None
-        # whether a key of ours may exist, or come to exist, beside that of the refresher
+        # whether a key of ours other than the refresher's may exist, now or later
         self._may_have_duplicates = False
 
     async def acquire(self, *, wait: bool = True) -> bool:
@@ -128,8 +128,10 @@ class QueueEntry:
                     await self._delete(refresher.key)
                 await self._delete_duplicates()
         except (ClientError, TimeoutError) as error:
-            why = str(error) or "no answer in time"
-            log.warning("queue %s: the place is left to its TTL: %s", self._directory, why)
+            why = str(error) or "no response in time"
+            log.warning(
+                "cannot leave the queue %s; this client's key will expire: %s", self._directory, why
+            )
         finally:
             if self._create_task is not None:
                 self._create_task.cancel()
@@ -253,12 +255,12 @@ class QueueEntry:
                     await self._delete(node.key)
 
     async def _delete(self, key: str) -> None:
-        """Delete one of our keys; repeating that is harmless, as its name is never used again."""
+        """Delete one of our keys. This is idempotent, since the name is never reused."""
         while True:
             try:
                 with contextlib.suppress(KeyNotFound):
                     await self._operations.delete(key)
                 return
             except (DidNotHappen, OutcomeUnknown) as error:
-                log.info("queue %s: deleting %s: %s", self._directory, key, error)
+                log.info("queue %s: cannot delete %s, retrying: %s", self._directory, key, error)
                 await asyncio.sleep(RETRY_PAUSE_S)

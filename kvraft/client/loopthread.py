@@ -169,7 +169,7 @@ class Iteration(Generic[T]):
 
     async def _fetch_next(self, timeout_s: float | None) -> object:
         if self._fetch_task is not None:
-            raise RuntimeError("another thread waits for the next item already")
+            raise RuntimeError("another thread is already waiting for the next item")
         self._fetch_task = asyncio.current_task()
         try:
             async with asyncio.timeout(timeout_s):

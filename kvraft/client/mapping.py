@@ -29,7 +29,7 @@ WRITE_VISIBLE_TIMEOUT_S: Final = 0.5  # until the watch shows a write; normally 
 
 
 class SharedMapping(Mapping[str, Any]):
-    """A dictionary of JSON values; made by `client.mapping(directory)`.
+    """A dictionary of JSON values; created by `client.mapping(directory)`.
 
         async with client.mapping("/settings") as settings:
             await settings.set("colour", {"r": 1})
@@ -124,7 +124,9 @@ class SharedMapping(Mapping[str, Any]):
 
     def _key(self, name: str) -> str:
         if not isinstance(name, str) or "/" in name or name[:1] in ("", "_") or name in (".", ".."):
-            raise ValueError(f"{name!r} has to be a name without `/` that does not begin with `_`")
+            raise ValueError(
+                f"invalid name {name!r}: use a string without `/` that does not begin with `_`"
+            )
         return self._prefix + name
 
     def _encode(self, name: str, value: Any) -> tuple[str, str]:
@@ -132,14 +134,14 @@ class SharedMapping(Mapping[str, Any]):
         try:
             return key, json.dumps(value, allow_nan=False)
         except TypeError as error:
-            raise TypeError(f"the value of {key} has to be JSON: {error}") from None
+            raise TypeError(f"the value of {key} must be JSON: {error}") from None
 
     def _decode(self, name: str, text: str) -> Any:
         try:
             return json.loads(text)
         except ValueError:
             text = text[:EXCERPT_BYTES]
-            raise ValueError(f"{self._prefix}{name} has to be JSON, not {text!r}") from None
+            raise ValueError(f"{self._prefix}{name} must be JSON, not {text!r}") from None
 
     def _describe(self, kind: str) -> str:
         try:
@@ -154,8 +156,8 @@ class SharedMapping(Mapping[str, Any]):
         stopped = task is None or (task.done() and task is self._watch_task)
         if (forked := fork_error_text(self._pid)) or stopped:
             cause = task.exception() if task and task.done() and not task.cancelled() else None
-            why = forked or cause or "the mapping is not open, or its client is closed"
-            text = f"the copy of {self._prefix} is not kept current here: {why}"
+            why = forked or cause or "it is not open, or its client is closed; use `async with`"
+            text = f"cannot use the mapping {self._tree.root}: {why}"
             raise RuntimeError(text) from cause
         return self._texts
 

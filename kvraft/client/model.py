@@ -1,7 +1,7 @@
-"""The values that a client returns: nodes, results of operations, events of watches.
+"""The types that a client returns: nodes, results of operations, and watch events.
 
-They are the same from a server, from an embedded member and from a test cluster. The names are
-those of the v2 documents in Python's spelling. (etcd-2.3.8.md, section 5.)
+Servers, embedded members and test clusters all produce the same types. Field names are those of the
+v2 API, in snake case. (etcd-2.3.8.md, section 5.)
 """
 
 from __future__ import annotations
@@ -88,10 +88,10 @@ class WatchEvent:
 
 @dataclass(frozen=True, slots=True)
 class Resync:
-    """Events are no longer available; this is the state that replaces them.
+    """The current state, which a watch yields initially or instead of events that it has missed.
 
-    `node` is the watched key from a linearizable read, with everything below it if the watch is
-    recursive, or None if it does not exist. The next event's index is above `index`.
+    `node` is the watched key from a linearizable read, with its subtree if the watch is recursive,
+    or None if the key does not exist. The next event's index is above `index`.
     """
 
     node: KeyNode | None

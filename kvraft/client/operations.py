@@ -118,7 +118,7 @@ class KeyOperations(Protocol):
 
 
 Derive = Callable[[str | None], Value | None]
-"""The new value, given the old one or None if there is no key; None leaves the key as it is."""
+"""Maps the old value (None if the key is missing) to the new one (None to write nothing)."""
 
 _JITTER: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, random.Random]] = WeakKeyDictionary()
 

@@ -1,7 +1,7 @@
-"""Which cluster a command connects to, according to etcdctl's flags and variables.
+"""Resolves etcdctl's flags and environment variables to endpoints and TLS files.
 
 `kvraftctl` and `kvraft backup` parse their command lines differently, but both resolve them here.
-Loaded by every `kvraftctl` command, so it imports as little as possible.
+Every `kvraftctl` command loads this module, so it imports as little as possible.
 """
 
 from __future__ import annotations

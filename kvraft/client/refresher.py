@@ -69,7 +69,7 @@ class Refresher:
         self._task: asyncio.Task[None] | None = None
 
     def remaining_s(self) -> float:
-        """Return for how many seconds the key certainly lives."""
+        """Return the key's guaranteed remaining lifetime in seconds."""
         return 0.0 if self.lost.is_set() else max(0.0, self.deadline_s - self._clock())
 
     def start(self) -> None:
@@ -96,7 +96,7 @@ class Refresher:
         except KeyNotFound:
             self.mark_lost("the key has expired or was deleted")
         except (ClientError, TimeoutError) as error:
-            self._last_error = str(error) or "no answer in time"
+            self._last_error = str(error) or "no response in time"
             self._next_refresh_s = self._clock() + max(REFRESH_RETRY_MIN_S, self._interval_s / 4)
         else:
             self._last_error = ""

@@ -52,10 +52,10 @@ def clean_key(key: str) -> str:
     must not escape its directory.
     """
     if not isinstance(key, str):
-        raise TypeError(f"a key is a str, not {type(key).__name__}")
+        raise TypeError(f"a key must be a str, not {type(key).__name__}")
     parts = [part for part in key.split("/") if part]
     if "." in parts or ".." in parts:
-        raise ValueError(f"the key {key!r} has a component '.' or '..', which no key can have")
+        raise ValueError(f"invalid key {key!r}: '.' and '..' are not allowed as components")
     trailing = "/" if parts and key.endswith("/") else ""
     return "/" + "/".join(parts) + trailing
 
@@ -76,13 +76,13 @@ def value_bytes(value: Value) -> bytes:
     if isinstance(value, bytes):
         return value
     if not isinstance(value, str):
-        raise TypeError(f"a value is a str or bytes, not {type(value).__name__}")
+        raise TypeError(f"a value must be a str or bytes, not {type(value).__name__}")
     return value.encode("utf-8", "surrogateescape")
 
 
 def _format_ttl(ttl: int) -> str:
     if isinstance(ttl, bool) or not isinstance(ttl, int):
-        raise TypeError(f"a TTL is a whole number of seconds, not {ttl!r}")
+        raise TypeError(f"a TTL must be a whole number of seconds, not {ttl!r}")
     if ttl < 0:
         raise ValueError(f"a TTL cannot be negative: {ttl}")
     return str(ttl)
@@ -90,9 +90,9 @@ def _format_ttl(ttl: int) -> str:
 
 def _format_index(name: str, index: int) -> str:
     if isinstance(index, bool) or not isinstance(index, int):
-        raise TypeError(f"{name} is a whole number, not {index!r}")
+        raise TypeError(f"{name} must be a whole number, not {index!r}")
     if index <= 0:
-        raise ValueError(f"{name} is at least 1, not {index}")
+        raise ValueError(f"{name} must be at least 1, not {index}")
     return str(index)
 
 
@@ -175,9 +175,9 @@ def compare_and_swap(
 
 
 def _conditions(prev_value: Value | None, prev_index: int | None) -> dict[str, str]:
-    # Without a condition the server would take it for an ordinary write.
+    # Without a condition the server would treat it as an ordinary write.
     if prev_value is None and prev_index is None:
-        raise ValueError("nothing to compare with: give prev_value, prev_index or both")
+        raise ValueError("nothing to compare with: pass prev_value, prev_index or both")
     return {} if prev_index is None else {"prevIndex": _format_index("prev_index", prev_index)}
 
 
@@ -235,7 +235,7 @@ def change(method: str, target: str, document: object = None, *, new: bool = Fal
 def name_target(route: str, name: str) -> str:
     """Return the path of a user, role or member, whose name may hold any character but a slash."""
     if not name or "/" in name or name in (".", ".."):
-        raise ValueError(f"not a name: {name!r}")
+        raise ValueError(f"invalid name {name!r}: it cannot be empty, '.' or '..', or contain '/'")
     return f"{route}/{quote(name, safe='', errors='surrogateescape')}"
 
 

@@ -95,7 +95,7 @@ def parsing(response: ApiResponse, changes: bool = False) -> Iterator[None]:
         yield
     except InvalidResponse as error:
         kind = OutcomeUnknown if changes else ReadFailed
-        raise kind(f"the answer of {response.endpoint} makes no sense: {error}") from error
+        raise kind(f"invalid response from {response.endpoint}: {error}") from error
 
 
 def header_number(headers: Mapping[str, str], name: str) -> int:
@@ -179,7 +179,7 @@ def result_of(response: ApiResponse) -> Result:
     check_accepted(response)
     headers = response.headers
     return Result(
-        *_parse(response.body, "an answer of the keys API"),
+        *_parse(response.body, "a response of the keys API"),
         header_number(headers, INDEX_HEADER),
         header_number(headers, _RAFT_INDEX),
         header_number(headers, _RAFT_TERM),
@@ -226,7 +226,7 @@ def document_of(response: ApiResponse, route: str = "") -> dict[str, Any]:
     try:
         document = json.loads(response.body)
     except (ValueError, RecursionError) as error:
-        raise InvalidResponse(f"no JSON: {_excerpt(response.body)}") from error
+        raise InvalidResponse(f"not JSON: {_excerpt(response.body)}") from error
     if not isinstance(document, dict):
         raise InvalidResponse(f"not an object: {_excerpt(response.body)}")
     return document

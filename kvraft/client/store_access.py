@@ -1,4 +1,4 @@
-"""Makes a daemon's client of the store from the daemon's flags."""
+"""Creates a daemon's store client from the daemon's flags."""
 
 from __future__ import annotations
 
@@ -45,13 +45,15 @@ class StoreAccess:
         named = {user for _, user in parts if user[0]}
         if len(named) > 1 and not self.username:
             names = " and ".join(sorted(name for name, _ in named))
-            raise InvalidStoreSettings(f"the store's URLs have several users: {names}; give one")
+            raise InvalidStoreSettings(
+                f"the endpoint URLs contain several users: {names}; use only one"
+            )
         urls = [url for url, _ in parts]
         safe = without_downgrades([url for url, user in parts if user[0]], urls)
         if safe != urls and not self.username:
             clear = next(url for url in urls if url not in safe)
             raise InvalidStoreSettings(
-                f"the password in an https URL would go to {clear} in clear text"
+                f"the password of an https URL would be sent to {clear} in clear text"
             )
         given = self.username, self.password
         username, password = given if self.username or not named else named.pop()

@@ -1,4 +1,4 @@
-"""The synchronous client: the same names and arguments, for programs without an event loop.
+"""The blocking client: the API of `Client`, for applications without an event loop.
 
     with kvraft.SyncClient("http://10.0.0.1:2379") as client:
         client.set("/config/color", "blue")
@@ -6,9 +6,9 @@
             for event in events:
                 ...
 
-It runs the asyncio client in a background thread and waits for it, so a connection is kept
-between calls and several threads may share one client. Ctrl-C cancels the call that is waited for;
-a change that was in flight then may have happened, as with OutcomeUnknown.
+It runs the asyncio client in a background thread, so connections persist between calls and several
+threads may share one client. Ctrl-C cancels the current call; a write that was in flight may still
+have been applied, as with OutcomeUnknown.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class SyncKeyOperations(SyncProxy[KeyMethods]):
     def election(
         self, name: str, value: str = "", *, ttl: int = 30, directory: str = ELECTIONS
     ) -> SyncElection:
-        """Return an election, to campaign in with `value` or only to follow; see `Election`."""
+        """Return an election, for campaigning with `value` or for observing; see `Election`."""
         election = self._wrapped.election(name, value, ttl=ttl, directory=directory)
         return SyncElection(self._portal, election)
 
@@ -121,9 +121,9 @@ class SyncAuth(SyncProxy[Auth]):
 
 
 class SyncClient(SyncKeyOperations, PortalOwner):
-    """A connection to a cluster for programs without an event loop; arguments as for `Client`.
+    """A blocking client of a cluster; the arguments are those of `Client`.
 
-    Threads and signal handlers may share one. Close it, or use it in a `with`; otherwise it is
+    Threads and signal handlers may share a client. Close it, or use it in a `with`; otherwise it is
     closed at exit, or once neither it nor any of its locks, leases, watches and mappings is
     referenced. After a fork, the child needs its own client. The callbacks of `scan`, `rewrite` and
     `claim` run in the client's thread.

@@ -34,7 +34,7 @@ class SyncLockBase(SyncProxy[H]):
 
     @property
     def held(self) -> bool:
-        """Whether the lock is certainly held at this moment, according to the local clock."""
+        """Whether the lock is guaranteed to be held now, according to the local clock."""
         return self._wrapped.held
 
     @property
@@ -53,11 +53,11 @@ class SyncLockBase(SyncProxy[H]):
         return self._wrapped.fencing_index
 
     def remaining_s(self) -> float:
-        """Return how many seconds the lock is certainly held even if all further refreshes fail."""
+        """Return how many seconds the lock remains held even if all further refreshes fail."""
         return self._wrapped.remaining_s()
 
     def check(self) -> None:
-        """Raise LockLost unless the lock is certainly held at this moment."""
+        """Raise LockLost unless the lock is guaranteed to be held now."""
         self._wrapped.check()
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
@@ -83,7 +83,7 @@ class SyncLockBase(SyncProxy[H]):
             raise
 
     def _release_with(self, release: Callable[[], Awaitable[None]]) -> None:
-        reject_fork(self._wrapped._pid)  # the caller must not believe that the lock is free
+        reject_fork(self._wrapped._pid)  # the caller must not assume that the lock is free
         self._portal.call_if_open(release)
 
     def __exit__(self, kind: type[BaseException] | None, *rest: object) -> None:
@@ -119,9 +119,9 @@ class SyncLock(SyncLockBase[MutexBase]):
 
 
 class SyncElection(SyncLockBase[Election]):
-    """A blocking election, to campaign in or only to follow the leader of; see `Election`.
+    """A blocking election, for campaigning or for observing the leader; see `Election`.
 
-    Made by `SyncClient.election`.
+    Created by `SyncClient.election`.
     """
 
     def campaign(self, *, timeout_s: float | None = None) -> Self:
@@ -144,7 +144,7 @@ class SyncElection(SyncLockBase[Election]):
 
 
 class SyncLease(SyncProxy[Lease]):
-    """Keys that are refreshed together; made by `SyncClient.lease`; see `Lease`."""
+    """Keys that are refreshed together; created by `SyncClient.lease`; see `Lease`."""
 
     @property
     def keys(self) -> tuple[str, ...]:
@@ -181,7 +181,7 @@ class SyncLease(SyncProxy[Lease]):
 
 
 class SyncMapping(MutableMapping[str, Any]):
-    """A dictionary that all clients share; made by `SyncClient.mapping`; see `SharedMapping`.
+    """A dictionary that all clients share; created by `SyncClient.mapping`; see `SharedMapping`.
 
     The local copy is kept current until its client is closed, or its `with` block ends.
     """

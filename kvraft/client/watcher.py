@@ -87,7 +87,7 @@ class OutageLogger:
         self._failed: dict[str, str] = {}
         self._reason = ""
         self._began_s = 0.0
-        self._timer: asyncio.TimerHandle | None = None  # from the beginning to the end
+        self._timer: asyncio.TimerHandle | None = None  # set for the duration of an outage
         self._logged = False
 
     def failed(self, url: str, error_text: str) -> None:
@@ -113,7 +113,7 @@ class OutageLogger:
             lasted_s = asyncio.get_running_loop().time() - self._began_s
             # A warning, too: a reader who saw the first line needs this one.
             url = self._endpoints.urls[0]
-            _log.warning("the store is back after %.0f s: %s answers", lasted_s, url)
+            _log.warning("the cluster is reachable again after %.0f s, at %s", lasted_s, url)
         self.close()
 
     def close(self) -> None:
@@ -123,7 +123,7 @@ class OutageLogger:
 
     def _log_begin(self) -> None:
         self._logged = True
-        _log.warning("the store is away, watches wait for it: %s", self._reason)
+        _log.warning("cannot reach the cluster; watches will retry: %s", self._reason)
 
 
 _CONNECTION_ERRORS: Final = (ConnectionLost, OSError, TimeoutError, ValueError)
@@ -186,7 +186,7 @@ class _Poll:
 
 
 class Watch:
-    """The changes of a key, or of everything below it; made by `Client.watch`.
+    """The changes of a key, or of everything below it; created by `Client.watch`.
 
     An asynchronous iterator of WatchEvent and Resync, for one task at a time; a context manager.
     A cancelled wait loses nothing: the next one resumes. So a watch ends only with `aclose`, with
@@ -206,9 +206,9 @@ class Watch:
         on_close: Callable[[Watch], None],
     ) -> None:
         if after_index is not None and (after_index < 0 or isinstance(after_index, bool)):
-            raise ValueError(f"after_index is a store's index, not {after_index!r}")
+            raise ValueError(f"after_index must be a non-negative integer, not {after_index!r}")
         if initial and after_index is not None:
-            raise ValueError("give either initial or after_index: the tree has an index of its own")
+            raise ValueError("pass either initial or after_index, not both")
         self._get_dispatcher = get_dispatcher
         self._key = requests.clean_key(key)
         self._recursive = recursive
@@ -283,7 +283,7 @@ class Watch:
             task.cancel()
             await asyncio.wait((task,))
             if not task.cancelled():
-                task.exception()  # asyncio would complain that it was not read
+                task.exception()  # otherwise asyncio logs it as never retrieved
         self._close_poll()
 
     async def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -292,7 +292,7 @@ class Watch:
         So a caller that waits with a timeout, however short, eventually gets each event.
         """
         if self._has_waiter:
-            raise RuntimeError("this watch is being waited for already")
+            raise RuntimeError("another task is already waiting on this watch")
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(work())
         task = self._task
@@ -363,7 +363,7 @@ class Watch:
             raise _EndpointFailed(url, str(error).rpartition(f"{url}: ")[2]) from error
 
     async def _quorum_read(self, url: str = "") -> tuple[KeyNode | None, int]:
-        """Read the watched node and the index linearizably; with `url`, there and not recursive."""
+        """Read the watched node and the index linearizably; with `url`, non-recursively there."""
         dispatcher = await self._get_dispatcher()
         request = requests.get(self._key, recursive=self._recursive and not url, quorum=True)
         if url:
@@ -403,7 +403,7 @@ class Watch:
                 # etcd's proxy holds back even the headers until there is an event.
                 dispatcher.poll_only_urls.add(url)
                 if self._problem or loop.time() >= self._last_success_s + IDLE_CHECK_MAX_S:
-                    await self._index_at(url)  # a stalled endpoint is just as silent
+                    await self._index_at(url)  # a stalled endpoint also sends no headers
                     self._report_success()
                 return None
             raise _EndpointFailed(url, str(error)) from error
@@ -416,7 +416,7 @@ class Watch:
         if self._cluster_id and poll.cluster_id and poll.cluster_id != self._cluster_id:
             poll.close()
             self._resync_reason = (
-                f"another cluster answers: {poll.cluster_id}, not {self._cluster_id}"
+                f"the cluster id changed from {self._cluster_id} to {poll.cluster_id}"
             )
             return None
         self._cluster_id = poll.cluster_id or self._cluster_id

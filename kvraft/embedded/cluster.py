@@ -90,14 +90,14 @@ class Links:
 
     def _memory_network(self) -> MemoryNetwork:
         if self._network is None:
-            raise ValueError("links over sockets cannot be blocked from inside the program")
+            raise ValueError("cannot block links between members that use peer_sockets")
         return self._network
 
     def _id(self, node: AnyNode) -> int:
         if isinstance(node, str):
             named = [candidate for candidate in self._nodes if candidate.name == node]
             if not named:
-                raise ValueError(f"no member is called {node!r}")
+                raise ValueError(f"unknown member {node!r}")
             node = named[0]
         if not node.id:
             raise ValueError(f"node {node.name!r} has not been started yet")
@@ -105,13 +105,13 @@ class Links:
 
 
 class Cluster:
-    """Several members in this program: for tests, and for trying things out.
+    """Several members in this process, for tests and experiments.
 
         async with kvraft.Cluster(3) as cluster:
             await cluster.leader().set("/a", "1")
 
-    The members talk to each other in memory, where `links` can be blocked; clients reach them by
-    real URLs, unless `sockets=False`. A new cluster is led by its first member.
+    The members communicate in memory, and `links` can partition them. Clients connect over TCP,
+    unless `sockets=False`. The first member leads a new cluster.
     """
 
     def __init__(
@@ -141,13 +141,15 @@ class Cluster:
         Raises ValueError for invalid arguments.
         """
         if size < 1:
-            raise ValueError(f"size: a cluster has at least one member, not {size}")
+            raise ValueError(f"size: must be at least 1, not {size}")
         if client_urls is not None and not sockets:
-            raise ValueError("client_urls: there are none without sockets")
+            raise ValueError("client_urls: requires sockets=True")
         if peer_urls is not None and not peer_sockets:
-            raise ValueError("peer_urls: there are none without peer_sockets")
+            raise ValueError("peer_urls: requires peer_sockets=True")
         if peer_sockets and data_dir is not None and peer_urls is None:
-            raise ValueError("peer_urls: a cluster with a data_dir needs the same ones each time")
+            raise ValueError(
+                "peer_urls: required with peer_sockets and data_dir, and must not change"
+            )
         names = [f"m{number}" for number in range(1, size + 1)]
         clients = _member_urls("client_urls", client_urls, sockets, size)
         peers = _member_urls("peer_urls", peer_urls, peer_sockets, size)
@@ -194,7 +196,7 @@ class Cluster:
         Members that were removed from the cluster are not started.
         """
         if any(node.running for node in self.nodes):
-            raise RuntimeError("the cluster is running already")
+            raise RuntimeError("the cluster is already running")
         nodes = [node for node in self.nodes if not self.is_removed(node)]
         try:
             await _await_all(node.take_addresses() for node in nodes)
@@ -216,7 +218,7 @@ class Cluster:
                 node.campaign(first=in_memory)
 
     async def stop(self) -> None:
-        """Stop all members at once; harmless if they are stopped."""
+        """Stop all members at once. Idempotent."""
         await _await_all(node.stop_without_transfer() for node in self.nodes)
 
     async def wait_ready(self, timeout_s: float | None = None) -> None:
@@ -261,7 +263,7 @@ class Cluster:
         """
         leading = [node for node in self.nodes if node.is_leader]
         if not leading:
-            raise LookupError("no member leads at the moment; wait_leader() waits for one")
+            raise LookupError("the cluster has no leader; call wait_leader() to wait for one")
         return max(leading, key=lambda node: node.running_member.status().term)
 
     async def wait_leader(
@@ -311,7 +313,7 @@ class Cluster:
         `settings` are the arguments of `Client`, except for endpoints and TLS. The client belongs
         to the application's event loop, and has to be closed.
         """
-        # Programs that call the members directly need no HTTP client.
+        # Imported lazily: applications that call the members directly need no HTTP client.
         from kvraft.client.client import Client
         from kvraft.embedded.memory_client import MemoryClient
 
@@ -340,7 +342,7 @@ class Cluster:
             await node.take_addresses()
             peer_url = node.peer_url or memory_peer_url(name)
             info = await leader.change_members(MemberChange(ChangeKind.ADD, 0, (peer_url,)))
-            assert info is not None, "an added member is shown"
+            assert info is not None, "adding a member returns it"
             members = leader.running_member.member.members()
             if node.peer_url is None:
                 node.join(Identity(info.id, leader.running_member.member.cluster_id), members)
@@ -387,7 +389,7 @@ def _member_urls(
     if given is None:
         return [ANY_PORT] * size
     if len(given) != size:
-        raise ValueError(f"{argument}: {len(given)} of them for {size} members")
+        raise ValueError(f"{argument}: got {len(given)} URLs for {size} members")
     return given
 
 

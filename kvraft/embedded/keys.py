@@ -105,7 +105,7 @@ class DirectKeys(KeyMethods):
         running = self.running_member
         target, _, query = request.target.partition("?")
         path = decode_path(target[_KEYS_PREFIX_LENGTH:].encode("ascii"))
-        assert path is not None, "the client's own quoting"
+        assert path is not None, "the client quoted this path"
         method = request.method
         try:
             params = parse_params(query.encode("ascii"), request.body or b"", method.encode())

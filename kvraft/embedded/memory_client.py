@@ -166,7 +166,7 @@ class PipeEnd(asyncio.Transport):
 def connect_protocols(
     loop: asyncio.AbstractEventLoop, client: asyncio.Protocol, server: asyncio.Protocol
 ) -> None:
-    """Connect two protocols, as if the first one had dialled the second one."""
+    """Connect two protocols as the client and the server of a connection."""
     near, far = PipeEnd(loop, client), PipeEnd(loop, server)
     near._other, far._other = far, near
     server.connection_made(far)

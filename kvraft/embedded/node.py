@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from kvraft.server.running_member import RunningMember
     from kvraft.server.transport.memory import MemoryNetwork
 
-# Without this, Python would print our warnings in programs that configure no logging.
+# Otherwise Python would print our warnings in applications that configure no logging.
 logging.getLogger("kvraft").addHandler(logging.NullHandler())
 
 _POLL_S = 0.001
@@ -170,7 +170,7 @@ class Node(DirectKeys):
         self._require_stopped()
         if isinstance(self._failed, NodeRemoved):
             raise StartFailed(
-                f"node {self.name!r} was removed from its cluster for good: add a new one"
+                f"cannot start node {self.name!r}: it was removed from its cluster; add a new one"
             )
         if self._running_member is not None:  # it has failed: release its resources
             await self.kill()
@@ -184,7 +184,7 @@ class Node(DirectKeys):
     async def begin(self, initial_cluster: Mapping[str, Sequence[str]] | None = None) -> None:
         """Start the member: step 2 of `start`. `initial_cluster` overrides the configured one."""
         self._require_stopped()
-        assert self._sockets is not None, "addresses come first"
+        assert self._sockets is not None, "take_addresses must be called first"
         self._starting = True
         self._failed = None
         try:
@@ -204,7 +204,7 @@ class Node(DirectKeys):
 
     def _require_stopped(self) -> None:
         if self.running or self._starting:
-            raise RuntimeError(f"node {self.name!r} is running already")
+            raise RuntimeError(f"node {self.name!r} is already running")
 
     def campaign(self, *, first: bool = False) -> None:
         """Let the initial members elect a leader at once: step 3 of `start`.
@@ -215,7 +215,7 @@ class Node(DirectKeys):
         self._running_member.campaign(first=first)
 
     async def stop(self) -> None:
-        """Drain requests, transfer leadership if this node leads, and stop; harmless if stopped."""
+        """Shut down gracefully: drain requests and transfer leadership. Idempotent."""
         await self._stop(transfer=True, abort=False)
 
     async def stop_without_transfer(self) -> None:
@@ -291,7 +291,7 @@ class Node(DirectKeys):
     def running_member(self) -> RunningMember:
         """See `DirectKeys.running_member`. Raises NodeFailed or NodeStopped."""
         if self._failed is not None:
-            raise NodeFailed(f"node {self.name!r} has ended: {self._failed}") from self._failed
+            raise NodeFailed(f"node {self.name!r} has failed: {self._failed}") from self._failed
         if self._running_member is None:
             raise NodeStopped(f"node {self.name!r} is not running")
         return self._running_member
@@ -304,8 +304,8 @@ class Node(DirectKeys):
             return cast("MakeMachine", machine)()
         if self._machine_used:
             raise StartFailed(
-                "state_machine: this one has been used; a node that is started again needs a "
-                "function that makes a new one"
+                "state_machine: cannot reuse this instance after a restart; pass a "
+                "function that creates a new one"
             )
         self._machine_used = True
         return cast("Machine", machine)
@@ -432,7 +432,7 @@ class Node(DirectKeys):
         to the application's event loop, and has to be closed. Unlike direct calls, its requests are
         subject to authentication and permissions.
         """
-        # Programs that call the node directly need no HTTP client.
+        # Imported lazily: applications that call the node directly need no HTTP client.
         from kvraft.embedded.memory_client import MemoryClient
 
         hosts = {memory_host(self.name): self.accept}
@@ -451,7 +451,7 @@ class Node(DirectKeys):
         """
         running = self.running_member
         if running.config.machine is None:
-            raise ValueError("this node was started without a state_machine")
+            raise ValueError("cannot submit a command: the node has no state_machine")
         done: asyncio.Future[Applied | Unavailable]
         done = asyncio.get_running_loop().create_future()
         payload = bytes(command) if isinstance(command, bytearray | memoryview) else command

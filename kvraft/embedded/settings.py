@@ -57,16 +57,16 @@ def validate(given: NodeSettings) -> NodeSettings:
     """Validate and normalize the settings. Raises ValueError, naming the argument."""
     name, members = given.name, given.initial_cluster
     if not isinstance(name, str) or not name:
-        raise ValueError("name: a node needs a name")
+        raise ValueError("name: must be a non-empty string")
     if given.initial_cluster_state not in ("new", "existing"):
         raise ValueError(
-            f"initial_cluster_state: {given.initial_cluster_state!r} is neither 'new' nor "
-            "'existing'"
+            f"initial_cluster_state: must be 'new' or 'existing', "
+            f"not {given.initial_cluster_state!r}"
         )
     if given.ui not in MODES:
-        raise ValueError(f"ui: {given.ui!r} is none of {', '.join(MODES)}")
+        raise ValueError(f"ui: must be one of {', '.join(MODES)}, not {given.ui!r}")
     if given.peer_url is not None and given.network is not None:
-        raise ValueError("peer_url: members of a network in memory have no addresses")
+        raise ValueError("peer_url: cannot be combined with an in-memory network")
     longest = server_settings.MAX_ELECTION_MS
     for argument, number, least, most in (
         ("tick_ms", given.tick_ms, 1, longest),
@@ -77,9 +77,9 @@ def validate(given: NodeSettings) -> NodeSettings:
             raise ValueError(f"{argument}: {number} is not between {least} and {most}")
     peer_url = _validate_url("peer_url", given.peer_url)
     if members and name not in members:
-        raise ValueError(f"initial_cluster: it does not name this node, {name!r}")
+        raise ValueError(f"initial_cluster: must include this node, {name!r}")
     if not members and given.initial_cluster_state == "existing" and given.network is None:
-        raise ValueError("initial_cluster: a node that joins has to know the members")
+        raise ValueError("initial_cluster: required to join an existing cluster")
     return given._replace(
         client_url=_validate_url("client_url", given.client_url),
         peer_url=peer_url,
@@ -103,7 +103,9 @@ def _validate_url(argument: str, text: str | None) -> str | None:
     except UrlError as error:
         raise ValueError(f"{argument}: {error}") from None
     if parse_address(url).scheme != "http":
-        raise ValueError(f"{argument}: {text}: TLS is the server's; a node speaks plain http")
+        raise ValueError(
+            f"{argument}: cannot use {text}: a node supports only http; for TLS, run a server"
+        )
     return url
 
 

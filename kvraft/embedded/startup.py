@@ -264,7 +264,9 @@ class NodeStarter:
                 return await open_member(settings, _no_tls, self.memory)
             if other := cluster_mismatch_warning(settings, opened.recovered, opened.store):
                 opened.storage.close()
-                raise StartFailed(f"{other}; give another data_dir, or the arguments of this one")
+                raise StartFailed(
+                    f"{other}; use another data_dir, or the arguments that it was created with"
+                )
             return opened
         except StartRefused as refused:
             if refused.__cause__ is not None:
@@ -341,4 +343,4 @@ async def _await_uncancellable(work: Coroutine[Any, Any, Any] | asyncio.Future[A
 
 
 def _no_tls() -> ssl.SSLContext:
-    raise HandshakeError("this member is not set up to dial https")
+    raise HandshakeError("an embedded member cannot connect to https peer URLs")

@@ -44,9 +44,9 @@ class NodeWatch:
         initial: bool,
     ) -> None:
         if after_index is not None and (after_index < 0 or isinstance(after_index, bool)):
-            raise ValueError(f"after_index is a store's index, not {after_index!r}")
+            raise ValueError(f"after_index must be a non-negative integer, not {after_index!r}")
         if initial and after_index is not None:
-            raise ValueError("give either initial or after_index: the tree has an index of its own")
+            raise ValueError("pass either initial or after_index, not both")
         self._node = node
         self._key = requests.clean_key(key)
         self._path = clean(self._key.encode("utf-8", "surrogateescape"))
@@ -166,7 +166,7 @@ class NodeWatch:
 
     async def _wait(self) -> None:
         if self._wakeup is not None:
-            raise RuntimeError("this watch is being waited for already")
+            raise RuntimeError("another task is already waiting on this watch")
         self._wakeup = asyncio.get_running_loop().create_future()
         try:
             await self._wakeup

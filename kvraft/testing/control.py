@@ -95,7 +95,7 @@ class ReservedPorts:
             try:
                 sock.bind((_HOST, port))
             except OSError as error:
-                why = f"cannot listen at {_HOST}:{port}: {error.strerror or error}"
+                why = f"cannot listen on {_HOST}:{port}: {error.strerror or error}"
                 raise OSError(error.errno, why) from error
             urls.append(f"http://{_HOST}:{sock.getsockname()[1]}")
         if not _LINUX:
@@ -134,7 +134,7 @@ class AsyncCluster:
     ) -> None:
         """Configure a cluster without starting it; the arguments are those of `Cluster`."""
         if size < 1:
-            raise ControlError(f"a cluster of {size} members: it needs at least one")
+            raise ControlError(f"cannot create a cluster of {size} members: it needs at least one")
         self._ports = [0] * size if ports is None else list(ports)
         self._data_dir = data_dir
         self._tick_ms = tick_ms
@@ -159,7 +159,7 @@ class AsyncCluster:
         Raises OSError for a port that is taken, and ControlError if they run already.
         """
         if any(node.running for node in self._nodes.values()):
-            raise ControlError("the cluster is running already")
+            raise ControlError("the cluster is already running")
         try:
             await self._start()
             await self.wait_leader()
@@ -169,7 +169,7 @@ class AsyncCluster:
 
     async def close(self) -> None:
         """Kill all members and release everything; a second call does nothing."""
-        for group in (self._observers, self._nodes):  # observers look for members until they end
+        for group in (self._observers, self._nodes):  # observers reconnect until they are stopped
             await asyncio.gather(*(one.kill() for one in group.values()))
         self._reserved_ports.close()
 
@@ -193,7 +193,7 @@ class AsyncCluster:
     def url(self, name: str) -> str:
         """Return the client URL of a member or observer."""
         url = self._node(name).client_url
-        assert url is not None, "all members here have one"
+        assert url is not None, "every member has a client URL"
         return url
 
     @property
@@ -222,7 +222,7 @@ class AsyncCluster:
         """Return the member that an observer follows; None if it has none or is not running."""
         observer = self._observers.get(name)
         if observer is None:
-            raise ControlError(f"there is no observer {name!r}")
+            raise ControlError(f"unknown observer {name!r}")
         return observer.source if observer.running else None
 
     def failure(self, name: str) -> str:
@@ -246,7 +246,7 @@ class AsyncCluster:
             return (await self._cluster.wait_leader(timeout_s)).name
         except TimeoutError:
             states = ", ".join(f"{name} {self.status(name).state}" for name in self._nodes)
-            raise NoLeader(f"nobody has come to lead within {timeout_s:g} s ({states})") from None
+            raise NoLeader(f"no leader was elected within {timeout_s:g} s ({states})") from None
 
     # --- observers -----------------------------------------------------------------------------
 
@@ -256,10 +256,10 @@ class AsyncCluster:
         It is up to date on return. Returns its name: o1, o2, ... Raises OSError for a port that is
         taken.
         """
-        from kvraft.testing.observer import Observer  # few clusters have any
+        from kvraft.testing.observer import Observer  # imported lazily: few clusters need it
 
         if len(self._observers) == MAX_OBSERVERS:
-            raise ControlError(f"a cluster has {MAX_OBSERVERS} observers at most")
+            raise ControlError(f"cannot add an observer: the limit is {MAX_OBSERVERS}")
         await self._admit_observers()
         name = f"o{len(self._observers) + 1}"
         (url,) = self._reserved_ports.reserve([port])
@@ -294,7 +294,9 @@ class AsyncCluster:
                         await asyncio.sleep(_POLL_S)
         except TimeoutError:
             late = ", ".join(behind)
-            raise ControlError(f"not up to date within {timeout_s:g} s: {late}") from None
+            raise ControlError(
+                f"observers did not catch up within {timeout_s:g} s: {late}"
+            ) from None
 
     def _reachable_members(self, name: str) -> list[Node]:
         """Return the members that an observer is not cut off from."""
@@ -388,7 +390,7 @@ class AsyncCluster:
         for name in named:
             self._node(name)
         if len(set(named)) < len(named):
-            raise ControlError("a member can be in one group only")
+            raise ControlError("a member can be in only one group")
         nodes = self._all_nodes()
         rest = tuple(name for name in nodes if name not in named)
         sides = tuple(group for group in (*requested, rest) if group)
@@ -416,7 +418,9 @@ class AsyncCluster:
         real time. Without a majority, nothing expires until there is one again.
         """
         if not 0 <= seconds <= ADVANCE_MAX_S:
-            raise ControlError(f"time cannot be advanced by {seconds:g} seconds")
+            raise ControlError(
+                f"cannot advance time by {seconds:g} seconds: the range is 0 to {ADVANCE_MAX_S:,}"
+            )
         self._clock.advance(round(seconds * _NANOS_PER_S))
         while self._has_majority():
             await self.wait_leader()
@@ -464,7 +468,7 @@ class AsyncCluster:
         try:
             await cluster.start()
         except StartFailed as error:
-            if isinstance(error.__cause__, OSError):  # another program listened there first
+            if isinstance(error.__cause__, OSError):  # another process bound the port first
                 raise error.__cause__ from None
             raise
 
@@ -475,7 +479,7 @@ class AsyncCluster:
         node = self._nodes.get(name) or self._observers.get(name)
         if node is None:
             known = ", ".join(self._all_nodes())
-            raise ControlError(f"there is no member {name!r}; there are {known}")
+            raise ControlError(f"unknown member {name!r}; choose from {known}")
         return node
 
     async def _name_or_leader(self, name: str | None) -> str:
@@ -487,13 +491,13 @@ class AsyncCluster:
 
     def _require_member(self, node: Node | Observer) -> None:
         if self._is_removed(node):
-            raise ControlError(f"{node.name} was removed from the cluster, and stays out")
+            raise ControlError(f"{node.name} was removed from the cluster and cannot rejoin")
 
     def _running_node(self, name: str) -> Node | Observer:
         node = self._node(name)
         self._require_member(node)
         if not node.running:
-            raise ControlError(f"{name} does not run")
+            raise ControlError(f"{name} is not running")
         return node
 
     def _is_active(self, one: Node | Observer) -> bool:

@@ -45,7 +45,12 @@ LATE_S = 2.5  # the delay before a late request is applied
 
 
 class Fault(enum.Enum):
-    """A fault of one operation."""
+    """A fault of one operation.
+
+    `REFUSED`: the request is never sent. `LOST`: it is sent, but never arrives. `UNANSWERED`: it is
+    applied, but the response is lost. `LATE`: it is applied after the caller has timed out. `SLOW`:
+    it succeeds after a delay.
+    """
 
     REFUSED = "never sent; the caller is told"
     LOST = "never arrives; nobody knows"
@@ -95,14 +100,14 @@ class FakeKeys(KeyMethods):
             if fault is Fault.LATE and changes:
                 self._apply_later(action)
             await asyncio.sleep(CALLER_TIMEOUT_S)
-            raise OutcomeUnknown("no answer") if changes else ReadFailed("no answer")
+            raise OutcomeUnknown("no response") if changes else ReadFailed("no response")
         if fault is Fault.SLOW:
             await asyncio.sleep(CALLER_TIMEOUT_S / 2)
         self.expire()
         result = action()
         if fault is Fault.UNANSWERED:
             await asyncio.sleep(CALLER_TIMEOUT_S)
-            raise OutcomeUnknown("no answer") if changes else ReadFailed("no answer")
+            raise OutcomeUnknown("no response") if changes else ReadFailed("no response")
         if fault is Fault.SLOW:
             await asyncio.sleep(CALLER_TIMEOUT_S / 2)
         await asyncio.sleep(LATENCY_S)
@@ -217,7 +222,7 @@ class FakeKeys(KeyMethods):
         form = (request.body or b"").decode("ascii")
         params = dict(parse_qsl(f"{query}&{form}", keep_blank_values=True))
         if "dir" in params:
-            raise DidNotHappen("this store of a test holds files only")
+            raise DidNotHappen("FakeKeys does not support directory operations")
         if request.method == "DELETE":
             return await self._run_with_fault(f"delete {key}", lambda: self._delete(key, params))
         if request.method == "POST":

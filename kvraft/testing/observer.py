@@ -79,7 +79,7 @@ class Observer:
             await server.stop()
 
     async def kill(self) -> None:
-        """Stop at once; harmless if it does not run."""
+        """Stop immediately. Idempotent."""
         if self._server is not None:
             self._server.abort()
         await self.stop()

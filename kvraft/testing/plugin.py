@@ -113,7 +113,7 @@ def kvraft_once(
             try:
                 return json.dumps(result)
             except TypeError as error:
-                raise TypeError(f"the result of {name!r} has to be JSON: {error}") from None
+                raise TypeError(f"the result of {name!r} must be JSON: {error}") from None
 
         unique = f"{worker.get('testrunuid', '')}/{name}"
         if _CHANNEL in worker:
@@ -144,7 +144,9 @@ def _once_in(directory: Path, name: str, compute: Callable[[], str]) -> str:
 def _once_at_controller(requests: Any, name: str, compute: Callable[[], str]) -> str:
     """Like `_once_in`, on a remote worker. The controller sends the text, or None to request it."""
     if os.getpid() != _PID:
-        raise RuntimeError("cannot use kvraft_once in a fork of a remote worker: call it before")
+        raise RuntimeError(
+            "cannot use kvraft_once in a fork of a remote worker; call it before forking"
+        )
     channel = requests.gateway.newchannel()
     with contextlib.closing(channel):
         requests.send((name, channel))

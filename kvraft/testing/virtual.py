@@ -1,4 +1,4 @@
-"""An event loop whose time jumps to the next timer as soon as nothing else can be done."""
+"""An event loop in virtual time, which jumps to the next timer whenever all tasks are waiting."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class _Selector(selectors.DefaultSelector):
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         ready: list[tuple[selectors.SelectorKey, int]] = super().select(0)
         if not ready and timeout is None:
-            raise AssertionError("every task waits, and no timer is set: this would never end")
+            raise AssertionError("deadlock: every task is waiting, and no timer is set")
         if not ready and timeout:
             self.loop.now_s += timeout
         return ready

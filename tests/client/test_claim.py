@@ -88,7 +88,7 @@ async def test_what_another_has_written_stays() -> None:
     claim = await claim_on(keys, "me").acquire()
     keys.put("set", KEY, "them", None)
     await claim.lost.wait()
-    with pytest.raises(LockLost, match="somebody else has changed it"):
+    with pytest.raises(LockLost, match="another client has changed it"):
         claim.check()
     await claim.release()
     assert keys.nodes[KEY].value == "them"

@@ -114,7 +114,7 @@ async def test_after_silence(name: str) -> None:
         assert (await client.get("/a")).value == "1"  # there was time left for the other one
         assert (len(bad.seen), len(good.seen)) == (1, 1)
     async with two(SILENT[name], timeout_s=0.2) as (bad, good, client):
-        with pytest.raises(OutcomeUnknown, match="no answer in time"):
+        with pytest.raises(OutcomeUnknown, match="no response in time"):
             await client.set("/a", "1")
         assert (len(bad.seen), len(good.seen)) == (1, 0)
 

@@ -86,7 +86,7 @@ def test_another_list_keeps_what_is_known() -> None:
     endpoints.failed(B, 0)  # an answer that comes late
     endpoints.succeeded(B)
     assert endpoints.urls == [A, C]
-    with pytest.raises(ValueError, match="no endpoint"):
+    with pytest.raises(ValueError, match="at least one endpoint"):
         endpoints.replace([])
 
 

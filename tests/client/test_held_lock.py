@@ -143,7 +143,7 @@ async def test_not_in_time(kind: str) -> None:
     first, second = (KINDS[kind](keys, number) for number in range(2))
     await first.acquire()
     began_s = now()
-    with pytest.raises(LockTimeout, match=f"^the {kind} /.*: not within 1.5 s"):
+    with pytest.raises(LockTimeout, match=f"^timed out after 1.5 s waiting for the {kind} /"):
         await second.acquire(timeout_s=1.5)
     assert 1.5 <= now() - began_s < 1.6
     assert not await second.try_acquire()
@@ -262,6 +262,6 @@ async def test_resigning_ends_a_campaign() -> None:
         campaign = asyncio.create_task(candidate.campaign())
         await asyncio.sleep(1)
         await candidate.resign()
-        with pytest.raises(LockLost, match="given up"):
+        with pytest.raises(LockLost, match="was withdrawn"):
             await campaign
         assert keys.keys() == [leader.key]

@@ -80,7 +80,7 @@ async def test_a_password_never_goes_from_https_to_http(authority: Authority) ->
             assert await client.sync() == []
             assert client.endpoints == [server.url]
             server.act = to(clear.url + "/v2/auth/users/al")
-            with pytest.raises(DidNotHappen, match="a password would go there in clear text"):
+            with pytest.raises(DidNotHappen, match="it would send a password in clear text"):
                 await client.auth.set_password("al", "secret")
     assert clear.seen
     assert not any("authorization" in asked.headers for asked in clear.seen)

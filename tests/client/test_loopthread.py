@@ -76,7 +76,7 @@ def test_a_call_from_its_own_thread_would_never_end(portal: Portal) -> None:
     async def nested() -> int:
         return portal.call(add, 1, b=2)
 
-    with pytest.raises(RuntimeError, match="wait for itself"):
+    with pytest.raises(RuntimeError, match="would deadlock"):
         portal.call(nested)
 
 
@@ -163,4 +163,4 @@ def test_a_fork_is_told(portal: Portal) -> None:
         finally:
             portal.close()  # neither waits nor fails
 
-    assert "make a new client or node after the fork" in raised_in_fork(use)
+    assert "create a new client or node after the fork" in raised_in_fork(use)

@@ -106,9 +106,9 @@ def test_they_agree_after_more_changes_than_a_server_keeps(
 async def test_names_that_cannot_be(name: Any) -> None:
     keys = FakeKeys()
     async with SharedMapping(keys, "/s") as settings:
-        with pytest.raises(ValueError, match="has to be a name without `/`"):
+        with pytest.raises(ValueError, match="use a string without `/`"):
             await settings.set(name, 1)
-        with pytest.raises(ValueError, match="has to be a name without `/`"):
+        with pytest.raises(ValueError, match="use a string without `/`"):
             await settings.delete(name)
         assert name not in settings
     assert keys.keys() == []
@@ -118,7 +118,7 @@ async def test_names_that_cannot_be(name: Any) -> None:
 async def test_values_that_are_no_json() -> None:
     keys = FakeKeys()
     async with SharedMapping(keys, "/s") as settings:
-        with pytest.raises(TypeError, match="the value of /s/a has to be JSON: .* set "):
+        with pytest.raises(TypeError, match="the value of /s/a must be JSON: .* set "):
             await settings.set("a", {1})
         with pytest.raises(ValueError, match="JSON"):
             await settings.set("a", float("nan"))
@@ -128,7 +128,7 @@ async def test_values_that_are_no_json() -> None:
         await settings.set("a", 1)
         assert list(settings) == ["by-hand", "a"]
         assert "by-hand" in settings
-        with pytest.raises(ValueError, match="/s/by-hand has to be JSON, not 'green'"):
+        with pytest.raises(ValueError, match="/s/by-hand must be JSON, not 'green'"):
             settings["by-hand"]
 
 
@@ -146,11 +146,11 @@ async def test_a_write_that_fails_shows_nothing() -> None:
 @VIRTUAL
 async def test_nothing_stale_is_read() -> None:
     settings = SharedMapping(FakeKeys(), "/s")
-    with pytest.raises(RuntimeError, match="the copy of /s/ is not kept current here"):
+    with pytest.raises(RuntimeError, match="cannot use the mapping /s: "):
         len(settings)
     async with settings:
         assert len(settings) == 0
-    with pytest.raises(RuntimeError, match="the copy of /s/ is not kept current here"):
+    with pytest.raises(RuntimeError, match="cannot use the mapping /s: "):
         len(settings)
     assert len(asyncio.all_tasks()) == 1
 
@@ -159,7 +159,7 @@ def test_a_closed_client_has_no_copy(url: str, root: str) -> None:
     with SyncClient(url) as client:
         settings = client.mapping(root)
         assert len(settings) == 0
-    with pytest.raises(RuntimeError, match="not kept current here"):
+    with pytest.raises(RuntimeError, match="cannot use the mapping"):
         len(settings)
 
 
@@ -167,7 +167,7 @@ def test_a_fork_has_no_copy(url: str, root: str) -> None:
     with SyncClient(url) as client, client.mapping(root) as settings:
         settings["a"] = 1
         raised = raised_in_fork(lambda: settings["a"])
-        assert "not kept current here" in raised
+        assert "cannot use the mapping" in raised
         assert "is a fork of" in raised
         assert settings["a"] == 1
 

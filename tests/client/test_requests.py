@@ -92,7 +92,7 @@ def test_what_is_no_value_never_empties_a_key(value: object) -> None:
         partial(requests.compare_and_swap, "/a", prev_index=7),
     ):
         with pytest.raises(
-            TypeError, match=f"a value is a str or bytes, not {type(value).__name__}"
+            TypeError, match=f"a value must be a str or bytes, not {type(value).__name__}"
         ):
             ask(value=value)
 
@@ -141,7 +141,7 @@ def test_refreshing_keeps_the_value() -> None:
 def test_names_are_one_component() -> None:
     assert requests.name_target("/v2/auth/users", "jo ü?") == "/v2/auth/users/jo%20%C3%BC%3F"
     for name in ("", "a/b", ".", ".."):
-        with pytest.raises(ValueError, match="not a name"):
+        with pytest.raises(ValueError, match="invalid name"):
             requests.name_target("/v2/auth/users", name)
 
 

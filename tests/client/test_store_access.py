@@ -23,10 +23,10 @@ async def test_unusable_store_settings_are_named(tmp_path):
     missing = str(tmp_path / "none.pem")
     assert missing in await _refusal(StoreAccess(["https://127.0.0.1:2379"], ca_file=missing))
     assert "two:1" in await _refusal(StoreAccess(["ftp://two:1"]))
-    assert "no endpoint" in await _refusal(StoreAccess([]))
+    assert "at least one endpoint" in await _refusal(StoreAccess([]))
     users = ["http://me:a@one:1", "http://you:b@two:1"]
     assert await _refusal(StoreAccess(users)) == (
-        "the store's URLs have several users: me and you; give one"
+        "the endpoint URLs contain several users: me and you; use only one"
     )
 
 
@@ -44,7 +44,7 @@ async def test_a_user_in_the_endpoints_logs_in():
 
 
 async def test_a_password_in_an_https_url_does_not_go_to_an_http_one():
-    text = "the password in an https URL would go to http://b:1 in clear text"
+    text = "the password of an https URL would be sent to http://b:1 in clear text"
     assert await _refusal(StoreAccess(["https://al:pw@a:1", "http://b:1"])) == text
     for endpoints in (["https://al:pw@a:1", "https://b:1"], ["http://al:pw@a:1", "https://b:1"]):
         await StoreAccess(endpoints).client().close()

@@ -185,7 +185,7 @@ def test_keys_that_are_not_clean(url: str, root: str) -> None:
         lease.set(f"{key}/leased/", "1")
         lease.detach(f"{key}/leased/")
         for create in (client.lock, client.election, client.mapping):
-            with pytest.raises(ValueError, match="has a component"):
+            with pytest.raises(ValueError, match="not allowed as components"):
                 create("a/../b")
 
 

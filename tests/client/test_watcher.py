@@ -227,7 +227,7 @@ async def test_another_cluster_at_the_same_address() -> None:
         cluster.name = "def"
         state = await anext(events)
         assert isinstance(state, Resync)
-        assert "another cluster" in state.reason
+        assert "the cluster id changed" in state.reason
         await cluster.change(KEY, "2")
         assert (await anext(events)).index == 12
 
@@ -345,7 +345,7 @@ async def test_two_tasks_cannot_share_one() -> None:
     async with watched() as (cluster, _, events):
         waiting = asyncio.ensure_future(value_of(events))
         await asyncio.sleep(0.01)
-        with pytest.raises(RuntimeError, match="waited for already"):
+        with pytest.raises(RuntimeError, match="already waiting"):
             await anext(events)
         await cluster.change(KEY, "1")
         assert await waiting == "1"
@@ -416,10 +416,10 @@ async def test_an_outage_is_told_once_for_all_watches(caplog: pytest.LogCaptureF
             await cluster.change(f"/w/{number}", "newer")
         await asyncio.wait_for(asyncio.gather(*waiting), 20)
         away, back = outages(caplog)
-        assert away.startswith("the store is away, watches wait for it: ")
+        assert away.startswith("cannot reach the cluster; watches will retry: ")
         assert f"{cluster.urls[0]}: status 502: bad day" in away
         assert f"{cluster.urls[1]}: status 503: worse" in away
-        assert re.fullmatch(r"the store is back after \d+ s: http://\S+ answers", back)
+        assert re.fullmatch(r"the cluster is reachable again after \d+ s, at http://\S+", back)
 
 
 @pytest.mark.asyncio
@@ -453,7 +453,7 @@ async def test_members_that_have_stopped_are_an_outage(
         for member in cluster.members:
             member.act = sends(b"")
         await until(lambda: outages(caplog))
-        assert all(f"{url}: no answer in time" in outages(caplog)[0] for url in cluster.urls)
+        assert all(f"{url}: no response in time" in outages(caplog)[0] for url in cluster.urls)
         waiting.cancel()
 
 

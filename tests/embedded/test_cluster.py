@@ -109,9 +109,9 @@ async def test_a_follower_that_was_away_for_long_gets_a_snapshot() -> None:
 @pytest.mark.asyncio
 async def test_a_second_start_is_refused() -> None:
     async with Cluster(1) as cluster:
-        with pytest.raises(RuntimeError, match="running already"):
+        with pytest.raises(RuntimeError, match="already running"):
             await cluster.start()
-        with pytest.raises(RuntimeError, match="'m1' is running already"):
+        with pytest.raises(RuntimeError, match="'m1' is already running"):
             await cluster.nodes[0].start()
 
 
@@ -147,7 +147,7 @@ async def test_a_member_that_was_removed_ends_by_itself() -> None:
         assert isinstance(removed.failed, NodeRemoved)
         with pytest.raises(NodeFailed, match="removed from its cluster"):
             await removed.get("/")
-        with pytest.raises(StartFailed, match=f"'{removed.name}' was removed from its cluster"):
+        with pytest.raises(StartFailed, match=f"'{removed.name}': it was removed from its cluster"):
             await cluster.restart(removed)
         assert cluster.is_removed(removed)
         await cluster.wait_ready(5)

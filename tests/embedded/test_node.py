@@ -82,7 +82,7 @@ async def test_a_broken_disk_ends_the_node_and_all_its_calls(
         assert node.failed is unknown.value.__cause__
         assert not node.running
         for call in (node.get("/a"), node.set("/a", "3"), node.wait_ready()):
-            with pytest.raises(NodeFailed, match="'default' has ended"):
+            with pytest.raises(NodeFailed, match="'default' has failed"):
                 await call
         with pytest.raises(NodeFailed):
             await waiting
@@ -224,7 +224,7 @@ async def test_a_used_machine_is_not_used_again() -> None:
         ({"tick_ms": 0}, "tick_ms: 0"),
         ({"election_ticks": 1}, "election_ticks: 1"),
         ({"snapshot_count": 0}, "snapshot_count: 0"),
-        ({"initial_cluster_state": "old"}, "initial_cluster_state: 'old'"),
+        ({"initial_cluster_state": "old"}, "initial_cluster_state: .* not 'old'"),
         ({"initial_cluster_state": "existing"}, "initial_cluster: "),
         ({"initial_cluster": {"other": "http://127.0.0.1:1"}}, "initial_cluster: .*'default'"),
     ],

@@ -135,7 +135,7 @@ async def test_ending_a_watch_ends_a_pending_wait() -> None:
         watch = node.watch("/a")
         waiting = asyncio.ensure_future(anext(watch, None))
         await asyncio.sleep(0)
-        with pytest.raises(RuntimeError, match="waited for already"):
+        with pytest.raises(RuntimeError, match="already waiting"):
             await anext(watch)
         await watch.aclose()
         assert await waiting is None

@@ -68,7 +68,7 @@ def test_every_operation(cluster: Cluster, way: str) -> None:
     do("advance", 31)
     with pytest.raises(KeyNotFound):
         client.get("/a", quorum=True)
-    with pytest.raises(ControlError, match="no member 'm7'"):
+    with pytest.raises(ControlError, match="unknown member 'm7'"):
         cluster.url("m7")
 
 

@@ -317,18 +317,18 @@ async def test_invalid_operations_are_rejected() -> None:
     with pytest.raises(ControlError, match="at least one"):
         AsyncCluster(0)
     async with running(2) as (cluster, _):
-        with pytest.raises(ControlError, match="no member 'm9'; there are m1, m2"):
+        with pytest.raises(ControlError, match="unknown member 'm9'; choose from m1, m2"):
             await cluster.kill("m9")
-        with pytest.raises(ControlError, match="no member 'x'"):
+        with pytest.raises(ControlError, match="unknown member 'x'"):
             await cluster.partition("m1", "x")
-        with pytest.raises(ControlError, match="one group only"):
+        with pytest.raises(ControlError, match="only one group"):
             await cluster.partition(["m1", "m2"], "m1")
         await cluster.kill("m1")
         for operation in (cluster.kill, cluster.pause, cluster.resume, cluster.stop):
-            with pytest.raises(ControlError, match="m1 does not run"):
+            with pytest.raises(ControlError, match="m1 is not running"):
                 await operation("m1")
         for seconds in (-1, 1e10, float("nan")):
-            with pytest.raises(ControlError, match="cannot be advanced"):
+            with pytest.raises(ControlError, match="cannot advance time"):
                 await cluster.advance(seconds)
 
 
@@ -339,7 +339,7 @@ async def test_chosen_ports_and_one_that_is_taken() -> None:
         for _ in range(3):
             await cluster.kill("m1")
             await cluster.restart("m1")
-        with pytest.raises(OSError, match=f"cannot listen at 127.0.0.1:{port}"):
+        with pytest.raises(OSError, match=f"cannot listen on 127.0.0.1:{port}"):
             await AsyncCluster(2, ports=[0, port]).start()
         assert await cluster.wait_leader() == "m1"
 

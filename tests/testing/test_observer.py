@@ -171,7 +171,7 @@ async def test_a_late_observer_is_named(monkeypatch: pytest.MonkeyPatch) -> None
         await cluster.wait_leader()
         async with Client([cluster.url(n) for n in cluster.members if n != source]) as others:
             await others.set("/a", "2")
-        with pytest.raises(ControlError, match=r"not up to date within 0\.01 s: o1"):
+        with pytest.raises(ControlError, match=r"observers did not catch up within 0\.01 s: o1"):
             await cluster.wait_observers(timeout_s=0.01)
 
 
@@ -180,7 +180,7 @@ async def test_one_that_fails_says_why_and_can_be_started_again() -> None:
         cluster._observers["o1"]._fail(RuntimeError("a defect"))
         assert cluster.failure("o1") == "a defect"
         assert cluster.status("o1").state == "stopped"
-        with pytest.raises(ControlError, match="o1 does not run"):
+        with pytest.raises(ControlError, match="o1 is not running"):
             await cluster.pause("o1")
         await cluster.restart("o1")
         assert cluster.failure("o1") == ""
@@ -192,13 +192,13 @@ async def test_invalid_operations_are_rejected(monkeypatch: pytest.MonkeyPatch) 
     async with AsyncCluster(1) as cluster:
         assert await cluster.add_observer(port) == "o1"
         assert cluster.url("o1") == f"http://127.0.0.1:{port}"
-        with pytest.raises(OSError, match=f"cannot listen at 127.0.0.1:{port}"):
+        with pytest.raises(OSError, match=f"cannot listen on 127.0.0.1:{port}"):
             await cluster.add_observer(port)
         assert cluster.observers == ("o1",)
-        with pytest.raises(ControlError, match="no observer 'm1'"):
+        with pytest.raises(ControlError, match="unknown observer 'm1'"):
             cluster.source("m1")
-        with pytest.raises(ControlError, match="no member 'o2'; there are m1, o1"):
+        with pytest.raises(ControlError, match="unknown member 'o2'; choose from m1, o1"):
             await cluster.kill("o2")
         monkeypatch.setattr(control, "MAX_OBSERVERS", 1)
-        with pytest.raises(ControlError, match="1 observers at most"):
+        with pytest.raises(ControlError, match="cannot add an observer: the limit is 1"):
             await cluster.add_observer()

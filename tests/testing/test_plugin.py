@@ -243,7 +243,7 @@ def test_once_more_if_it_fails(pytester: pytest.Pytester) -> None:
         def test(kvraft_once):
             with pytest.raises(ZeroDivisionError):
                 kvraft_once("a", lambda: 1 / 0)
-            with pytest.raises(TypeError, match="the result of 'a' has to be JSON: .* set "):
+            with pytest.raises(TypeError, match="the result of 'a' must be JSON: .* set "):
                 kvraft_once("a", lambda: {1})
             assert kvraft_once("a", lambda: (1, 2)) == [1, 2]
             assert kvraft_once("a", lambda: 1 / 0) == [1, 2]

@@ -48,7 +48,7 @@ class KeyCommands:
         self._watch: Watching | None = None
         self._watch_task: asyncio.Task[None] | None = None
         self.recent_keys: list[str] = []
-        """Keys that were shown or written here, the last first; for completion."""
+        """Keys that were shown or written here, most recent first; for completion."""
 
     async def get(self, key: str) -> CommandResult:
         result = await self._client().get(key)
@@ -72,23 +72,19 @@ class KeyCommands:
     async def watch(self, key: str | None) -> CommandResult:
         """Report all changes at and below a key from now on; None stops the watch."""
         if self._notify is None:
-            return CommandResult("watch is for terminals: programs watch at one of the URLs")
+            return CommandResult("watch is not available with --json; watch over HTTP instead")
         watched = self._watch is not None
         await self._unwatch()
         if key is None:
-            return CommandResult(
-                "It tells of no changes any more." if watched else "Nothing is watched.", {}
-            )
+            return CommandResult("Stopped watching." if watched else "No watch is active.", {})
         watch = self._client().watch(key, recursive=True)
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 self._watch = await watch.__aenter__()
         except TimeoutError:
-            return CommandResult("No member could say from where on: is there a majority?")
+            return CommandResult("Cannot start the watch: no member responded in time.")
         self._watch_task = asyncio.create_task(self._report_events(self._watch, self._notify))
-        return CommandResult(
-            f'It tells of changes at {key} and below; "watch" alone ends that.', {}
-        )
+        return CommandResult(f'Watching {key} recursively; type "watch" to stop.', {})
 
     async def close(self) -> None:
         await self._unwatch()
@@ -114,7 +110,7 @@ class KeyCommands:
                     self._remember_keys(event.key)
                 await notify(_format_event(event))
         except ClientError as error:
-            await notify(f"The watch has ended: {error}")
+            await notify(f"The watch failed: {error}")
 
     def _remember_keys(self, *keys: str) -> None:
         self.recent_keys = list(dict.fromkeys((*keys, *self.recent_keys)))[:MAX_COMPLETION_KEYS]
@@ -134,7 +130,7 @@ def _format_event(event: WatchEvent | Resync) -> str:
 
 
 QUIT_COMMANDS: Final = ("quit", "exit", "q")
-_NO_LEADER: Final = "Nobody leads: there is no majority, or the election is not over yet."
+_NO_LEADER: Final = "No leader: there is no quorum, or an election is in progress."
 _TTL_FLAG: Final = "--ttl"
 
 
@@ -169,7 +165,7 @@ class Console:
         name, *arguments = words
         command = COMMANDS.get(name)
         if command is None:
-            return CommandResult(f'There is no command "{name}"; "help" lists them.')
+            return CommandResult(f'Unknown command "{name}"; type "help" for a list.')
         try:
             return await command.run(self, arguments)
         except UsageError as error:
@@ -233,49 +229,45 @@ def _format_status_row(fields: Mapping[str, object]) -> str:
     if fields["term"]:
         row += f" term {fields['term']}, index {fields['index']}"
     if fields["state"] == OBSERVER:
-        row += f", follows {fields['source'] or 'nobody'}"
+        row += f", follows {fields['source'] or 'no member'}"
     return row.rstrip()
 
 
 async def _stop(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = _one_argument(arguments)
     await console.cluster.stop(name)
-    return CommandResult(f'{name} has stopped; "start {name}" brings it back.', {"member": name})
+    return CommandResult(f'Stopped {name}; "start {name}" restarts it.', {"member": name})
 
 
 async def _kill(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = await console.cluster.kill(_optional_argument(arguments))
-    return CommandResult(
-        f'{name} is dead, as after kill -9; "start {name}" brings it back.', {"member": name}
-    )
+    return CommandResult(f'Killed {name}; "start {name}" restarts it.', {"member": name})
 
 
 async def _start(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = _one_argument(arguments)
     if console.cluster.status(name).running:
-        return CommandResult(f"{name} runs already", {"member": name})
+        return CommandResult(f"{name} is already running.", {"member": name})
     await console.cluster.restart(name)
-    return CommandResult(f"{name} is back at {console.cluster.url(name)}.", {"member": name})
+    return CommandResult(f"Restarted {name} at {console.cluster.url(name)}.", {"member": name})
 
 
 async def _pause(console: Console, arguments: Sequence[str]) -> CommandResult:
     name = await console.cluster.pause(_optional_argument(arguments))
-    return CommandResult(
-        f'{name} stands still, as after SIGSTOP; "resume {name}" lets it go on.', {"member": name}
-    )
+    return CommandResult(f'Paused {name}; "resume {name}" resumes it.', {"member": name})
 
 
 async def _resume(console: Console, arguments: Sequence[str]) -> CommandResult:
     resumed = await console.cluster.resume(_optional_argument(arguments))
-    text = f"{', '.join(resumed)} {'goes' if len(resumed) == 1 else 'go'} on."
-    return CommandResult(text if resumed else "Nobody was paused.", {"members": resumed})
+    text = f"Resumed {', '.join(resumed)}."
+    return CommandResult(text if resumed else "No member was paused.", {"members": resumed})
 
 
 async def _partition(console: Console, arguments: Sequence[str]) -> CommandResult:
     groups = await console.cluster.partition(*(word.split(",") for word in arguments))
     sides = " | ".join(" ".join(group) for group in groups)
     return CommandResult(
-        f'Cut: {sides}; clients still reach every member. "heal" joins them again.',
+        f'Partitioned: {sides}. Clients still reach every member; "heal" reconnects them.',
         {"groups": groups},
     )
 
@@ -283,7 +275,7 @@ async def _partition(console: Console, arguments: Sequence[str]) -> CommandResul
 async def _heal(console: Console, arguments: Sequence[str]) -> CommandResult:
     _no_argument(arguments)
     await console.cluster.heal()
-    return CommandResult("All members reach each other.", {})
+    return CommandResult("All members are connected.", {})
 
 
 async def _advance(console: Console, arguments: Sequence[str]) -> CommandResult:
@@ -300,7 +292,7 @@ async def _wait(console: Console, arguments: Sequence[str]) -> CommandResult:
     _no_argument(arguments)
     leader = await console.cluster.wait_leader()
     await console.cluster.wait_observers()
-    return CommandResult(f"{leader} leads.", {"leader": leader})
+    return CommandResult(f"{leader} is the leader.", {"leader": leader})
 
 
 # --- keys --------------------------------------------------------------------------------------
@@ -319,7 +311,7 @@ async def _set(console: Console, arguments: Sequence[str]) -> CommandResult:
         except ValueError as error:
             raise UsageError(f"Invalid TTL {number!r}: {error}.") from None
     if len(arguments) != 2:
-        raise UsageError("It takes a key and a value; quote a value with spaces.")
+        raise UsageError("Expected a key and a value; quote a value with spaces.")
     return await console.keys.set(arguments[0], arguments[1], ttl)
 
 
@@ -337,39 +329,41 @@ async def _help(_console: Console, arguments: Sequence[str]) -> CommandResult:
         (f"{name} {command.arguments}".rstrip(), command.summary)
         for name, command in COMMANDS.items()
     ]
-    rows.append((QUIT_COMMANDS[0], "stop the cluster; so does Ctrl-C"))
+    rows.append((QUIT_COMMANDS[0], "stop the cluster (or press Ctrl-C)"))
     width = max(len(usage) for usage, _ in rows)
     text = "\n".join(f"  {usage:<{width}}  {summary}" for usage, summary in rows)
     return CommandResult(text, {"commands": dict(rows)})
 
 
 COMMANDS: Final[Mapping[str, Command]] = {
-    "status": Command("", "who is there, and who leads", _status),
-    "get": Command("KEY", "the value of a key", _get),
+    "status": Command("", "show the members and their roles", _status),
+    "get": Command("KEY", "print the value of a key", _get),
     "set": Command("KEY VALUE [--ttl SECONDS]", "write a key", _set),
-    "ls": Command("[KEY]", "all keys, or those below one", _ls),
-    "watch": Command("[KEY]", "tell of changes at it and below; alone: stop", _watch),
-    "stop": Command("MEMBER", "stop it in order; a leader hands over first", _stop),
-    "kill": Command("[MEMBER]", "end it like kill -9; alone: the leader", _kill),
-    "start": Command("MEMBER", "bring back one that was stopped or killed", _start),
-    "pause": Command("[MEMBER]", "freeze it like SIGSTOP; alone: the leader", _pause),
-    "resume": Command("[MEMBER]", "let it go on; alone: all", _resume),
-    "partition": Command("[GROUP ...]", "cut: m1 m2,m3; alone: the leader off", _partition),
-    "heal": Command("", "connect all members again", _heal),
-    "wait": Command("", "until one leads and observers are up to date", _wait),
-    "advance": Command("SECONDS", "let time pass for keys with a TTL", _advance),
-    "help": Command("", "this list", _help),
+    "ls": Command("[KEY]", "list keys recursively (default: /)", _ls),
+    "watch": Command("[KEY]", "watch recursively; without KEY, stop watching", _watch),
+    "stop": Command("MEMBER", "stop a member gracefully", _stop),
+    "kill": Command("[MEMBER]", "simulate kill -9 (default: the leader)", _kill),
+    "start": Command("MEMBER", "restart a stopped or killed member", _start),
+    "pause": Command("[MEMBER]", "simulate SIGSTOP (default: the leader)", _pause),
+    "resume": Command("[MEMBER]", "resume a paused member (default: all)", _resume),
+    "partition": Command(
+        "[GROUP ...]", "split, e.g. m1 m2,m3 (default: isolate leader)", _partition
+    ),
+    "heal": Command("", "remove the partition", _heal),
+    "wait": Command("", "wait for a leader, and for observers to catch up", _wait),
+    "advance": Command("SECONDS", "advance the clock for keys with a TTL", _advance),
+    "help": Command("", "show this list", _help),
 }
 
 
 def _no_argument(arguments: Sequence[str]) -> None:
     if arguments:
-        raise UsageError(f"{arguments[0]!r} is one word too many.")
+        raise UsageError(f"Unexpected argument {arguments[0]!r}.")
 
 
 def _one_argument(arguments: Sequence[str]) -> str:
     if not arguments:
-        raise UsageError("A word is missing.")
+        raise UsageError("Missing argument.")
     _no_argument(arguments[1:])
     return arguments[0]
 

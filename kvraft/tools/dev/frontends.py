@@ -67,7 +67,7 @@ class TerminalFrontend:
     def _show_prompt(self) -> None:
         if not self._help_hint_shown:
             self._help_hint_shown = True
-            self._screen.line('Type "help" for commands that break and mend it.')
+            self._screen.line('Type "help" to list the commands.')
         self._screen.prompt()
         self._screen.show_input(self._editor.text, self._editor.cursor)
 
@@ -102,8 +102,8 @@ class TerminalFrontend:
     async def _explain_wait(self, line: str) -> None:
         while True:
             await asyncio.sleep(PROGRESS_NOTE_S)
-            why = "" if self._cluster.leader else ": nobody leads a majority"
-            self._screen.note(f'still at "{line.strip()}"{why}')
+            why = "" if self._cluster.leader else ": there is no leader"
+            self._screen.note(f'still running "{line.strip()}"{why}')
 
     async def _notify(self, text: str) -> None:
         async with self._output_lock:
@@ -122,7 +122,7 @@ class TerminalFrontend:
                 for name, known in failures.items():
                     failures[name] = now = cluster.failure(name)
                     if now and now != known:
-                        self._screen.line(self._screen.red(f"{name} has ended: {now}"))
+                        self._screen.line(self._screen.red(f"{name} has stopped: {now}"))
                 for name, followed in sources.items():
                     source = cluster.source(name)
                     if source not in (followed, None):  # None: it is between two sources
@@ -132,9 +132,11 @@ class TerminalFrontend:
                     continue
                 leader = cluster.leader
                 if leader is None:
-                    self._screen.line(self._screen.red("nobody leads"))
+                    self._screen.line(self._screen.red("no leader"))
                 else:
-                    self._screen.line(f"{leader} leads in term {cluster.status(leader).term}")
+                    self._screen.line(
+                        f"{leader} is the leader in term {cluster.status(leader).term}"
+                    )
 
 
 class PipeFrontend:
@@ -152,14 +154,16 @@ class PipeFrontend:
     async def run(self) -> None:
         self._respond(await self._console.execute("status"))
         loop = asyncio.get_running_loop()
-        # Only a thread can wait for a file; as a daemon it does not delay the end.
+        # The event loop cannot poll a regular file. A daemon thread does not delay the exit.
         threading.Thread(
             target=self._read_lines, args=(loop,), name="kvraft-dev", daemon=True
         ).start()
         while line := await self._lines.get():
             command = line.decode("utf-8", "replace").strip()
             if len(line) >= LINE_MAX_BYTES:
-                self._respond(CommandResult(f"a line has {LINE_MAX_BYTES} bytes or more"))
+                self._respond(
+                    CommandResult(f"line too long: it must be shorter than {LINE_MAX_BYTES} bytes")
+                )
                 return
             if command in QUIT_COMMANDS:
                 self._respond(CommandResult("", {}))

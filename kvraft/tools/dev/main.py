@@ -54,7 +54,7 @@ async def _start(
     settings: DevSettings, screen: Screen, stdin: TextIO | None, shutdown: Shutdown
 ) -> DevServer:
     slow = asyncio.get_running_loop().call_later(
-        PROGRESS_NOTE_S, screen.note, "The members start ..."
+        PROGRESS_NOTE_S, screen.note, "Starting the members ..."
     )
     try:
         cluster = await start_cluster(settings)
@@ -83,8 +83,8 @@ async def start_cluster(settings: DevSettings) -> AsyncCluster:
     for port in filter(None, ports):
         if not port_is_free(port):
             raise KvraftError(
-                f"port {port} is taken by {describe_listener(port)}: stop it, or start with "
-                "--client-port 0, which takes free ports"
+                f"port {port} is in use by {describe_listener(port)}; stop it, or use "
+                "--client-port 0 to pick free ports"
             )
     cluster = AsyncCluster(
         count, ports=ports[:count], data_dir=settings.data_dir, tick_ms=TICK_MS, ui="edit"
@@ -111,8 +111,8 @@ def _member_count(settings: DevSettings) -> int:
     wanted = settings.nodes or found or DEFAULT_NODES
     if found and wanted != found:
         raise KvraftError(
-            f"{settings.data_dir} holds a cluster of {found}: leave --nodes out, or name another "
-            "directory in --data-dir"
+            f"{settings.data_dir} contains a {found}-member cluster; omit --nodes, or use "
+            "another --data-dir"
         )
     return wanted
 
@@ -128,7 +128,7 @@ def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -
     screen.line(f"{screen.bold(f'kvraft dev: {members} {kept}')} (not for production)")
     screen.line()
     urls = cluster.urls
-    screen.line(f"  {screen.bold(urls[0])}  in a browser: the cluster, its keys, and what changes")
+    screen.line(f"  {screen.bold(urls[0])}  web UI: members, keys and live changes")
     screen.line()
     screen.line(status(cluster).text)
     key = "/v2/keys/greeting"
@@ -176,7 +176,7 @@ class DevServer(Server):
         return self._cluster.leader is not None
 
     def status(self) -> str:
-        return f"a cluster of {len(self._cluster.members)} to try things out"
+        return f"{len(self._cluster.members)}-member development cluster"
 
     async def stop(self) -> None:
         if self._frontend_task is not None:

@@ -12,28 +12,28 @@ from typing import Final, NamedTuple
 
 from kvraft.lib.net.urls import MAX_PORT
 
-MAX_NODES: Final = 9  # more make every write slower and no experiment better
-MAX_OBSERVERS: Final = 9  # more show nothing new, and slow down all that is in this process
+MAX_NODES: Final = 9  # more members only make writes slower
+MAX_OBSERVERS: Final = 9  # more observers only slow down the shared process
 DEFAULT_NODES: Final = 3
 DEFAULT_PORT: Final = 2379
 
 _DESCRIPTION: Final = """\
-Start a cluster on this machine, all of it in this one process.
-Everything is kept in memory and gone at the end. Not for production.
+Start a local development cluster in a single process. Not for production.
+Without --data-dir, the data is kept in memory and lost on exit.
 """
 _EXAMPLES: Final = """\
 examples:
-  kvraft dev                        three members, the first one at port 2379
+  kvraft dev                        three members, the first on port 2379
   kvraft dev --nodes 1              a single member
-  kvraft dev --observers 2          with two observers, which answer reads
-  kvraft dev --client-port 0        at ports that are free
-  kvraft dev --data-dir ./cluster   keep the data, and go on with them next time
+  kvraft dev --observers 2          add two observers, which serve reads
+  kvraft dev --client-port 0        use free ports
+  kvraft dev --data-dir ./cluster   keep the data across restarts
   kvraft dev > dev.log < /dev/null &
-  kvraft dev --json                 for a program that gives commands by a pipe
+  kvraft dev --json                 control the cluster through a pipe
 
-On a terminal it takes commands that use the cluster and show what failures do:
+On a terminal, type commands to use the cluster and to inject faults:
 set, get, watch, kill, start, pause, partition, heal, advance 30, status;
-"help" explains them.
+"help" lists them all.
 Ctrl-C stops the cluster.
 """
 
@@ -61,14 +61,14 @@ def parse(argv: Sequence[str]) -> DevSettings:
         "--nodes",
         type=_int_in_range(1, MAX_NODES),
         metavar="N",
-        help=f"how many members, from 1 to {MAX_NODES} (default: {DEFAULT_NODES})",
+        help=f"number of members, from 1 to {MAX_NODES} (default: {DEFAULT_NODES})",
     )
     parser.add_argument(
         "--observers",
         type=_int_in_range(0, MAX_OBSERVERS),
         default=0,
         metavar="N",
-        help="how many observers, which answer reads and watches from copies of the keys, "
+        help="number of observers (read-only replicas that serve reads and watches), "
         f"up to {MAX_OBSERVERS} (default: 0)",
     )
     parser.add_argument(
@@ -76,9 +76,9 @@ def parse(argv: Sequence[str]) -> DevSettings:
         type=_int_in_range(0, MAX_PORT),
         default=DEFAULT_PORT,
         metavar="PORT",
-        help="where the first member serves clients; the others and then the observers add "
+        help="client port of the first member; further members and observers add "
         "20000, 30000, ...; "
-        f"0: free ports for all (default: {DEFAULT_PORT})",
+        f"0 picks free ports for all (default: {DEFAULT_PORT})",
     )
     parser.add_argument(
         "--data-dir",
@@ -88,12 +88,12 @@ def parse(argv: Sequence[str]) -> DevSettings:
     parser.add_argument(
         "--json",
         action="store_true",
-        help="for programs: say in JSON where the members are, take commands from standard input, "
-        "answer each with a line of JSON, and end with the input",
+        help="print the cluster's status as JSON, read commands from standard input, "
+        "print one line of JSON for each, and exit at the end of the input",
     )
     found = parser.parse_args(argv)
     if found.data_dir == "":
-        parser.error("argument --data-dir: name a directory, or leave it out")
+        parser.error("argument --data-dir: must not be empty")
     return DevSettings(**vars(found))
 
 
@@ -106,7 +106,7 @@ def _int_in_range(least: int, most: int) -> Callable[[str], int]:
         except ValueError:
             raise argparse.ArgumentTypeError(f"{text!r} is not a number") from None
         if not least <= number <= most:
-            raise argparse.ArgumentTypeError(f"{number} is not from {least} to {most}")
+            raise argparse.ArgumentTypeError(f"{number} is not between {least} and {most}")
         return number
 
     return read
@@ -133,7 +133,7 @@ def port_is_free(port: int) -> bool:
     for family, host in _LOCALHOST_ADDRESSES:
         try:
             with closing(socket.socket(family)) as probe:
-                # As servers do: old connections of a process that has ended do not matter.
+                # Like a server, ignore lingering connections of a process that has exited.
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 probe.bind((host, port))
                 probe.listen(1)
@@ -152,7 +152,7 @@ def describe_listener(port: int) -> str:
                 return f"{(process / 'comm').read_text().strip()} (process {process.name})"
         except OSError:
             continue  # it belongs to another user, or has ended
-    return "another program"
+    return "another process"
 
 
 def _listening_inodes(port: int) -> Iterator[str]:

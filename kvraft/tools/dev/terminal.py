@@ -371,7 +371,7 @@ class Keyboard:
         try:
             return os.tcgetpgrp(self._fd) == os.getpgrp()
         except OSError:
-            return False  # the terminal is gone, or not the one that controls us
+            return False  # the terminal is gone, or is not our controlling terminal
 
     def _read(self) -> None:
         if not self._in_foreground():
@@ -379,7 +379,7 @@ class Keyboard:
             return
         try:
             data = os.read(self._fd, _READ_BYTES)
-        except OSError:  # the terminal is gone; SIGHUP says so, too
+        except OSError:  # the terminal is gone; SIGHUP reports that too
             self.stop()
             return
         if not data:

@@ -155,8 +155,8 @@ def test_two_at_once_and_a_port_that_is_taken() -> None:
         with dev("--client-port", port) as refused:
             assert refused.end() == 1
             output = refused.errors()
-            assert output.startswith(f"kvraft dev: port {port} is taken by ")
-            assert f"(process {one.process.pid}): stop it, or start with --client-port 0" in output
+            assert output.startswith(f"kvraft dev: port {port} is in use by ")
+            assert f"(process {one.process.pid}); stop it, or use --client-port 0" in output
             assert refused.text == ""
 
 
@@ -183,7 +183,7 @@ def test_data_are_kept_where_that_is_wanted(tmp_path: Path) -> None:
             assert "another process uses" in second.errors()
     with dev("--nodes", "3", *place) as refused:
         assert refused.end() == 1
-        assert "holds a cluster of 2: leave --nodes out" in refused.errors()
+        assert "contains a 2-member cluster; omit --nodes" in refused.errors()
 
 
 @pytest.mark.parametrize("closed", ["<&-", "<&- 2>&-"])

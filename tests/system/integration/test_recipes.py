@@ -108,7 +108,7 @@ async def test_lock_and_leased_keys_are_kept_beyond_their_ttl(client: Client, na
         with pytest.raises(LeaseLost) as caught:
             lease.check()
         assert caught.value.keys == {
-            f"/{name}/3": "somebody else has changed it",
+            f"/{name}/3": "another client has changed it",
             f"/{name}/4": "it has expired or was deleted",
         }
         assert lease.keys == tuple(f"/{name}/{number}" for number in range(3))

@@ -32,36 +32,32 @@ async def test_a_tour() -> None:
         async def say(line: str) -> str:
             return (await shell.execute(line)).text
 
-        assert await say("wait") == "m1 leads."
+        assert await say("wait") == "m1 is the leader."
         first = "m1"
         assert f"{first}  {cluster.url(first)}    leader     term " in await say("status")
-        assert await say("kill") == (
-            f'{first} is dead, as after kill -9; "start {first}" brings it back.'
-        )
+        assert await say("kill") == (f'Killed {first}; "start {first}" restarts it.')
         assert "stopped" in await say("status")
-        assert "Nobody leads" in await say("status")
+        assert "No leader" in await say("status")
         second = await cluster.wait_leader()
-        assert await say(f"start {first}") == f"{first} is back at {cluster.url(first)}."
+        assert await say(f"start {first}") == f"Restarted {first} at {cluster.url(first)}."
         await cluster.wait_leader()
-        assert await say(f"stop {first}") == f'{first} has stopped; "start {first}" brings it back.'
+        assert await say(f"stop {first}") == f'Stopped {first}; "start {first}" restarts it.'
         await say(f"start {first}")
-        assert await say(f"pause {second}") == (
-            f'{second} stands still, as after SIGSTOP; "resume {second}" lets it go on.'
-        )
+        assert await say(f"pause {second}") == (f'Paused {second}; "resume {second}" resumes it.')
         assert f"{second}  {cluster.url(second)}    paused " in await say("status")
-        assert await say("resume") == f"{second} goes on."
-        assert await say("resume") == "Nobody was paused."
+        assert await say("resume") == f"Resumed {second}."
+        assert await say("resume") == "No member was paused."
         await say("pause m1")
         await say("pause m2")
         assert await say("resume") == "m1, m2 go on."
         await cluster.wait_leader()
         assert await say("partition m1") == (
-            'Cut: m1 | m2 m3; clients still reach every member. "heal" joins them again.'
+            'Partitioned: m1 | m2 m3. Clients still reach every member; "heal" reconnects them.'
         )
-        assert (await say("partition m1,m2 m3")).startswith("Cut: m1 m2 | m3;")
+        assert (await say("partition m1,m2 m3")).startswith("Partitioned: m1 m2 | m3;")
         await cluster.wait_leader()
-        assert "Cut: " in await say("partition")
-        assert await say("heal") == "All members reach each other."
+        assert "Partitioned: " in await say("partition")
+        assert await say("heal") == "All members are connected."
         await cluster.wait_leader()
         assert await say("set /a 1 --ttl 30") == "1"
         assert await say("advance 30") == "30 seconds have passed for keys with a TTL."
@@ -79,12 +75,12 @@ async def test_observers_take_the_commands_of_members() -> None:
         row = f"  o1  {cluster.url('o1'):<24}  "
         assert (await say("status")).endswith(f"{row}observer   term 2, index 3, follows m1")
         assert await say("partition o1") == (
-            'Cut: o1 | m1; clients still reach every member. "heal" joins them again.'
+            'Partitioned: o1 | m1. Clients still reach every member; "heal" reconnects them.'
         )
         assert (await say("status")).endswith("index 3, follows nobody")
-        assert await say("heal") == "All members reach each other."
+        assert await say("heal") == "All members are connected."
         assert await say("set /a 1") == "1"
-        assert await say("wait") == "m1 leads."
+        assert await say("wait") == "m1 is the leader."
         status = await shell.execute("status")
         assert status.fields is not None
         assert status.fields["observers"] == [
@@ -97,13 +93,11 @@ async def test_observers_take_the_commands_of_members() -> None:
                 "source": "m1",
             }
         ]
-        assert await say("pause o1") == (
-            'o1 stands still, as after SIGSTOP; "resume o1" lets it go on.'
-        )
+        assert await say("pause o1") == ('Paused o1; "resume o1" resumes it.')
         assert (await say("status")).endswith(f"{row}paused     term 2, index 4")
-        assert await say("kill o1") == 'o1 is dead, as after kill -9; "start o1" brings it back.'
+        assert await say("kill o1") == 'Killed o1; "start o1" restarts it.'
         assert (await say("status")).endswith(f"{row}stopped")
-        assert await say("start o1") == f"o1 is back at {cluster.url('o1')}."
+        assert await say("start o1") == f"Restarted o1 at {cluster.url('o1')}."
         assert shell.complete("kill ") == ["m1", "o1"]
 
 
@@ -112,8 +106,8 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
     events: asyncio.Queue[str] = asyncio.Queue()
     async with console(1, events.put) as using, asyncio.timeout(60):
         for line, answer in (
-            ("watch", "Nothing is watched."),
-            ("watch /a", 'It tells of changes at /a and below; "watch" alone ends that.'),
+            ("watch", "No watch is active."),
+            ("watch /a", 'Watching /a recursively; type "watch" to stop.'),
             ("set /a/b 'two words'", "two words"),
             ('set /a/c "\x1b[31m" --ttl 9', "\\x1b[31m"),
             ("set /other 1", "1"),
@@ -125,7 +119,7 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
             ("ls /other", "/other"),
             (
                 "set /a",
-                "It takes a key and a value; quote a value with spaces. Usage: set KEY VALUE",
+                "Expected a key and a value; quote a value with spaces. Usage: set KEY VALUE",
             ),
             ("set /a b --ttl x", "Invalid TTL 'x': expected a duration such as 500ms"),
             ("set /a 'b", "No closing quotation: set /a 'b"),
@@ -135,7 +129,7 @@ async def test_keys_are_written_read_and_watched(monkeypatch: pytest.MonkeyPatch
             "[set] /a/b two words",
             "[set] /a/c \\x1b[31m",
         ]
-        assert (await using.execute("watch")).text == "It tells of no changes any more."
+        assert (await using.execute("watch")).text == "Stopped watching."
         await using.execute("set /a/b 3")
         assert events.empty()
         status = await using.execute("status")
@@ -159,7 +153,7 @@ async def test_no_command_ends_the_cluster(monkeypatch: pytest.MonkeyPatch) -> N
             await client.remove_member(ids["m3"])
         await until(lambda: not cluster.status("m3").running)
         assert (await broken.execute("start m3")).text == (
-            "m3 was removed from the cluster, and stays out"
+            "m3 was removed from the cluster and cannot rejoin"
         )
         assert "  removed" in (await broken.execute("status")).text
 
@@ -199,15 +193,15 @@ async def test_what_is_not_understood() -> None:
         for line, answer in (
             ("", ""),
             ("   ", ""),
-            ("explode", 'There is no command "explode"; "help" lists them.'),
-            ("stop", "A word is missing. Usage: stop MEMBER"),
-            ("start m1 m2", "'m2' is one word too many. Usage: start MEMBER"),
-            ("heal all", "'all' is one word too many. Usage: heal"),
+            ("explode", 'Unknown command "explode"; type "help" for a list.'),
+            ("stop", "Missing argument. Usage: stop MEMBER"),
+            ("start m1 m2", "Unexpected argument 'm2'. Usage: start MEMBER"),
+            ("heal all", "Unexpected argument 'all'. Usage: heal"),
             ("advance soon", f"Invalid time 'soon': {examples}. Usage: advance SECONDS"),
             ("advance -1", f"Invalid time '-1': {examples}. Usage: advance SECONDS"),
-            ("stop m2", "there is no member 'm2'; there are m1"),
-            ("start m1", "m1 runs already"),
-            ("partition m1,m1", "a member can be in one group only"),
+            ("stop m2", "unknown member 'm2'; choose from m1"),
+            ("start m1", "m1 is already running."),
+            ("partition m1,m1", "a member can be in only one group"),
         ):
             assert (await shell.execute(line)).text == answer, line
 

@@ -52,8 +52,8 @@ async def test_changes_are_printed_after_the_result_of_their_command(
     out = io.StringIO()
     async with _SlowToKill(3) as cluster, typing(cluster, out) as say:
         say("kill")
-        await shown(out, " leads in term ")
-    assert out.getvalue().startswith("m1 is dead, as after kill -9;")
+        await shown(out, " is the leader in term ")
+    assert out.getvalue().startswith("Killed m1;")
 
 
 async def test_observers_that_find_another_member(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,7 +75,7 @@ async def test_a_long_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None
         await cluster.kill("m2")
         await cluster.kill("m3")
         say("wait")
-        await shown(out, 'still at "wait": nobody leads a majority')
+        await shown(out, 'still running "wait": there is no leader')
         await cluster.restart("m2")
         await shown(out, " leads.\n")
 
@@ -86,7 +86,7 @@ async def test_a_member_that_ends_by_itself_is_named() -> None:
         async with cluster.client() as client:
             ids = {member.name: member.id for member in await client.members()}
             await client.remove_member(ids["m2"])
-        await shown(out, "m2 has ended: it was removed from its cluster\n")
+        await shown(out, "m2 has stopped: it was removed from its cluster\n")
 
 
 # --- a pipe ------------------------------------------------------------------------------
@@ -101,8 +101,11 @@ async def test_a_member_that_ends_by_itself_is_named() -> None:
         (
             b"watch /\nset /a " + b"x" * 50 + b"\nheal\n",
             [
-                {"ok": False, "error": "watch is for terminals: programs watch at one of the URLs"},
-                {"ok": False, "error": "a line has 40 bytes or more"},
+                {
+                    "ok": False,
+                    "error": "watch is not available with --json; watch over HTTP instead",
+                },
+                {"ok": False, "error": "line too long: it must be shorter than 40 bytes"},
             ],
         ),
     ],

@@ -82,7 +82,7 @@ def test_a_port_in_use_is_not_free(host: str) -> None:
         assert not port_is_free(port)
         assert describe_listener(port).endswith(f" (process {os.getpid()})")
     assert port_is_free(port)
-    assert describe_listener(port) == "another program"
+    assert describe_listener(port) == "another process"
 
 
 @pytest.mark.asyncio
