@@ -108,7 +108,9 @@ def protect(page, cluster, *, guest_reads=False) -> None:
 
 def log_in(page, user, password):
     dialog = page.get_by_role("dialog")
-    pytest.importorskip("playwright.sync_api").expect(dialog).to_contain_text("Who are you?")
+    pytest.importorskip("playwright.sync_api").expect(dialog).to_contain_text(
+        "Authentication required"
+    )
     dialog.get_by_label("User").fill(user)
     dialog.get_by_label("Password").fill(password)
     dialog.get_by_role("button", name="Log in").click()

@@ -27,7 +27,7 @@ def choose_file(page, path):
 def look(page, to=None):
     if to is not None:
         page.get_by_label("New path").fill(to)
-    click(page, "Look at the changes")
+    click(page, "Preview")
 
 
 def ctl(cluster, *words) -> Ran:
@@ -145,9 +145,9 @@ def test_what_the_command_line_exports_is_imported(page, cluster, tmp_path, save
     choose_file(page, path)
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("Import 6 keys from app.json")
-    expect(dialog).not_to_contain_text("Somebody has changed")
+    expect(dialog).not_to_contain_text("was modified")
     look(page, "/copy/")
-    expect(dialog).to_contain_text("2 new keys, 1 with another value, 3 there already.")
+    expect(dialog).to_contain_text("2 new keys, 1 with a different value, 3 unchanged.")
     page.get_by_label("Replace 1 value").check()
     click(page, "Write")
     expect(page.locator("#notice")).to_have_text("3 keys written.")
@@ -162,19 +162,19 @@ def test_a_damaged_file_changes_nothing(page, cluster, tmp_path):
     path = tmp_path / "app.json"
     cut = "".join(text.splitlines(keepends=True)[:3])
     for damaged, problem in (
-        (cut, "The file is not whole"),
-        (cut[:-9], "Line 3 of the file is no JSON"),
-        (text.replace('"/app/size"', '"/app/../size"'), "is no key with a value"),
+        (cut, "The file is truncated"),
+        (cut[:-9], "Line 3 of the file is not valid JSON"),
+        (text.replace('"/app/size"', '"/app/../size"'), "is not a valid key record"),
         (text.replace('"/app/size"', '"/apple/size"'), "is not in /app: /apple/size"),
-        ('{"a": 1}\n', "This is no file of `kvraftctl export`"),
-        ("", "This is no file of `kvraftctl export`"),
+        ('{"a": 1}\n', "This is not a `kvraftctl export` file"),
+        ("", "This is not a `kvraftctl export` file"),
     ):
         path.write_text(damaged)
         choose_file(page, path)
         expect(page.locator("#notice")).to_contain_text(problem)
     path.write_text(text.replace('"7"', '"8"'))
     choose_file(page, path)
-    expect(page.get_by_role("dialog")).to_contain_text("Somebody has changed this file")
+    expect(page.get_by_role("dialog")).to_contain_text("This file was modified")
     click(page, "Cancel")
     assert client.get("/app/size").value == "7"
 
@@ -199,8 +199,8 @@ def test_a_renamed_directory_loses_nothing_that_was_not_carried(page, cluster):
     client.set("/a/_hidden", "3")
     client.set("/new/c", "other")
     open_key(page, "a/")
-    rename(page, "/new", "1 new key, 1 with another value")
-    expect(page.locator("#notice")).to_contain_text("1 key written. 2 keys stayed")
+    rename(page, "/new", "1 new key, 1 with a different value")
+    expect(page.locator("#notice")).to_contain_text("1 key written. 2 keys not moved")
     assert {key: client.get(key).value for key in ("/new/b", "/new/c", "/a/c", "/a/_hidden")} == {
         "/new/b": "1",
         "/new/c": "other",
@@ -216,7 +216,7 @@ def test_a_value_is_copied(page, cluster):
     client.set("/a", "1")
     open_key(page, "a")
     click(page, "Rename or copy")
-    page.get_by_label("Keep the old one, too").check()
+    page.get_by_label("Keep the original").check()
     look(page, "/folder/b")
     click(page, "Write")
     expect(page.locator("#value")).to_have_text("1")

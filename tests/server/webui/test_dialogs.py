@@ -25,7 +25,7 @@ def test_a_new_key_that_is_rejected_can_be_corrected(page, cluster):
     expect(dialog).to_contain_text("Not a directory: /taken")
     name.fill("folder/")
     click(page, "Create")
-    expect(dialog).to_contain_text("A folder has no value")
+    expect(dialog).to_contain_text("A directory cannot have a value")
     expect(value).to_have_value("long text")
     name.fill("free")
     click(page, "Create")
@@ -38,9 +38,9 @@ def test_a_new_key_that_is_rejected_can_be_corrected(page, cluster):
 def test_a_name_with_a_slash_at_its_end_makes_an_empty_directory(page, cluster):
     click(page, "New key")
     page.get_by_label("Name in /").fill("a//b/")
-    page.get_by_label("Seconds to live").fill("100")
+    page.get_by_label("TTL in seconds").fill("100")
     click(page, "Create")
-    expect(page.locator("#chosen")).to_contain_text("folder with 0 keys")
+    expect(page.locator("#chosen")).to_contain_text("directory with 0 keys")
     expect(row(page, "b/")).to_be_visible()
     node = cluster.client().get("/a/b").node
     assert (node.dir, node.nodes, 0 < node.ttl <= 100) == (True, (), True)
@@ -52,16 +52,16 @@ def test_a_lifetime_is_changed_and_taken_away(page, cluster):
     client.set("/folder/a", 'one\r\ntwo "ü"\n', ttl=1000)
     open_key(page, "folder/")
     for key in ("/folder", "/folder/a"):
-        click(page, "Lifetime")
-        page.get_by_label("Seconds to live").fill("9999999999999999999999")
+        click(page, "TTL")
+        page.get_by_label("TTL in seconds").fill("9999999999999999999999")
         click(page, "Change")
         expect(page.get_by_role("dialog")).to_contain_text("is not a number")
-        page.get_by_label("Seconds to live").fill("5000")
+        page.get_by_label("TTL in seconds").fill("5000")
         click(page, "Change")
         expect(page.locator("#ttl")).to_contain_text("expires in 4,9")
         assert 1000 < client.get(key).node.ttl <= 5000
-        click(page, "Lifetime")
-        page.get_by_label("Seconds to live").fill("")
+        click(page, "TTL")
+        page.get_by_label("TTL in seconds").fill("")
         click(page, "Change")
         expect(page.locator("#ttl")).to_have_count(0)
         assert client.get(key).node.ttl is None
@@ -79,20 +79,20 @@ def test_a_path_that_is_rejected_can_be_corrected(page, cluster):
     dialog = page.get_by_role("dialog")
     path = page.get_by_label("New path")
     for wrong, reason in (
-        ("/a", "This is its path already."),
-        ("/a/c", "/a/c is in /a itself."),
+        ("/a", "The new path is the same as the old one."),
+        ("/a/c", "Cannot move or copy /a into itself."),
         ("/value/c", "Not a directory: /value"),
     ):
         path.fill(wrong)
-        click(page, "Look at the changes")
+        click(page, "Preview")
         expect(dialog).to_contain_text(reason)
         expect(path).to_have_value(wrong)
     path.fill("/c")
-    click(page, "Look at the changes")
+    click(page, "Preview")
     expect(dialog).to_contain_text("Write to /c?")
     click(page, "Cancel")
     expect(path).to_have_value("/c")
-    click(page, "Look at the changes")
+    click(page, "Preview")
     click(page, "Write")
     expect(dialog).to_have_count(0)
     assert client.get("/c/b").value == "1"
@@ -107,12 +107,14 @@ def test_who_may_not_do_it_logs_in_and_loses_nothing(page, cluster):
     page.get_by_label("Value", exact=True).fill("2")
     click(page, "Create")
     log_in(page, "alice", "wrong")
-    expect(page.get_by_role("dialog")).to_contain_text("The name or the password is wrong.")
+    expect(page.get_by_role("dialog")).to_contain_text("Wrong user name or password.")
     log_in(page, "alice", "pw")
-    expect(page.get_by_role("dialog")).to_contain_text("This takes a user who may do it.")
+    expect(page.get_by_role("dialog")).to_contain_text(
+        "Permission denied. Log in as a user with access."
+    )
     expect(page.get_by_label("Value", exact=True)).to_have_value("2")
     click(page, "Create")
-    expect(page.get_by_role("dialog")).to_contain_text("alice may not do that.")
+    expect(page.get_by_role("dialog")).to_contain_text("Permission denied for alice.")
     log_in(page, "root", "pw")
     expect(page.locator("#value")).to_have_text("2")
     click(page, "Edit")

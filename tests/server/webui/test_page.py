@@ -29,11 +29,11 @@ HOSTILE = "<img src=x onerror=document.title='owned'>"
 @three_members
 def test_directories_are_opened_and_a_value_is_shown(page, cluster):
     cluster.client().set("/config/app/limits", '{"a":12345678901234567890,"b":[]}')
-    expect(page.locator("#cluster")).to_contain_text("3 members, m1 leads")
+    expect(page.locator("#cluster")).to_contain_text("3 members, leader m1")
     expect(page.locator("#cluster")).to_contain_text(re.compile(r"elected .*\d\d:\d\d"))
     open_key(page, "config/", "app/", "limits")
     expect(page.locator("#value")).to_have_text('{\n  "a": 12345678901234567890,\n  "b": []\n}')
-    page.get_by_label("as it is stored").check()
+    page.get_by_label("Raw").check()
     expect(page.locator("#value")).to_have_text('{"a":12345678901234567890,"b":[]}')
     reload(page)
     expect(page.locator("#value")).to_contain_text("12345678901234567890")
@@ -56,12 +56,12 @@ def test_a_search_finds_names_and_values(page, cluster):
     page.keyboard.press("/")
     page.keyboard.type("needle")
     expect(page.get_by_role("treeitem")).to_have_text(["/deep/er/Needle"])
-    page.get_by_label("values, too").check()
+    page.get_by_label("in values").check()
     expect(page.get_by_role("treeitem")).to_have_text(["/deep/er/Needle", "/other"])
     row(page, "/other").click()
     expect(page.locator("#value")).to_have_text("a needle in it")
     page.get_by_label("Search all names").fill("key")
-    expect(page.locator("#found")).to_have_text("the first 200 that were found")
+    expect(page.locator("#found")).to_have_text("first 200 matches")
     page.get_by_label("Search all names").fill("")
     expect(row(page, "deep/")).to_be_visible()
 
@@ -179,13 +179,13 @@ def test_an_edit_does_not_overwrite_somebody_elses(page, cluster):
     area = page.get_by_label("Value of /a")
     area.fill("one 2 three")
     client.set("/a", "one zwei three")
-    expect(page.get_by_role("alert")).to_contain_text("Somebody was faster.")
+    expect(page.get_by_role("alert")).to_contain_text("Another client changed this key.")
     expect(page.locator("mark")).to_have_text(["zwei", "2"])
     area.fill("one II three")
     expect(page.locator("mark")).to_have_text(["zwei", "II"])
     area.fill("one 2 three")
     page.get_by_role("button", name="Save").click()
-    expect(page.get_by_role("alert")).to_contain_text("Somebody was faster.")
+    expect(page.get_by_role("alert")).to_contain_text("Another client changed this key.")
     assert client.get("/a").value == "one zwei three"
     page.get_by_role("button", name="Keep mine").click()
     page.get_by_role("button", name="Save").click()
@@ -206,7 +206,7 @@ def test_an_edit_does_not_overwrite_somebody_elses(page, cluster):
     page.get_by_role("button", name="Cancel").click()
     page.get_by_text("Earlier values").click()
     page.get_by_role("listitem").filter(has_text="one zwei three").get_by_role(
-        "button", name="Put back"
+        "button", name="Restore"
     ).click()
     expect(page.locator("#value")).to_have_text("one zwei three")
 
@@ -215,7 +215,7 @@ def test_a_key_is_made_with_a_time_to_live_that_runs_out(page, cluster):
     page.get_by_role("button", name="New key").click()
     page.get_by_label("Name in /").fill("lease")
     page.get_by_label("Value", exact=True).fill("mine\nalone")
-    page.get_by_label("Seconds to live").fill("100")
+    page.get_by_label("TTL in seconds").fill("100")
     page.get_by_role("button", name="Create").click()
     expect(page.locator("#value")).to_have_text("mine\nalone")
     assert cluster.client().get("/lease").value == "mine\nalone"
@@ -291,18 +291,18 @@ def test_a_member_dies_and_then_the_one_that_is_asked(page, cluster):
     client.set("/a", "old")
     open_key(page, "a")
     expect(page.locator("#cluster li")).to_have_text(
-        ["m1 leads, asked here", "m2 in step", "m3 in step"]
+        ["m1 leader (this member)", "m2 in sync", "m3 in sync"]
     )
     cluster.kill("m3")
-    expect(page.locator("#cluster li").last).to_have_text("m3 does not answer")
+    expect(page.locator("#cluster li").last).to_have_text("m3 unreachable")
     cluster.kill("m2")
-    expect(page.get_by_role("alert")).to_contain_text("No majority")
+    expect(page.get_by_role("alert")).to_contain_text("No quorum")
     cluster.restart("m2")
     expect(page.get_by_role("alert")).to_have_count(0)
     cluster.kill("m1")
-    expect(page.locator("#notice")).to_contain_text("The connection is lost.")
-    expect(page.locator("#cluster li").first).to_have_text("m1 does not answer, asked here")
-    expect(page.locator("#cluster")).not_to_contain_text("leads")
+    expect(page.locator("#notice")).to_contain_text("Connection lost.")
+    expect(page.locator("#cluster li").first).to_have_text("m1 unreachable (this member)")
+    expect(page.locator("#cluster")).not_to_contain_text("leader")
     cluster.restart("m3")
     cluster.wait_leader()
     client.set("/a", "new")
@@ -317,7 +317,7 @@ def test_a_password_is_asked_for(page, cluster):
     protect(page, cluster)
     reload(page)
     log_in(page, "root", "wrong")
-    expect(page.get_by_role("dialog")).to_contain_text("The name or the password is wrong.")
+    expect(page.get_by_role("dialog")).to_contain_text("Wrong user name or password.")
     log_in(page, "root", "pw")
     open_key(page, "secret/", "a")
     expect(page.locator("#value")).to_have_text("1")
@@ -346,7 +346,7 @@ def test_who_may_read_one_directory_only_sees_that(page, cluster):
 def test_only_the_leader_knows_when_it_was_elected(page, cluster):
     expect(page.locator("#cluster")).to_contain_text("elected")
     visit(page, cluster.urls[1])
-    expect(page.locator("#cluster")).to_contain_text("m2 follows, asked here")
+    expect(page.locator("#cluster")).to_contain_text("m2 follower (this member)")
     expect(page.locator("#cluster")).not_to_contain_text("elected")
 
 
@@ -354,9 +354,9 @@ def test_only_the_leader_knows_when_it_was_elected(page, cluster):
 def test_a_follower_shows_the_state_of_the_other_follower(page, cluster):
     visit(page, cluster.urls[1])
     other = page.locator("#cluster li").last
-    expect(other).to_have_text("m3 follows")
+    expect(other).to_have_text("m3 follower")
     cluster.kill("m3")
-    expect(other).to_have_text("m3 does not answer")
+    expect(other).to_have_text("m3 unreachable")
 
 
 def test_a_link_shows_earlier_values_that_arrive_after_the_key(context, page, cluster):
@@ -378,7 +378,7 @@ def test_invalid_json_replaces_valid_json_only_after_a_warning(page, cluster):
     client.set("/a", '{"a": 1}')
     open_key(page, "a")
     page.get_by_text("Earlier values").click()
-    click(page, "Put back")
+    click(page, "Restore")
     dialog = page.get_by_role("dialog", name="Save invalid JSON?")
     dialog.get_by_role("button", name="Cancel").click()
     click(page, "Edit")
@@ -428,11 +428,11 @@ def test_a_page_that_may_only_read_is_rejected_changes(context):
         open_key(page, "a")
         expect(page.locator("#value")).to_have_text("1")
         expect(page.get_by_role("button", name="Edit")).to_have_count(0)
-        expect(page.locator("#cluster")).to_contain_text("read only: --ui=edit")
+        expect(page.locator("#cluster")).to_contain_text("read-only: --ui=edit")
         answer = page.evaluate(
             "fetch('/v2/keys/a', {method: 'DELETE'}).then((answer) => answer.text())"
         )
-        assert "may only read" in answer
+        assert "is read-only" in answer
         assert cluster.client().get("/a").value == "1"
         page.close()
 
@@ -451,9 +451,9 @@ def test_observers_stand_below_those_that_they_follow(page):
     region = page.get_by_role("region", name="Observers")
     expect(region.get_by_role("heading")).to_be_in_viewport()
     for path, text in {
-        "ul > li": f"{HOSTILE} in step 1 watcher, 2 clients, http://{HOSTILE}:1",
+        "ul > li": f"{HOSTILE} in sync 1 watcher, 2 clients, http://{HOSTILE}:1",
         "ul > li > ul > li": "b 1,200 changes behind 1 watcher, 2 clients, http://b:1",
-        "ul > li > ul > li > ul > li": "c in step 1 watcher, 2 clients, http://c:1",
+        "ul > li > ul > li > ul > li": "c in sync 1 watcher, 2 clients, http://c:1",
     }.items():
         expect(region.locator(f":scope > {path}").filter(has_text=text)).to_have_count(1)
     expect(region.locator(":scope > ul > li")).to_have_count(3)
@@ -483,7 +483,7 @@ def test_machines_units_and_subnets_are_tables(page, cluster):
     expect(cells).to_have_text(["10.1.2.0/24", "192.168.0.10", ""])
     page.get_by_role("button", name="Units 2").click()
     running = ["web.service", "launched", "active, running", "0682a8f2 192.168.0.10"]
-    expect(cells).to_have_text([f"{HOSTILE}.service", "inactive", "on no machine", "", *running])
+    expect(cells).to_have_text([f"{HOSTILE}.service", "inactive", "unscheduled", "", *running])
     state["subState"] = "exited"
     client.set(f"{fleet}/states/web.service/{machine}", json.dumps(state))
     expect(page.get_by_role("cell", name="active, exited")).to_be_visible()

@@ -76,7 +76,7 @@ def test_the_keys_of_a_member_that_begins_anew_are_read_anew(page, cluster):
     expect(page.locator("#value")).to_have_text("4")
     port = urlsplit(cluster.urls[0]).port
     cluster.close()
-    expect(page.locator("#cluster li")).to_have_text("m1 does not answer, asked here")
+    expect(page.locator("#cluster li")).to_have_text("m1 unreachable (this member)")
     with Cluster(1, ui="edit", ports=(port,)) as anew:
         anew.client().set("/new", "1")
         expect(row(page, "new")).to_be_visible()

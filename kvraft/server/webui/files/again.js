@@ -1,5 +1,5 @@
-// Runs after main.js. Browsers give up what they load when a network interface comes or goes, as with each
-// container that starts: without one of its files the page would stay empty.
+// Runs after main.js. Browsers abort pending loads when a network interface appears or disappears, as
+// when a container starts. With a script missing the page would stay empty, so reload it.
 
 const RETRY_MS = 1000;
 

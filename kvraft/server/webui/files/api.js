@@ -8,39 +8,39 @@ const UNAUTHORIZED = 110;
 export const HISTORY_CLEARED = 401;
 
 const WORDS = {
-  [COMPARE_FAILED]: "Somebody has changed this key meanwhile.",
-  [UNAUTHORIZED]: "This takes a user who may do it.",
+  [COMPARE_FAILED]: "Another client has changed this key.",
+  [UNAUTHORIZED]: "Permission denied. Log in as a user with access.",
 };
 
-/** The header that says who the user is; null: nobody has logged in. */
+/** The Authorization header, or null before a login. */
 export let authorization = null;
 
-/** No answer, or not all of it. */
+/** No response, or an incomplete one. */
 export class Unreachable extends Error {}
 
-/** The server has said no. */
+/** An error response. */
 export class Refused extends Error {
   constructor(status, error, user) {
-    const text = error.message ?? `the member answered with status ${status}`;
+    const text = error.message ?? `the member responded with status ${status}`;
     super(WORDS[error.errorCode] ?? (error.cause ? `${text}: ${error.cause}` : text));
     this.status = status;
     this.code = error.errorCode;
     this.reason = error.cause ?? error.reason ?? "";
     this.index = error.index;
     this.needsLogin = status === 401;
-    this.isOutdated = this.needsLogin && user !== authorization; // somebody else has logged in meanwhile
+    this.isOutdated = this.needsLogin && user !== authorization; // the user changed during the request
   }
 }
 
-/** Whether a value is what is stored: the API replaces bytes that are no text. */
+/** Whether a value is what is stored: the API replaces bytes that are not UTF-8. */
 export const isText = (value) => !value.includes("\ufffd");
 
-/** A key as it stands in a URL. */
+/** Percent-encode a key for a URL. */
 export function encoded(key) {
   return key.split("/").map(encodeURIComponent).join("/");
 }
 
-/** What stands in an address. A percent sign that encodes nothing is just that. */
+/** Percent-decode part of a URL. Invalid escapes are kept literally. */
 export function decoded(text) {
   return text.replace(/(?:%[0-9a-f]{2})+/gi, (part) => {
     try {
@@ -51,21 +51,21 @@ export function decoded(text) {
   });
 }
 
-/** What a browser gives for an answer or its body; it tells of a lost connection by a TypeError. */
+/** Await a response or its body. Browsers report a lost connection as a TypeError. */
 export async function arrived(promise) {
   try {
     return await promise;
   } catch (error) {
-    throw error instanceof TypeError ? new Unreachable("The member does not answer.") : error;
+    throw error instanceof TypeError ? new Unreachable("Cannot reach the member.") : error;
   }
 }
 
-/** `user`: what `authorization` is for another one. */
+/** `user` overrides the Authorization header. */
 export async function request(method, path, { fields, signal, user = authorization } = {}) {
   const options = {
     method,
     signal,
-    cache: "no-store", // also, a browser lets a second tab wait for the first one's answer otherwise
+    cache: "no-store", // also keeps a second tab from waiting for the first tab's response
     headers: user ? { Authorization: user } : {},
     body: fields && new URLSearchParams(fields),
   };
@@ -85,15 +85,15 @@ export async function json(path, options) {
   return arrived((await request("GET", path, options)).json());
 }
 
-/** Send a name and a password from now on; they are forgotten with the page. */
+/** Send these credentials from now on. They are kept until the page closes. */
 export async function logIn(name, password) {
   const bytes = new TextEncoder().encode(`${name}:${password}`);
   const user = `Basic ${btoa(String.fromCharCode(...bytes))}`;
-  if (!(await json("/ui/login", { user }))) throw new Error("The name or the password is wrong.");
+  if (!(await json("/ui/login", { user }))) throw new Error("Wrong user name or password.");
   authorization = user;
 }
 
-/** An answer, or null if there is no such key. */
+/** The response, or null if there is no such key. */
 export async function ifThere(answer) {
   try {
     return await answer;
@@ -103,32 +103,32 @@ export async function ifThere(answer) {
   }
 }
 
-/** The nodes of a recursive answer in one list, a folder before its content. */
+/** The nodes of a recursive response as one list, each directory before its contents. */
 export function flat({ nodes = [], ...node }) {
   return [node, ...nodes.flatMap(flat)];
 }
 
-/** The node of a key, and none of what is below it. */
+/** The node of a key, without its children. */
 export async function read(key) {
   const { node } = await json(`/v2/keys${encoded(key)}`);
   return { key, ...node, nodes: undefined, read: Date.now() };
 }
 
-/** Change a key; only if it still is as it was read, where `conditions` say so. */
+/** Write a key. `conditions` make the write a compare-and-swap. */
 export async function write(key, fields, conditions = {}) {
   const query = new URLSearchParams(conditions);
   const answer = await request("PUT", `/v2/keys${encoded(key)}?${query}`, { fields });
   return { ...(await arrived(answer.json())).node, read: Date.now() };
 }
 
-/** How long a node lives from now on; null: for ever. */
+/** The remaining TTL of a node, or null if it has none. */
 export function secondsLeft(node) {
   return node?.ttl === undefined ? null : Math.ceil(node.ttl - (Date.now() - node.read) / 1000);
 }
 
 /**
- * Write in the place of what was read, if that is still there; null: if nothing is. It lives as
- * long as that would, or as another node.
+ * Replace the node `there` if it is unchanged, or create the key if `there` is null. The key gets
+ * the remaining TTL of `alike`.
  */
 export function replace(key, there, content, alike = there) {
   const left = secondsLeft(alike);
@@ -141,7 +141,7 @@ export async function remove(key, conditions) {
 }
 
 /**
- * Names below a folder, without values: `{names: [[name, isFolder, size]], count, complete, index}`.
+ * Names below a directory, without values: `{names: [[name, isFolder, size]], count, complete, index}`.
  * `wanted`: text, values, recursive, hidden, limit, count.
  */
 export async function names(folder, wanted = {}, options = {}) {

@@ -1,5 +1,5 @@
-// Carries keys: into a file, from one, or to another place. What somebody else writes meanwhile is
-// neither overwritten nor removed.
+// Export, import, rename and copy. Concurrent writes of other clients are neither overwritten nor
+// removed.
 
 import { COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND, NOT_EMPTY } from "./api.js";
 import { encoded, flat, ifThere, isText, remove, replace, request, secondsLeft } from "./api.js";
@@ -11,11 +11,11 @@ import { clean, isBelow, nameOf } from "./tree.js";
 const MAX_BYTES = 32 << 20; // of a tree or a file: as objects it takes ten times as much
 const WRITERS = 4; // of the six connections that a browser opens to a server
 const SHOWN_CHANGES = 200;
-const TOLD_KEYS = 100; // between two words about how far it is
-const TOO_LARGE = "This is more than a browser should carry: use `kvraftctl export` and `import-json`.";
+const TOLD_KEYS = 100; // between progress messages
+const TOO_LARGE = "Too much data for a browser. Use `kvraftctl export` and `import-json`.";
 const FASTER = new Set([KEY_NOT_FOUND, COMPARE_FAILED, KEY_EXISTS, NOT_EMPTY]);
 
-/** A key with all that is below it, but for hidden ones; a folder before its content. */
+/** A key and its descendants, except hidden ones; each directory before its contents. */
 async function readAll(key) {
   const answer = await request("GET", `/v2/keys${encoded(key)}?recursive=true&sorted=true&quorum=true`);
   const read = Date.now();
@@ -40,41 +40,41 @@ export async function exportKey(key) {
   saveAs(`${nameOf(key) || "keys"}.json`, encode(key, await readAll(key)));
 }
 
-/** Write the keys of a file. Resolves with `{key, isFolder, text}`: where they are, and what to say. */
+/** Write the keys of a file. Resolves with `{key, isFolder, text}`: the destination and a message. */
 export async function importFile(file) {
   if (file.size > MAX_BYTES) throw new Error(TOO_LARGE);
   const { key, nodes, isChanged } = decode(new Uint8Array(await file.arrayBuffer()));
-  const hint = isChanged ? h("p", { class: "hint" }, "Somebody has changed this file since it was exported.") : null;
+  const hint = isChanged ? h("p", { class: "hint" }, "This file was modified after the export.") : null;
   const title = `Import ${count(nodes.length, "key")} from ${file.name}`;
   return askPlace(title, key, hint, ({ to }, say) => carry(nodes, key, to, say));
 }
 
-/** Give a key and all below it another name, or a copy of that name. Resolves as above. */
+/** Rename or copy a key and its descendants. Resolves like `importFile`. */
 export async function renameKey(key) {
-  const copy = h("label", null, h("input", { type: "checkbox", name: "isCopy" }), " Keep the old one, too");
+  const copy = h("label", null, h("input", { type: "checkbox", name: "isCopy" }), " Keep the original");
   return askPlace(`Rename ${key}`, key, copy, async ({ to, isCopy }, say) => {
-    if (to === key) throw new Error("This is its path already.");
-    if (isBelow(to, key)) throw new Error(`${to} is in ${key} itself.`);
+    if (to === key) throw new Error("The new path is the same as the old one.");
+    if (isBelow(to, key)) throw new Error(`Cannot move or copy ${key} into itself.`);
     const { nodes } = await readAll(key);
     const odd = nodes.find(({ dir, value }) => !dir && !isText(value));
-    if (odd) throw new Error(`${odd.key} is no text, so a browser cannot copy it.`);
+    if (odd) throw new Error(`Cannot copy ${odd.key} in a browser: its value is not UTF-8 text.`);
     const carried = await carry(nodes, key, to, say);
     if (carried === null || isCopy) return carried;
     const left = await removeAll(nodes.filter((node) => carried.arrived.has(node)));
     const stay = nodes.length - carried.arrived.size + left;
-    return stay ? { ...carried, text: `${carried.text} ${count(stay, "key")} stayed: hidden, changed meanwhile, or not replaced.` } : carried;
+    return stay ? { ...carried, text: `${carried.text} ${count(stay, "key")} not moved: hidden, changed concurrently, or not replaced.` } : carried;
   });
 }
 
 function askPlace(title, key, more, act) {
   const field = h("input", { name: "to", required: true, pattern: "/.*", value: key, autocomplete: "off" });
   const content = [h("label", null, "New path", field), more];
-  return ask(title, content, "Look at the changes", { act: (given, say) => act({ ...given, to: clean(given.to) }, say) });
+  return ask(title, content, "Preview", { act: (given, say) => act({ ...given, to: clean(given.to) }, say) });
 }
 
 // --- changes -------------------------------------------------------------------------------
 
-/** Show what has to be written, and write it. Null if the user does not want to. */
+/** Preview the writes, then perform them. Null if the user cancels. */
 async function carry(nodes, from, to, say) {
   const start = to === "/" ? "" : to;
   const place = ({ key }) => start + (from === "/" ? key : key.slice(from.length));
@@ -91,12 +91,12 @@ async function carry(nodes, from, to, say) {
   return {
     key: to,
     isFolder: nodes[0]?.key !== from || nodes[0].dir === true,
-    text: late ? `${text} ${count(late, "key")} left alone: somebody was faster.` : text,
+    text: late ? `${text} ${count(late, "key")} skipped: changed by another client.` : text,
     arrived: new Set([...inPlace, ...written].map(({ node }) => node)),
   };
 }
 
-/** Without those whose time is over, and what was in them. */
+/** Drop expired nodes and their descendants. */
 function living(nodes) {
   let over = null;
   return nodes.filter((node) => {
@@ -108,13 +108,13 @@ function living(nodes) {
   });
 }
 
-/** Find out what is where the keys are to go. */
+/** Compare the keys with those at the destination. */
 async function compare(changes, to) {
   const present = await ifThere(readAll(to));
   const byKey = new Map(present?.nodes.map((node) => [node.key, node]));
   return changes.map(({ node, key }) => {
     const there = byKey.get(key);
-    if (there && there.dir !== node.dir) throw new Error(`${key} is a ${there.dir ? "folder" : "value"} there. Nothing was written.`);
+    if (there && there.dir !== node.dir) throw new Error(`${key} already exists and is ${there.dir ? "a" : "not a"} directory. Nothing was written.`);
     return { node, key, there, isSame: there !== undefined && there.value === node.value };
   });
 }
@@ -125,7 +125,7 @@ function askWhether(to, inPlace, other, missing) {
     h("li", null, h("span", null, there ? "differs" : "new"), h("span", null, key), brief(node.dir ? "" : node.value)),
   );
   const rest = other.length + missing.length - shown.length;
-  const summary = `${count(missing.length, "new key")}, ${other.length} with another value, ${inPlace.length} there already.`;
+  const summary = `${count(missing.length, "new key")}, ${other.length} with a different value, ${inPlace.length} unchanged.`;
   const replace = h("label", null, h("input", { type: "checkbox", name: "replace" }), ` Replace ${count(other.length, "value")}`);
   return ask(
     `Write to ${to}?`,
@@ -134,7 +134,7 @@ function askWhether(to, inPlace, other, missing) {
   );
 }
 
-/** Those that were written; the others have been changed by somebody else meanwhile. */
+/** Returns the changes that were written. The rest conflicted with another client. */
 async function writeAll(changes, say) {
   const written = [];
   const put = async (change) => {
@@ -149,7 +149,7 @@ async function writeAll(changes, say) {
   return written;
 }
 
-/** How many had to stay: changed meanwhile, or not empty. */
+/** Returns the number of keys left because they changed or are not empty. */
 async function removeAll(nodes) {
   let left = 0;
   const drop = async ({ key, dir, modifiedIndex }) => {
@@ -160,7 +160,7 @@ async function removeAll(nodes) {
   return left;
 }
 
-/** Whether a change was made; not if somebody else has made another one before. */
+/** Returns false if the change conflicted with another client's. */
 async function unlessFaster(change) {
   try {
     await change;
@@ -171,7 +171,7 @@ async function unlessFaster(change) {
   }
 }
 
-/** Several at a time; after an error none is begun any more. */
+/** Run `act` on several items at a time. After an error, start no more. */
 async function each(list, act) {
   const waiting = list.toReversed();
   const work = async () => {

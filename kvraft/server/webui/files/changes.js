@@ -1,4 +1,4 @@
-// What changes, the newest first; and what a key was before.
+// The list of changes, newest first, and the history of each key.
 
 import { atMostEvery, brief, h } from "./dom.js";
 import { isBelow, isGone } from "./tree.js";
@@ -28,15 +28,15 @@ export class Changes {
     this.filter = h("input", {
       type: "search",
       placeholder: "Filter",
-      "aria-label": "Filter the changes",
+      "aria-label": "Filter changes",
       oninput: () => this.#draw(),
     });
     this.pause = h("button", { "aria-pressed": "false", onclick: () => this.#toggle() }, "Pause");
-    this.list = h("ol", { tabindex: "0", "aria-label": "The latest changes" });
+    this.list = h("ol", { tabindex: "0", "aria-label": "Recent changes" });
     box.append(h("header", null, this.title, this.filter, this.pause), this.list);
   }
 
-  /** Show those of one folder. */
+  /** Show the changes in one directory. */
   of(folder) {
     this.#folder = folder;
     this.#draw();
@@ -48,7 +48,7 @@ export class Changes {
     if (!this.#isPaused) this.#drawSoon();
   }
 
-  /** All that is known to have happened to a key. */
+  /** All known events of a key. */
   history(key) {
     return this.#events.filter(({ node }) => node.key === key && !node.dir);
   }
@@ -56,7 +56,7 @@ export class Changes {
   #toggle() {
     this.#isPaused = !this.#isPaused;
     this.pause.setAttribute("aria-pressed", String(this.#isPaused));
-    this.pause.textContent = this.#isPaused ? "Go on" : "Pause";
+    this.pause.textContent = this.#isPaused ? "Resume" : "Pause";
     this.#draw();
   }
 
@@ -71,12 +71,12 @@ export class Changes {
       rows.push(this.#row(event));
     }
     this.title.textContent = `Changes in ${this.#folder}`;
-    this.list.replaceChildren(...(rows.length ? rows : [h("li", { class: "hint" }, "None yet.")]));
+    this.list.replaceChildren(...(rows.length ? rows : [h("li", { class: "hint" }, "No changes yet.")]));
   }
 
   #row(event) {
     const { action, node, prevNode, time } = event;
-    const value = (of) => brief(of.dir ? "folder" : of.value);
+    const value = (of) => brief(of.dir ? "directory" : of.value);
     return h(
       "li",
       { title: `index ${node.modifiedIndex}` },

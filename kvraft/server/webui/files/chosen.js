@@ -1,4 +1,4 @@
-// The chosen key: its value, how long it lives, what it was before, and changes of it.
+// The selected key: its value, TTL and history, and the actions on it.
 
 import { Refused, isText, names, read, remove, replace, secondsLeft, write } from "./api.js";
 import { exportKey, importFile, renameKey } from "./carrying.js";
@@ -9,16 +9,16 @@ import { Editor, mayReplace } from "./editor.js";
 import { laidOut } from "./layout.js";
 import { clean, isBelow, isGone, join, parentOf } from "./tree.js";
 
-const SHOWN_CHARACTERS = 65536; // of a value; more is shown when somebody asks
-const READ_MS = 1000; // between two readings of a folder that changes
+const SHOWN_CHARACTERS = 65536; // of a value; the rest is shown on request
+const READ_MS = 1000; // between reads of a changing directory
 
 const secondsField = (value) =>
-  h("input", { name: "ttl", inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A whole number, 1 at least", value, autocomplete: "off" });
+  h("input", { name: "ttl", inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A positive integer", value, autocomplete: "off" });
 
 export class Chosen {
   #key = "/";
   #node; // undefined: not read yet; null: there is none
-  #reads = 0; // under way
+  #reads = 0; // in flight
   #isFolder = true;
   #editor = null; // while it is edited
   #history = () => [];
@@ -41,12 +41,12 @@ export class Chosen {
     return this.#key;
   }
 
-  /** The folder that is chosen, or that of the key. */
+  /** The selected directory, or the parent of the selected key. */
   get folder() {
     return this.#isFolder ? this.#key : parentOf(this.#key);
   }
 
-  /** Whether another key may be shown: not while the user wants to go on with this one. */
+  /** Whether another key may be shown. The user must confirm discarding unsaved edits. */
   async mayLeave() {
     if (!this.#editor?.isUnsaved) return true;
     return (await ask(`Leave ${this.#key} without saving it?`, null, "Leave", { danger: true })) !== null;
@@ -60,7 +60,7 @@ export class Chosen {
     await this.reload();
   }
 
-  /** Read it anew. What is being edited stays. */
+  /** Read the key again, keeping any edit in progress. */
   async reload() {
     const key = this.#key;
     this.#reads++;
@@ -87,7 +87,7 @@ export class Chosen {
     const last = events.findLast(({ node }) => node.key === key || isBelow(key, node.key));
     if (!last) return;
     if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) this.#drawEarlier(); // after a link, history comes late
-    else if (last.isCut || this.#reads) this.#readSoon(); // what is being read may be older
+    else if (last.isCut || this.#reads) this.#readSoon(); // a read in flight may be older
     else if (isGone(last)) this.#take(null);
     else if (last.node.key === key) this.#take({ ...last.node, read: Date.now() });
   }
@@ -118,7 +118,7 @@ export class Chosen {
     this.box.append(earlier);
   }
 
-  /** The path, each folder of which can be chosen. */
+  /** The path as breadcrumbs. */
   #way() {
     const line = h("h1", null, h("button", { class: "plain", onclick: () => this.choose("/", true) }, "/"));
     let path = "/";
@@ -137,9 +137,9 @@ export class Chosen {
     return h(
       "p",
       { class: "facts" },
-      this.#isFolder ? h("span", null, `folder with ${count(node.count, "key")}`) : null,
+      this.#isFolder ? h("span", null, `directory with ${count(node.count, "key")}`) : null,
       this.#isFolder || !isText(node.value) ? null : h("span", null, bytes(new Blob([node.value]).size)),
-      node.modifiedIndex ? h("span", null, `changed at index ${node.modifiedIndex}, made at ${node.createdIndex}`) : null,
+      node.modifiedIndex ? h("span", null, `modified at index ${node.modifiedIndex}, created at index ${node.createdIndex}`) : null,
       node.ttl === undefined ? null : h("span", { id: "ttl" }, this.#lifetime()),
     );
   }
@@ -150,7 +150,7 @@ export class Chosen {
   }
 
   #tick() {
-    if (this.#key.includes("/_")) this.reload(); // hidden: nobody tells of its changes
+    if (this.#key.includes("/_")) this.reload(); // the watch omits hidden keys
     const shown = document.getElementById("ttl");
     if (shown && this.#node?.ttl !== undefined) shown.textContent = this.#lifetime();
   }
@@ -162,11 +162,11 @@ export class Chosen {
     const nice = value.length <= SHOWN_CHARACTERS ? laidOut(value) : null;
     const show = (what) => (text.textContent = what);
     if (!isText(value)) {
-      parts.push(h("p", { class: "hint" }, "Some of it is no text, and stands here as \ufffd."));
+      parts.push(h("p", { class: "hint" }, "Bytes that are not UTF-8 are shown as \ufffd."));
     }
     if (nice !== null && nice !== value) {
       const asStored = h("input", { type: "checkbox", onchange: () => show(asStored.checked ? value : nice) });
-      parts.push(h("label", { class: "hint" }, asStored, " as it is stored"));
+      parts.push(h("label", { class: "hint" }, asStored, " Raw"));
       show(nice);
     } else if (value.length > SHOWN_CHARACTERS) {
       show(value.slice(0, SHOWN_CHARACTERS));
@@ -185,7 +185,7 @@ export class Chosen {
       if (this.#isFolder && this.#node) add("New key", () => this.#create());
       if (!this.#isFolder && this.#node) add("Edit", () => this.#edit(), "main");
       if (this.#node && this.#key !== "/") {
-        if (this.#isFolder || isText(this.#node.value)) add("Lifetime", () => this.#changeLifetime());
+        if (this.#isFolder || isText(this.#node.value)) add("TTL", () => this.#changeLifetime());
         add("Rename or copy", () => this.#carry((key) => renameKey(key)));
         add("Delete", () => this.#delete(), "danger");
       }
@@ -205,9 +205,9 @@ export class Chosen {
         "li",
         null,
         h("span", { class: "index" }, `${event.node.modifiedIndex}`),
-        brief(isGone(event) ? "gone" : event.node.value),
+        brief(isGone(event) ? "deleted" : event.node.value),
         mayEdit && !isGone(event) && !event.isCut && isText(event.node.value)
-          ? h("button", { onclick: () => this.#restore(event.node.value) }, "Put back")
+          ? h("button", { onclick: () => this.#restore(event.node.value) }, "Restore")
           : null,
       ),
     );
@@ -227,13 +227,13 @@ export class Chosen {
     const folder = this.#key;
     const content = [
       h("label", null, `Name in ${folder}`, h("input", { name: "name", required: true, autocomplete: "off" })),
-      h("p", { class: "hint" }, "If it ends in a slash, it becomes an empty folder."),
+      h("p", { class: "hint" }, "End the name with a slash to create an empty directory."),
       h("label", null, "Value", h("textarea", { name: "value", rows: 4 })),
-      h("label", null, "Seconds to live (empty: for ever)", secondsField()),
+      h("label", null, "TTL in seconds (empty: no expiry)", secondsField()),
     ];
     const act = async ({ name, value, ttl }) => {
       const isFolder = name.endsWith("/");
-      if (isFolder && value) throw new Error("A folder has no value: take away the value or the slash.");
+      if (isFolder && value) throw new Error("A directory cannot have a value. Remove the value or the slash.");
       const key = clean(join(folder, name));
       await write(key, { ...(isFolder ? { dir: true } : { value }), ...(ttl && { ttl }) }, { prevExist: false });
       return { key, isFolder };
@@ -242,17 +242,17 @@ export class Chosen {
     if (made) await this.choose(made.key, made.isFolder);
   }
 
-  /** Change how long the key lives, or the folder. */
+  /** Change the TTL of the key or directory. */
   async #changeLifetime() {
     const key = this.#key;
     const isFolder = this.#isFolder;
-    const label = h("label", null, "Seconds to live from now on (empty: for ever)", secondsField(secondsLeft(this.#node)));
+    const label = h("label", null, "TTL in seconds from now (empty: no expiry)", secondsField(secondsLeft(this.#node)));
     const act = async ({ ttl }) => {
       const { value, modifiedIndex } = isFolder ? {} : await read(key);
       const content = isFolder ? { dir: true } : { value };
       return write(key, { ...content, ...(ttl && { ttl }) }, isFolder ? { prevExist: true } : { prevIndex: modifiedIndex });
     };
-    if (await this.#try(() => ask(`How long does ${key} live?`, label, "Change", { act }))) await this.reload();
+    if (await this.#try(() => ask(`Change the TTL of ${key}`, label, "Change", { act }))) await this.reload();
   }
 
   async #import() {
@@ -260,7 +260,7 @@ export class Chosen {
     if (file) await this.#carry(() => importFile(file));
   }
 
-  /** Go where the keys are now, and say what has happened. */
+  /** Run an import or rename, go to the destination, and report the result. */
   async #carry(act) {
     const carried = await this.#try(() => act(this.#key));
     if (!carried) return;
@@ -278,10 +278,10 @@ export class Chosen {
     }
     const conditions = this.#isFolder ? { recursive: true } : { prevIndex: this.#node.modifiedIndex }; // as it was seen
     const act = async () => (await remove(key, conditions), true);
-    await this.#try(() => ask(title, h("p", null, "Nobody can bring it back."), "Delete", { act, danger: true }));
+    await this.#try(() => ask(title, h("p", null, "This cannot be undone."), "Delete", { act, danger: true }));
   }
 
-  /** What a change gives, or null if it was refused, which the user is told. */
+  /** The result of a change. On failure, shows the error and returns null. */
   async #try(change) {
     try {
       return await permitted(change);
@@ -299,7 +299,7 @@ export class Chosen {
     };
     const editor = new Editor(this.#key, this.#node, ended);
     if (!editor.isPossible) {
-      this.failed("This value holds characters that a browser would change: edit it with kvraftctl.");
+      this.failed("This value contains characters that a browser would change. Edit it with kvraftctl.");
       return;
     }
     this.#editor = editor;

@@ -1,17 +1,17 @@
-// The strip at the top: who leads, how the others fare, whether there is a majority.
+// The status bar: the leader, the state of each member, and whether there is a quorum.
 
 import { Refused, json, request } from "./api.js";
 import { count, h, mayEdit } from "./dom.js";
 
 const LOOK_MS = 2000;
-const PATIENCE_MS = 8000; // longer than a member takes to find out that there is no majority
+const PATIENCE_MS = 8000; // longer than a member takes to detect a lost quorum
 
-const DEAD = ["bad", "does not answer"];
+const DEAD = ["bad", "unreachable"];
 const PEER_CONNECTED = /^kvraft_peer_connected\{remoteID="(\w+)"\} (\d)/gm;
-const NO_MAJORITY = "No majority: nothing can be written, and what you read may be old.";
-const READS_ONLY = "read only: --ui=edit lets this page change keys";
+const NO_MAJORITY = "No quorum: writes fail, and reads may be stale.";
+const READS_ONLY = "read-only: --ui=edit enables editing";
 
-/** Draws for ever; `reachable(yes)` tells whether this member answers at all. */
+/** Polls and draws indefinitely. `reachable(yes)` reports whether this member responds. */
 export async function watchCluster(box, reachable) {
   let known = null;
   for (;;) {
@@ -29,7 +29,7 @@ export async function watchCluster(box, reachable) {
   }
 }
 
-/** What is left of what a member told that does not answer any more. */
+/** The part of the last status that stays valid once the member is unreachable. */
 function unanswered({ members, raft, version }) {
   return { members, raft: { id: raft.id, progress: {} }, version, peers: {}, trouble: "", isAnswered: false };
 }
@@ -43,12 +43,12 @@ async function look() {
     ask("/v2/stats/self"),
     ask("/health").then(() => "", (error) => {
       if (!(error instanceof Refused)) throw error;
-      return error.reason ? `This member takes no writes: ${error.reason}` : NO_MAJORITY;
+      return error.reason ? `This member rejects writes: ${error.reason}` : NO_MAJORITY;
     }),
   ]);
   members.sort((a, b) => (a.name < b.name ? -1 : 1));
   const raft = variables["raft.status"];
-  // Others know only since when they follow.
+  // Only the leader has the election time.
   const elected = raft.lead === raft.id ? new Date(own.leaderInfo.startTime) : null;
   const peers = raft.lead === raft.id ? {} : await connections();
   return { members, raft, version: version.etcdserver, elected, peers, trouble, isAnswered: true };
@@ -64,7 +64,7 @@ async function connections() {
 function shown({ members, raft, version, elected, peers, trouble, isAnswered }) {
   const leader = members.find((member) => member.id === raft.lead);
   const summary = [count(members.length, "member")];
-  if (isAnswered) summary.push(leader ? `${leader.name || leader.id} leads` : "nobody leads", `term ${raft.term}`);
+  if (isAnswered) summary.push(leader ? `leader ${leader.name || leader.id}` : "no leader", `term ${raft.term}`);
   const all = members.map((member) => {
     const isHere = member.id === raft.id;
     const [state, words] = isHere && !isAnswered ? DEAD : stateOf(member, raft, peers, trouble);
@@ -73,8 +73,8 @@ function shown({ members, raft, version, elected, peers, trouble, isAnswered }) 
     return h(
       "li",
       { class: state },
-      url && !isHere ? h("a", { href: `${url}/ui/`, title: `The page of ${name}` }, name) : h("strong", null, name),
-      ` ${words}${isHere ? ", asked here" : ""}`,
+      url && !isHere ? h("a", { href: `${url}/ui/`, title: `Web UI of ${name}` }, name) : h("strong", null, name),
+      ` ${words}${isHere ? " (this member)" : ""}`,
     );
   });
   return [
@@ -83,21 +83,21 @@ function shown({ members, raft, version, elected, peers, trouble, isAnswered }) 
     h("ul", null, all),
     elected ? h("span", { class: "hint" }, `elected ${elected.toLocaleString()}`) : null,
     mayEdit ? null : h("span", { class: "hint" }, READS_ONLY),
-    h("span", { class: "hint" }, `kvraft, as etcd ${version}`),
+    h("span", { class: "hint" }, `etcd ${version} API`),
   ].filter(Boolean);
 }
 
 /** Only the leader has the progress of the other members; a follower has its connections to them. */
 function stateOf(member, raft, peers, trouble) {
-  if (member.id === raft.lead) return ["good", "leads"];
+  if (member.id === raft.lead) return ["good", "leader"];
   const progress = raft.progress[member.id];
   if (progress === undefined) {
-    if (member.id === raft.id) return trouble === NO_MAJORITY ? ["bad", "has no leader"] : ["good", "follows"];
+    if (member.id === raft.id) return trouble === NO_MAJORITY ? ["bad", "no leader"] : ["good", "follower"];
     if (!(member.id in peers)) return ["unknown", "(state unknown)"]; // as through a proxy
     if (!peers[member.id]) return DEAD;
-    return trouble === NO_MAJORITY ? ["unknown", "is connected"] : ["good", "follows"];
+    return trouble === NO_MAJORITY ? ["unknown", "connected"] : ["good", "follower"];
   }
   const behind = raft.commit - progress.match;
   if (progress.state !== "ProgressStateReplicate") return DEAD;
-  return behind > 0 ? ["unknown", `${count(behind, "change")} behind`] : ["good", "in step"];
+  return behind > 0 ? ["unknown", `${count(behind, "change")} behind`] : ["good", "in sync"];
 }

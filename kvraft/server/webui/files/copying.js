@@ -1,9 +1,9 @@
-// Commands that do in a terminal what the page does here.
+// Shell commands that read the selected key.
 
 import { encoded } from "./api.js";
 import { h } from "./dom.js";
 
-/** Buttons that copy how to read a key elsewhere. */
+/** Buttons that copy these commands to the clipboard. */
 export function copyButtons(key, isFolder) {
   const curl = `curl ${quoted(`${location.origin}/v2/keys${encoded(key)}`)}`;
   const kvraftctl = `kvraftctl --endpoints ${quoted(location.origin)} ${isFolder ? "ls" : "get"} ${quoted(key)}`;
@@ -14,7 +14,7 @@ export function copyButtons(key, isFolder) {
   ].filter(Boolean);
 }
 
-/** As a word of a shell. */
+/** Quote for the shell. */
 function quoted(text) {
   return /^[\w/:.,@%+=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
@@ -23,7 +23,7 @@ async function copy(button, text) {
   try {
     await navigator.clipboard.writeText(text);
   } catch {
-    // Browsers keep the clipboard from pages that came over plain HTTP.
+    // Browsers deny the clipboard API to pages served over plain HTTP.
     const field = h("textarea", null, text);
     button.after(field);
     field.select();

@@ -1,15 +1,15 @@
-// Questions to the user. A dialog stays, with what was typed, until what it asks for has been done.
+// Modal dialogs. A dialog stays open, and keeps its input, until its action succeeds.
 
 import { logIn } from "./api.js";
 import { h } from "./dom.js";
 
-/** Who has logged in; null: nobody has been asked yet, empty: the user did not want to. */
+/** The logged-in user: null before the first prompt, empty if the prompt was cancelled. */
 export let user = null;
 let loggingIn = null;
 
 /**
- * Asks; resolves with what `act` makes of the values of the fields, or null if the user does not want to.
- * If `act` fails, the dialog says why. `act` may say how far it is, and null means that it did nothing.
+ * Show a dialog. Resolves with the result of `act` on the field values, or null if the user cancels.
+ * If `act` fails, the dialog shows the error. `act` may report progress, and returns null if it did nothing.
  */
 export function ask(title, content, submit, { act = (given) => given, danger = false } = {}) {
   return new Promise((resolve) => {
@@ -50,14 +50,14 @@ export function ask(title, content, submit, { act = (given) => given, danger = f
     const dialog = h("dialog", { "aria-label": title }, form);
     dialog.addEventListener("close", () => {
       dialog.remove();
-      resolve(doing ?? answer); // what has begun goes on without the dialog
+      resolve(doing ?? answer); // a running action continues without the dialog
     });
     document.body.append(dialog);
     dialog.showModal();
   });
 }
 
-/** Do it. If the user may not, ask for another one and try again. */
+/** Run `act`. If permission is denied, prompt for a login and retry. */
 export async function permitted(act) {
   try {
     return await act();
@@ -68,14 +68,14 @@ export async function permitted(act) {
 }
 
 /**
- * Asks for a name and a password; once, however many requests have been refused. Resolves with the
- * name, or null. The window gets an event `login` then.
+ * Prompts for credentials, once for any number of denied requests. Resolves with the
+ * name, or null. Then dispatches a `login` event on the window.
  */
 export function login() {
   loggingIn ??= ask(
-    "Who are you?",
+    "Authentication required",
     [
-      h("p", null, user ? `${user} may not do that.` : "This cluster asks for a user with a password."),
+      h("p", null, user ? `Permission denied for ${user}.` : "This cluster requires a user name and a password."),
       h("label", null, "User", h("input", { name: "user", required: true, autocomplete: "username" })),
       h("label", null, "Password", h("input", { name: "password", type: "password", autocomplete: "current-password" })),
     ],

@@ -1,4 +1,4 @@
-// SHA-256. Browsers have it only for pages that came over TLS or from their own machine.
+// SHA-256. Browsers provide it only to pages served over TLS or from localhost.
 
 const BLOCK = 64;
 const PRIMES = [];

@@ -1,6 +1,6 @@
-// Making elements. Text of users only ever becomes text.
+// DOM helpers. User data is only ever inserted as text, never as HTML.
 
-/** Whether the member lets its page change keys. */
+/** Whether the member lets the web UI change keys. */
 export const mayEdit = document.documentElement.dataset.mode === "edit";
 
 /** An element with attributes, listeners (`onclick`) and children; null ones are left out. */
@@ -15,7 +15,7 @@ export function h(tag, properties, ...children) {
   return element;
 }
 
-/** The beginning of a value, for a line. */
+/** The start of a value, for a one-line display. */
 export const brief = (value) => h("code", null, value.slice(0, 200));
 
 const PRESSED_MS = 50;
@@ -26,8 +26,8 @@ for (const end of ["pointerup", "pointercancel"]) {
 }
 
 /**
- * Calls a function that draws soon, but at most once in so many milliseconds, and never while a
- * button of the mouse is down: an element that is replaced meanwhile is not clicked.
+ * Throttles `draw` to once per `ms`. It never runs while a mouse button is down, because replacing
+ * the element would lose the click.
  */
 export function atMostEvery(ms, draw) {
   let timer = null;
@@ -55,5 +55,5 @@ export function bytes(number) {
 export function saveAs(name, text) {
   const url = URL.createObjectURL(new Blob([text], { type: "application/json" }));
   h("a", { href: url, download: name }).click();
-  setTimeout(() => URL.revokeObjectURL(url), 60000); // the browser may ask where to first
+  setTimeout(() => URL.revokeObjectURL(url), 60000); // the browser may prompt for a location first
 }

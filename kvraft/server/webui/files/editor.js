@@ -1,4 +1,4 @@
-// Editing a value, without overwriting what somebody else writes meanwhile.
+// The value editor. It never overwrites a concurrent write.
 
 import { isText, replace } from "./api.js";
 import { ask, permitted } from "./dialog.js";
@@ -19,9 +19,9 @@ export async function mayReplace(node, text) {
 
 export class Editor {
   #key;
-  #base; // what the user has seen
-  #now; // what is there
-  #breaks; // between lines: a text area knows line feeds only
+  #base; // the version that the edit is based on
+  #now; // the current version
+  #breaks; // the line ending: a text area normalizes it to LF
   #area;
   #isConflict = false;
   #said = h("div", { role: "alert" }); // why it is not saved
@@ -68,7 +68,7 @@ export class Editor {
     this.#area.focus();
   }
 
-  /** Somebody has written; null: the key is gone. */
+  /** The key was written, or deleted if `node` is null. */
   changed(node) {
     this.#now = node;
     if (node?.modifiedIndex !== this.#base?.modifiedIndex) this.#settle();
@@ -94,9 +94,9 @@ export class Editor {
   }
 
   #settle() {
-    const theirs = this.#now?.value === undefined ? null : this.#now; // a folder has none
+    const theirs = this.#now?.value === undefined ? null : this.#now; // a directory has no value
     if (theirs?.value === this.#text) {
-      this.ended(true); // it was this one, though the answer may have been lost
+      this.ended(true); // our own write, whose response may have been lost
       return;
     }
     const takeTheirs = () => {
@@ -118,8 +118,8 @@ export class Editor {
       h(
         "p",
         null,
-        h("strong", null, "Somebody was faster. "),
-        theirs ? "Keep your text, or take what is there now?" : "There is no value any more.",
+        h("strong", null, "Another client changed this key. "),
+        theirs ? "Keep your version, or take theirs?" : "Its value was deleted.",
       ),
       h(
         "p",
@@ -131,7 +131,7 @@ export class Editor {
     this.#compare();
   }
 
-  /** Show both texts while they are in conflict, and go on when one changes. */
+  /** Show both texts while they are in conflict, and update them when one changes. */
   #compare() {
     const isThere = this.#isConflict && this.#now?.value !== undefined;
     this.#sides.replaceChildren(...(isThere ? difference(this.#now.value, this.#text) : []));

@@ -1,4 +1,4 @@
-// The file of `kvraftctl export`: a head, a line of JSON for each key, an end with count and digest.
+// The file of `kvraftctl export`: a header, one JSON line per key, and a trailer with count and digest.
 
 import { sha256 } from "./digest.js";
 import { isBelow } from "./tree.js";
@@ -20,7 +20,7 @@ function lines(documents) {
     .replace(/[\x85\u2028\u2029]/g, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }
 
-/** What the API told of keys, a folder before its content, as the text of a file. */
+/** Encode nodes, each directory before its contents, as an export file. */
 export function encode(key, { nodes, index, read }) {
   const head = { kvraft_export: FORMAT, key, hidden: [], etcd_index: index, time: read / 1000, server: "", program: "web page" };
   const text = lines([head, ...nodes.map(record)]);
@@ -37,14 +37,14 @@ function record({ key, dir, value, ttl, expiration, modifiedIndex, createdIndex 
 export function decode(bytes) {
   const found = [...documentsOf(textOf(bytes))];
   const head = found.shift();
-  if (head?.document.kvraft_export !== FORMAT) throw new Error("This is no file of `kvraftctl export`, or a later format.");
+  if (head?.document.kvraft_export !== FORMAT) throw new Error("This is not a `kvraftctl export` file, or its format is newer.");
   const end = found.pop()?.document;
-  if (!end?.end) throw new Error("The file is not whole: its end is missing. Export or copy it again.");
+  if (!end?.end) throw new Error("The file is truncated. Export or copy it again.");
   const { key, time } = head.document;
   if (key !== "/" && !isKey(key)) throw new Error(`Line ${head.number} of the file names no key. Export it again.`);
   const nodes = found.map(({ number, document }) => {
     const one = node(document, number);
-    // Nobody who reads the head should be surprised by what is written.
+    // Write nothing outside the key that the header names.
     if (one.key !== key && !isBelow(one.key, key)) throw new Error(`Line ${number} of the file is not in ${key}: ${one.key}`);
     return { ...one, read: time * 1000 };
   });
@@ -91,7 +91,7 @@ function parsed(source, number) {
   try {
     return Object(JSON.parse(source));
   } catch {
-    throw new Error(`Line ${number} of the file is no JSON. Export or copy it again.`);
+    throw new Error(`Line ${number} of the file is not valid JSON. Export or copy it again.`);
   }
 }
 
@@ -99,7 +99,7 @@ function node({ key, dir, value, ttl }, number) {
   const isValue = typeof value === "string";
   const isLifetime = ttl === undefined || Number.isInteger(ttl);
   if (!isKey(key) || (dir !== true && !isValue) || !isLifetime) {
-    throw new Error(`Line ${number} of the file is no key with a value. Export it again.`);
+    throw new Error(`Line ${number} of the file is not a valid key record. Export it again.`);
   }
   return dir === true ? { key, dir, ttl } : { key, value, ttl };
 }

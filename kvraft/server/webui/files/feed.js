@@ -1,19 +1,19 @@
 // One stream of changes for all tabs of a user, since browsers open six connections to a server for all
-// tabs together. A tab gets the next changes once it has taken the last ones. If it is so slow that some
-// are no longer kept, it is told that it has missed them.
+// tabs together. A tab gets the next batch once it has acknowledged the last. A tab that falls behind
+// the buffer is notified that it missed events.
 
 import { follow } from "./stream.js";
 
 const KEPT_EVENTS = 1000; // as many as the server keeps
 
-const feeds = new Map(); // who the user is -> Feed
+const feeds = new Map(); // Authorization header -> Feed
 
 class Feed {
   #user;
-  #tabs = new Map(); // port -> {next: number of an event, isConnected: what it has been told, isBusy}
+  #tabs = new Map(); // port -> {next: number of an event, isConnected: as last sent, isBusy}
   #events = [];
   #first = 0; // the number of the oldest event that is kept; one that was missed has a number, too
-  #isConnected = null; // nobody knows yet
+  #isConnected = null; // unknown so far
   #ended = new AbortController();
 
   constructor(user) {
@@ -22,7 +22,7 @@ class Feed {
     follow(user, this, this.#ended.signal);
   }
 
-  // --- what the tabs say -----------------------------------------------------------------
+  // --- calls from tabs -------------------------------------------------------------------
 
   add(port) {
     this.#tabs.set(port, { next: this.#first, isConnected: null, isBusy: false });
@@ -33,7 +33,7 @@ class Feed {
     if (this.#tabs.delete(port) && !this.#tabs.size) this.#end();
   }
 
-  /** The tab has taken what it was told last. */
+  /** The tab has acknowledged the last batch. */
   goOn(port) {
     const tab = this.#tabs.get(port);
     if (!tab) return;
@@ -41,7 +41,7 @@ class Feed {
     this.#tell(port);
   }
 
-  // --- what the stream says --------------------------------------------------------------
+  // --- calls from the stream -------------------------------------------------------------
 
   events(list) {
     this.#events.push(...list);
@@ -88,7 +88,7 @@ class Feed {
   }
 }
 
-/** Listen to a tab: whose changes it follows, that it goes on, or that it leaves. */
+/** Handle a tab's messages: subscribe as a user, acknowledge a batch, or unsubscribe. */
 export function serve(port) {
   let feed = null;
   port.onmessage = ({ data: { action, user } }) => {

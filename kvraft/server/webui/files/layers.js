@@ -1,6 +1,5 @@
-// What else there is to see: observers, and what a fleet of machines and their network keep in the
-// store, as tables. These keys are hidden as a rule, so no change of them is told: all is read again
-// and again while it is shown.
+// Tables of observers, fleet's machines and units, and flannel's subnets. Most of these keys are
+// hidden from the watch, so a table is polled while it is shown.
 
 import { flat, ifThere, json, names } from "./api.js";
 import { h } from "./dom.js";
@@ -8,11 +7,11 @@ import { countObservers, listObservers } from "./observers.js";
 
 const FLEET = "/_coreos.com/fleet";
 const SUBNETS = "/coreos.com/network/subnets";
-const LOOK_MS = 3000; // between two readings of a table
+const LOOK_MS = 3000; // between reads of a table
 const SHOWN_ODD = 5; // keys that do not fit into a table
-const SEEK_MS = 15000; // between two looks whether there is anything
+const SEEK_MS = 15000; // between checks for which tables have rows
 
-/** Each value below a folder: `{key, names, value}` with the names that lead to it. */
+/** Each value below a directory: `{key, names, value}` with the names that lead to it. */
 async function values(folder) {
   const found = await ifThere(json(`/v2/keys${folder}/?recursive=true&sorted=true`));
   const nodes = found === null ? [] : flat(found.node);
@@ -22,8 +21,8 @@ async function values(folder) {
 }
 
 /**
- * The rows that `row(names, fields)` makes of JSON objects so many names below a folder. The key of
- * whatever else somebody has written there is noted as `odd`.
+ * The rows that `row(names, fields)` builds from the JSON objects `depth` levels below a directory.
+ * The keys of all other values are added to `odd`.
  */
 function rowsOf(found, depth, odd, row) {
   return found.flatMap(({ key, names, value }) => {
@@ -63,7 +62,7 @@ async function units(odd) {
     return [unit, wanted.get(unit), `${activeState}, ${subState}`, `${host} ${address.get(host) ?? ""}`];
   });
   const placed = new Set(states.map(({ names }) => names[0]));
-  const others = [...wanted].filter(([unit]) => !placed.has(unit)).map(([unit, state]) => [unit, state, "on no machine", ""]);
+  const others = [...wanted].filter(([unit]) => !placed.has(unit)).map(([unit, state]) => [unit, state, "unscheduled", ""]);
   return [...running, ...others].sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
 }
 
@@ -75,10 +74,10 @@ async function subnets(odd) {
 function leftOut(odd) {
   if (!odd.length) return "";
   const more = odd.length > SHOWN_ODD ? ` and ${odd.length - SHOWN_ODD} more` : "";
-  return h("p", { class: "bad" }, `Left out, since the value is not what belongs there: ${odd.slice(0, SHOWN_ODD).join(", ")}${more}`);
+  return h("p", { class: "bad" }, `Skipped keys with unexpected values: ${odd.slice(0, SHOWN_ODD).join(", ")}${more}`);
 }
 
-/** What shows and counts the rows that `read` makes of a folder. */
+/** A table that shows and counts the rows that `read` builds from a directory. */
 function table(title, folder, head, read) {
   const cells = (kind, row) => h("tr", null, row.map((text) => h(kind, null, String(text ?? ""))));
   return {
@@ -95,7 +94,7 @@ function table(title, folder, head, read) {
 
 const LAYERS = [
   table("Machines", `${FLEET}/machines`, ["Machine", "Address", "Metadata"], machines),
-  table("Units", `${FLEET}/job`, ["Unit", "Wanted", "State", "Machine"], units),
+  table("Units", `${FLEET}/job`, ["Unit", "Desired state", "State", "Machine"], units),
   table("Subnets", SUBNETS, ["Subnet", "Host", "Backend"], subnets),
   { title: "Observers", count: countObservers, content: async () => [await listObservers()] },
 ];
@@ -103,7 +102,7 @@ const LAYERS = [
 export class Layers {
   #shown = null;
 
-  /** `nav` gets a button for each layer that there is, `box` what the chosen one shows. */
+  /** `nav` gets a button for each table that has rows, and `box` shows the selected table. */
   constructor(nav, box, failed) {
     this.nav = nav;
     this.box = box;
@@ -113,7 +112,7 @@ export class Layers {
     setInterval(() => this.#draw(), LOOK_MS);
   }
 
-  /** Show none any more. */
+  /** Hide the table. */
   close() {
     this.#shown = null;
     this.box.hidden = true;
@@ -133,7 +132,7 @@ export class Layers {
   async #show(layer) {
     this.#shown = layer;
     await this.#draw();
-    this.box.scrollIntoView({ block: "nearest" }); // on a phone it stands below the keys
+    this.box.scrollIntoView({ block: "nearest" }); // on a phone it appears below the keys
   }
 
   async #draw() {

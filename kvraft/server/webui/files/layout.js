@@ -1,8 +1,8 @@
-// JSON with line breaks. The text stays what it is: a number of twenty digits keeps them all.
+// Pretty-prints JSON without changing its tokens, so a 20-digit number keeps its precision.
 
 const TOKEN = /"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 
-/** The text laid out, or null if it is no JSON object or list. */
+/** The formatted text, or null if it is not a JSON object or list. */
 export function laidOut(text) {
   if (!/^\s*[[{]/.test(text)) return null;
   try {

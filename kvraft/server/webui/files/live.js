@@ -9,8 +9,8 @@ export class Live {
   #seen = 0; // the index of the last event
 
   /**
-   * Tells `events(list)` what has happened, in order; `connected(yes)` whether it would know of more;
-   * `missed()` that some changes are lost, so that whatever was read has to be read again; and waits
+   * Calls `events(list)` with the events in order, `connected(yes)` with the state of the stream, and
+   * `missed()` when events were lost, so that everything must be read again. Waits
    * for `denied()` while the user may not watch. The first events are those that the server kept.
    */
   constructor(listener) {
@@ -20,13 +20,13 @@ export class Live {
       worker.addEventListener("error", () => this.#goAlone(), { once: true });
       this.#listen(worker.port);
     } catch {
-      this.#goAlone(); // some browsers have none, or not for everybody
+      this.#goAlone(); // shared workers are not available everywhere
     }
     addEventListener("pagehide", () => this.#leave());
     addEventListener("pageshow", (event) => event.persisted && this.#comeBack());
   }
 
-  /** Follow what the user may see; to be called again when that is another one. */
+  /** Subscribe as the current user. Call it again after a login. */
   begin() {
     this.#port.postMessage({ action: "follow", user: authorization });
   }
@@ -37,7 +37,7 @@ export class Live {
     this.begin();
   }
 
-  /** Have a stream of one's own, but not while nobody looks: all tabs share six connections. */
+  /** Open a stream for this tab alone, only while it is visible: all tabs share six connections. */
   #goAlone() {
     const { port1, port2 } = new MessageChannel();
     serve(port1);

@@ -1,4 +1,4 @@
-// Puts the parts of the page together: what is chosen, what changes, and whether it is up to date.
+// Wires the web UI together: the selection, live changes and the connection state.
 
 import { Refused, Unreachable, decoded, names } from "./api.js";
 import { Changes } from "./changes.js";
@@ -10,20 +10,20 @@ import { Layers } from "./layers.js";
 import { Live } from "./live.js";
 import { Tree, clean } from "./tree.js";
 
-const SEARCH_MS = 250; // after the last letter
+const SEARCH_MS = 250; // after the last keystroke
 const MAX_HITS = 200;
-const DENIED_MS = 5000; // between two readings for who may not watch everything
+const DENIED_MS = 5000; // polling interval for a user who may not watch all keys
 
 const byId = (id) => document.getElementById(id);
 const lost = { changes: false, member: false, since: 0 };
-let shown = null; // the part of the address that stands for the chosen key
+let shown = null; // the URL fragment of the selected key
 
 document.body.dataset.begun = "yes"; // all files are there: see again.js
 
-// The server knows the page's own calls by this address, also if it was opened at `/`.
+// The server recognizes the web UI's requests by this URL, even if it was opened at `/`.
 history.replaceState(null, "", `/ui/${location.hash}`);
 
-// --- what the user has to know -------------------------------------------------------------
+// --- notices -------------------------------------------------------------------------------
 
 function say(text, kind = "problem", ...more) {
   byId("notice").replaceChildren(text, ...more);
@@ -32,7 +32,7 @@ function say(text, kind = "problem", ...more) {
 }
 
 async function failed(error) {
-  if (error.isOutdated) return; // after a login everything is read anew
+  if (error.isOutdated) return; // after a login everything is read again
   if (error instanceof Refused && error.needsLogin) await denied();
   else if (error instanceof Unreachable) connected("member", false);
   else say(typeof error === "string" ? error : error.message);
@@ -43,14 +43,14 @@ async function denied() {
     await login();
     return;
   }
-  const who = user ? `${user} may not read that` : "Nobody may read that without a password";
-  const what = "A folder that you may read has an address of its own, such as /ui/#/folder/.";
+  const who = user ? `Permission denied for ${user}` : "Reading this requires a login";
+  const what = "To open a directory that you may read, use its URL, such as /ui/#/directory/.";
   say(`${who}. ${what} `, "problem", h("button", { onclick: login }, "Log in"));
 }
 
 const isLost = () => lost.changes || lost.member;
 
-/** What is shown is never taken for new while the connection is lost. */
+/** Mark the display as stale while the connection is lost. */
 function connected(what, yes) {
   const before = isLost();
   lost[what] = !yes;
@@ -59,10 +59,10 @@ function connected(what, yes) {
   document.body.classList.toggle("old", now);
   if (now) {
     const since = new Date(lost.since).toLocaleTimeString();
-    say(`The connection is lost. What you see was true at ${since}. Trying again …`, "alarm");
+    say(`Connection lost. Showing data as of ${since}. Reconnecting …`, "alarm");
   } else if (before) {
     say("");
-    reload(); // something may have been asked for in vain
+    reload(); // requests may have failed in the meantime
   }
 }
 
@@ -83,7 +83,7 @@ async function choose(key, isFolder) {
   layers.close();
   if (!isLost()) say("");
   const address = `#${encodeURI(key).replaceAll("#", "%23")}${isFolder && key !== "/" ? "/" : ""}`;
-  if (keyInAddress() === key) history.replaceState(null, "", address); // the way back leads on from here
+  if (keyInAddress() === key) history.replaceState(null, "", address); // add no history entry
   else location.hash = address;
   shown = location.hash;
   await chosen.show(key, isFolder);
@@ -97,7 +97,7 @@ async function goTo(key, isFolder) {
 
 const keyInAddress = () => clean(decoded(location.hash.slice(1)));
 
-/** Follow the address: a link to a key, or the browser's way back. */
+/** Follow the URL: a link to a key, or the back button. */
 async function goToAddress() {
   const address = location.hash;
   if (address === shown) return;
@@ -134,7 +134,7 @@ async function find() {
   try {
     const answer = await names("/", { ...wanted, recursive: true, limit: MAX_HITS }, { signal });
     tree.show(answer.names);
-    byId("found").textContent = answer.complete ? `${answer.count} found` : `the first ${answer.count} that were found`;
+    byId("found").textContent = answer.complete ? `${answer.count} found` : `first ${answer.count} matches`;
     byId("found").hidden = false;
   } catch (error) {
     if (!signal.aborted) await failed(error);
@@ -147,7 +147,7 @@ search.addEventListener("input", () => {
   typing = setTimeout(find, SEARCH_MS);
 });
 
-/** Go on in the list, where the next keys wait for what is found. */
+/** Move the focus to the list, where keystrokes wait for the search results. */
 function leaveSearch(event) {
   event.preventDefault();
   clearTimeout(typing);

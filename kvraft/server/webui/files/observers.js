@@ -1,4 +1,4 @@
-// The observers that follow the member asked, each with those that follow it.
+// The observers that follow this member, as a tree.
 
 import { json } from "./api.js";
 import { count, h } from "./dom.js";
@@ -25,7 +25,7 @@ export async function listObservers() {
 }
 
 function item({ name, behind, watchers, clients, clientURLs }) {
-  const state = behind ? `${count(behind, "change")} behind` : "in step";
+  const state = behind ? `${count(behind, "change")} behind` : "in sync";
   const load = `${count(watchers, "watcher")}, ${count(clients, "client")}`;
   return h("li", null, h("strong", null, name), ` ${state} `, h("span", { class: "hint" }, [load, ...clientURLs].join(", ")));
 }

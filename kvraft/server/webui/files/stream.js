@@ -3,17 +3,17 @@
 import { HISTORY_CLEARED, Refused, arrived, request } from "./api.js";
 
 const KEPT_CHARACTERS = 16384; // of a value: a thousand changes take 64 MB at most
-const PAUSE_MS = 100; // when a stream has ended in order, as it does for who reads too slowly
-const RETRY_MS = 1000; // when nobody answers
+const PAUSE_MS = 100; // after a stream ends cleanly, as it does for a slow reader
+const RETRY_MS = 1000; // when the member is unreachable
 const MAX_REST_MS = 16000; // when more happens than a browser can follow
-const CALM_MS = 10000; // a stream that lasts so long is no longer too quick
+const CALM_MS = 10000; // a stream that lasts this long resets the backoff
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /**
- * Tells `events(list)` what has happened, in order, from the oldest change on that the server
- * keeps; `connected(yes)` whether it would know of more; and `missed()` that some are lost, so that
- * whatever was read has to be read again. Ends with `denied()` if the user may not watch.
+ * Calls `events(list)` with the events in order, starting at the oldest that the server keeps;
+ * `connected(yes)` with the state of the stream; and `missed()` when events were lost, so that
+ * everything must be read again. Ends with `denied()` if the user may not watch.
  */
 export async function follow(user, listener, signal) {
   let next = 1;
@@ -29,7 +29,7 @@ export async function follow(user, listener, signal) {
       began ??= index;
       listener.connected(true);
       if (next > index + 1) {
-        // The member has begun anew without its keys.
+        // The member has restarted with an empty store.
         answer.body.cancel();
         next = index + 1;
         listener.missed();
@@ -62,7 +62,7 @@ export async function follow(user, listener, signal) {
   }
 }
 
-/** The events of one answer, as many at once as have come. */
+/** The events of one response, in batches as they arrive. */
 async function* eventsOf(answer) {
   const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -76,7 +76,7 @@ async function* eventsOf(answer) {
   }
 }
 
-/** What the page keeps of an event; `time` is null if nobody knows when it happened. */
+/** What the page keeps of an event; `time` is null if it happened before the stream opened. */
 function kept({ action, node, prevNode }, began) {
   const time = node.modifiedIndex > began ? Date.now() : null;
   const isCut = node.value?.length > KEPT_CHARACTERS;

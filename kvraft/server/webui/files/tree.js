@@ -1,17 +1,17 @@
-// The keys on the left: folders are read when they are opened, and follow the changes from then on.
+// The key tree. A directory is read when it is opened, and updated from the watch after that.
 
 import { Refused, names } from "./api.js";
 import { atMostEvery, h } from "./dom.js";
 
 const ROW_PX = 26; // as in page.css
 const SPARE_ROWS = 8; // drawn above and below what can be seen
-const DRAW_MS = 200; // between two drawings of what others change
+const DRAW_MS = 200; // between redraws for incoming changes
 const NEW_MS = 1500; // a change is marked for so long
 const KEYS = new Set(["ArrowDown", "ArrowUp", "PageDown", "PageUp", "Home", "End", "ArrowRight", "ArrowLeft", "Enter", " "]);
 const GONE = new Set(["delete", "expire", "compareAndDelete"]);
 
 export const join = (folder, name) => (folder === "/" ? `/${name}` : `${folder}/${name}`);
-/** A path as the server reads it: with one slash before each name, and without dots that mean a way. */
+/** Normalize a path as the server does: single slashes, and no `.` or `..` segments. */
 export function clean(path) {
   const names = [];
   for (const name of path.split("/")) {
@@ -26,8 +26,8 @@ export const isBelow = (key, folder) => folder === "/" || key.startsWith(`${fold
 export const isGone = (event) => GONE.has(event.action);
 
 /**
- * Names of one folder, in order: `{name, isFolder, size}`; the size is null if nobody knows it.
- * They were read at an index of the store: what had happened until then is in them already.
+ * The sorted entries of one directory: `{name, isFolder, size}`; the size is null if unknown.
+ * They were read at an index of the store: they already reflect all events up to that index.
  */
 class Folder {
   constructor(rows, index) {
@@ -78,21 +78,21 @@ export class Tree {
     this.choose = choose;
     this.failed = failed;
     this.hidden = false;
-    this.found = null; // a promise while a search goes on
+    this.found = null; // a promise during a search
     this.list = box.firstElementChild;
     box.addEventListener("scroll", () => this.#draw(), { passive: true });
     box.addEventListener("keydown", (event) => this.#press(event));
     new ResizeObserver(() => this.#draw()).observe(box);
   }
 
-  /** Read everything anew that is open. */
+  /** Read all open directories again. */
   async reload() {
     this.#folders.clear();
     await Promise.all([...this.#open].map((path) => this.#read(path)));
     this.#layOut();
   }
 
-  /** Open all folders on the way to a key, and put the cursor there. */
+  /** Open all ancestors of a key, and put the cursor there. */
   async reveal(key, isFolder = false) {
     if (isFolder) this.#open.add(key);
     for (let path = parentOf(key); path !== "/"; path = parentOf(path)) this.#open.add(path);
@@ -143,7 +143,7 @@ export class Tree {
     try {
       const answer = await names(path, { hidden: this.hidden });
       this.#folders.set(path, new Folder(answer.names, answer.index));
-      if (!answer.complete) this.failed(`${path} has more names than are shown here`);
+      if (!answer.complete) this.failed(`${path} has too many keys to show them all`);
     } catch (error) {
       const isRefused = error instanceof Refused;
       if (isRefused && !error.needsLogin) this.#open.delete(path); // it is gone
@@ -171,7 +171,7 @@ export class Tree {
       const isLast = level === names.length - 1;
       const folder = this.#folders.get(path);
       if (folder === undefined) {
-        // it is closed: whether a new key lies in a new folder there, nobody knows
+        // a closed directory: it is unknown whether the key also created a subdirectory
         if (prevNode === undefined) this.#count(path, isLast ? 1 : null, index);
         return;
       }
@@ -184,7 +184,7 @@ export class Tree {
     }
   }
 
-  /** So many more keys lie in a folder since an index; null: nobody knows. */
+  /** Add `more` to a directory's size for an event at `index`; null makes the size unknown. */
   #count(path, more, index) {
     const parent = path === "/" ? undefined : this.#folders.get(parentOf(path));
     const entry = parent?.index < index ? parent.find(nameOf(path)) : undefined;
@@ -199,7 +199,7 @@ export class Tree {
       this.#rows = this.#found;
     } else {
       this.#rows = [];
-      // Who may not read everything begins at the first folder on the way that can be read.
+      // A user with limited access starts at the topmost readable directory.
       const way = [...this.#open].filter((path) => this.#folders.has(path));
       this.#add(way.includes("/") ? "/" : way.sort((a, b) => a.length - b.length)[0], 1);
     }
@@ -292,7 +292,7 @@ export class Tree {
     await this.press(event.key);
   }
 
-  /** Do what a key stands for; while a search goes on, with what it finds. */
+  /** Handle a keystroke; during a search, on its results. */
   async press(pressed) {
     await this.found;
     const at = this.#rows.findIndex((row) => row.key === this.#cursor);
