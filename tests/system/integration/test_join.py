@@ -133,7 +133,7 @@ def test_the_hint_after_a_lost_disk_brings_the_member_back(start_cluster: StartC
     shutil.rmtree(lost.data_dir)
     flags = hinted(run_member(lost).stderr.splitlines()[-1])
     lost.initial_cluster, lost.extra_flags = "", tuple(flags)
-    assert "add this member." in run_member(lost, "--check").stdout
+    assert "will add this member when it starts." in run_member(lost, "--check").stdout
     start(lost)
     reservation = f"/v2/keys/_kvraft-joining-{lost.name.encode().hex()}?quorum=true"
     wait_until("the name is released", lambda: lost.call("GET", reservation).status == 404, 20)
