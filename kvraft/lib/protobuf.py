@@ -1,0 +1,293 @@
+"""The binary encoding of Protocol Buffers (proto3), for messages that are NamedTuples.
+
+A field's number is its position from 1, and its type follows from its annotation: `int` (int64),
+`bool`, `bytes`, `str`, `Message | None`, or a `Sequence` of these. `Annotated[..., Field(...)]`
+overrides the rest. The members of a `oneof` are plain fields.
+
+Invariants: decode(type(m), encode(m)) == m, with lists for sequences; any other input gives a
+message or raises DecodeError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from types import UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    NamedTuple,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+MAX_DEPTH: Final = 100  # of nested messages, as in Google's parsers: each level is a stack frame
+SLICE_BYTES: Final = 16 << 10  # encoded between two pauses: at most 700 small messages, 2 ms
+
+INT64, UINT64, BOOL, ENUM, BYTES, STRING, MESSAGE = range(7)
+_KINDS: Final[dict[object, int]] = {int: INT64, bool: BOOL, bytes: BYTES, str: STRING}
+_VARINT: Final = 0
+_FIXED64: Final = 1
+_LENGTH_DELIMITED: Final = 2
+_FIXED32: Final = 5
+_UINT64_MASK: Final = (1 << 64) - 1
+_INT64_MAX: Final = (1 << 63) - 1
+
+M = TypeVar("M", bound=tuple[Any, ...])
+
+
+class DecodeError(ValueError):
+    """The input is not a valid message."""
+
+
+class TooManyFields(DecodeError):
+    """The input has more fields, or deeper nesting, than the caller allows."""
+
+
+class Field(NamedTuple):
+    """What the name, position and type of an attribute do not say about its field."""
+
+    name: str = ""  # in the .proto file, and therefore in JSON
+    number: int = 0
+    unsigned: bool = False
+    enum: tuple[str, ...] = ()  # the names of the values 0, 1, ...
+    json_number: bool = False  # a 32-bit integer, which JSON does not quote
+
+
+class FieldSchema:
+    """How one attribute is encoded."""
+
+    def __init__(self, position: int, name: str, annotation: Any) -> None:
+        options = Field()
+        if get_origin(annotation) is Annotated:
+            annotation, options = get_args(annotation)
+        self.position = position
+        self.name = options.name or name
+        self.number = options.number or position + 1
+        self.enum = options.enum
+        self.json_number = options.json_number
+        self.repeated = get_origin(annotation) is Sequence
+        if self.repeated or get_origin(annotation) in (Union, UnionType):
+            annotation = get_args(annotation)[0]
+        self.message: Any = annotation  # the class, if this is a message
+        self.kind: int = (
+            ENUM if self.enum else UINT64 if options.unsigned else _KINDS.get(annotation, MESSAGE)
+        )
+        self.is_varint = self.kind <= ENUM
+        tag = bytearray()
+        _put_varint(tag, self.number << 3 | (_VARINT if self.is_varint else _LENGTH_DELIMITED))
+        self.tag = bytes(tag)
+
+
+class Schema:
+    """The fields of one message class."""
+
+    def __init__(self, message: Any) -> None:
+        hints = get_type_hints(message, include_extras=True)
+        self.fields = [FieldSchema(at, name, hints[name]) for at, name in enumerate(hints)]
+        self.by_number = {field.number: field for field in self.fields}
+        self.defaults: list[Any] = list(message())
+        self.has_lists = any(field.repeated for field in self.fields)
+
+
+_schemas: Final[dict[object, Schema]] = {}
+
+
+def schema_of(message: type) -> Schema:
+    schema = _schemas.get(message)
+    if schema is None:
+        schema = _schemas[message] = Schema(message)
+    return schema
+
+
+# --- encoding --------------------------------------------------------------------------------
+
+
+def encode(message: tuple[Any, ...]) -> bytes:
+    out = bytearray()
+    for field in schema_of(type(message)).fields:
+        value = message[field.position]
+        if field.repeated:
+            for item in value:
+                _put_field(out, field, item)
+        elif value or (value is not None and field.kind == MESSAGE):
+            _put_field(out, field, value)
+    return bytes(out)
+
+
+def encode_in_slices(message: tuple[Any, ...]) -> Generator[None, None, list[bytes]]:
+    """Encode a message of any size. Yields after each slice of work; returns the pieces."""
+    pieces: list[bytes] = []
+    out = bytearray()
+    for field in schema_of(type(message)).fields:
+        value = message[field.position]
+        if not field.repeated:
+            if not value and (value is None or field.kind != MESSAGE):
+                continue
+            value = (value,)
+        for item in value:
+            if field.kind != MESSAGE or not may_be_large(item):
+                _put_field(out, field, item)
+            else:
+                inner = yield from encode_in_slices(item)
+                out += field.tag
+                _put_varint(out, sum(map(len, inner)))
+                if len(inner) == 1:
+                    out += inner[0]
+                else:
+                    pieces += [bytes(out), *inner]
+                    out = bytearray()
+            if len(out) >= SLICE_BYTES:
+                pieces.append(bytes(out))
+                out = bytearray()
+                yield
+    pieces.append(bytes(out))
+    return pieces
+
+
+def may_be_large(message: tuple[Any, ...]) -> bool:
+    """True if the message, or one within it, can have repeated fields."""
+    schema = schema_of(type(message))
+    if schema.has_lists:
+        return True
+    for field in schema.fields:
+        if field.kind == MESSAGE:
+            value = message[field.position]
+            if value is not None and may_be_large(value):
+                return True
+    return False
+
+
+def _put_field(out: bytearray, field: FieldSchema, value: Any) -> None:
+    out += field.tag
+    if field.is_varint:
+        number: int = int(value)
+        _put_varint(out, number if number >= 0 else number & _UINT64_MASK)
+        return
+    kind = field.kind
+    data: bytes = value if kind == BYTES else encode(value) if kind == MESSAGE else value.encode()
+    _put_varint(out, len(data))
+    out += data
+
+
+def _put_varint(out: bytearray, number: int) -> None:
+    while number > 0x7F:
+        out.append(number & 0x7F | 0x80)
+        number >>= 7
+    out.append(number)
+
+
+# --- decoding --------------------------------------------------------------------------------
+
+
+def decode(message: type[M], data: bytes, max_fields: int, max_depth: int = MAX_DEPTH) -> M:
+    """Decode a message, skipping unknown fields. Raises DecodeError.
+
+    `max_fields` limits the work: a megabyte can hold half a million empty messages.
+    """
+    decoded: M = _Decoder(data, max_fields).message(message, len(data), max_depth)
+    return decoded
+
+
+class _Decoder:
+    def __init__(self, data: bytes, max_fields: int) -> None:
+        self._data = data
+        self._at = 0
+        self._fields_left = max_fields
+
+    def message(self, message: Any, end: int, depth_left: int) -> Any:
+        if not depth_left:
+            raise TooManyFields("messages are nested too deeply")
+        schema = schema_of(message)
+        values = schema.defaults.copy()
+        while self._at < end:
+            self._count_field()
+            tag = self._varint(end)
+            field = schema.by_number.get(tag >> 3)
+            wire_type = tag & 7
+            if field is None:
+                self._skip(tag, end)
+                continue
+            if wire_type == (_VARINT if field.is_varint else _LENGTH_DELIMITED):
+                value = self._value(field, end, depth_left)
+                if not field.repeated:
+                    values[field.position] = value
+                    continue
+                items = [value]
+            elif wire_type == _LENGTH_DELIMITED and field.repeated:
+                items = self._packed(field, self._end_of_value(end))
+            else:
+                raise DecodeError(f"wrong wire type {wire_type} for field {field.name}")
+            if values[field.position]:
+                values[field.position] += items
+            else:
+                values[field.position] = items
+        return tuple.__new__(message, values)
+
+    def _value(self, field: FieldSchema, end: int, depth_left: int) -> Any:
+        kind = field.kind
+        if field.is_varint:
+            number = self._varint(end)
+            if kind == BOOL:
+                return number != 0
+            return number if number <= _INT64_MAX or kind == UINT64 else number - (1 << 64)
+        end = self._end_of_value(end)
+        if kind == MESSAGE:
+            return self.message(field.message, end, depth_left - 1)
+        data = self._data[self._at : end]
+        self._at = end
+        if kind == BYTES:
+            return data
+        try:
+            return data.decode()
+        except UnicodeDecodeError:
+            raise DecodeError(f"field {field.name} is not valid UTF-8") from None
+
+    def _packed(self, field: FieldSchema, end: int) -> list[Any]:
+        items = []
+        while self._at < end:
+            self._count_field()
+            items.append(self._value(field, end, 0))
+        return items
+
+    def _count_field(self) -> None:
+        self._fields_left -= 1
+        if self._fields_left < 0:
+            raise TooManyFields("the message has too many fields")
+
+    def _skip(self, tag: int, end: int) -> None:
+        wire_type = tag & 7
+        if tag < 8:
+            raise DecodeError("illegal field number 0")
+        if wire_type == _VARINT:
+            self._varint(end)
+        elif wire_type == _LENGTH_DELIMITED:
+            self._at = self._end_of_value(end)
+        elif wire_type in (_FIXED64, _FIXED32):
+            self._at += 8 if wire_type == _FIXED64 else 4
+            if self._at > end:
+                raise DecodeError("unexpected end of the message")
+        else:
+            raise DecodeError(f"illegal wire type {wire_type}")
+
+    def _end_of_value(self, end: int) -> int:
+        length = self._varint(end)
+        if self._at + length > end:
+            raise DecodeError("unexpected end of the message")
+        return self._at + length
+
+    def _varint(self, end: int) -> int:
+        data, at = self._data, self._at
+        number = shift = 0
+        while at < end and shift < 64:
+            byte = data[at]
+            at += 1
+            number |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                self._at = at
+                return number if shift < 63 else number & _UINT64_MASK
+            shift += 7
+        raise DecodeError("unexpected end of the message" if at >= end else "integer overflow")

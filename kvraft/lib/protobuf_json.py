@@ -1,0 +1,156 @@
+"""The JSON mapping of Protocol Buffers, for the messages of `protobuf.py`.
+
+Output has the field names of the .proto file, base64 for bytes, strings for 64-bit integers and
+names for enums, and omits default values. Input may also use camelCase, numbers and null.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Generator
+from functools import cache
+from typing import Any, Final
+
+from kvraft.lib import protobuf
+from kvraft.lib.protobuf import DecodeError, FieldSchema, M, TooManyFields, schema_of
+
+_URL_SAFE: Final = str.maketrans("-_", "+/")
+_INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
+_BLANKS: Final = re.compile(r"[ \t\r\n]*")
+_DECODER: Final = json.JSONDecoder()
+
+
+def encode_in_slices(message: tuple[Any, ...]) -> Generator[None, None, list[bytes]]:
+    """Encode a message of any size. Yields after each slice of work; returns the pieces."""
+    pieces: list[bytes] = []
+    out = bytearray()
+    yield from _put_message(message, out, pieces)
+    pieces.append(bytes(out))
+    return pieces
+
+
+def _put_message(
+    message: tuple[Any, ...], out: bytearray, pieces: list[bytes]
+) -> Generator[None, None, None]:
+    out += b"{"
+    comma = b""
+    for field in schema_of(type(message)).fields:
+        value = message[field.position]
+        if not value and (value is None or field.repeated or field.kind != protobuf.MESSAGE):
+            continue
+        out += b'%b"%b":%b' % (comma, field.name.encode(), b"[" * field.repeated)
+        comma = b""
+        for item in value if field.repeated else (value,):
+            out += comma
+            comma = b","
+            if field.kind == protobuf.MESSAGE:
+                yield from _put_message(item, out, pieces)
+            else:
+                out += _encode_scalar(field, item)
+            if len(out) >= protobuf.SLICE_BYTES:
+                pieces.append(bytes(out))
+                out.clear()
+                yield
+        out += b"]" * field.repeated
+    out += b"}"
+
+
+def _encode_scalar(field: FieldSchema, value: Any) -> bytes:
+    if field.kind == protobuf.BYTES:
+        return b'"%b"' % b2a_base64(value, newline=False)
+    if field.kind == protobuf.BOOL:
+        return b"true" if value else b"false"
+    if field.kind == protobuf.STRING:
+        return json.dumps(value).encode()
+    if field.kind == protobuf.ENUM:
+        known = 0 <= value < len(field.enum)
+        return b'"%b"' % field.enum[value].encode() if known else b"%d" % value
+    return (b"%d" if field.json_number else b'"%d"') % value
+
+
+def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
+    """Decode concatenated documents, ignoring unknown fields. Raises DecodeError."""
+    if sum(map(data.count, (b",", b"{", b"["))) > max_fields:
+        raise TooManyFields("the message has too many fields")
+    text = data.decode("utf-8-sig", "replace")
+    messages = []
+    at = _skip_blanks(text, 0)
+    while at < len(text):
+        try:
+            document, at = _DECODER.raw_decode(text, at)
+        except (ValueError, RecursionError) as error:
+            raise DecodeError(f"invalid JSON: {error}") from None
+        messages.append(_decode_message(message, document, protobuf.MAX_DEPTH))
+        at = _skip_blanks(text, at)
+    return messages
+
+
+def _skip_blanks(text: str, at: int) -> int:
+    blanks = _BLANKS.match(text, at)
+    return at if blanks is None else blanks.end()
+
+
+@cache
+def _fields_by_name(message: type) -> dict[str, FieldSchema]:
+    return {
+        name: field
+        for field in schema_of(message).fields
+        for name in (field.name, re.sub("_(.)", lambda found: found[1].upper(), field.name))
+    }
+
+
+def _decode_message(message: Any, document: Any, depth_left: int) -> Any:
+    if not depth_left:
+        raise TooManyFields("messages are nested too deeply")
+    if document is None:
+        document = {}
+    if not isinstance(document, dict):
+        raise DecodeError(f"{message.__name__} must be a JSON object")
+    fields = _fields_by_name(message)
+    values = schema_of(message).defaults.copy()
+    for name, value in document.items():
+        field = fields.get(name)
+        if field is None or value is None:
+            continue
+        if not field.repeated:
+            values[field.position] = _decode_value(field, value, depth_left)
+        elif isinstance(value, list):
+            values[field.position] = [_decode_value(field, item, depth_left) for item in value]
+        else:
+            raise DecodeError(f"field {name} must be an array")
+    return message._make(values)
+
+
+def _decode_value(field: FieldSchema, value: Any, depth_left: int) -> Any:
+    kind = field.kind
+    if kind == protobuf.MESSAGE:
+        return _decode_message(field.message, value, depth_left - 1)
+    if kind == protobuf.BYTES:
+        return _decode_base64(field, value)
+    if kind in (protobuf.BOOL, protobuf.STRING):
+        if type(value) is not (bool if kind == protobuf.BOOL else str):
+            wanted = "true or false" if kind == protobuf.BOOL else "a string"
+            raise DecodeError(f"field {field.name} must be {wanted}")
+        return value
+    if value in field.enum:
+        return field.enum.index(value)
+    if type(value) is str and _INTEGER.fullmatch(value):
+        value = int(value)
+    lowest = 0 if kind == protobuf.UINT64 else -(1 << 63)
+    if type(value) is not int or not lowest <= value < lowest + (1 << 64):
+        wanted = f"one of {', '.join(field.enum)}" if field.enum else "a 64-bit integer"
+        raise DecodeError(f"field {field.name} must be {wanted}")
+    return value
+
+
+def _decode_base64(field: FieldSchema, value: Any) -> bytes:
+    """Accept both alphabets, with or without padding; ignore line breaks, as Go does."""
+    if type(value) is str and value.isascii():
+        text = value.replace("\n", "").replace("\r", "").translate(_URL_SAFE)
+        try:
+            return a2b_base64(text + "=" * (-len(text) % 4), strict_mode=True)
+        except ValueError:
+            pass
+    raise DecodeError(f"illegal base64 data in field {field.name}")
