@@ -467,6 +467,10 @@ class RaftCore:
         if self.log.configs:
             self.log.applied(index)
 
+    def redeliver(self) -> None:
+        """Deliver the entries after `applied` again: the driver has stopped before them."""
+        self.delivered = self.applied
+
     # --- output ------------------------------------------------------------------------------
 
     def send_after_persist(self, message: Message) -> None:

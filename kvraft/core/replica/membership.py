@@ -75,11 +75,26 @@ def decode_context(data: bytes) -> ChangeContext | None:
 # --- records -----------------------------------------------------------------------------
 
 
-def publish_record(info: MemberInfo) -> Request:
+def publish_record(info: MemberInfo, *, v3: bool = False) -> Request:
     """Build the write by which a started member publishes its name and client URLs."""
     name = b"%b%x%b" % (_MEMBERS, info.id, _ATTRIBUTES)
-    value = {"name": info.name, "clientURLs": list(info.client_urls)}
+    value: dict[str, object] = {"name": info.name, "clientURLs": list(info.client_urls)}
+    if v3:
+        value["v3"] = True
     return Request.put_record(name, json.dumps(value).encode())
+
+
+def members_without_v3(
+    members: Iterable[int], get_record: Callable[[bytes], bytes | None]
+) -> list[int]:
+    """Return the members whose last start has not published that they serve the v3 API."""
+    return [
+        member
+        for member in members
+        if not json.loads(get_record(b"%b%x%b" % (_MEMBERS, member, _ATTRIBUTES)) or b"{}").get(
+            "v3"
+        )
+    ]
 
 
 def version_record(version: str) -> Request:

@@ -117,6 +117,9 @@ class ProposalTable:
     def __len__(self) -> int:
         return len(self._pending)
 
+    def has(self, request_id: int) -> bool:
+        return request_id in self._pending
+
     def is_full(self) -> bool:
         """True if further writes must be rejected."""
         return (

@@ -73,7 +73,8 @@ from kvraft.core.replica.proposals import (
 from kvraft.core.replica.reads import Barrier, Readiness, ReadQueue
 from kvraft.core.replica.reauthorization import Reauthorizer
 from kvraft.core.store import limits as store_limits
-from kvraft.core.store.errors import MalformedCommand, StoreError
+from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
+from kvraft.core.store.machine import Applied
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
 
 if TYPE_CHECKING:
@@ -112,6 +113,7 @@ class ReplicaSettings(NamedTuple):
     snapshot_keep_entries: int
     cluster_version: str
     strict_reconfig: bool = True
+    enable_v3: bool = False
 
 
 class Work(NamedTuple):
@@ -175,6 +177,8 @@ class Replica:
         self.disk_full = False  # set by the Ready loop; new writes are rejected meanwhile
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
         self.wake: Callable[[], None] = _ignore  # called when an authorizer has resubmitted work
+        self.on_v3_change: Callable[[], None] = _ignore  # called after `store.v3` may have changed
+        self._v3_duty_index = 0  # as leader: the last entry that `_maintain_v3` has appended
 
         self.proposals = ProposalTable()  # pending writes of this member's clients
         self._reads = ReadQueue()  # pending quorum reads
@@ -229,6 +233,7 @@ class Replica:
             self._publish()
         if self.core.role is Role.LEADER:
             self._expire_keys(now_ns)
+            self._maintain_v3()
 
     def receive(self, frame: Frame) -> None:
         if isinstance(frame, _REPLICA_FRAMES):
@@ -294,6 +299,10 @@ class Replica:
     def submit(self, command: bytes, done: CommandDone) -> None:
         """Propose a command for the members' state machines; `done` is called exactly once."""
         self._propose(Request.command(command), done)
+
+    def submit_v3(self, command: bytes, done: CommandDone, *, timed: bool) -> None:
+        """Propose a command for the v3 store, which must exist; `done` is called exactly once."""
+        self._propose(Request.v3(command, timed=timed), done)
 
     def _propose(
         self, request: Request, done: Done | CommandDone, authorizer: Authorizer | None = None
@@ -395,13 +404,13 @@ class Replica:
         """
         if self.core.role is not Role.LEADER:
             return False
-        return self._append([self._make_sync_payload(self.clock.monotonic_ns())], timed=False)
+        return self._append(self._lease_expiries(), timed=True)
 
-    def transfer_leadership(self) -> None:
-        """As the leader, transfer leadership if another voter can take it."""
+    def transfer_leadership(self, to: int = 0) -> None:
+        """As the leader, transfer leadership to this voter, or to any (0) that can take it."""
         if self.core.role is Role.LEADER:
             with suppress(ProposalRefused):
-                self.core.transfer_leadership(0)
+                self.core.transfer_leadership(to)
 
     def post(self, frame: Frame) -> None:
         """Queue a frame to be sent with the next `Work`."""
@@ -465,7 +474,10 @@ class Replica:
         return persist.after
 
     def apply(self, committed: list[Entry]) -> None:
-        """Apply entries to the store, complete their requests, and wake the watchers."""
+        """Apply entries to the store, complete their requests, and wake the watchers.
+
+        It stops at an entry that needs more than a slice of work; the next `Work` has the rest.
+        """
         store_apply = self.store.apply
         complete = self.proposals.complete
         self.proposals.begin_completing(self.clock.monotonic_ns())
@@ -476,6 +488,8 @@ class Replica:
                 self.proposals.requeue_lost(entry.term)
                 self._own_changes.requeue_lost(entry.term)
                 self._reauthorizer.term_changed()
+                if self.store.v3 is not None:
+                    self.store.v3.leases.leader_changed()
             self.applied_index = entry.index
             if entry.kind == EntryKind.CONFIG:
                 self._apply_conf_change(entry)
@@ -488,7 +502,13 @@ class Replica:
                 self.skipped_command = (entry.index, str(malformed))
                 continue
             if request.op >= Op.SYNC:
-                self._apply_internal(request_id, request, entry.data)
+                if request.op != Op.V3:
+                    self._apply_internal(request_id, request, entry.data)
+                elif not self._apply_v3(request_id, request.value, entry.data):
+                    self.applied_index -= 1
+                    self.core.applied_to(self.applied_index)
+                    self.core.redeliver()
+                    break
                 continue
             try:
                 outcome = store_apply(request)
@@ -515,9 +535,11 @@ class Replica:
         if self._snapshot_running:
             return False
         count = self.applied_index - self.snapshot_index
+        v3 = self.store.v3
         return self.bytes_since_snapshot() >= limits.SNAPSHOT_LOG_BYTES or (
             count > self.settings.snapshot_count
-            and count * limits.SNAPSHOT_KEYS_PER_CHANGE >= self.store.count_nodes()
+            and count * limits.SNAPSHOT_KEYS_PER_CHANGE
+            >= self.store.count_nodes() + (0 if v3 is None else v3.keyspace.record_count)
         )
 
     def bytes_since_snapshot(self) -> int:
@@ -661,6 +683,54 @@ class Replica:
         if overdue or self.store.expiry_due():
             self._append([self._make_sync_payload(now_ns)], timed=False)
 
+    # --- v3 -------------------------------------------------------------------------------
+
+    def _maintain_v3(self) -> None:
+        """As the leader, enable v3 once all members have it, and expire leases.
+
+        The next round waits for the last one, so a leader without a quorum does not count time.
+        """
+        if self.core.role is not Role.LEADER or self.applied_index < self._v3_duty_index:
+            return
+        v3 = self.store.v3
+        if v3 is None:
+            if not self.settings.enable_v3 or self.members_without_v3():
+                return
+            self._append([encode_request(0, Request.v3(b""))], timed=False)
+        else:
+            expiries = self._lease_expiries()
+            since_ns = self.clock.monotonic_ns() - self._last_sync_ns
+            overdue = since_ns >= limits.SYNC_INTERVAL_MS * _NANOS_PER_MS
+            if not (expiries or (overdue and v3.leases.by_id)):
+                return
+            self._append(expiries, timed=True)
+        self._v3_duty_index = self.core.log.last
+
+    def members_without_v3(self) -> list[int]:
+        return membership.members_without_v3(self.members, self.store.get_record)
+
+    def _lease_expiries(self) -> list[bytes]:
+        v3 = self.store.v3
+        commands = [] if v3 is None else v3.expiry_commands(self.log_time.now_ns())
+        return [encode_request(0, Request.v3(command)) for command in commands]
+
+    def _apply_v3(self, request_id: int, command: bytes, entry: bytes) -> bool:
+        """Apply a slice of a v3 entry; False if more slices are needed."""
+        store = self.store
+        if not command:
+            if not self.members_without_v3():  # one may have restarted without it meanwhile
+                store.enable_v3()
+            return True
+        if store.v3 is None:
+            raise MalformedRequest("a v3 command before v3 was enabled")
+        responds = self.proposals.has(request_id)
+        outcome = store.v3.apply(command, responds=responds, locked=store.is_auth_enabled())
+        if outcome is None:
+            return False
+        if responds:
+            self.proposals.complete(request_id, Applied(outcome, None, self.applied_index), entry)
+        return True
+
     # --- changes of the membership --------------------------------------------------------
 
     def _work_on_changes(self) -> bool:
@@ -712,6 +782,8 @@ class Replica:
         if request.op == Op.SYNC:
             self.store.apply(request)
             self.log_time.observe(request.time_ns)
+            if self.store.v3 is not None:
+                self.store.v3.leases.advance(self.store.now_ns)
             return
         if request.op == Op.COMMAND:
             applied = self.store.command(request.value, self.applied_index)
@@ -730,6 +802,7 @@ class Replica:
             self.members = membership.members_from_records(self.store.records())
             if request.path == membership.removal_record(self.core.member_id):
                 self._undo_removal()
+            self._maintain_v3()
         assert outcome is not None
         self.proposals.complete(request_id, outcome, entry)
 
@@ -785,6 +858,8 @@ class Replica:
             owner = watcher.owner
             if owner is not None:
                 owner.watch_ready(watcher)
+        if self.store.v3 is not None:
+            self.on_v3_change()
 
     def _install_snapshot(self, meta: SnapshotMeta) -> None:
         old, self.store = self.store, self._incoming_snapshots.pop(meta)
@@ -823,6 +898,10 @@ class Replica:
         if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:
             # Ignore the outcome: the next leader tries again if this is still needed.
             self.propose(membership.version_record(self.settings.cluster_version), _ignore)
+        if self.store.v3 is not None:  # the lease clock runs from the first stamp of a term
+            self._last_sync_ns = 0
+        self._v3_duty_index = 0
+        self._maintain_v3()
 
     def _publish(self) -> None:
         """Publish this member's name and client URLs; retried on each tick until it succeeds."""
@@ -830,7 +909,8 @@ class Replica:
         if not self.settings.name:
             return  # an observer, which only reads the log
         info = MemberInfo(self.core.member_id, self.settings.name, (), self.settings.client_urls)
-        self.propose(membership.publish_record(info), self._on_publish_done)
+        record = membership.publish_record(info, v3=self.settings.enable_v3)
+        self.propose(record, self._on_publish_done)
 
     def _on_publish_done(self, outcome: object) -> None:
         self._published = not isinstance(outcome, Unavailable)

@@ -38,6 +38,8 @@ class Op(IntEnum):
     """Changes nothing: marks where all members compare their data."""
     COMMAND = 12
     """For the state machine of the embedding application; the key space does not change."""
+    V3 = 13
+    """A command for the v3 key space; an empty one creates that key space (format version 2)."""
 
 
 class Request(NamedTuple):
@@ -76,6 +78,11 @@ class Request(NamedTuple):
     def command(command: bytes) -> Request:
         """Pass a command to the application's state machine."""
         return Request(Op.COMMAND, b"", command)
+
+    @staticmethod
+    def v3(command: bytes, *, timed: bool = False) -> Request:
+        """Pass a command to the v3 store; the leader stamps its time before a `timed` one."""
+        return Request(Op.V3, b"", command, ttl_seconds=0 if timed else None)
 
     @staticmethod
     def put_record(name: bytes, value: bytes, *, new: bool = False, old: bytes = b"") -> Request:

@@ -4,6 +4,7 @@
     records  [1, [[name, value], ...]]
     history  [2, [nil or [action, path, time, refresh, node, previous node], ...]]
     nodes    [3, [row, ...]]     depth first, children in the order of their insertion
+    v3       [6, section]        only in format 2: the v3 key space (see `mvcc.snapshot`)
     machine  [5, bytes]          state of an application's state machine, if it has one
     end      [4, number of node rows]
 
@@ -14,6 +15,7 @@
 Each chunk is one msgpack document. The bytes depend on the applied log alone: equal stores give
 equal chunks, even if one was restored, or written to meanwhile. The exception is the `machine`
 chunks: the application encodes them, perhaps differently on each member, so digests omit them.
+They also omit PAUSE_CHUNK, which holds nothing and ends a slice of work.
 
 Callers store or send the chunks, with checksums. Invariants: encoding or decoding a chunk visits a
 limited number of nodes; a corrupt or misplaced chunk raises CorruptSnapshot and nothing else.
@@ -22,7 +24,7 @@ limited number of nodes; a corrupt or misplaced chunk raises CorruptSnapshot and
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgpack import packb, unpackb
 
@@ -41,9 +43,16 @@ from kvraft.core.store.ttl import Expirations
 from kvraft.core.store.view import FrozenTree, OpenViews
 from kvraft.core.store.watch import History
 
+if TYPE_CHECKING:
+    from kvraft.core.mvcc.snapshot import MvccRestorer, MvccView
+    from kvraft.core.mvcc.store import MvccStore
+
 _FORMAT: Final = 1
+_FORMAT_WITH_V3: Final = 2
 _HEADER_CHUNK, RECORDS_CHUNK, _HISTORY_CHUNK, NODES_CHUNK, _END_CHUNK, APP_STATE_CHUNK = range(6)
-_ORDER: Final = (0, 1, 2, 3, 5, 4)  # position by kind: `APP_STATE_CHUNK` comes before `_END_CHUNK`
+_V3_CHUNK: Final = 6
+_ORDER: Final = (0, 1, 2, 3, 6, 5, 4)  # position by kind, as listed above
+PAUSE_CHUNK: Final[bytes] = packb([_V3_CHUNK, None])
 _ACTIONS: Final = (
     actions.SET,
     actions.CREATE,
@@ -70,6 +79,7 @@ class StoreState:
         "records",
         "root",
         "stats",
+        "v3",
     )
 
     def __init__(self) -> None:
@@ -82,6 +92,7 @@ class StoreState:
         self.expirations = Expirations()
         self.stats = Stats()
         self.app_state_parts: list[bytes] | None = None  # None: no state machine
+        self.v3: MvccStore | None = None
 
 
 class SnapshotView(FrozenTree):
@@ -95,10 +106,18 @@ class SnapshotView(FrozenTree):
         records: list[tuple[bytes, bytes]],
         history: list[Event | None],
         app_state_parts: Iterable[bytes] | None,
+        pause_chunk: bytes = PAUSE_CHUNK,
     ) -> None:
         super().__init__(views, b"/")
         self.index = state.index
-        self._header = [_HEADER_CHUNK, _FORMAT, state.index, state.now_ns, counters]
+        self._v3: MvccView | None = None
+        if state.v3 is not None:
+            from kvraft.core.mvcc import snapshot  # only clusters with v3 load it
+
+            self._v3 = snapshot.MvccView(state.v3)
+        self._pause_chunk = pause_chunk
+        version = _FORMAT if self._v3 is None else _FORMAT_WITH_V3
+        self._header = [_HEADER_CHUNK, version, state.index, state.now_ns, counters]
         self._root = state.root
         self._records = records
         self._history = history
@@ -120,11 +139,19 @@ class SnapshotView(FrozenTree):
             for rows in _group_rows(self._node_rows(), max_nodes):
                 count += len(rows)
                 yield _pack([NODES_CHUNK, rows])
+            if self._v3 is not None:
+                for section in self._v3.sections():
+                    yield self._pause_chunk if section is None else _pack([_V3_CHUNK, section])
             for part in _app_state_parts(self._app_state_parts):
                 yield _pack([APP_STATE_CHUNK, part])
             yield _pack([_END_CHUNK, count])
         finally:
             self.close()
+
+    def close(self) -> None:
+        if self._v3 is not None:
+            self._v3.close()
+        super().close()
 
     def _node_rows(self) -> Iterator[tuple[int, Any]]:
         """Yield (approximate size, row) for every node but the root, which has no attributes."""
@@ -238,7 +265,7 @@ def _event_node_row(node: EventNode | None) -> tuple[int, Any]:
 class Restorer:
     """Builds a store's state from the chunks of a snapshot, one short call per chunk."""
 
-    __slots__ = ("_row_count", "_events", "_last_kind", "_path", "_stack", "_state")
+    __slots__ = ("_row_count", "_events", "_last_kind", "_path", "_stack", "_state", "_v3")
 
     def __init__(self) -> None:
         self._state = StoreState()
@@ -247,6 +274,7 @@ class Restorer:
         self._events: list[Any] = []
         self._stack = [self._state.root]
         self._path = [b""]
+        self._v3: MvccRestorer | None = None
 
     def feed(self, chunk: bytes) -> None:
         """Decode the next chunk; raises CorruptSnapshot."""
@@ -270,6 +298,7 @@ class Restorer:
                 self._read_nodes,
                 self._read_end,
                 self._read_app_state,
+                self._read_v3,
             )[kind](*parts)
         except CorruptSnapshot:
             raise
@@ -283,8 +312,8 @@ class Restorer:
         return self._state
 
     def _read_header(self, version: Any, index: Any, now_ns: Any, counters: Any) -> None:
-        if version != _FORMAT:
-            raise CorruptSnapshot(f"snapshot format {version!r}; this version reads {_FORMAT}")
+        if version not in (_FORMAT, _FORMAT_WITH_V3):
+            raise CorruptSnapshot(f"snapshot format {version!r}; this version reads 1 and 2")
         _require_consistent(isinstance(counters, list) and len(counters) == len(LOGGED_COUNTERS))
         state = self._state
         state.index = _non_negative_int(index)
@@ -340,6 +369,17 @@ class Restorer:
             parts = self._state.app_state_parts = []
         # Earlier releases also accepted str from a machine, and could not read it back.
         parts.append(part.encode() if type(part) is str else _require_bytes(part))
+
+    def _read_v3(self, section: Any) -> None:
+        if section is None:
+            return
+        if self._v3 is None:
+            from kvraft.core.mvcc import snapshot  # only clusters with v3 load it
+
+            self._v3 = snapshot.MvccRestorer(*section)
+            self._state.v3 = self._v3.store
+        else:
+            self._v3.feed(*section)
 
     def _read_end(self, count: Any) -> None:
         # Directories that were begun and not ended would show here as missing rows.

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from hashlib import sha256
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.histogram import Histogram, exponential_buckets
 from kvraft.core.store import event as actions
@@ -31,7 +31,7 @@ from kvraft.core.store.node import Directory, DirectoryInfo, File, Node
 from kvraft.core.store.path import clean, depth
 from kvraft.core.store.records import RecordListener, ServerRecords
 from kvraft.core.store.request import Op, Request
-from kvraft.core.store.snapshot import Restorer, SnapshotView, StoreState
+from kvraft.core.store.snapshot import PAUSE_CHUNK, Restorer, SnapshotView, StoreState
 from kvraft.core.store.view import (
     DirectoryView,
     FrozenTree,
@@ -43,6 +43,9 @@ from kvraft.core.store.view import (
 )
 from kvraft.core.store.watch import Watcher, WatcherHub
 from kvraft.lib.go.json_encoding import escape
+
+if TYPE_CHECKING:
+    from kvraft.core.mvcc.store import MvccStore
 
 _NS: Final = 1_000_000_000
 EXPIRY_DELAY_BOUNDS_S: Final = exponential_buckets(0.025, 12)
@@ -72,6 +75,7 @@ class Store:
         "node_count",
         "now_ns",
         "stats",
+        "v3",
     )
 
     def __init__(self, state: StoreState | None = None) -> None:
@@ -85,6 +89,7 @@ class Store:
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
         self.machine: Machine | None = None
+        self.v3: MvccStore | None = state.v3  # the separate key space, once the cluster has it
         self.app_state_parts = (
             state.app_state_parts
         )  # from a snapshot, until `attach` restores them
@@ -153,6 +158,15 @@ class Store:
             return Applied(machine.apply(command, index), None, index)
         except Exception as error:  # an outcome: the same on every member
             return Applied(None, error, index)
+
+    def enable_v3(self) -> None:
+        if self.v3 is None:
+            from kvraft.core.mvcc import store  # only clusters with v3 load it
+
+            self.v3 = store.MvccStore()
+
+    def is_auth_enabled(self) -> bool:
+        return self._records.values.get(_AUTH_SWITCH) == b"true"
 
     def has_ttls(self) -> bool:
         """True if any key can expire."""
@@ -302,6 +316,8 @@ class Store:
         """
         self._records.listeners = old._records.listeners
         self._records.notify(None)
+        if self.v3 is not None and old.v3 is not None:
+            self.v3.take_over(old.v3)
         oldest = self._history.oldest(self.index)
         for watcher in old.hub.watchers():
             old.hub.remove(watcher)
@@ -343,6 +359,7 @@ class Store:
         state.index = self.index
         state.now_ns = self.now_ns
         state.root = self._root
+        state.v3 = self.v3
         return SnapshotView(
             self._views,
             state,
@@ -350,6 +367,7 @@ class Store:
             list(self._records.values.items()),
             list(self._history.slots),
             None if machine is None else state_of(machine),
+            b"" if comparable else PAUSE_CHUNK,
         )
 
     def digest(self) -> bytes:
@@ -365,7 +383,8 @@ class Store:
 
     def reclaim(self, budget: int) -> bool:
         """Free at most `budget` removed nodes; True if there are more that can be freed."""
-        return self._reclaimer.step(budget)
+        more = self.v3 is not None and self.v3.reclaim()
+        return self._reclaimer.step(budget) or more
 
     # --- set and create ------------------------------------------------------------------
 

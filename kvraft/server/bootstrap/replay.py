@@ -18,7 +18,7 @@ from kvraft.core.replica.authorization import RECORD_OPS
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.request import Request, decode_request, op_of
-from kvraft.core.store.snapshot import APP_STATE_CHUNK, NODES_CHUNK
+from kvraft.core.store.snapshot import APP_STATE_CHUNK, NODES_CHUNK, PAUSE_CHUNK
 from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.lib.versions import CLUSTER_VERSION
@@ -115,6 +115,8 @@ def summarize(chunks: Iterable[bytes]) -> StoreSummary:
     keys = directories = with_ttl = 0
     digest = sha256()
     for chunk in chunks:
+        if chunk in (b"", PAUSE_CHUNK):
+            continue
         kind, *parts = unpackb(chunk)
         if kind == APP_STATE_CHUNK:
             continue  # its bytes may differ between equal members

@@ -1,0 +1,74 @@
+"""The errors of the v3 API: a gRPC status code and a message, which clients match exactly."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+from kvraft.errors import KvraftError
+
+
+class Code(IntEnum):
+    """The status codes of gRPC that are in use."""
+
+    OK = 0
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+
+
+class RpcError(KvraftError):
+    """A call failed: `raise RpcError(*EMPTY_KEY)`."""
+
+    def __init__(self, code: Code, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+        self.message = message
+
+
+EMPTY_KEY: Final = Code.INVALID_ARGUMENT, "etcdserver: key is not provided"
+KEY_NOT_FOUND: Final = Code.INVALID_ARGUMENT, "etcdserver: key not found"
+VALUE_PROVIDED: Final = Code.INVALID_ARGUMENT, "etcdserver: value is provided"
+LEASE_PROVIDED: Final = Code.INVALID_ARGUMENT, "etcdserver: lease is provided"
+TOO_MANY_OPS: Final = Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request"
+DUPLICATE_KEY: Final = Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"
+INVALID_SORT: Final = Code.INVALID_ARGUMENT, "etcdserver: invalid sort option"
+REQUEST_TOO_LARGE: Final = Code.INVALID_ARGUMENT, "etcdserver: request is too large"
+LEASE_NOT_FOUND: Final = Code.NOT_FOUND, "etcdserver: requested lease not found"
+NO_SPACE: Final = Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
+TOO_MANY_REQUESTS: Final = Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
+LEASE_EXISTS: Final = Code.FAILED_PRECONDITION, "etcdserver: lease already exists"
+NOT_LEADER: Final = Code.FAILED_PRECONDITION, "etcdserver: not leader"
+BAD_TRANSFEREE: Final = Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee"
+AUTH_NOT_ENABLED: Final = Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
+COMPACTED: Final = Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
+FUTURE_REVISION: Final = (
+    Code.OUT_OF_RANGE,
+    "etcdserver: mvcc: required revision is a future revision",
+)
+TTL_TOO_LARGE: Final = Code.OUT_OF_RANGE, "etcdserver: too large lease TTL"
+NO_LEADER: Final = Code.UNAVAILABLE, "etcdserver: no leader"
+STOPPED: Final = Code.UNAVAILABLE, "etcdserver: server stopped"
+TIMED_OUT: Final = Code.UNAVAILABLE, "etcdserver: request timed out"
+UNREAD_RESPONSES: Final = (
+    Code.RESOURCE_EXHAUSTED,
+    (
+        "kvraft: cannot send a large response while other clients do not read theirs; the request "
+        "itself has been applied"
+    ),
+)
+V2_AUTH_ENABLED: Final = (
+    Code.PERMISSION_DENIED,
+    (
+        "kvraft: the v3 API has no authentication, so it is not served while v2 auth is enabled; "
+        "run `kvraftctl auth disable`, or use the v2 API"
+    ),
+)

@@ -1,0 +1,219 @@
+"""Sorted collections of keys, in pages: no operation moves or rehashes more than one page.
+
+`KeyIndex` has all retained versions of each key, `KeySet` the keys of one lease.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterator
+from operator import itemgetter
+from typing import Any, Final
+
+from kvraft.core.mvcc.messages import KeyValue
+
+PAGE_KEYS: Final = 1024  # a fuller page is split; inserting into one moves 8 KB at most
+
+MOD_REVISION: Final = itemgetter(KeyValue._fields.index("mod_revision"))
+_FIRST: Final = itemgetter(0)
+
+
+def interval_end(key: bytes, range_end: bytes) -> bytes | None:
+    """Return the exclusive end of a request's interval; None if it has no end."""
+    if not range_end:
+        return key + b"\0"
+    return None if range_end == b"\0" else range_end
+
+
+def prefix_end(prefix: bytes) -> bytes | None:
+    """Return the exclusive end of the keys with a prefix; None if there is no greater key."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
+
+
+def visible(versions: Any, revision: int) -> KeyValue | None:
+    """Return a key's state at a revision; None if it does not exist then."""
+    record: KeyValue
+    if type(versions) is list:
+        record = versions[-1]
+        if record.mod_revision > revision:
+            record = versions[max(0, bisect_right(versions, revision, key=MOD_REVISION) - 1)]
+    else:
+        record = versions
+    return record if record.version and record.mod_revision <= revision else None
+
+
+class Page:
+    """Consecutive keys. `versions` has, for each, one record or a list of records, oldest first."""
+
+    def __init__(self, keys: list[bytes], versions: list[Any], modified: int) -> None:
+        self.keys = keys
+        self.versions = versions
+        self.modified = modified  # no later revision has changed this page
+        self.live = len(self.records(0, len(keys), modified))  # keys that are not deleted
+        self._counted_at = 0  # clients page through one past revision, and each page is counted
+        self._counted = 0
+
+    def records(self, low: int, high: int, revision: int) -> list[KeyValue]:
+        """Return the states at a revision of the keys at these positions."""
+        found = []
+        for versions in self.versions[low:high]:
+            record = visible(versions, revision)
+            if record is not None:
+                found.append(record)
+        return found
+
+    def known_count(self, low: int, high: int, revision: int) -> int:
+        """Return the result of `count` if it is known without visiting the keys; else -1."""
+        if high - low < len(self.keys):
+            return -1
+        if revision >= self.modified:
+            return self.live
+        return self._counted if revision == self._counted_at else -1
+
+    def count(self, low: int, high: int, revision: int) -> int:
+        count = len(self.records(low, high, revision))
+        if high - low == len(self.keys):
+            self._counted_at, self._counted = revision, count
+        return count
+
+
+class KeyIndex:
+    """The versions of all keys, in key order."""
+
+    def __init__(self) -> None:
+        self._pages = [Page([], [], 0)]
+        self._bounds = [b""]  # page n has the keys from bounds[n] up to bounds[n + 1]
+
+    def versions(self, key: bytes) -> Any:
+        """Return a key's record or list of records; None if the key is unknown."""
+        page = self._pages[bisect_right(self._bounds, key) - 1]
+        at = bisect_left(page.keys, key)
+        return page.versions[at] if at < len(page.keys) and page.keys[at] == key else None
+
+    def get(self, key: bytes, revision: int) -> KeyValue | None:
+        versions = self.versions(key)
+        return None if versions is None else visible(versions, revision)
+
+    def spans(
+        self, start: bytes, end: bytes | None, max_keys: int
+    ) -> Iterator[tuple[Page, int, int]]:
+        """Yield pages with the positions that cover an interval, `max_keys` at a time.
+
+        The index may change between two spans, but a span must be used before it does.
+        """
+        while end is None or start < end:
+            number = bisect_right(self._bounds, start) - 1
+            page = self._pages[number]
+            keys = page.keys
+            low = bisect_left(keys, start)
+            high = len(keys) if end is None or (keys and keys[-1] < end) else bisect_left(keys, end)
+            following: bytes | None = None
+            if high - low > max_keys:
+                high = low + max_keys
+                following = keys[high]
+            elif number + 1 < len(self._bounds):
+                following = self._bounds[number + 1]
+            yield page, low, high
+            if following is None:
+                return
+            start = following
+
+    def add(self, record: KeyValue) -> KeyValue | None:
+        """Add the newest version of a key; return the one before it, which may be a tombstone."""
+        key = record.key
+        number = bisect_right(self._bounds, key) - 1
+        page = self._pages[number]
+        keys = page.keys
+        page.modified = max(page.modified, record.mod_revision)
+        if record.version:
+            page.live += 1
+        at = bisect_left(keys, key)
+        if at == len(keys) or keys[at] != key:
+            keys.insert(at, key)
+            page.versions.insert(at, record)
+            if len(keys) > PAGE_KEYS:
+                self._split(number)
+            return None
+        versions = page.versions[at]
+        previous: KeyValue
+        if type(versions) is list:
+            previous = versions[-1]
+            versions.append(record)
+        else:
+            previous = versions
+            page.versions[at] = [previous, record]
+        if previous.version:
+            page.live -= 1
+        return previous
+
+    def _split(self, number: int) -> None:
+        page, half = self._pages[number], PAGE_KEYS // 2
+        self._pages[number : number + 1] = [
+            Page(page.keys[:half], page.versions[:half], page.modified),
+            Page(page.keys[half:], page.versions[half:], page.modified),
+        ]
+        self._bounds.insert(number + 1, page.keys[half])
+
+    def trim(self, key: bytes, revision: int) -> None:
+        """Drop the versions of a key that no read or watch at `revision` or later needs."""
+        number = bisect_right(self._bounds, key) - 1
+        page = self._pages[number]
+        at = bisect_left(page.keys, key)
+        if at == len(page.keys) or page.keys[at] != key:
+            return
+        versions = page.versions[at]
+        if type(versions) is not list:
+            versions = [versions]
+        first = max(0, bisect_right(versions, revision, key=MOD_REVISION) - 1)
+        if not versions[first].version and versions[first].mod_revision < revision:
+            first += 1
+        del versions[:first]
+        if len(versions) == 1:
+            page.versions[at] = versions[0]
+        elif not versions:
+            del page.keys[at], page.versions[at]
+            if number and not page.keys:
+                del self._pages[number], self._bounds[number]
+
+    def release_page(self) -> bool:
+        """Free a page of an index that is no longer used; False if none was left."""
+        if not self._pages:
+            return False
+        del self._pages[-1], self._bounds[-1]
+        return True
+
+
+class KeySet:
+    """A sorted set of keys that is never empty."""
+
+    def __init__(self, key: bytes) -> None:
+        self.pages = [[key]]
+
+    def add(self, key: bytes) -> None:
+        number = self._page_of(key)
+        page = self.pages[number]
+        insort(page, key)
+        if len(page) > PAGE_KEYS:
+            self.pages[number : number + 1] = [page[: PAGE_KEYS // 2], page[PAGE_KEYS // 2 :]]
+
+    def remove(self, key: bytes) -> bool:
+        """Remove a key that is in the set; False if it was the last, and the set must go."""
+        number = self._page_of(key)
+        page = self.pages[number]
+        del page[bisect_left(page, key)]
+        if not page:
+            del self.pages[number]
+        return bool(self.pages)
+
+    def after(self, key: bytes, count: int) -> list[bytes]:
+        """Return up to `count` of the keys that follow `key`; at least one if there is any."""
+        number = self._page_of(key)
+        for page in self.pages[number : number + 2]:
+            at = bisect_right(page, key)
+            if at < len(page):
+                return page[at : at + count]
+        return []
+
+    def _page_of(self, key: bytes) -> int:
+        return bisect_right(self.pages, key, 1, key=_FIRST) - 1

@@ -1,0 +1,190 @@
+"""All revisions of all keys since the last compaction, by key and in the order of their writing.
+
+A write appends records of revision `revision + 1`, which no reader sees until `commit`. So every
+revision is a stable view, and both reads and writes can pause between slices.
+
+A compaction takes effect at once, and `reclaim` frees the memory later. A reader that pauses pins
+its revision against that. Invariant: `revision`, `compacted` and `size_bytes` depend on the log
+alone, not on how far `reclaim` has come.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from typing import Final
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.index import MOD_REVISION, KeyIndex, KeySet
+from kvraft.core.mvcc.messages import KeyValue
+from kvraft.core.mvcc.slices import BATCH
+
+RECORD_OVERHEAD_BYTES: Final = 256  # memory of a record beside its key and value; part of format 2
+RECLAIM_RECORDS: Final = 500  # trimmed per call of `reclaim`: about 1.5 ms
+
+_TRIMMED: Final = KeyValue()
+
+
+def size_of(key: bytes, value: bytes) -> int:
+    """Return what one version of a key counts towards the quota."""
+    return len(key) + len(value) + RECORD_OVERHEAD_BYTES
+
+
+class KeySpace:
+    """The index, the history and the keys of each lease."""
+
+    def __init__(self, revision: int = 1, compacted: int = 0) -> None:
+        self.revision = revision
+        self.compacted = compacted
+        self.oldest = compacted  # the history is still complete from this revision on
+        self.index = KeyIndex()
+        self.lease_keys: dict[int, KeySet] = {}
+        self.record_count = 0  # in the index; approximate while memory is being reclaimed
+        self._history: list[KeyValue] = []
+        self._head = 0  # records before this position are trimmed
+        self._dropped = 0  # trimmed records that were removed from the list
+        # By position in the history: the bytes that a compaction up to that record frees in all.
+        self._garbage: array[int] = array("q")
+        self._garbage_bytes = 0
+        self._written_bytes = 0
+        self._freed_bytes = 0
+        self._pins: dict[int, int] = {}  # readers by revision
+        self._trim_at = -1  # the position that `reclaim` continues at; -1 if it is idle
+        self._next_oldest = compacted
+
+    @property
+    def size_bytes(self) -> int:
+        return self._written_bytes - self._freed_bytes
+
+    # --- writing ---------------------------------------------------------------------------
+
+    def append(self, record: KeyValue) -> None:
+        """Add the newest version of a key, or its tombstone."""
+        key = record.key
+        previous = self.index.add(record)
+        size = size_of(key, record.value)
+        self._written_bytes += size
+        old_lease = 0
+        if previous is not None and previous.version:
+            old_lease = previous.lease
+            self._garbage_bytes += size_of(key, previous.value)
+        if not record.version:
+            self._garbage_bytes += size
+        if old_lease != record.lease:
+            self._move_to_lease(key, old_lease, record.lease)
+        self.record_count += 1
+        if record.mod_revision >= self.compacted:  # else it comes from a snapshot
+            self._history.append(record)
+            self._garbage.append(self._garbage_bytes)
+            if record.mod_revision == self.compacted:
+                self._freed_bytes = self._garbage_bytes
+
+    def _move_to_lease(self, key: bytes, old: int, new: int) -> None:
+        if old and not self.lease_keys[old].remove(key):
+            del self.lease_keys[old]
+        if new in self.lease_keys:
+            self.lease_keys[new].add(key)
+        elif new:
+            self.lease_keys[new] = KeySet(key)
+
+    def commit(self, revision: int) -> None:
+        self.revision = revision
+
+    def compact(self, revision: int) -> None:
+        """Make the revisions before this one unreadable. Raises RpcError."""
+        if revision > self.revision:
+            raise RpcError(*errors.FUTURE_REVISION)
+        if revision < 0 or 0 < self.compacted >= revision:
+            raise RpcError(*errors.COMPACTED)
+        self.compacted = revision
+        end = bisect_right(self._history, revision, self._head, key=MOD_REVISION)
+        if end > self._head:
+            self._freed_bytes = self._garbage[end - 1]
+
+    # --- reading ---------------------------------------------------------------------------
+
+    def check_readable(self, revision: int) -> None:
+        """Raise RpcError unless a request may read at this revision; 0 or less is the current."""
+        if revision > self.revision:
+            raise RpcError(*errors.FUTURE_REVISION)
+        if 0 < revision < self.compacted:
+            raise RpcError(*errors.COMPACTED)
+
+    def changes(self, first: int, last: int) -> Iterator[list[KeyValue]]:
+        """Yield the records of these revisions in order, in batches. Pin `first` before pausing."""
+        history = self._history
+        at = self._dropped + bisect_left(history, first, self._head, key=MOD_REVISION)
+        end = self._dropped + bisect_right(history, last, self._head, key=MOD_REVISION)
+        while at < end:
+            count = min(BATCH, end - at)
+            yield history[at - self._dropped : at - self._dropped + count]
+            at += count
+
+    def changes_of(self, key: bytes, first: int, last: int) -> list[KeyValue]:
+        """Return the first batch of one key's records in these revisions."""
+        versions = self.index.versions(key)
+        if type(versions) is not list:
+            versions = [] if versions is None else [versions]
+        at = bisect_left(versions, first, key=MOD_REVISION)
+        end = bisect_right(versions, last, key=MOD_REVISION)
+        found: list[KeyValue] = versions[at : min(end, at + BATCH)]
+        return found
+
+    def pin(self, revision: int) -> None:
+        """Keep everything from this revision on, which is not before `oldest`, until `unpin`."""
+        self._pins[revision] = self._pins.get(revision, 0) + 1
+
+    def unpin(self, revision: int) -> None:
+        self._pins[revision] -= 1
+        if not self._pins[revision]:
+            del self._pins[revision]
+
+    # --- freeing memory --------------------------------------------------------------------
+
+    def is_trimmed(self, revision: int) -> bool:
+        """True once the memory of a compaction at this revision has been freed."""
+        return self.oldest >= revision and self._trim_at < 0
+
+    def reclaim(self) -> bool:
+        """Free a slice of the compacted records; True if there is more to do at once."""
+        if self._trim_at < 0:
+            # A compaction waits for the next call, so that watchers that keep up are not overtaken.
+            target = min([self._next_oldest, *self._pins])
+            self._next_oldest = self.compacted
+            if target <= self.oldest:
+                return False
+            self.oldest, self._trim_at = target, self._head
+        history, oldest = self._history, self.oldest
+        for _ in range(RECLAIM_RECORDS):
+            at = self._trim_at
+            if at == len(history) or history[at].mod_revision > oldest:
+                self._finish_trim()
+                return False
+            record = history[at]
+            self.index.trim(record.key, oldest)
+            if record.mod_revision < oldest:
+                history[at] = _TRIMMED
+                self._head = at + 1
+                if record.version != 1:  # it has replaced a version, or was a tombstone
+                    self.record_count -= 1 if record.version else 2
+            self._trim_at = at + 1
+        return True
+
+    def _finish_trim(self) -> None:
+        self._trim_at = -1
+        if 2 * self._head > len(self._history):
+            del self._history[: self._head], self._garbage[: self._head]
+            self._dropped += self._head
+            self._head = 0
+
+    def is_pinned(self) -> bool:
+        return bool(self._pins)
+
+    def release(self) -> bool:
+        """Free a slice of a key space that is no longer used; False if nothing was left."""
+        if not self._history:
+            return self.index.release_page()
+        del self._history[-4 * RECLAIM_RECORDS :]
+        return True

@@ -1,0 +1,93 @@
+"""Leases, and the clock by which they expire.
+
+The lease clock is log time (see `replica.log_time`) without the periods that had no leader: it
+advances only between two stamps of the same term. So no lease expires early or without a leader.
+
+A change of leader also restarts a lease at its full TTL, since its client may have to reconnect.
+Unlike in etcd that happens once between two renewals, so frequent elections keep no lease alive.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from typing import Final, NamedTuple
+
+MAX_TTL_S: Final = 9_000_000_000  # as etcd
+RECONNECT_GRACE_NS: Final = 1_000_000_000  # added to a restarted TTL: the default election timeout
+
+_NS: Final = 1_000_000_000
+_RESTARTED: Final = -1
+
+
+class Lease(NamedTuple):
+    deadline_ns: int  # on the lease clock; first, so that leases sort by it
+    id: int
+    ttl_s: int
+    epoch: int  # `LeaseClock.epoch` at the last renewal, or _RESTARTED
+
+
+class LeaseClock(NamedTuple):
+    now_ns: int = 0
+    stamp_ns: int = 0  # the log time of the last stamp; 0 if this term has had none
+    epoch: int = 0  # the number of leader changes
+    epoch_start_ns: int = 0
+
+
+class Leases:
+    """All leases, by id and by deadline."""
+
+    def __init__(self, clock: LeaseClock) -> None:
+        self.clock = clock
+        self.by_id: dict[int, Lease] = {}
+        self._by_deadline: list[Lease] = []
+
+    def advance(self, log_ns: int) -> None:
+        """Apply a stamp of log time."""
+        clock = self.clock
+        self.clock = LeaseClock(self._now_ns(log_ns), log_ns, clock.epoch, clock.epoch_start_ns)
+
+    def leader_changed(self) -> None:
+        clock = self.clock
+        self.clock = LeaseClock(clock.now_ns, 0, clock.epoch + 1, clock.now_ns)
+
+    def _now_ns(self, log_ns: int) -> int:
+        clock = self.clock
+        return clock.now_ns + (max(0, log_ns - clock.stamp_ns) if clock.stamp_ns else 0)
+
+    def renew(self, lease_id: int, ttl_s: int) -> None:
+        """Create a lease, or restart its TTL."""
+        self.put(Lease(self.clock.now_ns + ttl_s * _NS, lease_id, ttl_s, self.clock.epoch))
+
+    def put(self, lease: Lease) -> None:
+        old = self.by_id.get(lease.id)
+        if old is not None:
+            del self._by_deadline[bisect_left(self._by_deadline, old)]
+        self.by_id[lease.id] = lease
+        insort(self._by_deadline, lease)
+
+    def remove(self, lease_id: int) -> None:
+        del self._by_deadline[bisect_left(self._by_deadline, self.by_id.pop(lease_id))]
+
+    def remaining_s(self, lease: Lease, log_ns: int) -> int:
+        return max(0, self._deadline_ns(lease) - self._now_ns(log_ns)) // _NS
+
+    def due(self, log_ns: int, count: int) -> list[int]:
+        """Return up to `count` ids for which `check_expiry` has work at this log time."""
+        now_ns = self._now_ns(log_ns)
+        return [lease.id for lease in self._by_deadline[:count] if lease.deadline_ns <= now_ns]
+
+    def check_expiry(self, lease_id: int) -> bool:
+        """True if the lease has expired. If only a leader change has saved it, it is restarted."""
+        lease = self.by_id.get(lease_id)
+        if lease is None or lease.deadline_ns > self.clock.now_ns:
+            return False
+        deadline_ns = self._deadline_ns(lease)
+        if deadline_ns <= self.clock.now_ns:
+            return True
+        self.put(Lease(deadline_ns, lease.id, lease.ttl_s, _RESTARTED))
+        return False
+
+    def _deadline_ns(self, lease: Lease) -> int:
+        if lease.epoch in (self.clock.epoch, _RESTARTED):
+            return lease.deadline_ns
+        return self.clock.epoch_start_ns + lease.ttl_s * _NS + RECONNECT_GRACE_NS

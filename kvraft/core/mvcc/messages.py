@@ -1,0 +1,276 @@
+"""The messages of etcd's rpc.proto and kv.proto that concern the key space, and the log's command.
+
+`lib.protobuf` derives the encoding from these classes: the order of the attributes is part of the
+protocol and of the log's format. This module is never compiled, since that would drop annotations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Final, NamedTuple
+
+from kvraft.lib.protobuf import Field
+
+UInt64 = Annotated[int, Field(unsigned=True)]
+LeaseId = Annotated[int, Field("ID")]
+Ttl = Annotated[int, Field("TTL")]
+MemberId = Annotated[int, Field("memberID", unsigned=True)]
+AlarmType = Annotated[int, Field(enum=("NONE", "NOSPACE", "CORRUPT"))]
+
+NO_ORDER, ASCEND, DESCEND = range(3)
+BY_KEY, BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE = range(5)
+EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
+VERSION, CREATE, MOD, VALUE, LEASE = range(5)
+PUT, DELETE = range(2)  # types of events; also the filters NOPUT and NODELETE
+ALARM_GET, ALARM_ACTIVATE, ALARM_DEACTIVATE = range(3)
+NOSPACE: Final = 1
+
+
+class KeyValue(NamedTuple):
+    """One version of a key. A deletion is a tombstone: only `key` and `mod_revision` are set."""
+
+    key: bytes = b""
+    create_revision: int = 0
+    mod_revision: int = 0
+    version: int = 0
+    value: bytes = b""
+    lease: int = 0
+
+
+class ResponseHeader(NamedTuple):
+    """The first field of every response. The core sets only `revision`."""
+
+    cluster_id: UInt64 = 0
+    member_id: UInt64 = 0
+    revision: int = 0
+    raft_term: UInt64 = 0
+
+
+class EmptyResponse(NamedTuple):
+    """Stands for all responses that have only a header."""
+
+    header: ResponseHeader | None = None
+
+
+def header_at(revision: int) -> ResponseHeader:
+    return ResponseHeader(0, 0, revision, 0)
+
+
+# --- keys ------------------------------------------------------------------------------------
+
+
+class RangeRequest(NamedTuple):
+    key: bytes = b""
+    range_end: bytes = b""
+    limit: int = 0
+    revision: int = 0
+    sort_order: Annotated[int, Field(enum=("NONE", "ASCEND", "DESCEND"))] = NO_ORDER
+    sort_target: Annotated[int, Field(enum=("KEY", "VERSION", "CREATE", "MOD", "VALUE"))] = BY_KEY
+    serializable: bool = False
+    keys_only: bool = False
+    count_only: bool = False
+    min_mod_revision: int = 0
+    max_mod_revision: int = 0
+    min_create_revision: int = 0
+    max_create_revision: int = 0
+
+
+class RangeResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    kvs: Sequence[KeyValue] = ()
+    more: bool = False
+    total: Annotated[int, Field("count")] = 0
+
+
+class PutRequest(NamedTuple):
+    key: bytes = b""
+    value: bytes = b""
+    lease: int = 0
+    prev_kv: bool = False
+    ignore_value: bool = False
+    ignore_lease: bool = False
+
+
+class PutResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    prev_kv: KeyValue | None = None
+
+
+class DeleteRangeRequest(NamedTuple):
+    key: bytes = b""
+    range_end: bytes = b""
+    prev_kv: bool = False
+
+
+class DeleteRangeResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    deleted: int = 0
+    prev_kvs: Sequence[KeyValue] = ()
+
+
+class Compare(NamedTuple):
+    result: Annotated[int, Field(enum=("EQUAL", "GREATER", "LESS", "NOT_EQUAL"))] = EQUAL
+    target: Annotated[int, Field(enum=("VERSION", "CREATE", "MOD", "VALUE", "LEASE"))] = VERSION
+    key: bytes = b""
+    version: int = 0
+    create_revision: int = 0
+    mod_revision: int = 0
+    value: bytes = b""
+    lease: int = 0
+    range_end: Annotated[bytes, Field(number=64)] = b""
+
+
+class RequestOp(NamedTuple):
+    """Exactly one field is set, after validation."""
+
+    request_range: RangeRequest | None = None
+    request_put: PutRequest | None = None
+    request_delete_range: DeleteRangeRequest | None = None
+    request_txn: TxnRequest | None = None
+
+
+class ResponseOp(NamedTuple):
+    response_range: RangeResponse | None = None
+    response_put: PutResponse | None = None
+    response_delete_range: DeleteRangeResponse | None = None
+    response_txn: TxnResponse | None = None
+
+
+class TxnRequest(NamedTuple):
+    compare: Sequence[Compare] = ()
+    success: Sequence[RequestOp] = ()
+    failure: Sequence[RequestOp] = ()
+
+
+class TxnResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    succeeded: bool = False
+    responses: Sequence[ResponseOp] = ()
+
+
+class CompactionRequest(NamedTuple):
+    revision: int = 0
+    physical: bool = False
+
+
+# --- watches ---------------------------------------------------------------------------------
+
+
+class WatchCreateRequest(NamedTuple):
+    key: bytes = b""
+    range_end: bytes = b""
+    start_revision: int = 0
+    progress_notify: bool = False
+    filters: Annotated[Sequence[int], Field(enum=("NOPUT", "NODELETE"))] = ()
+    prev_kv: bool = False
+    watch_id: int = 0
+    fragment: bool = False
+
+
+class WatchCancelRequest(NamedTuple):
+    watch_id: int = 0
+
+
+class EmptyRequest(NamedTuple):
+    """Stands for all requests that have no fields."""
+
+
+class WatchRequest(NamedTuple):
+    create_request: WatchCreateRequest | None = None
+    cancel_request: WatchCancelRequest | None = None
+    progress_request: EmptyRequest | None = None
+
+
+class Event(NamedTuple):
+    type: Annotated[int, Field(enum=("PUT", "DELETE"))] = PUT
+    kv: KeyValue | None = None
+    prev_kv: KeyValue | None = None
+
+
+class WatchResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    watch_id: int = 0
+    created: bool = False
+    canceled: bool = False
+    compact_revision: int = 0
+    cancel_reason: str = ""
+    fragment: bool = False
+    events: Annotated[Sequence[Event], Field(number=11)] = ()
+
+
+# --- leases and alarms -----------------------------------------------------------------------
+
+
+class LeaseGrantRequest(NamedTuple):
+    ttl: Ttl = 0
+    id: LeaseId = 0
+
+
+class LeaseResponse(NamedTuple):
+    """LeaseGrantResponse and LeaseKeepAliveResponse."""
+
+    header: ResponseHeader | None = None
+    id: LeaseId = 0
+    ttl: Ttl = 0
+
+
+class LeaseRef(NamedTuple):
+    """LeaseRevokeRequest, LeaseKeepAliveRequest and LeaseStatus."""
+
+    id: LeaseId = 0
+
+
+class LeaseTimeToLiveRequest(NamedTuple):
+    id: LeaseId = 0
+    keys: bool = False
+
+
+class LeaseTimeToLiveResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    id: LeaseId = 0
+    ttl: Ttl = 0
+    granted_ttl: Annotated[int, Field("grantedTTL")] = 0
+    keys: Sequence[bytes] = ()
+
+
+class LeaseLeasesResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    leases: Sequence[LeaseRef] = ()
+
+
+class AlarmRequest(NamedTuple):
+    action: Annotated[int, Field(enum=("GET", "ACTIVATE", "DEACTIVATE"))] = ALARM_GET
+    member_id: MemberId = 0
+    alarm: AlarmType = 0
+
+
+class AlarmMember(NamedTuple):
+    member_id: MemberId = 0
+    alarm: AlarmType = 0
+
+
+class AlarmResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    alarms: Sequence[AlarmMember] = ()
+
+
+# --- the log ---------------------------------------------------------------------------------
+
+
+class Command(NamedTuple):
+    """A v3 entry of the log: one validated request.
+
+    It carries the proposer's quota, so that members with different flags decide alike.
+    """
+
+    quota_bytes: int = 0
+    proposer: UInt64 = 0
+    put: PutRequest | None = None
+    delete_range: DeleteRangeRequest | None = None
+    txn: TxnRequest | None = None
+    compaction: CompactionRequest | None = None
+    grant: LeaseGrantRequest | None = None
+    revoke: LeaseRef | None = None
+    keep_alive: LeaseRef | None = None
+    expire: LeaseRef | None = None
+    alarm: AlarmRequest | None = None

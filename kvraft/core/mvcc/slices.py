@@ -1,0 +1,56 @@
+"""Long work as generators that yield after each slice, so that the caller can do other work."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from heapq import merge
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+SLICE_UNITS: Final = 600  # a unit is about a microsecond of plain Python; 8 slices may run in a row
+BATCH: Final = 128  # records handled between two looks at the meter
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+"""Work in slices that returns a T. A caller that abandons it must close it."""
+
+
+class Meter:
+    """Counts the work of the current slice."""
+
+    def __init__(self) -> None:
+        self._units = 0
+
+    def spend(self, units: int) -> bool:
+        """Count work; True if the slice is used up, and the caller must yield."""
+        self._units += units
+        if self._units < SLICE_UNITS:
+            return False
+        self._units = 0
+        return True
+
+
+def finish(steps: Steps[T]) -> T:
+    """Run all slices at once."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+
+
+def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> Steps[list[T]]:
+    """Return the first `count` items in stable order."""
+    if len(items) <= SLICE_UNITS:
+        return sorted(items, key=key, reverse=reverse)[:count]
+    runs = []
+    for start in range(0, len(items), SLICE_UNITS):
+        runs.append(sorted(items[start : start + SLICE_UNITS], key=key, reverse=reverse)[:count])
+        yield
+    merged = islice(merge(*runs, key=key, reverse=reverse), count)
+    result: list[T] = []
+    while batch := list(islice(merged, BATCH)):
+        result += batch
+        yield
+    return result

@@ -1,0 +1,235 @@
+"""The v3 state machine: keys, leases and alarms, driven by the commands in the log.
+
+A command may take several calls of `apply`. Until the last one, readers and snapshots see the state
+before the command. Invariant: two stores that apply the same log are equal, down to the bytes of
+their snapshots.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvraft.core.mvcc import errors, messages
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.keyspace import KeySpace, size_of
+from kvraft.core.mvcc.leases import LeaseClock, Leases
+from kvraft.core.mvcc.messages import (
+    AlarmMember,
+    AlarmRequest,
+    AlarmResponse,
+    Command,
+    EmptyResponse,
+    LeaseGrantRequest,
+    LeaseLeasesResponse,
+    LeaseRef,
+    LeaseResponse,
+    LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+    header_at,
+)
+from kvraft.core.mvcc.slices import BATCH, Meter, Steps
+from kvraft.core.mvcc.transaction import Transaction
+from kvraft.core.mvcc.validation import all_operations
+from kvraft.lib import protobuf
+
+EMPTY_BYTES: Final = 4096  # the size of an empty store; tools take 0 for "unknown"
+LEASE_BYTES: Final = 512  # the memory of a lease and its set of keys; part of format 2
+MAX_ALARMS: Final = 64  # clients may name any member id; more than a cluster has members
+EXPIRE_LEASES: Final = 1000  # expiries proposed per tick: some 10 ms; the next tick continues
+COMMAND_UNITS: Final = 15  # the work of decoding a small command (see `slices`)
+
+_UNLIMITED: Final = 1 << 30  # the proposer has limited the command
+
+
+class MvccStore:
+    """The replicated state of the v3 API."""
+
+    def __init__(self, keyspace: KeySpace | None = None, leases: Leases | None = None) -> None:
+        self.keyspace = KeySpace() if keyspace is None else keyspace
+        self.leases = Leases(LeaseClock()) if leases is None else leases
+        self.alarms: list[AlarmMember] = []
+        self._meter = Meter()
+        self._unfinished: Steps[Any] | None = None
+        self._replaced: list[KeySpace] = []  # by snapshots, and not yet freed
+
+    @property
+    def size_bytes(self) -> int:
+        """What the quota limits: about the memory in use, history included."""
+        return EMPTY_BYTES + self.keyspace.size_bytes + LEASE_BYTES * len(self.leases.by_id)
+
+    # --- the log ---------------------------------------------------------------------------
+
+    def apply(self, payload: bytes, *, responds: bool, locked: bool) -> Any:
+        """Apply a slice of a command. Returns its response or RpcError, or None if unfinished.
+
+        An unfinished command must be passed again. `responds`: a client waits on this member.
+        `locked`: clients' commands are rejected. Raises protobuf.DecodeError.
+        """
+        steps = self._unfinished
+        if steps is None:
+            steps = self._execute(payload, responds, locked)
+        self._unfinished = None
+        try:
+            next(steps)
+        except StopIteration as done:
+            return done.value
+        except RpcError as error:
+            return error.with_traceback(None)
+        self._unfinished = steps
+        return None
+
+    def expiry_commands(self, log_ns: int) -> list[bytes]:
+        """Return the commands that a leader must append after a stamp of this log time."""
+        due = self.leases.due(log_ns, EXPIRE_LEASES)
+        return [protobuf.encode(Command(expire=LeaseRef(lease_id))) for lease_id in due]
+
+    def _execute(self, payload: bytes, responds: bool, locked: bool) -> Steps[Any]:
+        """Never yields after its first visible change."""
+        if self._meter.spend(COMMAND_UNITS + min(len(payload) // 16, 500)):
+            yield
+        command = protobuf.decode(Command, payload, _UNLIMITED, protobuf.MAX_DEPTH + 1)
+        if locked and command.expire is None and command.compaction is None:
+            raise RpcError(*errors.V2_AUTH_ENABLED)
+        transaction = Transaction(self.keyspace, self.leases.by_id, self._meter, responds=responds)
+        response: Any
+        if command.put is not None:
+            self._check_quota(command, size_of(command.put.key, command.put.value))
+            transaction.check_lease(command.put)
+            transaction.check_existence(command.put)
+            response = transaction.put(command.put)
+        elif command.txn is not None:
+            self._check_quota(command, _size_of_puts(command.txn))
+            response = yield from transaction.txn(command.txn)
+        elif command.delete_range is not None:
+            response = yield from transaction.delete_range(command.delete_range)
+        elif command.revoke is not None:
+            response = yield from self._revoke(transaction, command.revoke.id)
+        elif command.expire is not None and self.leases.check_expiry(command.expire.id):
+            response = yield from self._revoke(transaction, command.expire.id)
+        else:
+            response = self._execute_without_keys(command)
+        self.keyspace.commit(transaction.revision)
+        return response
+
+    def _execute_without_keys(self, command: Command) -> Any:
+        header = header_at(self.keyspace.revision)
+        if command.keep_alive is not None:
+            lease = self.leases.by_id.get(command.keep_alive.id)
+            if lease is not None:
+                self.leases.renew(lease.id, lease.ttl_s)
+            return LeaseResponse(header, command.keep_alive.id, 0 if lease is None else lease.ttl_s)
+        if command.grant is not None:
+            self._check_quota(command, LEASE_BYTES)
+            return self._grant(command.grant)
+        if command.alarm is not None:
+            return AlarmResponse(header, self._change_alarm(command.alarm))
+        if command.compaction is not None:
+            self.keyspace.compact(command.compaction.revision)
+        return EmptyResponse(header)
+
+    def _check_quota(self, command: Command, added_bytes: int) -> None:
+        if not added_bytes:
+            return
+        if not self.alarms and self.size_bytes + added_bytes > command.quota_bytes:
+            self.alarms.append(AlarmMember(command.proposer, messages.NOSPACE))
+        if self.alarms:
+            raise RpcError(*errors.NO_SPACE)
+
+    def _change_alarm(self, request: AlarmRequest) -> list[AlarmMember]:
+        alarm = AlarmMember(request.member_id, request.alarm)
+        if request.action == messages.ALARM_DEACTIVATE and alarm in self.alarms:
+            self.alarms.remove(alarm)
+            return [alarm]
+        if request.action != messages.ALARM_ACTIVATE or alarm.alarm != messages.NOSPACE:
+            return []
+        if alarm not in self.alarms:
+            if len(self.alarms) >= MAX_ALARMS:
+                raise RpcError(Code.RESOURCE_EXHAUSTED, "kvraft: too many alarms; disarm some")
+            self.alarms.append(alarm)
+        return [alarm]
+
+    def _grant(self, request: LeaseGrantRequest) -> LeaseResponse:
+        if request.id in self.leases.by_id:
+            raise RpcError(*errors.LEASE_EXISTS)
+        self.leases.renew(request.id, request.ttl)
+        return LeaseResponse(header_at(self.keyspace.revision), request.id, request.ttl)
+
+    def _revoke(self, transaction: Transaction, lease_id: int) -> Steps[EmptyResponse]:
+        if lease_id not in self.leases.by_id:
+            raise RpcError(*errors.LEASE_NOT_FOUND)
+        yield from transaction.delete_lease_keys(lease_id)
+        self.leases.remove(lease_id)
+        return EmptyResponse(header_at(transaction.revision))
+
+    # --- reads -----------------------------------------------------------------------------
+
+    def range(self, request: RangeRequest) -> Steps[RangeResponse]:
+        self.keyspace.check_readable(request.revision)
+        pinned = self.keyspace.compacted
+        self.keyspace.pin(pinned)
+        try:
+            return (yield from Transaction(self.keyspace, (), Meter()).range(request))
+        finally:
+            self.keyspace.unpin(pinned)
+
+    def read_only_txn(self, request: TxnRequest) -> Steps[TxnResponse]:
+        pinned = self.keyspace.compacted
+        self.keyspace.pin(pinned)
+        try:
+            return (yield from Transaction(self.keyspace, (), Meter()).txn(request))
+        finally:
+            self.keyspace.unpin(pinned)
+
+    def time_to_live(
+        self, request: LeaseTimeToLiveRequest, log_ns: int
+    ) -> Steps[LeaseTimeToLiveResponse]:
+        """Describe a lease. A long list of keys may reflect writes during the call."""
+        keys: list[bytes] = []
+        while request.keys and request.id in self.keyspace.lease_keys:
+            batch = self.keyspace.lease_keys[request.id].after(keys[-1] if keys else b"", 8 * BATCH)
+            if not batch:
+                break
+            if keys:
+                yield
+            keys += batch
+        header = header_at(self.keyspace.revision)
+        lease = self.leases.by_id.get(request.id)
+        if lease is None:
+            return LeaseTimeToLiveResponse(header, request.id, -1)
+        remaining_s = self.leases.remaining_s(lease, log_ns)
+        return LeaseTimeToLiveResponse(header, lease.id, remaining_s, lease.ttl_s, keys)
+
+    def list_leases(self) -> Steps[LeaseLeasesResponse]:
+        header, meter = header_at(self.keyspace.revision), Meter()
+        leases = []
+        for lease_id in list(self.leases.by_id):
+            leases.append(LeaseRef(lease_id))
+            if meter.spend(1):
+                yield
+        return LeaseLeasesResponse(header, leases)
+
+    # --- freeing memory --------------------------------------------------------------------
+
+    def take_over(self, old: MvccStore) -> None:
+        """Free the store that this one replaces, once its readers have finished."""
+        self._replaced += [*old._replaced, old.keyspace]
+
+    def reclaim(self) -> bool:
+        """Free a slice of memory; True if there is more to do at once."""
+        if self._replaced and not self._replaced[0].is_pinned():
+            if not self._replaced[0].release():
+                del self._replaced[0]
+            return True
+        return self.keyspace.reclaim()
+
+
+def _size_of_puts(request: TxnRequest) -> int:
+    size = 0
+    for op in all_operations(request):
+        if op.request_put is not None:
+            size += size_of(op.request_put.key, op.request_put.value)
+    return size

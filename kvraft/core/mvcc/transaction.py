@@ -1,0 +1,275 @@
+"""Executes validated Range, Put, DeleteRange and Txn requests on a key space.
+
+Invariants: everything that can fail is checked before the first change; all changes of one
+transaction get the same revision, and become visible when its owner commits that revision.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Sequence
+from operator import itemgetter
+from typing import Any, Final
+
+from kvraft.core.mvcc import errors, messages, slices
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.index import PAGE_KEYS, interval_end
+from kvraft.core.mvcc.keyspace import KeySpace
+from kvraft.core.mvcc.messages import (
+    Compare,
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    KeyValue,
+    PutRequest,
+    PutResponse,
+    RangeRequest,
+    RangeResponse,
+    RequestOp,
+    ResponseHeader,
+    ResponseOp,
+    TxnRequest,
+    TxnResponse,
+    header_at,
+)
+from kvraft.core.mvcc.slices import BATCH, Meter, Steps
+
+WRITE_UNITS: Final = 4  # the work of appending one record (see `slices`)
+
+_SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
+_SORT_KEYS: Final = [itemgetter(KeyValue._fields.index(name)) for name in _SORT_FIELDS]
+_ABSENT: Final = KeyValue()
+
+
+class Transaction:
+    """The reads and writes of one request."""
+
+    def __init__(
+        self, keyspace: KeySpace, leases: Container[int], meter: Meter, *, responds: bool = True
+    ) -> None:
+        """Without `responds` no client waits on this member, so reads are skipped."""
+        self.revision = keyspace.revision  # what reads see; one more after the first change
+        self._write_revision = keyspace.revision + 1
+        self._keyspace = keyspace
+        self._index = keyspace.index
+        self._leases = leases
+        self._meter = meter
+        self._responds = responds
+
+    # --- Range -----------------------------------------------------------------------------
+
+    def range(self, request: RangeRequest) -> Steps[RangeResponse]:
+        """Read at a revision that the caller has checked."""
+        revision = request.revision if request.revision > 0 else self.revision
+        limit = request.limit if request.limit > 0 else 0
+        filtered = bool(
+            request.min_mod_revision
+            or request.max_mod_revision
+            or request.min_create_revision
+            or request.max_create_revision
+        )
+        descending = request.sort_order == messages.DESCEND
+        needs_sort = descending or request.sort_target != messages.BY_KEY
+        # As in etcd, a sort target without a sort order sorts only the first keys.
+        needs_all = (
+            filtered or not limit or (needs_sort and request.sort_order != messages.NO_ORDER)
+        )
+        wanted = 0 if request.count_only else -1 if needs_all else limit + 1
+        if request.range_end:
+            end = interval_end(request.key, request.range_end)
+            records, total = yield from self._read(request.key, end, revision, wanted)
+        else:
+            record = self._index.get(request.key, revision)
+            records = [] if record is None or not wanted else [record]
+            total = int(record is not None)
+        if filtered:
+            records = yield from self._filter(records, request)
+        more = 0 < limit < len(records)
+        if needs_sort:
+            key = _SORT_KEYS[request.sort_target]
+            records = yield from slices.sort(records, key, descending, limit or len(records))
+        elif more:
+            del records[limit:]
+        if request.keys_only:
+            for at, record in enumerate(records):
+                records[at] = KeyValue(*record[:4], b"", record.lease)
+                if self._meter.spend(1):
+                    yield
+        return RangeResponse(header_at(self.revision), records, more, total)
+
+    def _read(
+        self, start: bytes, end: bytes | None, revision: int, wanted: int
+    ) -> Steps[tuple[list[KeyValue], int]]:
+        """Return the first `wanted` records of an interval (-1: all), and its number of keys."""
+        records: list[KeyValue] = []
+        if wanted:
+            for page, low, high in self._index.spans(start, end, BATCH):
+                records += page.records(low, high, revision)
+                if self._meter.spend(high - low + 2):
+                    yield
+                if 0 < wanted <= len(records):
+                    break
+            else:
+                return records, len(records)
+            start = records[-1].key + b"\0"
+        total = len(records)
+        for page, low, high in self._index.spans(start, end, PAGE_KEYS):
+            count = page.known_count(low, high, revision)
+            total += page.count(low, high, revision) if count < 0 else count
+            if self._meter.spend(high - low + 2 if count < 0 else 2):
+                yield
+        return records[:wanted], total
+
+    def _filter(self, records: list[KeyValue], request: RangeRequest) -> Steps[list[KeyValue]]:
+        kept = []
+        for record in records:
+            mod, create = record.mod_revision, record.create_revision
+            if (
+                mod >= request.min_mod_revision
+                and create >= request.min_create_revision
+                and (not request.max_mod_revision or mod <= request.max_mod_revision)
+                and (not request.max_create_revision or create <= request.max_create_revision)
+            ):
+                kept.append(record)
+            if self._meter.spend(1):
+                yield
+        return kept
+
+    # --- Put and DeleteRange ---------------------------------------------------------------
+
+    def check_lease(self, request: PutRequest) -> None:
+        if request.lease and request.lease not in self._leases:
+            raise RpcError(*errors.LEASE_NOT_FOUND)
+
+    def check_existence(self, request: PutRequest) -> None:
+        needs_key = request.ignore_value or request.ignore_lease
+        if needs_key and self._index.get(request.key, self.revision) is None:
+            raise RpcError(*errors.KEY_NOT_FOUND)
+
+    def put(self, request: PutRequest) -> PutResponse:
+        revision = self.revision = self._write_revision
+        old = self._index.get(request.key, revision)
+        if old is None:
+            record = KeyValue(request.key, revision, revision, 1, request.value, request.lease)
+        else:
+            value = old.value if request.ignore_value else request.value
+            lease = old.lease if request.ignore_lease else request.lease
+            record = KeyValue(old.key, old.create_revision, revision, old.version + 1, value, lease)
+        self._keyspace.append(record)
+        return PutResponse(header_at(revision), old if request.prev_kv else None)
+
+    def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
+        deleted = 0
+        previous: list[KeyValue] = []
+        end = interval_end(request.key, request.range_end)
+        for page, low, high in self._index.spans(request.key, end, BATCH):
+            records = page.records(low, high, self.revision)
+            for record in records:
+                self._delete(record.key)
+            deleted += len(records)
+            if request.prev_kv and self._responds:
+                previous += records
+            if self._meter.spend(high - low + 2 + WRITE_UNITS * len(records)):
+                yield
+        return DeleteRangeResponse(header_at(self.revision), deleted, previous)
+
+    def delete_lease_keys(self, lease_id: int) -> Steps[None]:
+        """Delete the keys of a lease, in key order."""
+        while lease_id in self._keyspace.lease_keys:
+            keys = self._keyspace.lease_keys[lease_id].after(b"", BATCH)
+            for key in keys:
+                self._delete(key)
+            if self._meter.spend(WRITE_UNITS * len(keys)):
+                yield
+
+    def _delete(self, key: bytes) -> None:
+        self.revision = self._write_revision
+        self._keyspace.append(KeyValue(key, 0, self.revision, 0, b"", 0))
+
+    # --- Txn -------------------------------------------------------------------------------
+
+    def txn(self, request: TxnRequest) -> Steps[TxnResponse]:
+        outcomes: list[bool] = []
+        taken: list[RequestOp] = []
+        # A compaction may be applied while a read-only transaction compares.
+        compacted = self._keyspace.compacted
+        yield from self._choose_path(request, outcomes, taken)
+        for op in taken:
+            if op.request_put is not None:
+                self.check_existence(op.request_put)
+                self.check_lease(op.request_put)
+        for op in taken:
+            if op.request_range is not None:
+                if op.request_range.revision > self.revision:
+                    raise RpcError(*errors.FUTURE_REVISION)
+                if 0 < op.request_range.revision < compacted:
+                    raise RpcError(*errors.COMPACTED)
+        response = yield from self._execute(request, iter(outcomes))
+        return TxnResponse(header_at(self.revision), response.succeeded, response.responses)
+
+    def _choose_path(
+        self, request: TxnRequest, outcomes: list[bool], taken: list[RequestOp]
+    ) -> Steps[None]:
+        """Evaluate all compares, nested ones too, on the state before the transaction."""
+        succeeded = yield from self._compare_all(request.compare)
+        outcomes.append(succeeded)
+        for op in request.success if succeeded else request.failure:
+            if op.request_txn is None:
+                taken.append(op)
+            else:
+                yield from self._choose_path(op.request_txn, outcomes, taken)
+
+    def _compare_all(self, compares: Sequence[Compare]) -> Steps[bool]:
+        for compare in compares:
+            found = False
+            end = interval_end(compare.key, compare.range_end)
+            for page, low, high in self._index.spans(compare.key, end, BATCH):
+                for record in page.records(low, high, self.revision):
+                    found = True
+                    if not _holds(compare, record):
+                        return False
+                if self._meter.spend(2 * (high - low + 1)):
+                    yield
+            if not found and (compare.target == messages.VALUE or not _holds(compare, _ABSENT)):
+                return False
+        return True
+
+    def _execute(self, request: TxnRequest, outcomes: Iterator[bool]) -> Steps[TxnResponse]:
+        succeeded = next(outcomes)
+        responses = []
+        for op in request.success if succeeded else request.failure:
+            if op.request_put is not None:
+                responses.append(ResponseOp(None, self.put(op.request_put)))
+            elif op.request_delete_range is not None:
+                deleted = yield from self.delete_range(op.request_delete_range)
+                responses.append(ResponseOp(None, None, deleted))
+            elif op.request_txn is not None:
+                nested = yield from self._execute(op.request_txn, outcomes)
+                responses.append(ResponseOp(None, None, None, nested))
+            elif op.request_range is not None and self._responds:
+                read = yield from self.range(op.request_range)
+                responses.append(ResponseOp(read))
+            if self._meter.spend(2 * WRITE_UNITS):
+                yield
+        return TxnResponse(ResponseHeader(), succeeded, responses)
+
+
+def _holds(compare: Compare, record: KeyValue) -> bool:
+    target = compare.target
+    actual: Any = 0
+    operand: Any = 0
+    if target == messages.MOD:
+        actual, operand = record.mod_revision, compare.mod_revision
+    elif target == messages.CREATE:
+        actual, operand = record.create_revision, compare.create_revision
+    elif target == messages.VERSION:
+        actual, operand = record.version, compare.version
+    elif target == messages.VALUE:
+        actual, operand = record.value, compare.value
+    elif target == messages.LEASE:
+        actual, operand = record.lease, compare.lease
+    if compare.result == messages.EQUAL:
+        return bool(actual == operand)
+    if compare.result == messages.GREATER:
+        return bool(actual > operand)
+    if compare.result == messages.LESS:
+        return bool(actual < operand)
+    return compare.result != messages.NOT_EQUAL or bool(actual != operand)

@@ -1,0 +1,110 @@
+"""Rejects malformed requests, in etcd's order, before they are proposed. All raise RpcError."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.index import interval_end
+from kvraft.core.mvcc.messages import (
+    BY_VALUE,
+    DESCEND,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
+
+
+def validate_range(request: RangeRequest) -> None:
+    _require_key(request.key)
+    if not (0 <= request.sort_order <= DESCEND and 0 <= request.sort_target <= BY_VALUE):
+        raise RpcError(*errors.INVALID_SORT)
+
+
+def validate_put(request: PutRequest) -> None:
+    _require_key(request.key)
+    if request.ignore_value and request.value:
+        raise RpcError(*errors.VALUE_PROVIDED)
+    if request.ignore_lease and request.lease:
+        raise RpcError(*errors.LEASE_PROVIDED)
+
+
+def validate_delete_range(request: DeleteRangeRequest) -> None:
+    _require_key(request.key)
+
+
+def validate_txn(request: TxnRequest, max_ops: int) -> None:
+    _validate_shape(request, max_ops)
+    for branch in (request.success, request.failure):
+        if len(branch) > 1 or (branch and branch[0].request_txn is not None):
+            _reject_duplicates(branch)
+
+
+def all_operations(request: TxnRequest) -> Iterator[RequestOp]:
+    """Yield the ranges, puts and deletes of both branches, at every depth."""
+    stack = [request]
+    while stack:
+        txn = stack.pop()
+        for op in (*txn.success, *txn.failure):
+            if op.request_txn is None:
+                yield op
+            else:
+                stack.append(op.request_txn)
+
+
+def _require_key(key: bytes) -> None:
+    if not key:
+        raise RpcError(*errors.EMPTY_KEY)
+
+
+def _validate_shape(request: TxnRequest, max_ops: int) -> None:
+    longest = max(len(request.compare), len(request.success), len(request.failure))
+    if longest > max_ops:
+        raise RpcError(*errors.TOO_MANY_OPS)
+    for compare in request.compare:
+        _require_key(compare.key)
+    for op in (*request.success, *request.failure):
+        if op.count(None) != len(op) - 1:
+            raise RpcError(*errors.KEY_NOT_FOUND)  # etcd's error for an empty operation
+        if op.request_range is not None:
+            validate_range(op.request_range)
+        elif op.request_put is not None:
+            validate_put(op.request_put)
+        elif op.request_delete_range is not None:
+            validate_delete_range(op.request_delete_range)
+        elif op.request_txn is not None:
+            _validate_shape(op.request_txn, max_ops - longest)
+
+
+def _reject_duplicates(ops: Sequence[RequestOp]) -> tuple[set[bytes], list[DeleteRangeRequest]]:
+    """Check that no two operations of a branch can change a key twice; return its writes.
+
+    Deletes may overlap, and the two branches of a nested transaction exclude each other.
+    """
+    put_by: dict[bytes, int] = {}  # the position of the operation that puts a key
+    deletes: list[tuple[int, DeleteRangeRequest]] = []
+    for position, op in enumerate(ops):
+        keys = set() if op.request_put is None else {op.request_put.key}
+        if op.request_delete_range is not None:
+            deletes.append((position, op.request_delete_range))
+        elif op.request_txn is not None:
+            for branch in (op.request_txn.success, op.request_txn.failure):
+                branch_keys, branch_deletes = _reject_duplicates(branch)
+                keys |= branch_keys
+                deletes += [(position, delete) for delete in branch_deletes]
+        for key in keys:
+            if put_by.setdefault(key, position) != position:
+                raise RpcError(*errors.DUPLICATE_KEY)
+    put_keys = sorted(put_by)
+    owners = [put_by[key] for key in put_keys]
+    for position, delete in deletes:
+        end = interval_end(delete.key, delete.range_end)
+        high = len(put_keys) if end is None else bisect_left(put_keys, end)
+        covered = owners[bisect_left(put_keys, delete.key) : high]
+        if covered.count(position) != len(covered):
+            raise RpcError(*errors.DUPLICATE_KEY)
+    return set(put_by), [delete for _, delete in deletes]

@@ -1,0 +1,364 @@
+"""Watches as cursors into the history: no watcher has a queue, however slow its client is.
+
+The hub reads each new revision once, and marks the watchers that it concerns as behind. A session
+(one Watch stream) reads their events from the history when its client can take them. A watcher
+whose next revision has been compacted away is canceled.
+
+Invariants: a watcher that is not behind has been given all its events up to `WatchHub.revision`,
+and none has been given a later one; a response never holds part of a revision, unless it is a
+fragment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from kvraft.core.mvcc import messages
+from kvraft.core.mvcc.index import interval_end, prefix_end
+from kvraft.core.mvcc.keyspace import KeySpace
+from kvraft.core.mvcc.messages import (
+    Event,
+    KeyValue,
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+    header_at,
+)
+from kvraft.core.mvcc.slices import BATCH, Meter, Steps
+
+MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
+MAX_WATCH_KEY_BYTES: Final = 64 << 20  # the keys of all watchers: 600 bytes for each
+RESPONSE_REVISIONS: Final = 1000  # of one response, as in etcd
+RESPONSE_BYTES: Final = 512 << 10  # no further revision is added; clients accept 4 MiB by default
+EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
+
+NO_WATCH: Final = -1
+
+Interval = tuple[bytes, bytes | None]
+
+
+class Watcher:
+    def __init__(
+        self, session: WatchSession, watch_id: int, request: WatchCreateRequest, keyspace: KeySpace
+    ) -> None:
+        key = request.key or b"\0"
+        self.session = session
+        self.id = watch_id
+        self.interval: Interval = key, interval_end(key, request.range_end)
+        self.key_bytes = len(key) + len(request.range_end)
+        self.is_single_key = self.interval[1] == key + b"\0"
+        self.wants_puts = messages.PUT not in request.filters
+        self.wants_deletes = messages.DELETE not in request.filters
+        self.wants_prev_kv = request.prev_kv
+        self.wants_progress = request.progress_notify
+        self.allows_fragments = request.fragment
+        self.next_revision = request.start_revision or keyspace.revision + 1
+        self.compacted = keyspace.compacted  # events of that revision have no previous value
+        self.is_behind = False
+        self.is_idle = True  # it has had no event since the last progress notification
+
+
+class WatchHub:
+    """The watchers of one member, by the keys that they cover."""
+
+    def __init__(self, keyspace: Callable[[], KeySpace]) -> None:
+        """`keyspace` returns the current key space, which a snapshot may replace."""
+        self.keyspace = keyspace
+        self.revision = keyspace().revision  # the last one that was dispatched
+        self.watcher_count = 0
+        self._key_bytes = 0
+        self._groups: dict[Interval, dict[Watcher, None]] = {}
+        self._prefixes: dict[int, dict[bytes, Interval]] = {}  # by length
+        self._other_intervals: dict[Interval, None] = {}  # neither one key nor a prefix
+        self._late: list[Watcher] | None = None  # added during the current dispatch
+        self._awaiting_progress: dict[WatchSession, None] = {}
+
+    def has_room(self, watcher: Watcher) -> bool:
+        return (
+            self.watcher_count < MAX_WATCHERS
+            and self._key_bytes + watcher.key_bytes <= MAX_WATCH_KEY_BYTES
+        )
+
+    def add(self, watcher: Watcher) -> None:
+        start, end = interval = watcher.interval
+        self.watcher_count += 1
+        self._key_bytes += watcher.key_bytes
+        self._groups.setdefault(interval, {})[watcher] = None
+        if end == prefix_end(start):
+            self._prefixes.setdefault(len(start), {})[start] = interval
+        elif not watcher.is_single_key:
+            self._other_intervals[interval] = None
+        if self._late is not None:
+            self._late.append(watcher)
+
+    def remove(self, watcher: Watcher) -> None:
+        start, end = interval = watcher.interval
+        self.watcher_count -= 1
+        self._key_bytes -= watcher.key_bytes
+        del self._groups[interval][watcher]
+        if self._groups[interval]:
+            return
+        del self._groups[interval]
+        self._other_intervals.pop(interval, None)
+        if end == prefix_end(start):
+            del self._prefixes[len(start)][start]
+            if not self._prefixes[len(start)]:
+                del self._prefixes[len(start)]
+
+    def wake_after_dispatch(self, session: WatchSession) -> None:
+        self._awaiting_progress[session] = None
+
+    def needs_dispatch(self) -> bool:
+        """True if `dispatch` has work. Without watchers, this call does it all."""
+        if not (self._groups or self._awaiting_progress or self._late is not None):
+            self.revision = self.keyspace().revision
+        return self.revision < self.keyspace().revision
+
+    def dispatch(self) -> Steps[None]:
+        """Mark the watchers of the new revisions as behind, and wake their sessions."""
+        keyspace, meter = self.keyspace(), Meter()
+        first, last = self.revision + 1, keyspace.revision
+        late: list[Watcher] = []
+        self._late = late
+        try:
+            if first < keyspace.oldest:
+                matches = dict.fromkeys(self._groups, first)
+            else:
+                matches = yield from self._match(keyspace, first, last, meter)
+        finally:
+            self._late = None
+        # No pause until all are marked, or a session could report progress ahead of its events.
+        sessions, self._awaiting_progress = self._awaiting_progress, {}
+        for interval, revision in matches.items():
+            _mark_behind(self._groups.get(interval, ()), revision, sessions)
+        _mark_behind(late, first, sessions)
+        self.revision = last
+        for session in sessions:
+            session.wake()
+            if meter.spend(20):
+                yield
+
+    def _match(
+        self, keyspace: KeySpace, first: int, last: int, meter: Meter
+    ) -> Steps[dict[Interval, int]]:
+        """Return the watched intervals that have changed, each with its first revision."""
+        matches: dict[Interval, int] = {}
+        keyspace.pin(first)
+        try:
+            for records in keyspace.changes(first, last):
+                for record in records:
+                    key, revision = record.key, record.mod_revision
+                    if (key, key + b"\0") in self._groups:
+                        matches.setdefault((key, key + b"\0"), revision)
+                    for length, prefixes in self._prefixes.items():
+                        if (prefix := prefixes.get(key[:length])) is not None:
+                            matches.setdefault(prefix, revision)
+                    for start, end in self._other_intervals:
+                        if start <= key and (end is None or key < end):
+                            matches.setdefault((start, end), revision)
+                    if meter.spend(1 + (len(self._prefixes) + len(self._other_intervals)) // 4):
+                        yield
+        finally:
+            keyspace.unpin(first)
+        return matches
+
+
+def _mark_behind(
+    watchers: Iterable[Watcher], revision: int, sessions: dict[WatchSession, None]
+) -> None:
+    for watcher in watchers:
+        if not watcher.is_behind and watcher.session.has(watcher):
+            watcher.next_revision = max(watcher.next_revision, revision)
+            watcher.session.mark_behind(watcher)
+            sessions[watcher.session] = None
+
+
+class WatchSession:
+    """One Watch stream. Its owner calls one method at a time, and sends the responses in order."""
+
+    def __init__(self, hub: WatchHub, wake: Callable[[], None], max_message_bytes: int) -> None:
+        """`wake` is called when `has_work` may have become true."""
+        self.wake = wake
+        self._hub = hub
+        self._max_message_bytes = max_message_bytes
+        self._watchers: dict[int, Watcher] = {}
+        self._behind: dict[Watcher, None] = {}  # served in turn
+        self._next_id = 0
+        self._progress_revision = 0  # a progress request waits until this has been delivered
+
+    def close(self) -> None:
+        for watcher in list(self._watchers.values()):
+            self._remove(watcher)
+
+    def has(self, watcher: Watcher) -> bool:
+        return self._watchers.get(watcher.id) is watcher
+
+    def mark_behind(self, watcher: Watcher) -> None:
+        watcher.is_behind = True
+        self._behind[watcher] = None
+
+    def _remove(self, watcher: Watcher) -> None:
+        del self._watchers[watcher.id]
+        self._behind.pop(watcher, None)
+        self._hub.remove(watcher)
+
+    # --- requests --------------------------------------------------------------------------
+
+    def handle(self, request: WatchRequest) -> list[WatchResponse]:
+        keyspace = self._hub.keyspace()
+        if request.create_request is not None:
+            return self._create(request.create_request, keyspace)
+        if request.cancel_request is not None:
+            watcher = self._watchers.get(request.cancel_request.watch_id)
+            if watcher is not None:
+                self._remove(watcher)
+                return [WatchResponse(header_at(keyspace.revision), watcher.id, canceled=True)]
+        elif request.progress_request is not None:
+            self._progress_revision = keyspace.revision
+        return []
+
+    def _create(self, request: WatchCreateRequest, keyspace: KeySpace) -> list[WatchResponse]:
+        header = header_at(keyspace.revision)
+        while self._next_id in self._watchers:
+            self._next_id += 1
+        watcher = Watcher(self, request.watch_id or self._next_id, request, keyspace)
+        start, end = watcher.interval
+        if end is not None and end <= start:
+            reason = "mvcc: watcher range is empty"
+        elif watcher.id in self._watchers:
+            reason = "mvcc: duplicate watch ID provided on the WatchStream"
+        elif not self._hub.has_room(watcher):
+            reason = "kvraft: this member has too many watchers; watch prefixes, not single keys"
+        else:
+            reason = ""
+        if reason:
+            return [WatchResponse(header, NO_WATCH, True, True, cancel_reason=reason)]
+        if not request.watch_id:
+            self._next_id += 1
+        created = WatchResponse(header, watcher.id, created=True)
+        watcher.next_revision = max(watcher.next_revision, 1)
+        if watcher.next_revision < keyspace.compacted:
+            return [created, _compacted(watcher, keyspace)]
+        self._watchers[watcher.id] = watcher
+        self._hub.add(watcher)
+        if watcher.next_revision <= self._hub.revision:
+            self.mark_behind(watcher)
+        return [created]
+
+    # --- events and progress ---------------------------------------------------------------
+
+    def has_work(self) -> bool:
+        """True if `next_responses` should be called."""
+        if self._progress_revision > self._hub.revision:
+            self._hub.wake_after_dispatch(self)
+            return bool(self._behind)
+        return bool(self._behind or self._progress_revision)
+
+    def next_responses(self) -> Steps[list[WatchResponse]]:
+        """Return the next events of one watcher; if none is behind, the requested progress."""
+        hub, keyspace = self._hub, self._hub.keyspace()
+        if not self._behind:
+            self._progress_revision = 0
+            if any(map(self._starts_in_future, self._watchers.values())):
+                return []
+            return [WatchResponse(header_at(hub.revision), NO_WATCH)]
+        watcher = next(iter(self._behind))
+        first = watcher.next_revision
+        if first < keyspace.oldest:
+            self._remove(watcher)
+            return [_compacted(watcher, keyspace)]
+        keyspace.pin(first)
+        try:
+            events = yield from self._read_events(watcher, keyspace)
+        finally:
+            keyspace.unpin(first)
+        del self._behind[watcher]
+        watcher.is_behind = False
+        if watcher.next_revision <= hub.revision:
+            self.mark_behind(watcher)
+        if not events:
+            return []
+        watcher.is_idle = False
+        response = WatchResponse(header_at(hub.revision), watcher.id, events=events)
+        if not watcher.allows_fragments:
+            return [response]
+        return (yield from _fragments(response, self._max_message_bytes))
+
+    def _read_events(self, watcher: Watcher, keyspace: KeySpace) -> Steps[list[Event]]:
+        """Read whole revisions, and advance the watcher past them."""
+        start, end = watcher.interval
+        first, last = watcher.next_revision, self._hub.revision
+        batches: Iterable[list[KeyValue]]
+        if watcher.is_single_key:
+            own = keyspace.changes_of(start, first, last)
+            batches = [own]
+            if len(own) == BATCH:
+                last = own[-1].mod_revision
+        else:
+            last = min(last, first + RESPONSE_REVISIONS - 1)
+            batches = keyspace.changes(first, last)
+        events: list[Event] = []
+        size, current, meter = 0, 0, Meter()
+        for records in batches:
+            for record in records:
+                if record.mod_revision != current and size >= RESPONSE_BYTES:
+                    watcher.next_revision = record.mod_revision
+                    return events
+                current = record.mod_revision
+                wanted = watcher.wants_puts if record.version else watcher.wants_deletes
+                if wanted and start <= record.key and (end is None or record.key < end):
+                    events.append(_event(watcher, record, keyspace))
+                    size += _size_of(events[-1])
+            if meter.spend(2 * len(records)):
+                yield
+        watcher.next_revision = max(first, last + 1)
+        return events
+
+    def progress_notifications(self) -> list[WatchResponse]:
+        """Return a response for each watcher that wants one and was idle since the last call."""
+        responses = []
+        for watcher in self._watchers.values():
+            caught_up = not (watcher.is_behind or self._starts_in_future(watcher))
+            if watcher.wants_progress and watcher.is_idle and caught_up:
+                responses.append(WatchResponse(header_at(self._hub.revision), watcher.id))
+            watcher.is_idle = True
+        return responses
+
+    def _starts_in_future(self, watcher: Watcher) -> bool:
+        """If so, a progress response would make its client resume too early."""
+        return watcher.next_revision > self._hub.revision + 1
+
+
+def _compacted(watcher: Watcher, keyspace: KeySpace) -> WatchResponse:
+    header = header_at(keyspace.revision)
+    return WatchResponse(header, watcher.id, canceled=True, compact_revision=keyspace.compacted)
+
+
+def _event(watcher: Watcher, record: KeyValue, keyspace: KeySpace) -> Event:
+    previous = None
+    if watcher.wants_prev_kv and record.mod_revision > watcher.compacted:
+        previous = keyspace.index.get(record.key, record.mod_revision - 1)
+    return Event(messages.PUT if record.version else messages.DELETE, record, previous)
+
+
+def _size_of(event: Event) -> int:
+    size = 0
+    for record in (event.kv, event.prev_kv):
+        if record is not None:
+            size += len(record.key) + len(record.value) + EVENT_OVERHEAD_BYTES
+    return size
+
+
+def _fragments(response: WatchResponse, max_bytes: int) -> Steps[list[WatchResponse]]:
+    groups: list[list[Event]] = [[]]
+    size, meter = 0, Meter()
+    for event in response.events:
+        size += _size_of(event)
+        if size > max_bytes and groups[-1]:
+            groups.append([])
+            size = _size_of(event)
+        groups[-1].append(event)
+        if meter.spend(1):
+            yield
+    return [response._replace(events=group, fragment=group is not groups[-1]) for group in groups]
