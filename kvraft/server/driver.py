@@ -127,12 +127,12 @@ class Driver:
         self._spawn(reclaim_regularly(self._replica, self.fail))
         self.wake()
 
-    async def transfer_leadership(self) -> None:
-        """Transfer leadership to a follower, if any; gives up after an election timeout."""
+    async def transfer_leadership(self, to: int = 0) -> None:
+        """Transfer leadership to this voter, or to any (0); gives up after an election timeout."""
         core = self._replica.core
         if self._halted or core.role is not Role.LEADER or len(core.membership.voters) < 2:
             return
-        self._replica.transfer_leadership()
+        self._replica.transfer_leadership(to)
         self.wake()
         deadline = self._loop.time() + self._tick_s * self._replica.settings.election_ticks
         # The core has no events; this lasts a few milliseconds, once in a process.

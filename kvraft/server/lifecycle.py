@@ -214,6 +214,7 @@ def _member_config(settings: ServerSettings, certificates: Certificates) -> Memb
         enable_pprof=settings.enable_pprof,
         corrupt_check_interval_s=settings.corrupt_check_interval_s,
         certificates=certificates,
+        v3=settings.v3,
     )
 
 

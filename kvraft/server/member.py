@@ -213,9 +213,9 @@ class Member:
         if len(initial_member_ids) == 1:
             self._campaign_if_leaderless()
 
-    async def transfer_leadership(self) -> None:
-        """Transfer leadership before stopping, if this member is the leader."""
-        await self._driver.transfer_leadership()
+    async def transfer_leadership(self, to: int = 0) -> None:
+        """As the leader, transfer leadership to this voter, or to any (0)."""
+        await self._driver.transfer_leadership(to)
 
     def pause(self) -> None:
         """Stall until `resume`. To its peers the member is unresponsive, not disconnected."""
@@ -230,6 +230,10 @@ class Member:
         done = self._replica.expire_now()
         self._driver.wake()
         return done
+
+    def fail(self, error: BaseException) -> None:
+        """Stop the member because of a broken invariant."""
+        self._driver.fail(error)
 
     def abort(self) -> None:
         """Stop participating, as after a power failure; `stop` must still be called."""
@@ -299,6 +303,11 @@ class Member:
     def submit(self, command: bytes, done: CommandDone) -> None:
         """See `Replica.submit`."""
         self._replica.submit(command, done)
+        self._driver.wake()
+
+    def submit_v3(self, command: bytes, done: CommandDone, *, timed: bool) -> None:
+        """See `Replica.submit_v3`."""
+        self._replica.submit_v3(command, done, timed=timed)
         self._driver.wake()
 
     def read_barrier(self, done: Barrier) -> None:

@@ -2,8 +2,8 @@
 
 The `kvraft` command (`lifecycle.py`) and `kvraft.Node` both bind their addresses, open their data,
 and hand the result to `RunningMember`. Whatever a member serves to clients is added in
-`_client_port`. Nothing here affects the rest of the process: no signal handlers, logging setup or
-garbage collector settings.
+`_client_port`, and by `V3Api`. Nothing here affects the rest of the process: no signal handlers,
+logging setup or garbage collector settings.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from kvraft.lib.net.urls import format_url, parse_address
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
+from kvraft.server.bootstrap.settings import V3Config
 from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.certificates import Certificates
     from kvraft.server.bootstrap.initial_state import OpenedMember
     from kvraft.server.transport.memory import MemoryNetwork
+    from kvraft.server.v3.api import V3Api
 
 DRAIN_S: Final = 0.5  # requests that take longer are cut off when the member stops
 
@@ -54,6 +56,7 @@ class MemberConfig(NamedTuple):
     network: MemoryNetwork | None = None  # None: peers are reached over sockets
     machine: Machine | None = None  # the application's own state machine
     log_clock: Clock | None = None  # for TTLs; None: the system clock
+    v3: V3Config = V3Config()
 
 
 class RunningMember:
@@ -104,6 +107,11 @@ class RunningMember:
         )
         self.member.max_observers = config.max_observers
         self.client_port = _client_port(self.member, config)
+        self.v3: V3Api | None = None
+        if config.replica.enable_v3:
+            from kvraft.server.v3 import api  # nothing of v3 is loaded without it
+
+            self.v3 = api.V3Api(self.member, self.replica, self.client_port, config.v3)
         self.initial_member_ids = (
             opened.initial_member_ids
         )  # empty unless this start bootstraps the cluster
@@ -123,6 +131,8 @@ class RunningMember:
             tls = None if config.certificates is None else config.certificates.client.listener(url)
             self._listeners.append(await listen(port.loop, port.connection, sockets, tls))
         port.start()
+        if self.v3 is not None:
+            self.v3.start()
 
     def campaign(self, *, first: bool = False) -> None:
         """Start an election without waiting for the timeout, if there cannot be a leader yet.
@@ -173,6 +183,8 @@ class RunningMember:
         for listener in self._listeners:
             listener.close()
         await self.client_port.drain(DRAIN_S)
+        if self.v3 is not None:
+            await self.v3.stop()
         await self.member.stop()
         addresses.close(self._peer_sockets, self._client_sockets)
         for _ in range(2):  # event loops release sockets one or two iterations later

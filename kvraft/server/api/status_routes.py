@@ -10,8 +10,8 @@ from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.member_connection import HEALTH, MemberConnection
 from kvraft.server.api.service import Service
-from kvraft.server.http.response import JSON, PLAIN_ERROR
-from kvraft.server.http.router import Router, respond_plain_text
+from kvraft.server.http.response import JSON, NO_GRPC, PLAIN_ERROR
+from kvraft.server.http.router import NOT_FOUND, Router, respond_plain_text
 
 _GET: Final = (b"GET",)
 _JSON_UTF8: Final = b"Content-Type: application/json; charset=utf-8\r\n"
@@ -35,6 +35,14 @@ class StatusRoutes:
             "etcdcluster": self._service.cluster_version or "not_decided",
         }
         exchange.respond(200, JSON, go_json(document))
+
+    def v3_is_off(self, exchange: MemberConnection) -> None:
+        """Serve the JSON gateway's paths where `server.v3` does not."""
+        if exchange.method != b"POST":
+            exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
+            return
+        document = {"error": NO_GRPC, "message": NO_GRPC, "code": 12}
+        exchange.respond(404, JSON, go_json(document))
 
     def health(self, exchange: MemberConnection) -> None:
 
@@ -109,6 +117,8 @@ def _parse_log_level(body: bytes) -> str:
 def add_status_routes(router: Router[MemberConnection], service: Service) -> None:
     routes = StatusRoutes(service)
     router.add(b"/version", _GET, routes.version)
+    for prefix in (b"/v3/", b"/v3beta/"):
+        router.add(prefix, (), routes.v3_is_off)
     router.add(HEALTH, _GET, routes.health)
     router.add(b"/v2/stats/self", _GET, routes.self_stats)
     router.add(b"/v2/stats/leader", _GET, routes.leader)

@@ -98,6 +98,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         snapshot_keep_entries=SNAPSHOT_KEEP_ENTRIES,
         cluster_version=CLUSTER_VERSION,
         strict_reconfig=settings.strict_reconfig_check,
+        enable_v3=settings.enable_v3,
     )
 
 

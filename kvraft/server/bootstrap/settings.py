@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
+from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.net.urls import (
     MAX_PORT,
     UrlError,
@@ -24,7 +25,13 @@ from kvraft.lib.net.urls import (
     resolve_host,
     same_urls,
 )
-from kvraft.lib.program.flags import FlagSet, FlagSyntaxError, FlagValueError, HelpRequested
+from kvraft.lib.program.flags import (
+    FlagSet,
+    FlagSyntaxError,
+    FlagValueError,
+    HelpRequested,
+    read_unsigned,
+)
 from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
 from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.lib.quoting import quote, without_credentials
@@ -36,6 +43,7 @@ if TYPE_CHECKING:
 
 MAX_ELECTION_MS: Final = 50_000
 MIN_ELECTION_HEARTBEATS: Final = 5
+MAX_V3_REQUEST_BYTES: Final = 10 << 20  # the most that etcd recommends; one event loop step
 _SEE_HELP: Final = "See 'etcd --help'."
 
 
@@ -47,6 +55,17 @@ class Exit(NamedTuple):
     stderr: str = ""
     lines: tuple[LogLine, ...] = ()
     log_format: str = "text"
+
+
+class V3Config(NamedTuple):
+    """The settings of the v3 API, with etcd's defaults."""
+
+    quota_bytes: int = 2 << 30
+    max_request_bytes: int = 1_572_864
+    max_txn_ops: int = 128
+    keep_history_s: float = 0  # auto compaction, periodic; 0: off
+    keep_revisions: int = 0  # auto compaction by revision; 0: off
+    progress_notify_s: float = 600
 
 
 class ServerSettings(NamedTuple):
@@ -104,6 +123,8 @@ class ServerSettings(NamedTuple):
     check: bool
     given: frozenset[str]
     lines: tuple[LogLine, ...]
+    enable_v3: bool = False
+    v3: V3Config = V3Config()
 
     @property
     def election_ticks(self) -> int:
@@ -231,7 +252,7 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
     name = flags.text("name")
     cluster = _initial_cluster(flags, name)
     if flags.boolean("experimental-v3demo"):
-        raise start_refused("flag -experimental-v3demo is not supported: only the v2 API is served")
+        raise start_refused("flag -experimental-v3demo is not supported: use --enable-v3")
     for url in (*listen_peer, *listen_client):
         if parse_address(url).port > MAX_PORT:
             raise start_refused(f"listen tcp: address {parse_address(url).port}: invalid port")
@@ -257,9 +278,37 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
         max_behind_s=flags.number("max-behind"),
         log_package_levels=_package_levels(flags),
         corrupt_check_interval_s=flags.number("corrupt-check-interval"),
+        v3=_v3_config(flags),
         given=frozenset(flags.given),
     )
     return ServerSettings(**fields, lines=tuple(flags.lines))
+
+
+def _v3_config(flags: FlagSet) -> V3Config:
+    """Read the flags of the v3 API; as in etcd, 0 selects the default of a limit."""
+    if flags.boolean("enable-v3") and flags.text("proxy") != "off":
+        raise _flag_error("a proxy or observer cannot serve the v3 API; remove --enable-v3.")
+    default = V3Config()
+    config = V3Config(
+        quota_bytes=min(flags.number("quota-backend-bytes"), (1 << 63) - 1) or default.quota_bytes,
+        max_request_bytes=flags.number("max-request-bytes") or default.max_request_bytes,
+        max_txn_ops=flags.number("max-txn-ops") or default.max_txn_ops,
+        progress_notify_s=flags.number("experimental-watch-progress-notify-interval") / 1000
+        or default.progress_notify_s,
+    )
+    if config.max_request_bytes > MAX_V3_REQUEST_BYTES:
+        raise _flag_error(f"--max-request-bytes must be at most {MAX_V3_REQUEST_BYTES}.")
+    retention = flags.text("auto-compaction-retention").strip() or "0"
+    by_revision = flags.text("auto-compaction-mode") == "revision"
+    try:
+        if by_revision:
+            return config._replace(keep_revisions=read_unsigned(retention))
+        return config._replace(keep_history_s=parse_seconds(retention, "h"))
+    except (ValueError, FlagValueError):
+        wanted = "a number of revisions" if by_revision else "hours, or a duration such as 30m"
+        raise _flag_error(
+            f"--auto-compaction-retention must be {wanted}, not {quote(retention)}."
+        ) from None
 
 
 def _check_bootstrap_flags(flags: FlagSet) -> None:

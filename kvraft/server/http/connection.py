@@ -64,6 +64,7 @@ log = logging.getLogger("kvraft.etcdhttp")
 _COMMON_METHOD_PREFIXES: Final = frozenset(
     (b"GET ", b"PUT ", b"POST", b"HEAD", b"DELE", b"OPTI", b"PATC")
 )
+_HTTP2_START: Final = b"PRI * HTTP/2.0\r\n"
 _HEADER_HOST: Final = 0
 _HEADER_NEEDS_GENERAL_PATH: Final = 1
 _HEADER_CONTENT_TYPE: Final = 2
@@ -415,6 +416,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if not self._partial_start:
             self._request_started_s = self.port.now_s
         data = (self._partial_start + data).lstrip(b"\r\n")
+        if data.startswith(_HTTP2_START) and not (self._active or self._waiting or self.paused):
+            self._outbox.flush()
+            self.port.switch_to_http2(self, data)
+            return b""
         normalized = normalize_start(data, PARSE_SLICE_BYTES, normalize_request_line)
         self._partial_start = data if normalized is None else b""
         return normalized or b""

@@ -11,16 +11,14 @@ input, the loss of the connection.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, cast
-
-if TYPE_CHECKING:
-    from kvraft.server.http.connection import HttpConnection
+from typing import Any, cast
 
 
 class PausedConnection(asyncio.Protocol):
     """Replaces a connection on its transport, and buffers its events until `release`."""
 
-    def __init__(self, connection: HttpConnection) -> None:
+    def __init__(self, connection: Any) -> None:
+        """`connection` is an `asyncio.Protocol` and a `port.PortConnection`."""
         self._connection = connection
         self._transport: asyncio.Transport | None = None
         self._input: list[bytes] = []
@@ -51,6 +49,7 @@ class PausedConnection(asyncio.Protocol):
             connection.resume_writing()
         for data in self._input:
             connection.data_received(data)
+            connection = transport.get_protocol()  # it may have switched to HTTP/2
         if self._eof_received and not connection.eof_received():
             transport.close()
         if connection.reads and not transport.is_closing():

@@ -20,7 +20,7 @@ import logging
 from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from kvraft.lib.clock import http_date
 from kvraft.lib.http.guards import Guards
@@ -35,7 +35,21 @@ LAST_REQUEST_S: Final = 0.05  # grace period in which busy clients send a last r
 log = logging.getLogger("kvraft.etcdhttp")
 
 
-class Port(ConnectionSlots[HttpConnection]):
+class PortConnection(Protocol):
+    """A connection of either HTTP version; `HttpConnection` documents the members."""
+
+    transport: asyncio.Transport
+
+    @property
+    def reads(self) -> bool: ...
+    def check_deadline(self, now_s: float) -> None: ...
+    def is_evictable(self) -> bool: ...
+    def announce_close(self) -> None: ...
+    def drain(self) -> None: ...
+    def abort(self) -> None: ...
+
+
+class Port(ConnectionSlots[PortConnection]):
     """The state shared by the connections of one or more listeners.
 
     `serve` receives the connection of each request that has passed the guards, and responds through
@@ -57,6 +71,9 @@ class Port(ConnectionSlots[HttpConnection]):
         self.serve = serve
         self._new_connection = new_connection
         self.max_body_bytes = max_body_bytes
+        self.open_call: Callable[[Any], Any] | None = None
+        """Returns the handler of a new HTTP/2 stream (see `http2`); None rejects all gRPC calls."""
+        self.max_call_bytes = 0  # the largest gRPC message that `open_call` accepts
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
         self.buffered_bytes = 0  # of requests that are still incomplete, or wait
@@ -67,7 +84,7 @@ class Port(ConnectionSlots[HttpConnection]):
         self._refresh()
 
     def connection(self) -> HttpConnection | PausedConnection:
-        """Choose and create the protocol of a new connection: the factory for `listen`."""
+        """Create the protocol of a new connection: the factory for `listen`."""
         connection = self._new_connection(self)
         if self._paused_connections is None:
             return connection
@@ -75,7 +92,17 @@ class Port(ConnectionSlots[HttpConnection]):
         self._paused_connections.append(held)
         return held
 
-    def gone(self, connection: HttpConnection) -> None:
+    def switch_to_http2(self, connection: HttpConnection, data: bytes) -> None:
+        """Replace an idle connection whose input begins with the preface of HTTP/2."""
+        from kvraft.server.http import http2  # only gRPC clients need it, and HPACK
+
+        transport, successor = connection.transport, http2.Http2Connection(self)
+        transport.set_protocol(successor)
+        successor.connection_made(transport)
+        connection.connection_lost(None)
+        successor.data_received(data)
+
+    def gone(self, connection: PortConnection) -> None:
         self.connections.discard(connection)
         if self.draining and not self.connections:
             self._all_closed.set()

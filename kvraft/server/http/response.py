@@ -23,6 +23,11 @@ LAST_CHUNK: Final = b"0\r\n\r\n"
 STATUS_TEXT: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 STATUS_TEXT[413] = b"Request Entity Too Large"  # Go's phrase; Python's versions differ
 
+NO_GRPC: Final = (
+    "kvraft: the v3 API is not enabled here; start all members with --enable-v3, and connect to "
+    "members, not to proxies or observers"
+)
+
 
 def status_line(status: int, http10: bool) -> bytes:
     return b"HTTP/1.%d %d %b\r\n" % (0 if http10 else 1, status, STATUS_TEXT[status])

@@ -39,11 +39,11 @@ class Router(Generic[E]):
         self._prefixes: list[tuple[bytes, Route]] = []
 
     def add(self, path: bytes, methods: tuple[bytes, ...], handler: Callable[[E], None]) -> None:
-        """Serve a path; one that ends in a slash serves everything below it, too."""
+        """Add or replace a route; a path that ends in a slash serves everything below it, too."""
         route = Route(handler, methods)
         if path.endswith(b"/"):
-            self._prefixes.append((path, route))
-            self._prefixes.sort(key=lambda entry: -len(entry[0]))
+            routes = {**dict(self._prefixes), path: route}
+            self._prefixes = sorted(routes.items(), key=lambda entry: -len(entry[0]))
         else:
             self._exact[path] = route
 

@@ -310,6 +310,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
     client.options |= _OPTIONS
     if files.cert_file:
         server = _server_context()
+        if not peer:  # gRPC clients offer only h2; all others keep HTTP/1.1
+            server.set_alpn_protocols(["http/1.1", "h2"])
         for context in (server, client):
             load_certificate(context, files.cert_file, files.key_file)
         remarks += _key_file_warnings(files.key_file)

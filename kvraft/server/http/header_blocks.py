@@ -1,0 +1,111 @@
+"""The header blocks of HTTP/2 (HPACK, RFC 7541), without state wherever possible.
+
+Decoding with `hpack` costs more than the rest of a call. The server therefore announces a dynamic
+table of size 0. Once the client has complied, a field's bytes always mean the same, and are looked
+up in a cache. Whole blocks cannot be cached, since `grpc-timeout` differs in each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from hpack import Decoder, HPACKError
+
+MAX_HEADER_BYTES: Final = 16 << 10  # encoded or decoded; gRPC's own limit is 8 KiB
+CACHED_FIELDS: Final = 64  # per connection; a client uses about ten, and one per method
+CACHED_FIELD_BYTES: Final = 256  # longer fields are rare, and would make the cache large
+
+EMPTY_TABLE: Final = b"\x20"
+"""Begins a block to declare that the encoder uses no dynamic table."""
+
+_FIELD_OVERHEAD_BYTES: Final = 32  # RFC 7541, section 4.1
+
+
+class BlockError(Exception):
+    """A block is malformed or too large, and the connection cannot continue."""
+
+
+class BlockDecoder:
+    """Decodes the blocks of one connection; it must see all of them, in order."""
+
+    def __init__(self) -> None:
+        self._decoder = Decoder(MAX_HEADER_BYTES)
+        self._is_stateless = False
+        self._cache: dict[bytes, tuple[bytes, bytes]] = {}
+
+    def decode(self, block: bytes) -> dict[bytes, bytes]:
+        """Return the last value of each field. Raises BlockError."""
+        if not self._is_stateless or (block and block[0] & 0xE0 == 0x20):
+            fields = dict(self._decode(block))
+            self._is_stateless = self._decoder.header_table_size == 0
+            return fields
+        fields = {}
+        at = size = 0
+        while at < len(block):
+            end = _end_of_field(block, at)
+            encoded = block[at:end]
+            field = self._cache.get(encoded)
+            if field is None:
+                field = self._decode(encoded)[0]
+                if len(self._cache) >= CACHED_FIELDS:
+                    self._cache.clear()
+                if len(encoded) <= CACHED_FIELD_BYTES:
+                    self._cache[encoded] = field
+            name, value = field
+            fields[name] = value
+            size += len(name) + len(value) + _FIELD_OVERHEAD_BYTES
+            if size > MAX_HEADER_BYTES:
+                raise BlockError("the header list is too large")
+            at = end
+        return fields
+
+    def _decode(self, block: bytes) -> list[tuple[bytes, bytes]]:
+        try:
+            fields: Any = self._decoder.decode(block, raw=True)
+        except (HPACKError, ValueError) as error:
+            raise BlockError(str(error)) from None
+        return [(bytes(name), bytes(value)) for name, value in fields]
+
+
+def _end_of_field(block: bytes, at: int) -> int:
+    first = block[at]
+    if first & 0xE0 == 0x20:
+        raise BlockError("a table size update follows a field")
+    index, at = _read_integer(block, at, 0x7F if first & 0x80 else 0x3F if first & 0x40 else 0x0F)
+    if not first & 0x80:
+        for _ in range(1 if index else 2):  # the value; without an index, first the name
+            length, at = _read_integer(block, at, 0x7F)
+            at += length
+    return at
+
+
+def _read_integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
+    if at >= len(block):
+        raise BlockError("a field is truncated")
+    number = block[at] & mask
+    if number < mask:
+        return number, at + 1
+    for position in range(at + 1, min(at + 5, len(block))):
+        number += (block[position] & 0x7F) << 7 * (position - at - 1)
+        if block[position] < 0x80:
+            return number, position + 1
+    raise BlockError("an integer is truncated or too large")
+
+
+def encode_block(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
+    """Encode fields as literals, which any decoder reads in any state."""
+    out = bytearray()
+    for field in fields:
+        out.append(0)
+        for text in field:
+            length = len(text)
+            if length >= 0x7F:
+                out.append(0x7F)
+                length -= 0x7F
+                while length >= 0x80:
+                    out.append(length & 0x7F | 0x80)
+                    length >>= 7
+            out.append(length)
+            out += text
+    return bytes(out)

@@ -1,0 +1,668 @@
+"""One HTTP/2 connection (RFC 9113): frames, streams and flow control, as far as gRPC needs them.
+
+`Port.open_call` gives each new stream a `StreamHandler`. Output is collected, and written once per
+event loop iteration; streams with queued data take turns, so a blocked one delays no other.
+
+Limits: a stream's unconsumed input is limited by its window, and all input and output by the port's
+totals. Input is not read while the client does not read, or while the iteration's budget is spent.
+Floods of frames that achieve nothing end the connection.
+
+Invariant: a handler gets no call after its stream is closed, and `reset` at most once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from struct import Struct
+from typing import TYPE_CHECKING, Final, Protocol, cast
+from urllib.parse import quote
+
+from kvraft.server.http.header_blocks import (
+    EMPTY_TABLE,
+    MAX_HEADER_BYTES,
+    BlockDecoder,
+    BlockError,
+    encode_block,
+)
+from kvraft.server.http.limits import LINGER_TIMEOUT_S, MAX_BUFFERED_BODY_BYTES
+from kvraft.server.http.response import NO_GRPC
+
+if TYPE_CHECKING:
+    from kvraft.server.http.port import Port
+
+MAX_STREAMS: Final = 8192  # per connection; generous, since each watch may hold one for days
+MAX_RESETS_PER_S: Final = 2 * MAX_STREAMS  # a client may cancel all its calls, but not in a loop
+MAX_IDLE_FRAMES: Final = 1000  # pings, settings and empty frames per second without a response
+MAX_CONTINUATIONS: Final = 32  # of one header block; one is enough for the largest
+MAX_FRAME_BYTES: Final = 16384  # the protocol's default, in both directions
+CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDATE from this size on
+CONNECTION_WINDOW_BYTES: Final = 16 << 20  # in flight; it is returned on arrival
+WRITE_SLICE_BYTES: Final = 256 << 10  # framed and written per iteration: 0.5 ms with TLS
+FRAME_COST_BYTES: Final = 1000  # a frame takes as long as so many bytes (see `scheduling`): 5 us
+STREAM_COST_BYTES: Final = 15_000  # and a whole small call: 75 us
+
+PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY = range(8)
+WINDOW_UPDATE, CONTINUATION = 8, 9
+END_STREAM, ACK, END_HEADERS, PADDED, HAS_PRIORITY = 1, 1, 4, 8, 32
+NO_ERROR, PROTOCOL_ERROR, INTERNAL_ERROR, FLOW_CONTROL_ERROR = range(4)
+STREAM_CLOSED, FRAME_SIZE_ERROR, REFUSED_STREAM, CANCEL, COMPRESSION_ERROR = range(5, 10)
+ENHANCE_YOUR_CALM: Final = 11
+_TABLE_SIZE, _ENABLE_PUSH, _MAX_STREAMS, _INITIAL_WINDOW, _FRAME_SIZE, _HEADER_LIST = range(1, 7)
+
+_DEFAULT_WINDOW: Final = 65535
+_MAX_INT31: Final = (1 << 31) - 1
+_FRAME_HEADER: Final = Struct(">IBI")  # length and type; flags; stream
+_SETTING: Final = Struct(">HI")
+_FIXED_SIZES: Final = {PRIORITY: 5, RST_STREAM: 4, PING: 8, WINDOW_UPDATE: 4}
+_DRAIN_PING: Final = b"draining"
+
+GRPC_HEADERS: Final = b"\x88" + encode_block(
+    [(b"content-type", b"application/grpc")]
+)  # :status 200
+
+log = logging.getLogger("kvraft.etcdhttp")
+
+
+def grpc_status(code: int, message: str) -> bytes:
+    """Encode the trailers that end a gRPC call; they must fit into one frame."""
+    fields = [(b"grpc-status", b"%d" % code)]
+    if message:
+        fields.append((b"grpc-message", quote(message[:1000], " :;,()`'\"/=").encode()))
+    return encode_block(fields)
+
+
+class _ConnectionError(Exception):
+    """The client has violated the protocol or a limit."""
+
+    def __init__(self, code: int, reason: str) -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+class StreamHandler(Protocol):
+    def data_received(self, data: bytes, ended: bool) -> None:
+        """Take input, and pass its size to `Stream.consumed` once it is no longer buffered."""
+
+    def drained(self) -> None:
+        """All queued output has been written."""
+
+    def check_deadline(self, now_s: float) -> None:
+        """Called about once a second."""
+
+    def shut_down(self) -> None:
+        """The server is stopping: end the call unless it is about to complete."""
+
+    def reset(self) -> None:
+        """The stream has been closed before `Stream.end`."""
+
+
+class Stream:
+    """One request and its response. After it is closed, its methods do nothing."""
+
+    def __init__(
+        self, connection: Http2Connection, stream_id: int, headers: dict[bytes, bytes]
+    ) -> None:
+        self.connection = connection
+        self.id = stream_id
+        self.headers = headers
+        self.handler: StreamHandler | None = None
+        self.is_open = True
+        self.input_ended = False
+        self.receive_window = connection.stream_window
+        self.buffered_bytes = 0  # received and not yet consumed
+        self.credit_bytes = 0  # consumed and not yet returned
+        self.send_window = connection.peer_window
+        self.queue: deque[bytes] = deque()
+        self.queued_bytes = 0
+        self.sent_bytes = 0  # of `queue[0]`
+        self.progress_s = 0.0  # when its queue last began or moved
+        self.trailers = b""
+
+    def consumed(self, size: int) -> None:
+        if self.is_open:
+            self.buffered_bytes -= size
+            self.connection.port.buffered_bytes -= size
+            self.connection.return_credit(self, size)
+
+    def send_headers(self, block: bytes) -> None:
+        if self.is_open:
+            self.connection.send_block(self.id, block, 0)
+
+    def write(self, pieces: list[bytes]) -> None:
+        if not self.is_open:
+            return
+        port = self.connection.port
+        if not self.queue:
+            self.progress_s = port.now_s
+        for piece in pieces:
+            if piece:
+                self.queue.append(piece)
+                self.queued_bytes += len(piece)
+                port.unsent_bytes += len(piece)
+        self.connection.schedule(self)
+
+    def end(self, trailers: bytes) -> None:
+        """End the response after the queued data. The handler gets no further call."""
+        self.handler = None
+        if self.is_open:
+            self.trailers = trailers
+            if not self.queue:
+                self.connection.send_trailers(self)
+
+
+class Http2Connection(asyncio.Protocol):
+    """The protocol of an accepted connection that has sent the start of the preface."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, port: Port) -> None:
+        self.port = port
+        # A whole message must fit, since a handler consumes only whole messages.
+        self.stream_window = max(_DEFAULT_WINDOW, port.max_call_bytes + 2 * CREDIT_BYTES)
+        self.peer_window = _DEFAULT_WINDOW  # the send window of a new stream
+        self.reads = True
+        self._input = b""
+        self._preface_seen = False
+        self._settings_seen = False
+        self._decoder = BlockDecoder()
+        self._block: list[bytes] = []  # of a header block that needs CONTINUATION frames
+        self._block_stream = 0
+        self._block_flags = 0
+        self._streams: dict[int, Stream] = {}
+        self._last_stream = 0
+        self._credit_bytes = 0
+        self._send_window = _DEFAULT_WINDOW
+        self._sendable: dict[Stream, None] = {}  # have data and window; in turn
+        self._output: list[bytes] = []
+        self._flush_scheduled = False
+        self._parse_scheduled = False
+        self._must_declare_table = False
+        self._writing_paused = False
+        self._transport_bytes = 0  # its part of `port.unsent_bytes`, beside the streams'
+        self._idle_frames = self._resets = 0
+        self._active_s = port.now_s
+        self._final_stream = -1  # after the final GOAWAY: the last stream that is served
+        self._closing = False
+
+    # --- the transport ---------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self.port.connections.add(self)
+        settings = (
+            (_TABLE_SIZE, 0),
+            (_MAX_STREAMS, MAX_STREAMS),
+            (_INITIAL_WINDOW, self.stream_window),
+            (_HEADER_LIST, MAX_HEADER_BYTES),
+        )
+        self._send(SETTINGS, 0, 0, b"".join([_SETTING.pack(*setting) for setting in settings]))
+        self._send(WINDOW_UPDATE, 0, 0, _uint32(CONNECTION_WINDOW_BYTES - _DEFAULT_WINDOW))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_serving()
+        self._count_transport_bytes(0)
+        self.port.gone(self)
+
+    def eof_received(self) -> bool:
+        self._flush()
+        return False
+
+    def pause_writing(self) -> None:
+        self._writing_paused = True
+        self._active_s = self.port.now_s
+        self._count_transport_bytes(self.transport.get_write_buffer_size())
+
+    def resume_writing(self) -> None:
+        self._writing_paused = False
+        self._count_transport_bytes(0)
+        self._schedule_flush()
+        self._schedule_parse()
+
+    def _count_transport_bytes(self, size: int) -> None:
+        self.port.unsent_bytes += size - self._transport_bytes
+        self._transport_bytes = size
+
+    # --- the port --------------------------------------------------------------------------
+
+    def is_evictable(self) -> bool:
+        return not self._streams
+
+    def abort(self) -> None:
+        self._stop_serving()
+        self.transport.abort()
+
+    def announce_close(self) -> None:
+        """Begin a graceful shutdown: calls that are on their way are still served."""
+        self._send(GOAWAY, 0, 0, _uint32(_MAX_INT31) + _uint32(NO_ERROR))
+        self._send(PING, 0, 0, _DRAIN_PING)
+
+    def drain(self) -> None:
+        """Complete the short calls, end the others, then close."""
+        self._send_final_goaway()
+        for stream in list(self._streams.values()):
+            if stream.handler is not None:
+                stream.handler.shut_down()
+        self._schedule_flush()
+
+    def check_deadline(self, now_s: float) -> None:
+        self._idle_frames = self._resets = 0
+        timeouts = self.port.timeouts
+        waited_s = now_s - self._active_s
+        if self._closing or self._writing_paused:
+            if waited_s > (timeouts.stall_s if self._writing_paused else LINGER_TIMEOUT_S):
+                self.abort()
+        elif self._streams:
+            self._active_s = now_s
+        elif waited_s > (timeouts.idle_s if self._settings_seen else timeouts.head_s):
+            self.drain()
+        elif timeouts.evicts_idle:
+            self.port.evictable.append(self)
+        for stream in list(self._streams.values()):
+            if stream.queue and now_s - stream.progress_s > timeouts.stall_s:
+                self._reset(stream, CANCEL)
+            elif stream.handler is not None:
+                stream.handler.check_deadline(now_s)
+
+    # --- receiving -------------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        if not self._closing:
+            self._input += data
+            self._parse()
+
+    def _schedule_parse(self) -> None:
+        if not (self._parse_scheduled or self.reads):
+            self._parse_scheduled = True
+            self.port.budget.later(self._resume_parsing)
+
+    def _resume_parsing(self) -> None:
+        self._parse_scheduled = False
+        self._parse()
+
+    def _parse(self) -> None:
+        if self._closing:
+            return
+        try:
+            is_done = self._parse_frames()
+        except _ConnectionError as error:
+            self._fail(error.code, str(error))
+            is_done = True
+        except Exception:
+            log.exception("cannot serve an HTTP/2 connection")
+            self._fail(INTERNAL_ERROR, "")
+            is_done = True
+        if self.reads != is_done and not self.transport.is_closing():
+            self.reads = is_done
+            if is_done:
+                self.transport.resume_reading()
+            else:
+                self.transport.pause_reading()
+        if not self._writing_paused:
+            self._schedule_parse()
+
+    def _parse_frames(self) -> bool:
+        """Handle the complete frames; False if some have to wait."""
+        data, at, budget = self._input, 0, self.port.budget
+        if not self._preface_seen:
+            if not PREFACE.startswith(data[: len(PREFACE)]):
+                raise _ConnectionError(PROTOCOL_ERROR, "invalid preface")
+            if len(data) < len(PREFACE):
+                return True
+            self._preface_seen, at = True, len(PREFACE)
+        is_done = True
+        while len(data) - at >= 9:
+            length = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
+            if length > MAX_FRAME_BYTES:
+                raise _ConnectionError(FRAME_SIZE_ERROR, "a frame is too large")
+            end = at + 9 + length
+            if end > len(data):
+                break
+            if budget.full or self._writing_paused:
+                is_done = False
+                break
+            budget.spend(FRAME_COST_BYTES + length)
+            stream_id = _uint31(data, at + 5)
+            self._on_frame(data[at + 3], data[at + 4], stream_id, data[at + 9 : end])
+            at = end
+        self._input = data[at:]
+        return is_done
+
+    def _on_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+        if bool(self._block) != (kind == CONTINUATION):
+            raise _ConnectionError(PROTOCOL_ERROR, "a header block is interrupted or has not begun")
+        if not self._settings_seen and kind != SETTINGS:
+            raise _ConnectionError(PROTOCOL_ERROR, "the first frame is not SETTINGS")
+        if kind == DATA:
+            self._on_data(flags, stream_id, payload)
+        elif kind == HEADERS:
+            self._on_headers(flags, stream_id, payload)
+        elif kind == CONTINUATION:
+            self._on_block_fragment(flags, stream_id, payload)
+        elif len(payload) != _FIXED_SIZES.get(kind, len(payload)):
+            raise _ConnectionError(FRAME_SIZE_ERROR, "a frame has the wrong size")
+        elif kind == WINDOW_UPDATE:
+            self._on_window_update(stream_id, _uint31(payload, 0))
+        elif kind == RST_STREAM:
+            stream = self._find(stream_id)
+            self._count_reset()
+            if stream is not None:
+                self._close_stream(stream)
+        else:
+            self._on_control_frame(kind, flags, stream_id, payload)
+
+    def _on_control_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+        self._count_idle_frame()
+        needs_connection = kind in (SETTINGS, PING, GOAWAY)
+        misplaced = needs_connection if stream_id else kind == PRIORITY
+        if kind == PUSH_PROMISE or misplaced:
+            raise _ConnectionError(PROTOCOL_ERROR, f"a frame of type {kind} is not allowed here")
+        if kind == SETTINGS:
+            self._on_settings(flags, payload)
+        elif kind == PING and not flags & ACK:
+            self._send(PING, ACK, 0, payload)
+        elif kind == PING and payload == _DRAIN_PING and self.port.draining:
+            self._send_final_goaway()
+
+    def _find(self, stream_id: int) -> Stream | None:
+        """Return a stream; None if it is closed, since frames for it may still be on their way."""
+        if not stream_id & 1 or stream_id > self._last_stream:
+            raise _ConnectionError(PROTOCOL_ERROR, "a frame for a stream that has not begun")
+        return self._streams.get(stream_id)
+
+    def _count_idle_frame(self) -> None:
+        self._idle_frames += 1
+        if self._idle_frames > MAX_IDLE_FRAMES:
+            raise _ConnectionError(ENHANCE_YOUR_CALM, "too many control or empty frames")
+
+    def _count_reset(self) -> None:
+        self._resets += 1
+        if self._resets > MAX_RESETS_PER_S:
+            raise _ConnectionError(ENHANCE_YOUR_CALM, "too many streams were reset")
+
+    def _on_settings(self, flags: int, payload: bytes) -> None:
+        if len(payload) % _SETTING.size or (flags & ACK and payload):
+            raise _ConnectionError(FRAME_SIZE_ERROR, "SETTINGS has the wrong size")
+        self._settings_seen = True
+        if flags & ACK:
+            return
+        window = self.peer_window
+        for name, value in _SETTING.iter_unpack(payload):
+            if name == _TABLE_SIZE:
+                self._must_declare_table = True
+            elif name == _INITIAL_WINDOW:
+                window = value
+                if value > _MAX_INT31:
+                    raise _ConnectionError(FLOW_CONTROL_ERROR, "the initial window is too large")
+            elif (name == _ENABLE_PUSH and value > 1) or (
+                name == _FRAME_SIZE and not MAX_FRAME_BYTES <= value < 1 << 24
+            ):
+                raise _ConnectionError(PROTOCOL_ERROR, "a setting is out of range")
+        self._send(SETTINGS, ACK, 0, b"")
+        change, self.peer_window = window - self.peer_window, window
+        self.port.budget.spend(10 * len(payload) + 100 * len(self._streams))
+        for stream in self._streams.values():
+            stream.send_window += change
+            if stream.send_window > _MAX_INT31:
+                raise _ConnectionError(FLOW_CONTROL_ERROR, "a window is too large")
+            self.schedule(stream)
+
+    def _on_window_update(self, stream_id: int, increment: int) -> None:
+        if not stream_id:
+            self._send_window += increment
+            if not increment or self._send_window > _MAX_INT31:
+                code = FLOW_CONTROL_ERROR if increment else PROTOCOL_ERROR
+                raise _ConnectionError(code, "invalid WINDOW_UPDATE")
+            self._schedule_flush()
+            return
+        stream = self._find(stream_id)
+        if stream is not None:
+            stream.send_window += increment
+            if not increment or stream.send_window > _MAX_INT31:
+                self._reset(stream, FLOW_CONTROL_ERROR if increment else PROTOCOL_ERROR)
+            else:
+                self.schedule(stream)
+
+    def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if not stream_id & 1:
+            raise _ConnectionError(PROTOCOL_ERROR, "a client's stream id must be odd")
+        fragment = _without_padding(flags, payload, 5 if flags & HAS_PRIORITY else 0)
+        self._block_stream, self._block_flags = stream_id, flags
+        self._on_block_fragment(flags, stream_id, fragment)
+
+    def _on_block_fragment(self, flags: int, stream_id: int, fragment: bytes) -> None:
+        if stream_id != self._block_stream:
+            raise _ConnectionError(PROTOCOL_ERROR, "a header block is interrupted")
+        if self._block or not flags & END_HEADERS:
+            self._block.append(fragment)
+            size = sum([len(part) for part in self._block])
+            if size > MAX_HEADER_BYTES or len(self._block) > MAX_CONTINUATIONS:
+                raise _ConnectionError(ENHANCE_YOUR_CALM, "a header block is too large")
+            if not flags & END_HEADERS:
+                return
+            fragment, self._block = b"".join(self._block), []
+        self.port.budget.spend(STREAM_COST_BYTES if len(fragment) < 300 else 100 * len(fragment))
+        try:
+            headers = self._decoder.decode(fragment)
+        except BlockError as error:
+            raise _ConnectionError(COMPRESSION_ERROR, str(error)) from None
+        ended = bool(self._block_flags & END_STREAM)
+        if stream_id > self._last_stream:
+            self._last_stream = stream_id
+            self._open_stream(Stream(self, stream_id, headers), ended)
+            return
+        stream = self._streams.get(stream_id)  # trailers, which gRPC clients do not send
+        if stream is None:
+            self._count_idle_frame()
+        elif ended:
+            self._deliver(stream, b"", 0, True)
+        else:
+            self._reset(stream, PROTOCOL_ERROR)
+
+    def _open_stream(self, stream: Stream, ended: bool) -> None:
+        headers, open_call = stream.headers, self.port.open_call
+        self._active_s = self.port.now_s
+        if len(self._streams) >= MAX_STREAMS or self._final_stream >= 0:
+            self._count_reset()
+            self._send(RST_STREAM, 0, stream.id, _uint32(REFUSED_STREAM))
+            return
+        self._streams[stream.id] = stream
+        stream.input_ended = ended
+        is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
+        if not (headers.get(b":method") and headers.get(b":path")):
+            self._reset(stream, PROTOCOL_ERROR)
+        elif not is_grpc or headers[b":method"] != b"POST":
+            status = encode_block([(b":status", b"405" if is_grpc else b"415")])
+            stream.end(status + grpc_status(3, "only gRPC is served over HTTP/2; use HTTP/1.1"))
+        elif open_call is None:
+            stream.end(GRPC_HEADERS + grpc_status(12, NO_GRPC))
+        else:
+            handler: StreamHandler | None = open_call(stream)
+            stream.headers = {}
+            if handler is not None and stream.is_open:
+                stream.handler = handler
+                if ended:
+                    handler.data_received(b"", True)
+
+    def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
+        stream = self._find(stream_id)
+        data = _without_padding(flags, payload, 0)
+        ended = bool(flags & END_STREAM)
+        if not data and (stream is None or not ended):
+            self._count_idle_frame()
+        self._credit_bytes += len(payload)
+        if self._credit_bytes >= CONNECTION_WINDOW_BYTES // 4:
+            self._send(WINDOW_UPDATE, 0, 0, _uint32(self._credit_bytes))
+            self._credit_bytes = 0
+        if stream is not None:
+            self._deliver(stream, data, len(payload), ended)
+
+    def _deliver(self, stream: Stream, data: bytes, frame_bytes: int, ended: bool) -> None:
+        stream.receive_window -= frame_bytes
+        if stream.input_ended or stream.receive_window < 0:
+            self._reset(stream, STREAM_CLOSED if stream.input_ended else FLOW_CONTROL_ERROR)
+        elif self.port.buffered_bytes > MAX_BUFFERED_BODY_BYTES:
+            self._reset(stream, ENHANCE_YOUR_CALM)
+        else:
+            stream.input_ended = ended
+            self.return_credit(stream, frame_bytes - len(data))
+            if stream.handler is not None:
+                stream.buffered_bytes += len(data)
+                self.port.buffered_bytes += len(data)
+                stream.handler.data_received(data, ended)
+
+    def return_credit(self, stream: Stream, size: int) -> None:
+        stream.credit_bytes += size
+        if stream.credit_bytes >= CREDIT_BYTES and not stream.input_ended:
+            self._send(WINDOW_UPDATE, 0, stream.id, _uint32(stream.credit_bytes))
+            stream.receive_window += stream.credit_bytes
+            stream.credit_bytes = 0
+
+    # --- sending ---------------------------------------------------------------------------
+
+    def _send(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+        if not self._closing:
+            self._output.append(_FRAME_HEADER.pack(len(payload) << 8 | kind, flags, stream_id))
+            self._output.append(payload)
+            self._schedule_flush()
+
+    def send_block(self, stream_id: int, block: bytes, flags: int) -> None:
+        if self._must_declare_table:
+            self._must_declare_table = False
+            block = EMPTY_TABLE + block
+        self._idle_frames = 0
+        self._send(HEADERS, END_HEADERS | flags, stream_id, block)
+
+    def send_trailers(self, stream: Stream) -> None:
+        self.send_block(stream.id, stream.trailers, END_STREAM)
+        if not stream.input_ended:
+            self._send(RST_STREAM, 0, stream.id, _uint32(NO_ERROR))
+        self._close_stream(stream)
+
+    def schedule(self, stream: Stream) -> None:
+        """Send a stream's queued data, as far as its window allows."""
+        if stream.queue and stream.send_window > 0:
+            self._sendable[stream] = None
+            self._schedule_flush()
+
+    def _schedule_flush(self) -> None:
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self.port.loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        allowance = WRITE_SLICE_BYTES
+        while allowance > 0 and self._can_send_data():
+            stream = next(iter(self._sendable))
+            del self._sendable[stream]
+            allowance -= self._send_data(stream) + FRAME_COST_BYTES // 4
+        self._flush_scheduled = False
+        if self._output and not self.transport.is_closing():
+            output, self._output = b"".join(self._output), []
+            self.transport.write(output)
+        if self._can_send_data():
+            self._flush_scheduled = True
+            self.port.budget.spend(WRITE_SLICE_BYTES)
+            self.port.budget.later(self._flush)
+        elif self._final_stream >= 0 and not self._streams:
+            self._close()
+
+    def _can_send_data(self) -> bool:
+        return bool(self._sendable) and self._send_window > 0 and not self._writing_paused
+
+    def _send_data(self, stream: Stream) -> int:
+        """Send one DATA frame, and return its size."""
+        if stream.send_window <= 0:
+            return 0  # SETTINGS has shrunk it
+        piece, start = stream.queue[0], stream.sent_bytes
+        size = min(len(piece) - start, MAX_FRAME_BYTES, stream.send_window, self._send_window)
+        self._send(DATA, 0, stream.id, piece[start : start + size])
+        self._idle_frames = 0
+        self._send_window -= size
+        self.port.unsent_bytes -= size
+        stream.send_window -= size
+        stream.queued_bytes -= size
+        stream.progress_s = self.port.now_s
+        stream.sent_bytes += size
+        if stream.sent_bytes == len(piece):
+            stream.queue.popleft()
+            stream.sent_bytes = 0
+        if stream.queue:
+            self.schedule(stream)
+        elif stream.trailers:
+            self.send_trailers(stream)
+        elif stream.handler is not None:
+            stream.handler.drained()
+        return size
+
+    # --- closing ---------------------------------------------------------------------------
+
+    def _reset(self, stream: Stream, code: int) -> None:
+        self._send(RST_STREAM, 0, stream.id, _uint32(code))
+        self._close_stream(stream)
+
+    def _close_stream(self, stream: Stream) -> None:
+        del self._streams[stream.id]
+        self._sendable.pop(stream, None)
+        stream.is_open = False
+        stream.queue.clear()
+        self.port.unsent_bytes -= stream.queued_bytes
+        self.port.buffered_bytes -= stream.buffered_bytes
+        handler, stream.handler = stream.handler, None
+        if handler is not None:
+            handler.reset()
+        if self._final_stream >= 0:
+            self._schedule_flush()
+
+    def _send_final_goaway(self) -> None:
+        if self._final_stream < 0:
+            self._final_stream = self._last_stream
+            self._send(GOAWAY, 0, 0, _uint32(self._final_stream) + _uint32(NO_ERROR))
+
+    def _fail(self, code: int, reason: str) -> None:
+        last = self._last_stream if self._final_stream < 0 else self._final_stream
+        self._send(GOAWAY, 0, 0, _uint32(last) + _uint32(code) + reason[:200].encode())
+        self._sendable.clear()
+        self._flush()
+        self._close()
+
+    def _close(self) -> None:
+        """Close after the output. Input is discarded meanwhile, or the kernel would drop both."""
+        if self._closing:
+            return
+        self._stop_serving()
+        self._active_s = self.port.now_s
+        if self.transport.is_closing():
+            return
+        if self.transport.can_write_eof():
+            self.transport.write_eof()
+        else:
+            self.transport.close()
+
+    def _stop_serving(self) -> None:
+        self._closing = True
+        self._input = b""
+        self._output.clear()
+        for stream in list(self._streams.values()):
+            self._close_stream(stream)
+
+
+def _without_padding(flags: int, payload: bytes, skip: int) -> bytes:
+    """Return a frame's content, after `skip` bytes of other fields."""
+    end = len(payload)
+    if flags & PADDED:
+        skip += 1
+        end -= payload[0] if payload else 0
+    if skip > end:
+        raise _ConnectionError(PROTOCOL_ERROR, "the padding exceeds its frame")
+    return payload[skip:end]
+
+
+def _uint31(data: bytes, at: int) -> int:
+    return (data[at] & 0x7F) << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
+
+
+def _uint32(number: int) -> bytes:
+    return number.to_bytes(4, "big")

@@ -1,0 +1,236 @@
+"""The methods of the v3 API, and their place on a member's client port."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc import messages as mvcc
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.lib.go.json_encoding import go_json
+from kvraft.lib.program.logs import logger
+from kvraft.server.http.response import JSON, PLAIN_ERROR
+from kvraft.server.http.router import NOT_FOUND, reject_method
+from kvraft.server.v3 import messages
+from kvraft.server.v3.backend import Backend
+from kvraft.server.v3.call import Method
+from kvraft.server.v3.concurrency import ConcurrencyService
+from kvraft.server.v3.gateway import GatewayCall
+from kvraft.server.v3.grpc import open_call
+from kvraft.server.v3.kv import KvService
+from kvraft.server.v3.maintenance import (
+    CLUSTER_VERSION,
+    SERVER_VERSION,
+    MaintenanceService,
+    Upkeep,
+)
+from kvraft.server.v3.watch import WatchService
+
+if TYPE_CHECKING:
+    from kvraft.core.replica.replica import Replica
+    from kvraft.server.api.client_port import ClientPort
+    from kvraft.server.bootstrap.settings import V3Config
+    from kvraft.server.http.exchange import Exchange
+    from kvraft.server.member import Member
+
+UPKEEP_INTERVAL_S: Final = 1.0  # as the port's own sweep of connections
+
+_NO_AUTH: Final = "it has no v3 authentication; require client certificates with --client-cert-auth"
+# A method, its path in the gateway, and what to do instead.
+_NOT_SERVED: Final = (
+    ("Cluster/MemberAdd", "cluster/member/add", "use `kvraftctl member add`, or `kvraft --join`"),
+    ("Cluster/MemberRemove", "cluster/member/remove", "use `kvraftctl member remove`"),
+    ("Cluster/MemberUpdate", "cluster/member/update", "use `kvraftctl member update`"),
+    (
+        "Cluster/MemberPromote",
+        "cluster/member/promote",
+        "a learner from `kvraftctl member add` is promoted automatically",
+    ),
+    ("Maintenance/Snapshot", "maintenance/snapshot", "use `kvraft backup`"),
+    ("Maintenance/Hash", "", "use HashKV, or `kvraft verify`"),
+    ("Maintenance/Downgrade", "maintenance/downgrade", "use `kvraft restore` with an old backup"),
+    ("Auth/AuthEnable", "auth/enable", _NO_AUTH),
+    ("Auth/AuthDisable", "auth/disable", _NO_AUTH),
+    ("Auth/UserAdd", "auth/user/add", _NO_AUTH),
+    ("Auth/UserGet", "auth/user/get", _NO_AUTH),
+    ("Auth/UserList", "auth/user/list", _NO_AUTH),
+    ("Auth/UserDelete", "auth/user/delete", _NO_AUTH),
+    ("Auth/UserChangePassword", "auth/user/changepw", _NO_AUTH),
+    ("Auth/UserGrantRole", "auth/user/grant", _NO_AUTH),
+    ("Auth/UserRevokeRole", "auth/user/revoke", _NO_AUTH),
+    ("Auth/RoleAdd", "auth/role/add", _NO_AUTH),
+    ("Auth/RoleGet", "auth/role/get", _NO_AUTH),
+    ("Auth/RoleList", "auth/role/list", _NO_AUTH),
+    ("Auth/RoleDelete", "auth/role/delete", _NO_AUTH),
+    ("Auth/RoleGrantPermission", "auth/role/grant", _NO_AUTH),
+    ("Auth/RoleRevokePermission", "auth/role/revoke", _NO_AUTH),
+)
+
+_log = logger("etcdserver")
+
+_Row = tuple[str, str, Method]
+"""The gRPC path of a method, its paths in the gateway (separated by blanks), and the method."""
+
+
+class V3Api:
+    """The v3 API of one member, from its start to its stop."""
+
+    def __init__(
+        self, member: Member, replica: Replica, port: ClientPort, config: V3Config
+    ) -> None:
+        self.backend = backend = Backend(member, replica, port, config)
+        self._watches = WatchService(backend)
+        self._upkeep = Upkeep(backend)
+        self._gateway_calls: set[GatewayCall] = set()
+        self._tasks: list[asyncio.Task[None]] = []
+        kv = KvService(backend)
+        rows = [
+            *_key_methods(kv, self._watches),
+            *_concurrency_methods(ConcurrencyService(backend, kv, self._watches)),
+            *_maintenance_methods(MaintenanceService(backend)),
+        ]
+        by_grpc_path = {f"/{name}".encode(): method for name, _, method in rows}
+        self._by_gateway_path = {
+            path.encode(): method for _, paths, method in rows for path in paths.split()
+        }
+        port.open_call = partial(open_call, backend, by_grpc_path)
+        port.max_call_bytes = backend.max_message_bytes
+        port.router.add(b"/version", (b"GET",), _serve_version)
+        for prefix in (b"/v3/", b"/v3beta/"):
+            port.router.add(prefix, (), self._serve_gateway)
+        replica.on_v3_change = self._watches.on_change
+
+    def start(self) -> None:
+        jobs: list[Coroutine[Any, Any, None]] = [
+            self._watches.dispatch_forever(),
+            self._watches.notify_forever(),
+            self._check_calls_forever(),
+            self._keep_up_forever(),
+        ]
+        self._tasks = [asyncio.create_task(job, name="v3") for job in jobs]
+        for task in self._tasks:
+            task.add_done_callback(self._stop_member_on_error)
+
+    async def stop(self) -> None:
+        """Called after the port has been drained, which has ended all calls."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _stop_member_on_error(self, task: asyncio.Task[None]) -> None:
+        """Without these tasks, watchers would wait for events forever."""
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.backend.member.fail(error)
+
+    def _serve_gateway(self, exchange: Exchange) -> None:
+        method = self._by_gateway_path.get(exchange.path.split(b"/", 2)[2])
+        if method is None:
+            exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
+        elif exchange.method != b"POST":
+            reject_method(exchange, (b"POST",))
+        else:
+            call = GatewayCall(self.backend, method, exchange, self._gateway_calls)
+            call.start()
+            if self.backend.port.draining:
+                call.shut_down()
+
+    async def _check_calls_forever(self) -> None:
+        backend, was_protected = self.backend, False
+        while True:
+            await asyncio.sleep(UPKEEP_INTERVAL_S)
+            for call in list(self._gateway_calls):
+                call.check_deadline(backend.port.now_s)
+            is_protected = backend.replica.store.is_auth_enabled()
+            if is_protected and not was_protected:
+                _log.warning("%s", errors.V2_AUTH_ENABLED[1].removeprefix("kvraft: "))
+                await self._watches.wake_all()  # they end
+            was_protected = is_protected
+
+    async def _keep_up_forever(self) -> None:
+        has_warned = False
+        while not self.backend.is_started():
+            try:
+                await self.backend.wait_until_started()
+            except RpcError as error:
+                if error.message != errors.TIMED_OUT[1] and not has_warned:
+                    has_warned = True
+                    _log.warning("%s", error.message.removeprefix("kvraft: "))
+        _log.info("enabled capabilities for version 3.5")  # etcd's line, which tools wait for
+        while True:
+            await self._upkeep.run_once()
+            await asyncio.sleep(UPKEEP_INTERVAL_S)
+
+
+def _serve_version(exchange: Exchange) -> None:
+    document = {"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION}
+    exchange.respond(200, JSON, go_json(document))
+
+
+def _key_methods(kv: KvService, watches: WatchService) -> Iterator[_Row]:
+    service = "etcdserverpb.KV/"
+    yield service + "Range", "kv/range", Method(mvcc.RangeRequest, kv.range)
+    yield service + "Put", "kv/put", Method(mvcc.PutRequest, kv.put)
+    yield (
+        service + "DeleteRange",
+        "kv/deleterange",
+        Method(mvcc.DeleteRangeRequest, kv.delete_range),
+    )
+    yield service + "Txn", "kv/txn", Method(mvcc.TxnRequest, kv.txn)
+    yield service + "Compact", "kv/compaction", Method(mvcc.CompactionRequest, kv.compact)
+    watch = Method(mvcc.WatchRequest, watches.watch, is_streaming=True)
+    yield "etcdserverpb.Watch/Watch", "watch", watch
+    service = "etcdserverpb.Lease/Lease"
+    keep_alive = Method(mvcc.LeaseRef, kv.keep_alive, is_streaming=True)
+    time_to_live = Method(mvcc.LeaseTimeToLiveRequest, kv.time_to_live)
+    yield service + "Grant", "lease/grant", Method(mvcc.LeaseGrantRequest, kv.grant)
+    yield service + "Revoke", "lease/revoke kv/lease/revoke", Method(mvcc.LeaseRef, kv.revoke)
+    yield service + "KeepAlive", "lease/keepalive", keep_alive
+    yield service + "TimeToLive", "lease/timetolive kv/lease/timetolive", time_to_live
+    yield service + "Leases", "lease/leases kv/lease/leases", Method(mvcc.EmptyRequest, kv.leases)
+
+
+def _concurrency_methods(locks: ConcurrencyService) -> Iterator[_Row]:
+    lock = Method(messages.CampaignRequest, locks.lock, may_block=True)
+    yield "v3lockpb.Lock/Lock", "lock/lock", lock
+    yield "v3lockpb.Lock/Unlock", "lock/unlock", Method(messages.UnlockRequest, locks.unlock)
+    for name, method in (
+        ("Campaign", Method(messages.CampaignRequest, locks.campaign, may_block=True)),
+        ("Proclaim", Method(messages.ProclaimRequest, locks.proclaim)),
+        ("Resign", Method(messages.ProclaimRequest, locks.resign)),
+        ("Leader", Method(messages.LeaderRequest, locks.leader)),
+        ("Observe", Method(messages.LeaderRequest, locks.observe, is_streaming=True)),
+    ):
+        yield f"v3electionpb.Election/{name}", f"election/{name.lower()}", method
+
+
+def _maintenance_methods(admin: MaintenanceService) -> Iterator[_Row]:
+    nothing_to_do = Method(mvcc.EmptyRequest, admin.nothing_to_do)
+    hash_kv = Method(messages.HashKvRequest, admin.hash_kv)
+    move_leader = Method(messages.MoveLeaderRequest, admin.move_leader)
+    member_list = Method(messages.MemberListRequest, admin.member_list)
+    for name, paths, method in (
+        ("Maintenance/Status", "maintenance/status", Method(mvcc.EmptyRequest, admin.status)),
+        ("Maintenance/Alarm", "maintenance/alarm", Method(mvcc.AlarmRequest, admin.alarm)),
+        ("Maintenance/Defragment", "maintenance/defragment", nothing_to_do),
+        ("Maintenance/HashKV", "maintenance/hashkv maintenance/hash", hash_kv),
+        ("Maintenance/MoveLeader", "maintenance/transfer-leadership", move_leader),
+        ("Cluster/MemberList", "cluster/member/list", member_list),
+        ("Auth/AuthStatus", "auth/status", nothing_to_do),
+        # Clients with a password continue without one after this error.
+        ("Auth/Authenticate", "auth/authenticate", _failing(*errors.AUTH_NOT_ENABLED)),
+    ):
+        yield f"etcdserverpb.{name}", paths, method
+    yield "grpc.health.v1.Health/Check", "", Method(mvcc.EmptyRequest, admin.health)
+    for name, path, advice in _NOT_SERVED:
+        message = f"kvraft does not serve {name.partition('/')[2]}: {advice}"
+        yield f"etcdserverpb.{name}", path, _failing(Code.UNIMPLEMENTED, message)
+
+
+def _failing(code: Code, message: str) -> Method:
+    async def fail(_: object) -> None:
+        raise RpcError(code, message)
+
+    return Method(mvcc.EmptyRequest, fail)

@@ -1,0 +1,189 @@
+"""What the methods of the v3 API need from a member, as coroutines.
+
+All of them raise RpcError. Long work runs through `run`, within the port's budget per event loop
+iteration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from kvraft.core.ids import format_id
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.messages import Command, ResponseHeader
+from kvraft.core.mvcc.slices import Steps
+from kvraft.core.replica import replica as causes
+from kvraft.core.replica.outcomes import Unavailable
+from kvraft.lib import protobuf
+from kvraft.server.http.scheduling import TURN_BYTES
+
+if TYPE_CHECKING:
+    from kvraft.core.mvcc.store import MvccStore
+    from kvraft.core.replica.replica import Replica
+    from kvraft.server.bootstrap.settings import V3Config
+    from kvraft.server.http.port import Port
+    from kvraft.server.member import Member
+
+MESSAGE_OVERHEAD_BYTES: Final = (
+    512 << 10
+)  # a message may exceed a write's limit by this, as in etcd
+MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a full transaction has about 2,500
+FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-txn-ops is raised
+MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory
+ITERATION_S: Final = 0.004  # of v3 work that uses up the budget of an event loop iteration
+WAKEUP_COST_BYTES: Final = 20_000  # a waiting call continues: about 50 per iteration
+START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
+
+T = TypeVar("T")
+
+
+class Backend:
+    """One member, seen from the v3 API."""
+
+    def __init__(self, member: Member, replica: Replica, port: Port, config: V3Config) -> None:
+        self.member = member
+        self.replica = replica
+        self.port = port
+        self.config = config
+        self.max_message_bytes = config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+        self.max_fields = max(MIN_MESSAGE_FIELDS, FIELDS_PER_TXN_OP * config.max_txn_ops)
+        self.timeout_s = replica.settings.request_timeout_ms / 1000
+        self.election_s = replica.settings.election_ticks * replica.settings.tick_ms / 1000
+        self.call_count = 0
+        self._long_jobs = asyncio.Semaphore(MAX_LONG_JOBS)
+
+    @property
+    def store(self) -> MvccStore:
+        """The local store; a snapshot may replace it, so it must not be kept."""
+        store = self.replica.store.v3
+        assert store is not None, "calls are admitted only once v3 is enabled"
+        return store
+
+    def header(self, revision: int) -> ResponseHeader:
+        member = self.member
+        return ResponseHeader(member.cluster_id, member.member_id, revision, self.replica.core.term)
+
+    # --- admission -------------------------------------------------------------------------
+
+    def is_started(self) -> bool:
+        """True if v3 is enabled, and this member has caught up after its start."""
+        return self.replica.store.v3 is not None and self.member.accepting()
+
+    async def wait_until_started(self) -> None:
+        loop = self.port.loop
+        began_s = loop.time()
+        while not self.is_started():
+            waited_s = loop.time() - began_s
+            lacking = self.replica.members_without_v3() if self.replica.store.v3 is None else []
+            members = self.replica.members
+            others = [members[id_] for id_ in lacking if id_ != self.member.member_id]
+            # A member that has published its URLs without v3 will not change by itself.
+            hopeless = any(other.client_urls for other in others) and waited_s > self.election_s
+            if others and (hopeless or waited_s > self.timeout_s):
+                names = ", ".join(other.name or format_id(other.id) for other in others)
+                raise RpcError(
+                    Code.FAILED_PRECONDITION if hopeless else Code.UNAVAILABLE,
+                    "kvraft: the v3 API takes effect once all members run with --enable-v3; "
+                    f"start these with that flag: {names}",
+                )
+            if waited_s > self.timeout_s:
+                raise RpcError(*errors.TIMED_OUT)
+            await asyncio.sleep(max(START_POLL_S, waited_s / 10))
+
+    def check_unprotected(self) -> None:
+        if self.replica.store.is_auth_enabled():
+            raise RpcError(*errors.V2_AUTH_ENABLED)
+
+    # --- the log ---------------------------------------------------------------------------
+
+    def command(self) -> Command:
+        """Return a command without a request."""
+        return Command(self.config.quota_bytes, self.member.member_id)
+
+    def submit(self, command: Command) -> asyncio.Future[Any]:
+        """Propose a command; the future's result is for `response_of`."""
+        payload = protobuf.encode(command)
+        if len(payload) > self.config.max_request_bytes:
+            raise RpcError(*errors.REQUEST_TOO_LARGE)
+        outcome: asyncio.Future[Any] = self.port.loop.create_future()
+        timed = command.grant is not None or command.keep_alive is not None
+        self.member.submit_v3(payload, partial(_complete, outcome), timed=timed)
+        return outcome
+
+    async def propose(self, command: Command) -> Any:
+        """Replicate and apply a command, and return its response."""
+        return response_of(await self.submit(command))
+
+    async def read_barrier(self) -> None:
+        """Wait until the local store is fresh enough for a linearizable read."""
+        outcome: asyncio.Future[Any] = self.port.loop.create_future()
+        self.member.read_barrier(partial(_complete, outcome))
+        failure = await outcome
+        if failure is not None:
+            raise _unavailable(failure)
+        self.check_unprotected()
+
+    # --- long work -------------------------------------------------------------------------
+
+    async def run(self, steps: Steps[T]) -> T:
+        """Run the slices of a job, pausing whenever the iteration's budget is spent."""
+        is_long = False
+        try:
+            while True:
+                if self.port.budget.full:
+                    await self.wait_for_turn()
+                began_s = perf_counter()
+                try:
+                    next(steps)
+                except StopIteration as done:
+                    result: T = done.value
+                    return result
+                finally:
+                    self.charge(began_s)
+                if not is_long:
+                    await self._long_jobs.acquire()
+                    is_long = True
+        finally:
+            if is_long:
+                self._long_jobs.release()
+            steps.close()
+
+    def charge(self, began_s: float) -> None:
+        """Count the time since this reading of `perf_counter` against the iteration's budget."""
+        self.port.budget.spend(int((perf_counter() - began_s) * TURN_BYTES / ITERATION_S))
+
+    async def wait_for_turn(self) -> None:
+        while self.port.budget.full:
+            turn: asyncio.Future[Any] = self.port.loop.create_future()
+            self.port.budget.later(partial(self._give_turn, turn))
+            await turn
+
+    def _give_turn(self, turn: asyncio.Future[Any]) -> None:
+        self.port.budget.spend(WAKEUP_COST_BYTES)
+        _complete(turn, None)
+
+
+def response_of(outcome: Any) -> Any:
+    """Return the response in the outcome of a proposal, or raise its error."""
+    if type(outcome) is Unavailable:
+        raise _unavailable(outcome)
+    response = outcome.result
+    if type(response) is RpcError:
+        # A new one: the traceback of this one would refer to the frames that refer to it.
+        raise RpcError(response.code, response.message)
+    return response
+
+
+def _complete(future: asyncio.Future[Any], outcome: Any) -> None:
+    if not future.done():  # else the call was canceled
+        future.set_result(outcome)
+
+
+def _unavailable(outcome: Unavailable) -> RpcError:
+    cause = outcome[0]
+    exhausted = cause in (causes.OVERLOADED, causes.DISK_FULL)
+    return RpcError(Code.RESOURCE_EXHAUSTED if exhausted else Code.UNAVAILABLE, cause)

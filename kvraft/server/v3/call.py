@@ -1,0 +1,187 @@
+"""One call of the v3 API, independent of its transport: a task that runs a method.
+
+Invariant: a call ends once, with `_send_status` unless its client has gone. Then it drops its task,
+since the server's garbage collector would not free the cycle.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.slices import Steps
+from kvraft.lib.program.logs import logger
+from kvraft.lib.protobuf import DecodeError, TooManyFields
+from kvraft.server.http.limits import MAX_UNSENT_BYTES
+from kvraft.server.v3.messages import HealthResponse
+
+if TYPE_CHECKING:
+    from kvraft.server.v3.backend import Backend
+
+MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
+LEADERLESS_ELECTIONS: Final = 3  # election timeouts until a call that requires a leader fails
+
+_log = logger("etcdserver")
+
+
+class Method(NamedTuple):
+    """A method's request class and its implementation.
+
+    A unary handler takes the request. It returns the response, or `Steps` that compute it. A
+    streaming handler takes the `Call`.
+    """
+
+    request: Any
+    handler: Callable[[Any], Awaitable[Any]]
+    is_streaming: bool = False
+    may_block: bool = False  # it can wait indefinitely, although it is unary
+
+
+class Call:
+    """The base class of the transports, which implement the methods that raise here."""
+
+    def __init__(self, backend: Backend, method: Method, requires_leader: bool) -> None:
+        self.backend = backend
+        self.method = method
+        self.input_ended = False
+        self.has_ended = False
+        self._requires_leader = requires_leader
+        self._leader_seen_s = backend.port.now_s
+        self._task: asyncio.Task[None] | None = None
+        self._waiter: asyncio.Future[None] | None = None
+
+    # --- the transport's part --------------------------------------------------------------
+
+    def _take_request(self) -> Any:
+        """Return the next complete request, or None. Raises RpcError or DecodeError."""
+        raise NotImplementedError
+
+    def _encode(self, response: Any) -> Steps[list[bytes]]:
+        raise NotImplementedError
+
+    def _write(self, pieces: list[bytes]) -> None:
+        raise NotImplementedError
+
+    def _is_blocked(self) -> bool:
+        """True while the client is behind in reading; `wake` is called when it has caught up."""
+        raise NotImplementedError
+
+    def _send_status(self, error: RpcError | None) -> None:
+        raise NotImplementedError
+
+    # --- for the transport -----------------------------------------------------------------
+
+    def start(self) -> None:
+        backend = self.backend
+        if backend.call_count >= MAX_CALLS:
+            self.end(RpcError(*errors.TOO_MANY_REQUESTS))
+        elif self._requires_leader and not backend.replica.core.leader and backend.is_started():
+            self.end(RpcError(*errors.NO_LEADER))
+        else:
+            backend.call_count += 1
+            self._task = backend.port.loop.create_task(self._run())
+
+    def end(self, error: RpcError | None) -> None:
+        """Stop the method, and send the call's status."""
+        if not self.has_ended:
+            self.reset()
+            self._send_status(error)
+
+    def reset(self) -> None:
+        """Stop the method, because the client has gone."""
+        self.has_ended = True
+        task, self._task = self._task, None
+        if task is not None:
+            self.backend.call_count -= 1
+            task.cancel()
+
+    def shut_down(self) -> None:
+        if self.method.is_streaming or self.method.may_block:
+            self.end(RpcError(*errors.STOPPED))
+
+    def check_deadline(self, now_s: float) -> None:
+        if not self._requires_leader or self.backend.replica.core.leader:
+            self._leader_seen_s = now_s
+        elif now_s - self._leader_seen_s > LEADERLESS_ELECTIONS * self.backend.election_s:
+            self.end(RpcError(*errors.NO_LEADER))
+
+    def wake(self) -> None:
+        """End `wait`: there is input, room for output, or other work."""
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def _run(self) -> None:
+        backend, error = self.backend, None
+        try:
+            if not backend.is_started():
+                await backend.wait_until_started()
+            backend.check_unprotected()
+            if self.method.is_streaming:
+                await self.method.handler(self)
+            else:
+                request = self.poll()
+                if request is None:
+                    request = await self.receive()
+                await self._send(await self.method.handler(request))
+        except RpcError as failure:
+            error = RpcError(failure.code, failure.message)
+        except Exception:
+            _log.exception("cannot serve a v3 call")
+            error = RpcError(Code.INTERNAL, "kvraft: internal error; see the member's log")
+        if self._task is not None:
+            self._task = None
+            backend.call_count -= 1
+        self.end(error)
+
+    # --- for methods -----------------------------------------------------------------------
+
+    async def wait(self) -> None:
+        """Wait for the next `wake`."""
+        self._waiter = self.backend.port.loop.create_future()
+        await self._waiter
+
+    def poll(self) -> Any:
+        """Return the next request if it has arrived; else None."""
+        began_s = perf_counter()
+        try:
+            return self._take_request()
+        except TooManyFields:
+            raise RpcError(*errors.TOO_MANY_OPS) from None
+        except DecodeError as error:
+            raise RpcError(Code.INVALID_ARGUMENT, f"cannot decode the request: {error}") from None
+        finally:
+            self.backend.charge(began_s)
+
+    async def receive(self) -> Any:
+        """Return the request of a method that takes exactly one."""
+        while (request := self.poll()) is None:
+            if self.input_ended:
+                raise RpcError(Code.INVALID_ARGUMENT, "the call has no request message")
+            await self.wait()
+        return request
+
+    async def send(self, response: Any) -> None:
+        """Send a response of a stream, and wait until the client can take another."""
+        await self._send(response)
+        while self._is_blocked():
+            await self.wait()
+
+    async def _send(self, result: Any) -> None:
+        pieces = await self.backend.run(self._compute_and_encode(result))
+        if self.method.is_streaming:
+            self.backend.check_unprotected()
+        if len(pieces) > 1 and self.backend.port.unsent_bytes > MAX_UNSENT_BYTES:
+            raise RpcError(*errors.UNREAD_RESPONSES)
+        self._write(pieces)
+
+    def _compute_and_encode(self, result: Any) -> Steps[list[bytes]]:
+        """One job, so that a large result does not wait in memory for its turn to be encoded."""
+        response = result if isinstance(result, tuple) else (yield from result)
+        if type(response) is not HealthResponse:
+            header = self.backend.header(response[0].revision)
+            response = tuple.__new__(type(response), (header, *response[1:]))
+        return (yield from self._encode(response))

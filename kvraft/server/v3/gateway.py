@@ -1,0 +1,155 @@
+"""The JSON gateway: a call as a POST over HTTP/1.x, as etcd's grpc-gateway serves it.
+
+The body holds all requests of the call. A stream's responses are one line and one chunk each, which
+some clients rely on.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.slices import Steps
+from kvraft.lib import protobuf_json
+from kvraft.server.http.response import JSON
+from kvraft.server.v3.call import Call, Method
+from kvraft.server.v3.grpc import message_too_large
+
+if TYPE_CHECKING:
+    from kvraft.server.http.exchange import Exchange
+    from kvraft.server.v3.backend import Backend
+
+MAX_CHUNK_BYTES: Final = 4 << 20  # a larger response is split into chunks: 2 ms of copying each
+JSON_OVERHEAD_BYTES: Final = 64 << 10  # names and punctuation, beside the base64 of a message
+
+_HTTP_STATUS: Final = {
+    Code.INVALID_ARGUMENT: 400,
+    Code.DEADLINE_EXCEEDED: 504,
+    Code.NOT_FOUND: 404,
+    Code.PERMISSION_DENIED: 403,
+    Code.RESOURCE_EXHAUSTED: 429,
+    Code.FAILED_PRECONDITION: 412,
+    Code.OUT_OF_RANGE: 400,
+    Code.UNIMPLEMENTED: 501,
+    Code.UNAVAILABLE: 503,
+}
+
+
+class GatewayCall(Call):
+    """Implements `exchange.Stream`."""
+
+    is_open_ended = False
+
+    def __init__(
+        self, backend: Backend, method: Method, exchange: Exchange, calls: set[GatewayCall]
+    ) -> None:
+        """The call is in `calls` while its exchange waits for it."""
+        super().__init__(backend, method, exchange.field(b"grpc-metadata-hasleader") == b"true")
+        self.input_ended = True
+        self.is_open_ended = method.is_streaming or method.may_block
+        self._exchange = exchange
+        self._calls = calls
+        self._requests: deque[Any] | None = None
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
+        self._has_sent_headers = False
+        self._is_complete = False  # the response ends after the queue
+        calls.add(self)
+        exchange.defer_response(self)
+
+    def _take_request(self) -> Any:
+        if self._requests is None:
+            exchange, limit = self._exchange, self.backend.max_message_bytes
+            body, exchange.body = exchange.body, b""
+            if exchange.body_too_large or len(body) > limit * 4 // 3 + JSON_OVERHEAD_BYTES:
+                size = exchange.port.max_body_bytes if exchange.body_too_large else len(body)
+                raise message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
+            request = self.method.request
+            requests = protobuf_json.decode_all(request, body, 2 * self.backend.max_fields)
+            self._requests = deque(requests or [request()])
+        return self._requests.popleft() if self._requests else None
+
+    def _encode(self, response: Any) -> Steps[list[bytes]]:
+        pieces = yield from protobuf_json.encode_in_slices(response)
+        if self.method.is_streaming:
+            pieces[0] = b'{"result":' + pieces[0]
+            pieces[-1] += b"}\n"
+        return pieces
+
+    def _write(self, pieces: list[bytes]) -> None:
+        size = sum(map(len, pieces))
+        if size <= MAX_CHUNK_BYTES:
+            pieces = [b"".join(pieces)]
+        self._queue += pieces
+        self._count_queued(size)
+        if self.method.is_streaming or len(pieces) > 1:
+            if self._has_sent_headers:
+                self.resume()
+            else:
+                self._has_sent_headers = True
+                self._exchange.respond_with_stream(JSON, self)
+
+    def _is_blocked(self) -> bool:
+        return bool(self._queue) or self._exchange.paused
+
+    def _send_status(self, error: RpcError | None) -> None:
+        status = 200 if error is None else _HTTP_STATUS.get(error.code, 500)
+        if not self._has_sent_headers:
+            body = b"".join(self._queue) if error is None else _error_body(error)
+            self._release()
+            self._exchange.respond(status, JSON, body)
+            return
+        if error is not None:
+            line = _stream_error_line(error, status)
+            self._queue.append(line)
+            self._count_queued(len(line))
+        self._is_complete = True
+        self.resume()
+
+    def resume(self) -> None:
+        exchange, budget = self._exchange, self.backend.port.budget
+        if self not in self._calls or not self._has_sent_headers:
+            return
+        while self._queue and not exchange.paused:
+            chunk = self._queue.popleft()
+            self._count_queued(-len(chunk))
+            budget.spend(len(chunk))
+            if chunk:
+                exchange.chunk(chunk)
+            if budget.full and self._queue:
+                budget.later(self.resume)
+                return
+        if self._is_complete and not self._queue:
+            self._release()
+            exchange.end_stream()
+        else:
+            self.wake()
+
+    def abandon(self) -> None:
+        self.reset()
+        self._release()
+
+    def _release(self) -> None:
+        self._calls.discard(self)
+        self._queue.clear()
+        self._count_queued(-self._queued_bytes)
+
+    def _count_queued(self, change: int) -> None:
+        self._queued_bytes += change
+        self.backend.port.unsent_bytes += change
+
+
+def _error_body(error: RpcError) -> bytes:
+    return _compact_json({"error": error.message, "message": error.message, "code": error.code})
+
+
+def _stream_error_line(error: RpcError, status: int) -> bytes:
+    """Has the fields of both versions of grpc-gateway."""
+    fields = {"grpc_code": error.code, "http_code": status, "message": error.message}
+    return _compact_json({"error": {**fields, "code": error.code}}) + b"\n"
+
+
+def _compact_json(document: object) -> bytes:
+    return json.dumps(document, separators=(",", ":")).encode()

@@ -1,0 +1,114 @@
+"""gRPC over one HTTP/2 stream: length-prefixed messages, then the status in the trailers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.slices import Steps
+from kvraft.lib import protobuf
+from kvraft.server.http.http2 import GRPC_HEADERS, Stream, grpc_status
+from kvraft.server.v3.call import Call, Method
+
+if TYPE_CHECKING:
+    from kvraft.server.v3.backend import Backend
+
+MAX_QUEUED_BYTES: Final = 16 << 10  # of a stream's responses, before its method has to wait
+
+_PREFIX_BYTES: Final = 5  # a compression flag and a length
+_OK: Final = grpc_status(Code.OK, "")
+_TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+
+
+def open_call(backend: Backend, methods: Mapping[bytes, Method], stream: Stream) -> GrpcCall | None:
+    """Start the call of a new stream, or reject it."""
+    path = stream.headers[b":path"]
+    method = methods.get(path)
+    if method is None:
+        message = f"unknown method {path.decode(errors='replace')}"
+        stream.end(GRPC_HEADERS + grpc_status(Code.UNIMPLEMENTED, message))
+        return None
+    call = GrpcCall(backend, method, stream)
+    call.start()
+    return call
+
+
+def message_too_large(size: int, limit: int) -> RpcError:
+    message = f"grpc: received message larger than max ({size} vs. {limit})"
+    return RpcError(Code.RESOURCE_EXHAUSTED, message)
+
+
+class GrpcCall(Call):
+    """Implements `http2.StreamHandler`."""
+
+    def __init__(self, backend: Backend, method: Method, stream: Stream) -> None:
+        super().__init__(backend, method, stream.headers.get(b"hasleader") == b"true")
+        self._stream = stream
+        self._input = bytearray()
+        self._timeout = stream.headers.get(b"grpc-timeout", b"")
+        self._began_s = self._last_input_s = backend.port.loop.time()
+        self._has_request = False
+        self._has_sent_headers = False
+
+    def data_received(self, data: bytes, ended: bool) -> None:
+        self._input += data
+        self.input_ended = ended
+        self.wake()
+
+    def drained(self) -> None:
+        self.wake()
+
+    def check_deadline(self, now_s: float) -> None:
+        """Clients cancel a call at its deadline, so the server can spare each call a timer."""
+        timeout = _TIMEOUT.fullmatch(self._timeout)
+        timeout_s = inf if timeout is None else int(timeout[1]) * _UNITS_S[timeout[2]]
+        if not self._input and (self._has_request or self.method.is_streaming):
+            self._last_input_s = now_s
+        if now_s - self._began_s > timeout_s:
+            self.end(RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
+        elif now_s - self._last_input_s > self.backend.port.timeouts.request_s:
+            self.end(RpcError(Code.DEADLINE_EXCEEDED, "timed out waiting for the request message"))
+        else:
+            super().check_deadline(now_s)
+
+    def _take_request(self) -> Any:
+        buffer = self._input
+        if len(buffer) >= _PREFIX_BYTES:
+            size = int.from_bytes(buffer[1:_PREFIX_BYTES], "big")
+            if buffer[0]:
+                raise RpcError(Code.UNIMPLEMENTED, "grpc: compressed messages are not supported")
+            if size > self.backend.max_message_bytes:
+                raise message_too_large(size, self.backend.max_message_bytes)
+            end = _PREFIX_BYTES + size
+            if len(buffer) >= end:
+                data = bytes(buffer[_PREFIX_BYTES:end])
+                del buffer[:end]
+                self._stream.consumed(end)
+                self._has_request = True
+                self._last_input_s = self.backend.port.now_s
+                return protobuf.decode(self.method.request, data, self.backend.max_fields)
+        if buffer and self.input_ended:
+            raise RpcError(Code.INTERNAL, "grpc: the last message is truncated")
+        return None
+
+    def _encode(self, response: Any) -> Steps[list[bytes]]:
+        pieces = yield from protobuf.encode_in_slices(response)
+        pieces[0] = b"\0" + sum(map(len, pieces)).to_bytes(4, "big") + pieces[0]
+        return pieces
+
+    def _write(self, pieces: list[bytes]) -> None:
+        if not self._has_sent_headers:
+            self._has_sent_headers = True
+            self._stream.send_headers(GRPC_HEADERS)
+        self._stream.write(pieces)
+
+    def _is_blocked(self) -> bool:
+        return self._stream.queued_bytes > MAX_QUEUED_BYTES
+
+    def _send_status(self, error: RpcError | None) -> None:
+        status = _OK if error is None else grpc_status(error.code, error.message)
+        self._stream.end(status if self._has_sent_headers else GRPC_HEADERS + status)

@@ -1,0 +1,178 @@
+"""The Maintenance, Cluster and Health services, and a member's own upkeep of the key space."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from kvraft.core.mvcc import errors, messages
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.messages import (
+    AlarmRequest,
+    AlarmResponse,
+    CompactionRequest,
+    EmptyRequest,
+    EmptyResponse,
+    ResponseHeader,
+    header_at,
+)
+from kvraft.core.mvcc.slices import Steps
+from kvraft.core.mvcc.snapshot import hash_keys
+from kvraft.lib.program.logs import DedupLogger, logger
+from kvraft.server.status import status_of
+from kvraft.server.v3.messages import (
+    HashKvRequest,
+    HashKvResponse,
+    HealthResponse,
+    MemberEntry,
+    MemberListRequest,
+    MemberListResponse,
+    MoveLeaderRequest,
+    StatusResponse,
+)
+
+if TYPE_CHECKING:
+    from kvraft.server.v3.backend import Backend
+
+SERVER_VERSION: Final = "3.5.33"  # 3.5 is the last series that serves both APIs
+CLUSTER_VERSION: Final = "3.5.0"
+
+QUOTA_WARNING_SHARE: Final = 0.8  # leaves time to compact before writes fail
+REVISION_MODE_AGE_S: Final = 5.0  # newer revisions are kept too, so that a paged list can finish
+MAX_SAMPLE_INTERVAL_S: Final = 360.0  # between two periodic compactions; else retention / 10
+LEADER_POLL_S: Final = 0.005  # while MoveLeader waits for the election, which takes milliseconds
+
+_log = logger("etcdserver")
+
+
+class MaintenanceService:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    def _header(self) -> ResponseHeader:
+        return header_at(self._backend.store.keyspace.revision)
+
+    async def status(self, _: EmptyRequest) -> StatusResponse:
+        store, raft = self._backend.store, status_of(self._backend.replica)
+        problems = [] if raft.leader else [errors.NO_LEADER[1]]
+        problems += [f"memberID:{alarm.member_id} alarm:NOSPACE " for alarm in store.alarms]
+        return StatusResponse(
+            self._header(),
+            SERVER_VERSION,
+            db_size=store.size_bytes,
+            leader=raft.leader,
+            raft_index=raft.commit_index,
+            raft_term=raft.term,
+            raft_applied_index=raft.applied_index,
+            errors=problems,
+            db_size_in_use=store.size_bytes,
+            is_learner=raft.member_id in raft.learners,
+        )
+
+    async def alarm(self, request: AlarmRequest) -> AlarmResponse:
+        backend = self._backend
+        if request.action == messages.ALARM_GET:
+            await backend.read_barrier()
+            alarms = [alarm for alarm in backend.store.alarms if request.alarm in (0, alarm.alarm)]
+            return AlarmResponse(self._header(), alarms)
+        if request.action == messages.ALARM_ACTIVATE and request.alarm > messages.NOSPACE:
+            reason = "kvraft: only NOSPACE can be raised; a member with corrupt data stops instead"
+            raise RpcError(Code.UNIMPLEMENTED, reason)
+        response: AlarmResponse = await backend.propose(backend.command()._replace(alarm=request))
+        return response
+
+    async def nothing_to_do(self, _: EmptyRequest) -> EmptyResponse:
+        """Defragment, since compaction frees the memory itself; and AuthStatus: not enabled."""
+        return EmptyResponse(self._header())
+
+    async def hash_kv(self, request: HashKvRequest) -> Steps[HashKvResponse]:
+        return self._hash(request.revision)
+
+    def _hash(self, revision: int) -> Steps[HashKvResponse]:
+        keyspace, header = self._backend.store.keyspace, self._header()
+        keyspace.check_readable(revision)
+        compacted = keyspace.compacted or -1
+        checksum = yield from hash_keys(keyspace, revision if revision > 0 else keyspace.revision)
+        return HashKvResponse(header, checksum, compacted)
+
+    async def move_leader(self, request: MoveLeaderRequest) -> EmptyResponse:
+        backend, target = self._backend, request.target_id
+        raft = status_of(backend.replica)
+        if not raft.is_leader:
+            raise RpcError(*errors.NOT_LEADER)
+        if target not in raft.voters:
+            raise RpcError(*errors.BAD_TRANSFEREE)
+        deadline_s = backend.port.loop.time() + 2 * backend.election_s
+        if target != raft.member_id:
+            await backend.member.transfer_leadership(target)
+        while status_of(backend.replica).leader != target:
+            if backend.port.loop.time() > deadline_s:
+                raise RpcError(*errors.TIMED_OUT)
+            await asyncio.sleep(LEADER_POLL_S)
+        return EmptyResponse(self._header())
+
+    async def member_list(self, request: MemberListRequest) -> MemberListResponse:
+        if request.linearizable:
+            await self._backend.read_barrier()
+        learners = status_of(self._backend.replica).learners
+        members = [
+            MemberEntry(info.id, info.name, info.peer_urls, info.client_urls, info.id in learners)
+            for info in self._backend.member.members()
+        ]
+        return MemberListResponse(header_at(0), members)
+
+    async def health(self, _: EmptyRequest) -> HealthResponse:
+        return HealthResponse(1)
+
+
+class Upkeep:
+    """Compacts the history automatically, and warns about the quota."""
+
+    def __init__(self, backend: Backend) -> None:
+        config = backend.config
+        self._backend = backend
+        self._keep_s = REVISION_MODE_AGE_S if config.keep_revisions else config.keep_history_s
+        self._samples: deque[tuple[float, int]] = deque()  # log time and revision
+        self._warnings = DedupLogger(_log)
+
+    async def run_once(self) -> None:
+        """Called about once a second, after v3 has been enabled."""
+        self._warn_about_quota()
+        revision = self._revision_to_compact() if self._keep_s else 0
+        backend = self._backend
+        if revision > backend.store.keyspace.compacted and status_of(backend.replica).is_leader:
+            command = backend.command()._replace(compaction=CompactionRequest(revision))
+            with suppress(RpcError):  # the next sample tries again
+                await backend.propose(command)
+                _log.debug("compacted the v3 history at revision %d", revision)
+
+    def _revision_to_compact(self) -> int:
+        """Every member takes samples, so that a new leader can continue."""
+        samples, now_s = self._samples, self._backend.member.now_ns() / 1e9
+        if not samples or now_s - samples[-1][0] >= min(self._keep_s / 10, MAX_SAMPLE_INTERVAL_S):
+            samples.append((now_s, self._backend.store.keyspace.revision))
+        revision = 0
+        while now_s - samples[0][0] >= self._keep_s:
+            revision = samples.popleft()[1]
+        return revision - self._backend.config.keep_revisions
+
+    def _warn_about_quota(self) -> None:
+        store, quota = self._backend.store, self._backend.config.quota_bytes
+        advice = (
+            "delete keys and run `etcdctl compact`, set --auto-compaction-retention, "
+            "or raise --quota-backend-bytes"
+        )
+        if store.alarms:
+            self._warnings.update(
+                f"alarm NOSPACE is raised, so v3 puts are rejected: {advice}; "
+                "then run `etcdctl alarm disarm`"
+            )
+        elif store.size_bytes > QUOTA_WARNING_SHARE * quota:
+            self._warnings.update(
+                f"v3 keys and their history use over {QUOTA_WARNING_SHARE:.0%} of the quota of "
+                f"{quota} bytes: {advice}"
+            )
+        else:
+            self._warnings.update()

@@ -1,0 +1,95 @@
+"""The Watch service: connects the hub and the sessions of `core.mvcc.watch` to calls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from kvraft.core.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from kvraft.core.mvcc.watch import WatchHub, WatchSession
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kvraft.server.v3.backend import Backend
+    from kvraft.server.v3.call import Call
+
+
+class WatchService:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._hub: WatchHub | None = None  # created for the first watch
+        self._sessions: set[WatchSession] = set()
+        self._changed = asyncio.Event()
+        self._notification_round = 0
+
+    def on_change(self) -> None:
+        """Called after the replica has applied entries or a snapshot."""
+        if self._hub is not None and self._hub.needs_dispatch():
+            self._changed.set()
+
+    async def dispatch_forever(self) -> None:
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            while self._hub is not None and self._hub.needs_dispatch():
+                await self._backend.run(self._hub.dispatch())
+
+    async def notify_forever(self) -> None:
+        while True:
+            await asyncio.sleep(self._backend.config.progress_notify_s)
+            self._notification_round += 1
+            await self.wake_all()
+
+    async def wake_all(self) -> None:
+        for session in list(self._sessions):
+            session.wake()
+            await asyncio.sleep(0)
+
+    @contextmanager
+    def _session(self, wake: Callable[[], None]) -> Iterator[WatchSession]:
+        backend = self._backend
+        if self._hub is None:
+            self._hub = WatchHub(lambda: backend.store.keyspace)
+        session = WatchSession(self._hub, wake, backend.max_message_bytes)
+        self._sessions.add(session)
+        try:
+            yield session
+        finally:
+            self._sessions.remove(session)
+            session.close()
+
+    async def watch(self, call: Call) -> None:
+        """Serve one stream. Requests and events take turns, so that neither starves the other."""
+        backend, notified = self._backend, self._notification_round
+        with self._session(call.wake) as session:
+            while True:
+                await backend.wait_for_turn()
+                backend.check_unprotected()
+                request = call.poll()
+                responses = [] if request is None else session.handle(request)
+                if session.has_work():
+                    responses += await backend.run(session.next_responses())
+                elif notified != self._notification_round:
+                    notified = self._notification_round
+                    responses += session.progress_notifications()
+                elif request is None:
+                    await call.wait()
+                for response in responses:
+                    await call.send(response)
+
+    async def wait_for_event(self, request: WatchCreateRequest) -> WatchResponse:
+        """Return a watcher's first response that has events, or that cancels it."""
+        woken = asyncio.Event()
+        with self._session(woken.set) as session:
+            responses = session.handle(WatchRequest(request))
+            while not any(response.events or response.canceled for response in responses):
+                self._backend.check_unprotected()
+                if session.has_work():
+                    responses = await self._backend.run(session.next_responses())
+                else:
+                    woken.clear()
+                    await woken.wait()
+        return responses[-1]
