@@ -118,7 +118,7 @@ class _UnitChecker:
             self._report(
                 sample,
                 unit,
-                f"{found} has been running for {self._grace_s:.0f} s instead of {wanted}",
+                f"after {self._grace_s:.0f} s: found {found}, expected {wanted}",
             )
 
     def _is_unsettled(self, sample: FleetSample, machine: str) -> bool:

@@ -108,7 +108,7 @@ def run(options: argparse.Namespace) -> int:
     runs = []
     for fault in faults:
         if reason := fault.missing():
-            print(f"{fault.name}: left out, {reason}", flush=True)
+            print(f"{fault.name}: skipped: {reason}", flush=True)
         else:
             runs += [partial(run_control, one, fault, options) for one in options.server or SERVERS]
     return status(experiment.run_all(runs, options))

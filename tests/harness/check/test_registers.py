@@ -93,5 +93,5 @@ def test_a_deleted_key_is_absent() -> None:
     check_registers(told.operations)
     told.read(b"/a", b"1")
     assert search_registers(told.operations)[b"/a"].verdict is Verdict.FAILED
-    with pytest.raises(Violation, match="/a is no register: the longest explanation"):
+    with pytest.raises(Violation, match="/a is not linearizable: the longest explanation"):
         check_registers(told.operations)

@@ -106,9 +106,9 @@ def test_what_a_fleet_may_do(story: list[tuple[float, FleetSample]]) -> None:
             "none of which was unresponsive",
             [(5, seen(HERE)), (3, seen(HERE | THERE)._replace(**LEAVING))],
         ),
-        ("nothing runs, not 1", [(5, seen(HERE)), (17, seen(NOTHING, "m1"))]),
-        ("s instead of 0", [(5, seen(HERE)), (17, seen(HERE, wanted=NOT_AT_ALL))]),
-        ("s instead of 2", [(5, seen(HERE)), (17, seen(HERE, wanted=2))]),
+        ("found nothing, expected 1", [(5, seen(HERE)), (17, seen(NOTHING, "m1"))]),
+        (", expected 0", [(5, seen(HERE)), (17, seen(HERE, wanted=NOT_AT_ALL))]),
+        (", expected 2", [(5, seen(HERE)), (17, seen(HERE, wanted=2))]),
     ],
 )
 def test_what_a_fleet_must_not_do(says: str, story: list[tuple[float, FleetSample]]) -> None:

@@ -51,13 +51,13 @@ def test_a_daemon_is_restored_after_a_fault(daemon: Daemon, tmp_path: Path) -> N
 
 def test_an_unexpected_exit_is_a_violation(daemon: Daemon) -> None:
     os.kill(daemon.pid, signal.SIGUSR1)
-    with pytest.raises(Violation, match="d1 ended by itself, status -10"):
+    with pytest.raises(Violation, match="d1 exited unexpectedly with status -10"):
         wait_until("it ends", daemon.check_alive)
 
 
 def test_a_daemon_must_exit_cleanly_on_sigterm(tmp_path: Path) -> None:
     stop(tmp_path, ORDERLY)
-    with pytest.raises(Violation, match="d2 ended with -9 on SIGTERM"):
+    with pytest.raises(Violation, match="d2 exited with status -9 on SIGTERM"):
         stop(tmp_path, ORDERLY.replace("sys.exit(0)", "os.kill(os.getpid(), signal.SIGKILL)"))
 
 

@@ -47,7 +47,7 @@ def test_an_exit_is_a_violation_unless_expected(cluster: ProcessCluster) -> None
     assert process is not None
     process.send_signal(signal.SIGTERM)
     process.wait()
-    with pytest.raises(Violation, match="m1 ended by itself, status -15"):
+    with pytest.raises(Violation, match="m1 exited unexpectedly with status -15"):
         cluster.check_alive()
     cluster.expected_exits[0] = "the test ended it"
     cluster.check_alive()

@@ -108,7 +108,7 @@ def test_a_run_without_an_end_does_not_count(monkeypatch: pytest.MonkeyPatch) ->
     run = OneTest("tests/harness/mutants/test_mutants.py::endless", "")
     [result] = runner.run_mutant(Mutant("none", "", "", list, (run,)))
     assert not result.caught
-    assert "no end" in result.verdict
+    assert "timed out" in result.verdict
 
 
 def endless() -> None:

@@ -83,5 +83,5 @@ def test_nonsense_is_refused(change: dict[str, Any], reason: str) -> None:
 def test_the_error_names_the_file(tmp_path: Path) -> None:
     path = tmp_path / "broken.json"
     path.write_bytes(b"\xff")
-    with pytest.raises(Malformed, match=r"broken\.json is no scenario"):
+    with pytest.raises(Malformed, match=r"broken\.json is not a valid scenario"):
         load(path)

@@ -246,7 +246,7 @@ def test_members_come_and_go() -> None:
 
 def test_a_removed_member_comes_back() -> None:
     assert (
-        "c came back"
+        "c reappeared"
         in check_member_lists({1: [members("abc"), members("ab"), members("abc")]}, {})[0]
     )
     assert (

@@ -71,7 +71,7 @@ def test_one_holder_after_the_other() -> None:
 
 def test_two_that_are_sure_at_once() -> None:
     lines = [*parse_lines("a", FIRST), *parse_lines("b", "take 130 9\n")]
-    assert "a still held it" in check_holders(lines)[0]
+    assert "a still held the lock" in check_holders(lines)[0]
 
 
 def test_a_fence_that_is_not_greater_than_the_one_before() -> None:
