@@ -214,33 +214,33 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
         (
             _boolean(
                 "enable-v3",
-                "Also serve etcd's v3 API. Takes effect once all members have this flag; earlier "
-                "releases cannot open the data after that.",
+                "Also serve etcd's v3 API, once all members have this flag; earlier releases "
+                "cannot open the data after that",
             ),
             _number(
                 "quota-backend-bytes",
                 2 << 30,
-                "Memory for v3 keys and their history, beyond which the NOSPACE alarm is raised.",
+                "Memory for v3 keys and their history, beyond which the NOSPACE alarm is raised",
             ),
             _choice(
                 "auto-compaction-mode",
                 "periodic",
                 "revision",
                 help_="Whether --auto-compaction-retention is a time (periodic) or a number of "
-                "revisions (revision).",
+                "revisions (revision)",
             ),
             _text(
                 "auto-compaction-retention",
-                "History to keep: hours, a duration such as 30m, or revisions; 0 keeps all.",
+                "History to keep: hours, a duration such as 30m, or revisions; 0 keeps all",
                 "0",
             ),
-            _number("max-request-bytes", 1_572_864, "Maximum size of a v3 write."),
-            _number("max-txn-ops", 128, "Maximum number of operations in a transaction."),
+            _number("max-request-bytes", 1_572_864, "Maximum size of a v3 write in bytes"),
+            _number("max-txn-ops", 128, "Maximum number of operations in a transaction"),
             _time(
                 "experimental-watch-progress-notify-interval",
                 600_000,
                 "ms",
-                "Milliseconds between progress notifications to idle watchers.",
+                "Milliseconds between progress notifications to idle watchers",
             ),
         ),
     ),
