@@ -350,7 +350,7 @@ COMMANDS: Final[Mapping[str, Command]] = {
         "[GROUP ...]", "split, e.g. m1 m2,m3 (default: isolate leader)", _partition
     ),
     "heal": Command("", "remove the partition", _heal),
-    "wait": Command("", "wait for a leader, and for observers to catch up", _wait),
+    "wait": Command("", "wait for a leader and up-to-date observers", _wait),
     "advance": Command("SECONDS", "advance the clock for keys with a TTL", _advance),
     "help": Command("", "show this list", _help),
 }

@@ -49,12 +49,12 @@ async def test_a_tour() -> None:
         assert await say("resume") == "No member was paused."
         await say("pause m1")
         await say("pause m2")
-        assert await say("resume") == "m1, m2 go on."
+        assert await say("resume") == "Resumed m1, m2."
         await cluster.wait_leader()
         assert await say("partition m1") == (
             'Partitioned: m1 | m2 m3. Clients still reach every member; "heal" reconnects them.'
         )
-        assert (await say("partition m1,m2 m3")).startswith("Partitioned: m1 m2 | m3;")
+        assert (await say("partition m1,m2 m3")).startswith("Partitioned: m1 m2 | m3.")
         await cluster.wait_leader()
         assert "Partitioned: " in await say("partition")
         assert await say("heal") == "All members are connected."
@@ -77,7 +77,7 @@ async def test_observers_take_the_commands_of_members() -> None:
         assert await say("partition o1") == (
             'Partitioned: o1 | m1. Clients still reach every member; "heal" reconnects them.'
         )
-        assert (await say("status")).endswith("index 3, follows nobody")
+        assert (await say("status")).endswith("index 3, follows no member")
         assert await say("heal") == "All members are connected."
         assert await say("set /a 1") == "1"
         assert await say("wait") == "m1 is the leader."

@@ -77,7 +77,7 @@ async def test_a_long_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None
         say("wait")
         await shown(out, 'still running "wait": there is no leader')
         await cluster.restart("m2")
-        await shown(out, " leads.\n")
+        await shown(out, " is the leader.\n")
 
 
 async def test_a_member_that_ends_by_itself_is_named() -> None:
