@@ -46,9 +46,15 @@ COMPILED: Final = f"""
     kvraft/server/api/keys_route kvraft/server/api/limits kvraft/server/api/member_connection
     kvraft/server/api/params kvraft/server/api/request_metrics kvraft/server/api/service
     kvraft/server/api/streams
+    kvraft/lib/protobuf kvraft/core/mvcc/* kvraft/server/http/header_blocks kvraft/server/http/http2
+    kvraft/server/v3/backend kvraft/server/v3/call kvraft/server/v3/gateway kvraft/server/v3/grpc
+    kvraft/server/v3/kv
 """.split()
-# Applications subclass these exceptions, and compiled classes cannot be subclassed.
-PLAIN: Final = "kvraft/core/store/machine.py"
+PLAIN: Final = {
+    "kvraft/core/store/machine.py",  # applications subclass its exceptions; compiled classes cannot
+    "kvraft/core/mvcc/messages.py",  # its annotations are read at run time
+    "kvraft/core/mvcc/errors.py",  # its exception derives from an interpreted class
+}
 # Enough for the cores of most machines; each bundle takes 0.25 GB of memory to compile.
 BUNDLES: Final = 8
 # Packages that are missing at build time are typed as Any; the tests run the full type check.
@@ -66,7 +72,7 @@ def extensions(place: str) -> list[Extension]:
     names, level = (CORE.split(), "0") if core else (COMPILED, "1")
     found = {name: glob(f"{name}.py") for name in names}
     assert all(found.values()), f"no such modules: {[name for name in found if not found[name]]}"
-    paths = sorted({path for each in found.values() for path in each} - {PLAIN})
+    paths = sorted({path for each in found.values() for path in each} - PLAIN)
     made = mypycify(
         [*FLAGS, *paths], opt_level=level, debug_level="0", target_dir=place, multi_file=True
     )

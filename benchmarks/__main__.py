@@ -21,6 +21,7 @@ USAGE_ERROR: Final = 2
 # Modules of this package. Only the chosen one is imported: `plots` needs matplotlib.
 BENCHMARKS: Final = {
     "compare": "throughput, latency and memory (the default)",
+    "v3": "throughput of the v3 API, and pauses with a million keys",
     "plots": "charts of throughput and p99 by connections, members and keys",
     "watchers": "delivery of one change to 10,000 watchers",
     "starting": "time to start, and to restart with a million keys",
