@@ -16,7 +16,7 @@ def test_a_live_migration_ends_with_identical_trees(tmp_path: Path, seed: int) -
     outcome = migrate(tmp_path, 6, members=1, seed=seed, rate=40)
     assert outcome.verdict is Verdict.PASSED, outcome
     assert outcome.figures["sync events"] > 100
-    assert outcome.figures["sync mended"] == 0
+    assert outcome.figures["sync repaired"] == 0
     assert outcome.figures["median difference"] < 100, "it keeps up with the writers"
 
 
