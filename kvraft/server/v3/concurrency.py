@@ -48,6 +48,7 @@ if TYPE_CHECKING:
 
 DEFAULT_TTL_S: Final = 60  # of the lease that a call without one gets, as in etcd
 
+_RECIPE_OPS: Final = 3  # the largest transaction here; --max-txn-ops limits only those of clients
 _NO_LEADER: Final = Code.UNKNOWN, "election: no leader"
 _NOT_LEADER: Final = Code.UNKNOWN, "election: not leader"
 _NO_LEADER_KEY: Final = Code.UNKNOWN, '"leader" field must be provided'
@@ -115,7 +116,9 @@ class ConcurrencyService:
         key = b"%b/%x" % (request.name, lease)
         put = RequestOp(request_put=PutRequest(key, request.value if sets_value else b"", lease))
         get = RequestOp(RangeRequest(key))
-        join = TxnRequest([_created_at(key, 0)], [put, get], [put, get] if sets_value else [get])
+        differs = Compare(messages.NOT_EQUAL, messages.VALUE, key, value=request.value)
+        update = [RequestOp(request_txn=TxnRequest([differs], [put]))] if sets_value else []
+        join = TxnRequest([_created_at(key, 0)], [put, get], [*update, get])
         created = 0
         try:
             read = (await self._write(join)).responses[-1].response_range
@@ -161,7 +164,7 @@ class ConcurrencyService:
         return await self._backend.run(await self._kv.range(request))
 
     async def _write(self, request: TxnRequest) -> TxnResponse:
-        validation.validate_txn(request, len(request.success) + 1)
+        validation.validate_txn(request, _RECIPE_OPS)
         command = self._backend.command()._replace(txn=request)
         response: TxnResponse = await self._backend.propose(command)
         return response
