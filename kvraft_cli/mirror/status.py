@@ -177,7 +177,7 @@ async def undetectable_data(source: Client, prefix: str) -> list[str]:
     found = [] if prefix == "/" else [f"any keys outside {prefix}"]
     with suppress(ClientError):  # a gateway may forward only the keys API
         if str((await source.version()).get("etcdserver", "")).startswith("3."):
-            found.append("any v3 keys; kvraft has only the v2 API")
+            found.append("any v3 keys; copy them with `etcdctl make-mirror`")
     return [*found, "any other hidden keys (`_name`), which cannot be listed; add --hidden KEY"]
 
 
