@@ -35,6 +35,12 @@ COMPILED_RUNS := 20
 ON_BOTH := tests/core/raft tests/core/store tests/core/replica tests/embedded/test_odd_values.py \
            tests/server/http tests/server/api \
            tests/system/conformance/test_keys.py tests/system/conformance/test_admin.py
+# Real v3 clients: where they are installed, and their tests with the pinned versions.
+CLIENTS      := build/v3-clients
+CLIENT_TESTS := tests/system/v3_clients
+# Under root, Patroni runs as the user postgres, who cannot run a Python in root's home directory.
+CLIENT_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, sys; assert sys.version_info >= (3, 11); \
+    print(sys.executable)' 2>/dev/null || echo $(PYTHON))
 # The percentage of the core's lines and branches that its own tests must reach.
 CORE_COVERAGE := 90
 # Further arguments for pytest, the benchmarks, the fault tests ...
@@ -65,7 +71,7 @@ ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 .DEFAULT_GOAL := help
 .PHONY: help venv run test docs fmt check touched lint types layering unit test-slow examples story \
         pythons lowest core on-core library compiled cover cover-core nightly sim sim-layers fuzz \
-        mutants jepsen bench dist wheel deb installed release upgrade clean $(ALIASES)
+        mutants jepsen v3-clients bench dist wheel deb installed release upgrade clean $(ALIASES)
 
 help:
 	@echo "Every target installs what it needs into $(VENV). ARGS are passed on:"
@@ -227,7 +233,34 @@ cover-core: $(READY)
 # A failure in one part does not keep the others from running.
 nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 80 minutes on two cores
 	@$(MAKE) --no-print-directory -k test-slow cover-core compiled pythons mutants fuzz sim \
-	    sim-layers jepsen
+	    sim-layers v3-clients jepsen
+
+# Kubernetes, Patroni, Traefik, CoreDNS and client libraries on the v3 API; installs 900 MB. Without
+# micromamba, npm, PostgreSQL or etcdctl, pytest reports which tests did not run.
+v3-clients: $(READY) $(CLIENTS)/python/.ready $(if $(shell command -v npm),$(CLIENTS)/node/.ready) \
+            $(if $(shell command -v micromamba),$(CLIENTS)/conda/.ready)
+	@echo "--- pytest with real v3 clients"
+	@V3_CLIENTS="$(CURDIR)/$(CLIENTS)" PATH="$(CURDIR)/$(CLIENTS)/python/bin:$$PATH" \
+	    $(BIN)/pytest -q $(CLIENT_TESTS) $(ARGS)
+
+# Only the source archive of aetcd has its tests.
+$(CLIENTS)/python/.ready: $(CLIENT_TESTS)/requirements.txt
+	@$(CLIENT_PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/pip install --quiet --disable-pip-version-check -r $<
+	@$(@D)/bin/pip download --quiet --disable-pip-version-check --no-deps --no-binary aetcd \
+	    -c $< -d $(@D) aetcd
+	@mkdir $(@D)/aetcd && tar -xf $(@D)/aetcd-*.tar.gz -C $(@D)/aetcd --strip-components 1
+	@touch $@
+
+$(CLIENTS)/node/.ready: $(CLIENT_TESTS)/package.json
+	@rm -rf $(@D) && mkdir -p $(@D) && cp $< $(@D)
+	@npm install --prefix $(@D) --loglevel error --ignore-scripts --no-audit --no-fund --no-update-notifier
+	@touch $@
+
+$(CLIENTS)/conda/.ready: $(CLIENT_TESTS)/conda.txt
+	@rm -rf $(@D)
+	@micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)" --override-channels -c conda-forge -f $<
+	@touch $@
 
 ##@ Faults and speed
 
