@@ -1,0 +1,225 @@
+"""kube-apiserver keeps its objects in three members.
+
+ConfigMaps are served from its watch cache, which depends on watches and progress requests. Secrets
+have no cache here, so each of their lists and watches reaches a member.
+"""
+
+from __future__ import annotations
+
+import json
+import ssl
+import urllib.request
+from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+import trustme
+
+from jepsen_like.cluster.members import LOCALHOST, Cluster, Response, call, free_ports, wait_until
+from tests.system.integration.conftest import StartCluster
+from tests.system.v3_clients.support import TIMEOUT_S, StartProgram, gateway, installed
+
+pytestmark = [pytest.mark.v3clients, pytest.mark.timeout(1200)]
+
+CACHED: Final = "/api/v1/namespaces/default/configmaps"
+UNCACHED: Final = "/api/v1/namespaces/default/secrets"
+DEFINITIONS: Final = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+WIDGETS: Final = "/apis/example.test/v1/widgets"
+SCHEMA: Final = {"openAPIV3Schema": {"type": "object"}}
+WIDGET_SPEC: Final = {
+    "group": "example.test",
+    "scope": "Cluster",
+    "names": {"plural": "widgets", "kind": "Widget"},
+    "versions": [{"name": "v1", "served": True, "storage": True, "schema": SCHEMA}],
+}
+WRITES_PER_KILL: Final = 40
+NAMES: Final = [f"object-{number:03}" for number in range(3 * WRITES_PER_KILL)]
+
+Object = dict[str, Any]
+
+
+class ApiServer:
+    def __init__(self, cluster: Cluster, start_program: StartProgram, directory: Path) -> None:
+        self.cluster, self._start_program = cluster, start_program
+        (port,) = free_ports(1)
+        self.url = f"https://{LOCALHOST}:{port}"
+        authority, self.context = trustme.CA(), ssl.create_default_context()
+        authority.configure_trust(self.context)
+        admin = authority.issue_cert("admin", common_name="a", organization_name="system:masters")
+        admin.configure_cert(self.context)
+        authority.cert_pem.write_to_path(ca := directory / "ca.pem")
+        own = authority.issue_cert(LOCALHOST).private_key_and_cert_chain_pem
+        own.write_to_path(key := directory / "server.pem")
+        self._flags = (
+            f"--etcd-servers={','.join(member.client_url for member in cluster.members)}",
+            f"--bind-address={LOCALHOST}",
+            f"--advertise-address={LOCALHOST}",
+            f"--secure-port={port}",
+            f"--client-ca-file={ca}",
+            f"--tls-cert-file={key}",
+            f"--tls-private-key-file={key}",
+            f"--service-account-key-file={key}",
+            f"--service-account-signing-key-file={key}",
+            "--service-account-issuer=https://issuer.test",
+            "--service-cluster-ip-range=10.96.0.0/24",
+            "--endpoint-reconciler-type=none",
+            "--authorization-mode=RBAC",
+            "--watch-cache-sizes=secrets#0",
+        )
+
+    def start(self, *flags: str) -> None:
+        self.kill = self._start_program(
+            installed("conda/bin/kube-apiserver", "micromamba"),
+            *self._flags,
+            *flags,
+            ready=lambda: all(
+                self.call("GET", path).status == 200
+                for path in ("/readyz", "/api/v1/namespaces/default")
+            ),
+        )
+
+    def call(self, method: str, path: str, document: Object | None = None) -> Response:
+        return call(self.url, method, path, None, TIMEOUT_S, self.context, document)
+
+    def retry(
+        self, method: str, path: str, document: Object | None, *statuses: int, poll_s: float = 0.2
+    ) -> Object:
+        """Repeat a request until it has one of these statuses, and return the body."""
+
+        def attempt() -> Object:
+            response = self.call(method, path, document)
+            if response.status not in statuses:
+                raise ConnectionError(response)
+            return dict(response.body)
+
+        return wait_until(f"{method} {path}", attempt, TIMEOUT_S, poll_s)
+
+    def get(self, path: str) -> Object:
+        return self.retry("GET", path, None, 200)
+
+    def create(self, path: str, name: str, **fields: object) -> Object:
+        """409 means that an attempt with an unknown outcome was applied."""
+        return self.retry("POST", path, {"metadata": {"name": name}, **fields}, 201, 409)
+
+    def watch(self, path: str, version: str) -> Generator[tuple[str, Object], None, None]:
+        """Yield the events after a version; resumes after server errors, as an informer does."""
+        handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(0, self.context)
+        while True:
+            url = f"{self.url}{path}?watch=1&resourceVersion={version}"
+            connect = partial(urllib.request.build_opener(*handlers).open, url, timeout=TIMEOUT_S)
+            with wait_until(f"a watch on {path}", connect, TIMEOUT_S, poll_s=0.2) as stream:
+                for event in map(json.loads, stream):
+                    if event["type"] == "ERROR" and event["object"]["code"] >= 500:
+                        break
+                    yield event["type"], event["object"]
+                    version = version_of(event["object"])
+
+
+def version_of(found: Object) -> str:
+    return str(found["metadata"]["resourceVersion"])
+
+
+def check_kills(server: ApiServer, log: Path) -> None:
+    """Kill the leader amid writes, then the other members, so that every stream has to move.
+
+    Watches see each object once, in order, and nothing else.
+    """
+
+    def create_all(path: str, names: list[str]) -> None:
+        for name in names:
+            server.create(path, name)
+
+    def read_all(path: str, version: str) -> list[tuple[str, Object]]:
+        events = []
+        with closing(server.watch(path, version)) as watch:
+            for kind, found in watch:
+                events.append((kind, found))
+                if kind == "ERROR" or found["metadata"]["name"] == NAMES[-1]:
+                    break
+        return events
+
+    paths, leader = (CACHED, UNCACHED), server.cluster.leader()
+    victims = sorted(server.cluster.members, key=lambda member: member is not leader)
+    with ThreadPoolExecutor() as pool:
+        readers = [pool.submit(read_all, path, version_of(server.get(path))) for path in paths]
+        for number, victim in enumerate(victims):
+            names = NAMES[number * WRITES_PER_KILL :][:WRITES_PER_KILL]
+            writers = [pool.submit(create_all, path, names) for path in paths]
+            server.retry("GET", f"{UNCACHED}/{names[0]}", None, 200, poll_s=0.01)
+            victim.kill()
+            for writer in writers:
+                writer.result()
+            victim.start()
+            victim.wait_ready()
+    for path, reader in zip(paths, readers, strict=True):
+        events, expected = reader.result(), [("ADDED", server.get(f"{path}/{n}")) for n in NAMES]
+        # As with etcd, a slow election ends the cache's own watch, and the cache starts over.
+        if path == CACHED and "etcdserver: no leader" in log.read_text() and events != expected:
+            assert events.pop()[1]["reason"] == "Expired"
+            print(f"the watch cache was reset after {len(events)} events")
+            del expected[len(events) :]
+        assert events == expected
+
+
+def check_conflicts(server: ApiServer, path: str) -> None:
+    old = server.get(one := f"{path}/{NAMES[0]}")
+    watch = server.watch(path, version_of(server.get(path)))
+    assert server.call("POST", path, {"metadata": {"name": NAMES[0]}}).status == 409
+    old["metadata"]["labels"] = {"writer": "one"}
+    new = server.retry("PUT", one, old, 200)
+    old["metadata"]["labels"] = {"writer": "two"}
+    assert server.call("PUT", one, old).body["reason"] == "Conflict"
+    server.retry("DELETE", one, None, 200)
+    assert next(watch) == ("MODIFIED", new)
+    kind, deleted = next(watch)
+    assert (kind, deleted["metadata"]["labels"]) == ("DELETED", {"writer": "one"})
+    watch.close()
+
+
+def check_paging(server: ApiServer, path: str) -> None:
+    """All pages show the revision of the first."""
+    expected = server.get(path)["items"]
+    page = server.get(f"{path}?limit=7")
+    assert page["metadata"]["remainingItemCount"] == len(expected) - 7
+    server.create(path, "z-too-late")
+    server.retry("DELETE", f"{path}/{NAMES[-1]}", None, 200)
+    items = page["items"]
+    while token := page["metadata"].get("continue"):
+        page = server.get(f"{path}?limit=7&continue={token}")
+        items += page["items"]
+    assert items == expected
+
+
+def test_kube_apiserver(
+    start_cluster: StartCluster, start_program: StartProgram, tmp_path: Path
+) -> None:
+    cluster = start_cluster(3, "--snapshot-count=150")  # restart from a snapshot and a log
+    server = ApiServer(cluster, start_program, tmp_path)
+    server.start("--etcd-compaction-interval=0")
+    check_kills(server, tmp_path / "kube-apiserver.log")
+    for path in (CACHED, UNCACHED):
+        check_conflicts(server, path)
+        check_paging(server, path)
+    server.create(DEFINITIONS, "widgets.example.test", spec=WIDGET_SPEC)
+    server.create(WIDGETS, "one", apiVersion="example.test/v1", kind="Widget")
+
+    paths = (CACHED, UNCACHED, WIDGETS, "/apis/rbac.authorization.k8s.io/v1/roles")
+    before = [server.get(path)["items"] for path in paths]
+    assert all(before)
+    page = server.get(f"{UNCACHED}?limit=7")
+    server.kill()  # or its caches could hide a loss
+    cluster.kill()
+    cluster.start()
+    server.start("--etcd-compaction-interval=1s")
+    assert [server.get(path)["items"] for path in paths] == before
+
+    rest = f"{UNCACHED}?continue={page['metadata']['continue']}"
+    assert server.retry("GET", rest, None, 410)["reason"] == "Expired"
+    for member in cluster.members:
+        found = gateway(member, "kv/range", key=b"any", revision=version_of(page))
+        assert found["message"].endswith("required revision has been compacted")
+    assert [server.get(path)["items"] for path in paths] == before
