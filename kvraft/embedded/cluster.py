@@ -129,6 +129,7 @@ class Cluster:
         state_machine: Callable[[], Machine] | None = None,
         clock: Clock | None = None,
         ui: str = "off",
+        enable_v3: bool = False,
     ) -> None:
         """Configure `size` members named m1, m2, ..., each with its own subdirectory of `data_dir`.
 
@@ -163,6 +164,7 @@ class Cluster:
             network=self._network,
             clock=clock,
             ui=ui,
+            enable_v3=enable_v3,
         )
         self._data_dir = data_dir
         self._sockets, self._peer_sockets = sockets, peer_sockets
@@ -239,6 +241,8 @@ class Cluster:
             if not member.is_ready():
                 return False
             if not urls <= {url for info in member.members() for url in info.client_urls}:
+                return False
+            if _is_enabling_v3(node, running):
                 return False
         return True
 
@@ -378,6 +382,14 @@ class Cluster:
         if isinstance(node, str):
             return self[node]
         return node if isinstance(node, Node) else node.node
+
+
+def _is_enabling_v3(node: Node, running: Sequence[Node]) -> bool:
+    """Whether v3 is about to take effect; not if it waits for a member that is not running."""
+    replica = node.running_member.replica
+    if not replica.settings.enable_v3 or replica.store.v3 is not None:
+        return False
+    return set(replica.members_without_v3()) <= {int(other.id, 16) for other in running}
 
 
 def _member_urls(

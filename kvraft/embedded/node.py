@@ -80,6 +80,7 @@ class Node(DirectKeys):
         network: MemoryNetwork | None = None,
         clock: Clock | None = None,
         ui: str = "off",
+        enable_v3: bool = False,
     ) -> None:
         """Configure a node without starting it. Raises ValueError for invalid arguments.
 
@@ -104,6 +105,9 @@ class Node(DirectKeys):
         `clock`: the clock for TTLs; tests may advance it (`kvraft.lib.clock.ShiftedClock`).
 
         `ui`: "read" or "edit" serves the web UI at `client_url`.
+
+        `enable_v3`: also serve etcd's v3 API at `client_url`, once all members have this setting;
+        so a node without a `client_url` needs it, too. Earlier releases cannot open the data then.
         """
         super().__init__()
         settings = NodeSettings(
@@ -120,6 +124,7 @@ class Node(DirectKeys):
             network=network,
             clock=clock,
             ui=ui,
+            enable_v3=enable_v3,
         )
         self._settings = validate(settings)
         self._starter = NodeStarter(self._settings)
@@ -418,6 +423,10 @@ class Node(DirectKeys):
 
     async def version(self) -> dict[str, Any]:
         """Return the versions that `/version` reports."""
+        if self.running_member.v3 is not None:
+            from kvraft.server.v3 import maintenance as v3  # loaded only with `enable_v3`
+
+            return {"etcdserver": v3.SERVER_VERSION, "etcdcluster": v3.CLUSTER_VERSION}
         version = self.running_member.member.cluster_version or "not_decided"
         return {"etcdserver": SERVER_VERSION, "etcdcluster": version}
 

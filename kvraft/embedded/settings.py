@@ -46,6 +46,7 @@ class NodeSettings(NamedTuple):
     network: MemoryNetwork | None
     clock: Clock | None
     ui: str
+    enable_v3: bool = False
 
     @property
     def request_timeout_ms(self) -> int:

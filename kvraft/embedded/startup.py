@@ -298,6 +298,7 @@ class NodeStarter:
                 snapshot_count=settings.snapshot_count,
                 snapshot_keep_entries=replica_builder.SNAPSHOT_KEEP_ENTRIES,
                 cluster_version=CLUSTER_VERSION,
+                enable_v3=settings.enable_v3,
             ),
             guards=Guards(
                 {socket.gethostname(), *(parse_address(url).host for url in client_urls)}

@@ -1,7 +1,8 @@
 """A cluster for tests, in a background thread, with real URLs and fault injection.
 
 Calls block the calling thread, never the members. Most take a few milliseconds, so asynchronous
-tests may make them, too. Any v2 client can use `cluster.urls`, in any thread or process.
+tests may make them, too. Any v2 client can use `cluster.urls`, in any thread or process; with
+`enable_v3`, so can any v3 client.
 
 `close` stops the members, the clients from `client()` and the thread. The members of one cluster
 share a thread, so a busy machine causes no spurious elections.
@@ -75,6 +76,8 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
     """The names of all members, running or not: ("m1", "m2", "m3")."""
     urls: tuple[str, ...]
     """The client URLs, in the same order; a member keeps its URL across restarts."""
+    addresses: tuple[str, ...]
+    """The client URLs as "host:port", which gRPC clients take."""
 
     def __init__(
         self,
@@ -84,16 +87,19 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
         ports: Sequence[int] | None = None,
         tick_ms: int = TICK_MS,
         ui: str = "off",
+        enable_v3: bool = False,
     ) -> None:
         """Start `size` members named m1, m2, ..., and wait until one of them leads.
 
         `data_dir`: the data directory; None keeps the data in memory. `ports`: the members' client
         ports; None, or 0 for a single member, picks free ones. `tick_ms`: the heartbeat interval;
-        the election timeout is ten of them. `ui`: see `kvraft.Node`.
+        the election timeout is ten of them. `ui` and `enable_v3`: see `kvraft.Node`.
 
         Raises ControlError, and OSError for a port that is in use.
         """
-        cluster = AsyncCluster(size, data_dir=data_dir, ports=ports, tick_ms=tick_ms, ui=ui)
+        cluster = AsyncCluster(
+            size, data_dir=data_dir, ports=ports, tick_ms=tick_ms, ui=ui, enable_v3=enable_v3
+        )
         portal = Portal("kvraft-testing")
         super().__init__(portal, cluster)
         self._own_portal(portal)
@@ -107,6 +113,7 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
             raise
         self.members = cluster.members
         self.urls = cluster.urls
+        self.addresses = cluster.addresses
         self.aio = AwaitableCluster(portal, cluster)
         """The same operations for `await`, from any event loop."""
 
@@ -172,11 +179,18 @@ class Cluster(SyncProxy[AsyncCluster], PortalOwner):
 class Server(PortalOwner):
     """A single-member cluster, for tests that only need a server."""
 
-    def __init__(self, *, data_dir: str | os.PathLike[str] | None = None, port: int = 0) -> None:
+    def __init__(
+        self,
+        *,
+        data_dir: str | os.PathLike[str] | None = None,
+        port: int = 0,
+        enable_v3: bool = False,
+    ) -> None:
         """Start the server; by default with its data in memory, and at a free port."""
-        self.cluster = Cluster(1, data_dir=data_dir, ports=(port,))
+        self.cluster = Cluster(1, data_dir=data_dir, ports=(port,), enable_v3=enable_v3)
         self._close_action = self.cluster.close
         (self.url,) = self.cluster.urls
+        (self.address,) = self.cluster.addresses
         where = urlsplit(self.url)
         assert where.hostname is not None
         assert where.port is not None
@@ -197,7 +211,7 @@ class Server(PortalOwner):
         return self.cluster.async_client(**settings)
 
     def advance(self, seconds: float) -> None:
-        """Let time pass for keys with a TTL; see `AsyncCluster.advance`."""
+        """Let time pass for TTLs and v3 leases; see `AsyncCluster.advance`."""
         self.cluster.advance(seconds)
 
     def pause(self) -> None:

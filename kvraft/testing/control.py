@@ -131,6 +131,7 @@ class AsyncCluster:
         ports: Sequence[int] | None = None,
         tick_ms: int = TICK_MS,
         ui: str = "off",
+        enable_v3: bool = False,
     ) -> None:
         """Configure a cluster without starting it; the arguments are those of `Cluster`."""
         if size < 1:
@@ -139,6 +140,7 @@ class AsyncCluster:
         self._data_dir = data_dir
         self._tick_ms = tick_ms
         self._ui = ui
+        self._enable_v3 = enable_v3
         self._clock = ShiftedClock()
         self._reserved_ports = ReservedPorts()
         self._cluster: EmbeddedCluster | None = None
@@ -184,6 +186,11 @@ class AsyncCluster:
     def urls(self) -> tuple[str, ...]:
         """The client URLs, in the same order; a member keeps its URL across restarts."""
         return tuple(self.url(name) for name in self._nodes)
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The client URLs as "host:port", which gRPC clients take."""
+        return tuple(url.removeprefix("http://") for url in self.urls)
 
     @property
     def observers(self) -> tuple[str, ...]:
@@ -411,22 +418,41 @@ class AsyncCluster:
     # --- time ----------------------------------------------------------------------------------
 
     async def advance(self, seconds: float) -> None:
-        """Advance the time of keys with a TTL on all members; the call takes milliseconds.
+        """Advance the time of TTLs and v3 leases on all members; the call takes milliseconds.
 
         On return, the keys that are due have expired on the leader and on all members and observers
         connected to it, and watchers have been notified. Request deadlines and heartbeats stay in
-        real time. Without a majority, nothing expires until there is one again.
+        real time. Without a majority, nothing expires until there is one again, and the time
+        does not count for leases. A leader change restarts a lease at its TTL plus one second.
         """
         if not 0 <= seconds <= ADVANCE_MAX_S:
             raise ControlError(
                 f"cannot advance time by {seconds:g} seconds: the range is 0 to {ADVANCE_MAX_S:,}"
             )
+        if any(node.running_member.replica.store.v3 for node in self._active_members()):
+            await self._settle_lease_clock()
         self._clock.advance(round(seconds * _NANOS_PER_S))
+        if await self._expire_under_any_leader():
+            await self.wait_observers()
+
+    async def _settle_lease_clock(self) -> None:
+        """Make sure that the lease clock runs if there is a majority, and is stopped otherwise.
+
+        It starts with a leader's first timestamp, and runs until that leader steps down.
+        """
+        while not await self._expire_under_any_leader():
+            if not any(node.is_leader for node in self._active_members()):
+                return
+            await asyncio.sleep(_POLL_S)
+
+    async def _expire_under_any_leader(self) -> bool:
+        """Expire the keys that are due; returns False if there is no majority."""
         while self._has_majority():
             await self.wait_leader()
             if await self._expire():
-                await self.wait_observers()
-                return
+                return True
+            await asyncio.sleep(_POLL_S)  # a leader rejects proposals while it transfers leadership
+        return False
 
     async def _expire(self) -> bool:
         """Have the current leader expire the keys that are due; returns whether it succeeded."""
@@ -447,7 +473,9 @@ class AsyncCluster:
                 await asyncio.sleep(_POLL_S / 4)
                 if self._leader_node() is not leader:
                     return False
-            if not running.member.store.expiry_due():
+            store = running.member.store
+            leases_due = store.v3 is not None and store.v3.leases.due(running.member.now_ns(), 1)
+            if not (store.expiry_due() or leases_due):
                 break
         return leader.running
 
@@ -462,6 +490,7 @@ class AsyncCluster:
             tick_ms=self._tick_ms,
             clock=self._clock,
             ui=self._ui,
+            enable_v3=self._enable_v3,
         )
         self._cluster = cluster
         self._nodes = {node.name: node for node in cluster.nodes}

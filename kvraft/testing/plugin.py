@@ -10,10 +10,10 @@
         killed = cluster.kill_leader()
         assert cluster.wait_leader() != killed
 
-`kvraft_server` and `kvraft_cluster` are new for every test, keep their data in memory, and are torn
-down however the test ends. `kvraft_session_server` is one server for the whole session (with xdist:
-one per worker), and `kvraft_directory` is a separate directory on it for each test. `kvraft_once`
-runs a function once for all workers of xdist.
+`kvraft_server`, `kvraft_v3_server` and `kvraft_cluster` are new for every test, keep their data in
+memory, and are torn down however the test ends. `kvraft_session_server` is one server for the whole
+session (with xdist: one per worker), and `kvraft_directory` is a separate directory on it for each
+test. `kvraft_once` runs a function once for all workers of xdist.
 
 Pytest imports this module in every run, also in projects that do not use it. So it must import
 nothing else of kvraft until a fixture is requested.
@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 _CHANNEL: Final = "kvraft_once"  # in the workerinput of a remote worker
 _PID: Final = os.getpid()
+# With their own imports, all that a member loads on first use to serve v3.
+_V3_MODULES: Final = ("kvraft.server.v3.api", "kvraft.server.http.http2")
 
 
 @pytest.fixture
@@ -52,16 +54,30 @@ def kvraft_server(pytestconfig: pytest.Config) -> Iterator[Server]:
 
 
 @pytest.fixture
+def kvraft_v3_server(pytestconfig: pytest.Config) -> Iterator[Server]:
+    """Like `kvraft_server`, but it also serves etcd's v3 API, over gRPC and JSON.
+
+    Give a client its `.address` ("host:port"), `.url`, or `.host` and `.port`. `.advance(seconds)`
+    expires leases.
+    """
+    with _import_cluster_module(pytestconfig, v3=True).Server(enable_v3=True) as server:
+        yield server
+
+
+@pytest.fixture
 def kvraft_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[..., Cluster]]:
     """A factory of clusters: `cluster = kvraft_cluster(3)`; three members by default.
 
-    See `kvraft.testing.Cluster` for the faults that can be injected. A test may create several
-    clusters; they are closed after the test, in reverse order.
+    See `kvraft.testing.Cluster` for the faults that can be injected, and for settings such as
+    `enable_v3=True`. A test may create several clusters; they are closed after the test, in reverse
+    order.
     """
     cluster_class = _import_cluster_module(pytestconfig).Cluster
     with contextlib.ExitStack() as stack:
 
         def make(size: int = 3, **settings: Any) -> Cluster:
+            if settings.get("enable_v3"):
+                _import_cluster_module(pytestconfig, v3=True)
             cluster: Cluster = stack.enter_context(cluster_class(size, **settings))
             return cluster
 
@@ -176,8 +192,8 @@ def pytest_configure_node(node: Any) -> None:
         requests.setcallback(lambda args: Thread(target=serve, args=args, daemon=True).start())
 
 
-def _import_cluster_module(config: pytest.Config) -> Any:
-    """Import `kvraft.testing.cluster`, bypassing pytest's assertion rewriting.
+def _import_cluster_module(config: pytest.Config, *, v3: bool = False) -> Any:
+    """Import `kvraft.testing.cluster`, and v3 if needed, bypassing pytest's assertion rewriting.
 
     Pytest rewrites every module that is distributed with a plugin, which here is a whole server:
     that would take seconds, and the members would be slower.
@@ -187,6 +203,8 @@ def _import_cluster_module(config: pytest.Config) -> Any:
     for hook in hooks:
         sys.meta_path.remove(hook)
     try:
+        for name in _V3_MODULES if v3 else ():
+            importlib.import_module(name)
         return importlib.import_module("kvraft.testing.cluster")
     finally:
         sys.meta_path[:0] = hooks

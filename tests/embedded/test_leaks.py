@@ -47,18 +47,31 @@ async def used(cluster: Cluster) -> None:
             assert answer.status == 200
 
 
+async def stop_during_v3_watch(cluster: Cluster) -> None:
+    url = cluster.client_urls[-1]
+    async with (
+        aiohttp.ClientSession() as session,
+        session.post(f"{url}/v3/watch", json={"create_request": {"key": "YQ=="}}) as watch,
+    ):
+        assert b'"created":true' in await watch.content.readline()
+        await cluster.stop()
+
+
+@pytest.mark.parametrize("v3", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("loop_factory", LOOPS.values(), ids=LOOPS)
 def test_a_hundred_clusters_leave_nothing_behind(
-    record_property: Any, loop_factory: Callable[[], asyncio.AbstractEventLoop]
+    record_property: Any, loop_factory: Callable[[], asyncio.AbstractEventLoop], v3: bool
 ) -> None:
     """Without debug mode of asyncio, which keeps the origin of each task."""
     starts_ms: list[float] = []
 
     async def one() -> None:
         began_s = time.perf_counter()
-        async with Cluster(3) as cluster:
+        async with Cluster(3, enable_v3=v3) as cluster:
             starts_ms.append((time.perf_counter() - began_s) * 1000)
             await used(cluster)
+            if v3:
+                await stop_during_v3_watch(cluster)
 
     async def main() -> None:
         loop = asyncio.get_running_loop()

@@ -149,6 +149,57 @@ def test_tests_of_all_styles_in_several_processes(pytester: pytest.Pytester) -> 
     done.assert_outcomes(passed=TESTS)
 
 
+GRPC = r"""
+import grpc
+import pytest
+
+
+def unary(channel, method, request):
+    return channel.unary_unary(f"/etcdserverpb.{method}")(request, 30, wait_for_ready=True)
+
+
+def connect(address):
+    options = {"grpc.enable_http_proxy": 0, "grpc.initial_reconnect_backoff_ms": 100}
+    return grpc.insecure_channel(address, list(options.items()))
+
+
+@pytest.mark.parametrize("number", range(2))
+def test_each_has_its_own(kvraft_v3_server, number):
+    server = kvraft_v3_server
+    assert server.url == f"http://{server.address}" == f"http://{server.host}:{server.port}"
+    with connect(server.address) as channel:
+        assert b"kept" not in unary(channel, "KV/Range", b"\n\4kept")
+        unary(channel, "KV/Put", b"\n\4kept")
+        unary(channel, "Lease/LeaseGrant", b"\x08\x7f\x10\7")  # 127 s, id 7
+        unary(channel, "KV/Put", b"\n\6leased\x18\7")
+        watch = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter([b"\n\x08\n\6leased"]))
+        next(watch)
+        server.advance(127)
+        assert b"leased" in next(watch)
+        server.pause()
+        with pytest.raises(grpc.RpcError, match="DEADLINE_EXCEEDED"):
+            channel.unary_unary("/etcdserverpb.KV/Range")(b"\n\4kept", 0.05)
+        server.resume()
+        assert b"leased" not in unary(channel, "KV/Range", b"\n\6leased")
+        server.kill()
+        with pytest.raises(grpc.RpcError, match="UNAVAILABLE"):
+            next(watch)
+    server.restart()
+    with connect(server.address) as channel:
+        assert b"kept" in unary(channel, "KV/Range", b"\n\4kept")
+
+
+def test_the_factory(kvraft_cluster):
+    with connect(kvraft_cluster(enable_v3=True).addresses[2]) as channel:
+        assert b"3.5." in unary(channel, "Maintenance/Status", b"")
+"""
+
+
+def test_a_grpc_client(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(GRPC)
+    pytester.runpytest_subprocess("-W", "error").assert_outcomes(passed=3)
+
+
 ONCE = """
 import pathlib
 
@@ -264,6 +315,8 @@ def test_nothing_is_imported_before_it_is_used(pytester: pytest.Pytester) -> Non
         """
         import sys
 
+        import pytest
+
         def ours():
             return {name for name in sys.modules if name.split(".")[0] == "kvraft"}
 
@@ -273,8 +326,11 @@ def test_nothing_is_imported_before_it_is_used(pytester: pytest.Pytester) -> Non
             assert ours() == LIGHT
             assert not {"asyncio", "aiohttp", "ssl", "msgpack"} & set(sys.modules)
 
-        def test_heavy(kvraft_server, pytestconfig):
+        @pytest.mark.parametrize("fixture", ["kvraft_server", "kvraft_v3_server"])
+        def test_heavy(fixture, request, pytestconfig):
+            request.getfixturevalue(fixture)
             assert len(ours()) > 30
+            assert ("kvraft.core.mvcc" in ours()) == ("v3" in fixture)
             hook = pytestconfig.pluginmanager.rewrite_hook
             assert sys.meta_path.index(hook) == 0
             rewritten = [m for m in ours() if sys.modules[m].__spec__.loader is hook]
@@ -284,7 +340,7 @@ def test_nothing_is_imported_before_it_is_used(pytester: pytest.Pytester) -> Non
     pytester.makeini("[pytest]")
     names = ("asyncio", "anyio", "hypothesispytest", "xdist", "timeout")
     done = pytester.runpytest_subprocess(*(f"-pno:{name}" for name in names))
-    done.assert_outcomes(passed=2)
+    done.assert_outcomes(passed=3)
 
 
 def test_a_program_that_imports_kvraft_first_gets_no_warning(pytester: pytest.Pytester) -> None:
@@ -310,7 +366,7 @@ def test_the_fixtures_describe_themselves(pytester: pytest.Pytester) -> None:
     done = pytester.runpytest_inprocess("--fixtures")
     for fixture in (
         *("kvraft_server", "kvraft_cluster", "kvraft_session_server", "kvraft_directory"),
-        "kvraft_once",
+        *("kvraft_once", "kvraft_v3_server"),
     ):
         done.stdout.fnmatch_lines([f"{fixture} *kvraft*plugin.py:*", "    [A-Z]*."])
 

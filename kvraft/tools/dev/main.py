@@ -87,7 +87,12 @@ async def start_cluster(settings: DevSettings) -> AsyncCluster:
                 "--client-port 0 to pick free ports"
             )
     cluster = AsyncCluster(
-        count, ports=ports[:count], data_dir=settings.data_dir, tick_ms=TICK_MS, ui="edit"
+        count,
+        ports=ports[:count],
+        data_dir=settings.data_dir,
+        tick_ms=TICK_MS,
+        ui="edit",
+        enable_v3=settings.enable_v3,
     )
     await cluster.start()
     try:
@@ -133,11 +138,13 @@ def print_banner(cluster: AsyncCluster, settings: DevSettings, screen: Screen) -
     screen.line(status(cluster).text)
     key = "/v2/keys/greeting"
     last = cluster.url([*cluster.members, *cluster.observers][-1])
-    examples = (
+    examples = [
         ("set", f"curl {urls[0]}{key} -XPUT -d value=hello"),
         ("get", f"kvraftctl --endpoints {urls[1 % count]} get /greeting"),
         ("watch", f"curl -N '{last}{key}?wait=true&stream=true'"),
-    )
+    ]
+    if settings.enable_v3:
+        examples.append(("v3", f"etcdctl --endpoints {urls[0]} put greeting hello"))
     screen.line()
     for what, words in examples:
         screen.line(f"  {screen.dim(f'{what:<6}')} {screen.bold(words)}")

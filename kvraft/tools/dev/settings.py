@@ -26,6 +26,7 @@ examples:
   kvraft dev                        three members, the first on port 2379
   kvraft dev --nodes 1              a single member
   kvraft dev --observers 2          add two observers, which serve reads
+  kvraft dev --enable-v3            also serve etcd's v3 API
   kvraft dev --client-port 0        use free ports
   kvraft dev --data-dir ./cluster   keep the data across restarts
   kvraft dev > dev.log < /dev/null &
@@ -46,6 +47,7 @@ class DevSettings(NamedTuple):
     data_dir: str | None
     json: bool = False
     observers: int = 0
+    enable_v3: bool = False
 
 
 def parse(argv: Sequence[str]) -> DevSettings:
@@ -84,6 +86,11 @@ def parse(argv: Sequence[str]) -> DevSettings:
         "--data-dir",
         metavar="DIR",
         help="keep the data in this directory (default: in memory)",
+    )
+    parser.add_argument(
+        "--enable-v3",
+        action="store_true",
+        help="also serve etcd's v3 API (gRPC and JSON) on the members' client ports",
     )
     parser.add_argument(
         "--json",

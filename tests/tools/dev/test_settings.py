@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import socket
 from contextlib import closing
@@ -17,6 +18,7 @@ from kvraft.tools.dev.settings import (
     parse,
     port_is_free,
 )
+from kvraft.tools.dev.terminal import Screen
 
 
 def test_nothing_and_everything() -> None:
@@ -97,3 +99,17 @@ async def test_any_port_that_is_taken_is_in_the_way(
         monkeypatch.setattr(main, "default_ports", lambda first, count: ports)
         with pytest.raises(KvraftError, match=rf"port {port} .*process {os.getpid()}.*-port 0"):
             await main.start_cluster(parse(["--observers", "1"]))
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("flags", [[], ["--enable-v3"]])
+async def test_v3_and_its_line_in_the_banner(flags: list[str]) -> None:
+    settings, out = parse(["--client-port=0", *flags]), io.StringIO()
+    cluster = await main.start_cluster(settings)
+    try:
+        main.print_banner(cluster, settings, Screen(out, {}))
+        assert (f"etcdctl --endpoints {cluster.urls[0]} put " in out.getvalue()) == bool(flags)
+        async with cluster.client() as client:
+            assert (await client.version())["etcdserver"].startswith("3.") == bool(flags)
+    finally:
+        await cluster.close()
