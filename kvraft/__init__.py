@@ -1,4 +1,4 @@
-"""A distributed key-value store built on Raft, compatible with the etcd v2 API.
+"""A distributed key-value store built on Raft, compatible with etcd's v2 and v3 APIs.
 
 The names below are imported when they are first used, so that `import kvraft` costs nothing in
 programs that need only one of them.

@@ -24,7 +24,8 @@ def page_text() -> str:
     """Build the page: a table for each group of flags, then the obsolete flags."""
     lines = [_INTRODUCTION]
     for title, group in server_flags._GROUPS:
-        lines += [f"## {title.capitalize()}\n", "| Flag | Default | Description |", "|---|---|---|"]
+        heading = title.capitalize() if title.islower() else title
+        lines += [f"## {heading}\n", "| Flag | Default | Description |", "|---|---|---|"]
         for flag in group:
             default = server_flags.default_text(flag)
             cell = f" `{default}` " if default else " "
