@@ -286,9 +286,11 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
 
 def _v3_config(flags: FlagSet) -> V3Config:
     """Read the flags of the v3 API; as in etcd, 0 selects the default of a limit."""
-    if flags.boolean("enable-v3") and flags.text("proxy") != "off":
-        raise _flag_error("a proxy or observer cannot serve the v3 API; remove --enable-v3.")
     default = V3Config()
+    if not flags.boolean("enable-v3"):
+        return default  # variables that are meant for an etcd 3 must not prevent the start
+    if flags.text("proxy") != "off":
+        raise _flag_error("a proxy or observer cannot serve the v3 API; remove --enable-v3.")
     config = V3Config(
         quota_bytes=min(flags.number("quota-backend-bytes"), (1 << 63) - 1) or default.quota_bytes,
         max_request_bytes=flags.number("max-request-bytes") or default.max_request_bytes,

@@ -111,7 +111,7 @@ def test_everything_given():
     ("word", "line"),
     [
         ("--nope", "flag provided but not defined: -nope"),
-        ("--quota-backend-bytes=1", "flag provided but not defined: -quota-backend-bytes"),
+        ("--backend-batch-limit=1", "flag provided but not defined: -backend-batch-limit"),
         ("--debug=maybe", 'invalid boolean value "maybe" for -debug: parse error'),
     ],
 )
@@ -486,3 +486,37 @@ def test_describe():
         "initial cluster = x=http://localhost:2380,x=http://localhost:7001",
     ]
     assert [line.text for line in settings.describe(found, bootstrapping=False)] == texts[:-2]
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ("", {}),
+        ("quota-backend-bytes=0 max-request-bytes=0 max-txn-ops=0", {}),
+        ("quota-backend-bytes=8589934592", {"quota_bytes": 8 << 30}),
+        ("max-request-bytes=9 max-txn-ops=7", {"max_request_bytes": 9, "max_txn_ops": 7}),
+        ("auto-compaction-retention=2", {"keep_history_s": 7200}),
+        ("auto-compaction-mode=periodic auto-compaction-retention=5m", {"keep_history_s": 300}),
+        ("auto-compaction-mode=revision auto-compaction-retention=50", {"keep_revisions": 50}),
+        ("experimental-watch-progress-notify-interval=5s", {"progress_notify_s": 5}),
+    ],
+)
+def test_v3_flags_and_their_variables(given, expected):
+    pairs = [word.split("=") for word in ("enable-v3=true", *given.split())]
+    variables = {"ETCD_" + name.upper().replace("-", "_"): value for name, value in pairs}
+    for found in (_good([f"--{name}={value}" for name, value in pairs]), _good([], variables)):
+        assert (found.enable_v3, found.v3) == (True, settings.V3Config(**expected))
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ("--proxy=on", "a proxy or observer cannot serve the v3 API"),
+        ("--max-request-bytes=33554432", "--max-request-bytes must be at most 10485760"),
+        ("--auto-compaction-retention=-1", 'hours, or a duration such as 30m, not "-1"'),
+        ("--auto-compaction-mode=revision --auto-compaction-retention=1h", "number of revisions"),
+    ],
+)
+def test_v3_settings_are_validated_only_if_v3_is_enabled(given, message):
+    assert message in shown(_bad(["--enable-v3", *given.split()]))[-1]
+    assert _good(given.split()).v3 == settings.V3Config()
