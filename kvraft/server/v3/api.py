@@ -86,7 +86,7 @@ class V3Api:
         self._upkeep = Upkeep(backend)
         self._gateway_calls: set[GatewayCall] = set()
         self._tasks: list[asyncio.Task[None]] = []
-        kv = KvService(backend)
+        self._kv = kv = KvService(backend)
         rows = [
             *_key_methods(kv, self._watches),
             *_concurrency_methods(ConcurrencyService(backend, kv, self._watches)),
@@ -147,6 +147,7 @@ class V3Api:
             if is_protected and not was_protected:
                 _log.warning("%s", errors.V2_AUTH_ENABLED[1].removeprefix("kvraft: "))
                 await self._watches.wake_all()  # they end
+                await self._kv.wake_all()
             was_protected = is_protected
 
     async def _keep_up_forever(self) -> None:

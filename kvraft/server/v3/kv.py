@@ -42,6 +42,7 @@ class KvService:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._command = backend.command()
+        self._idle_streams: set[Call] = set()  # of LeaseKeepAlive
 
     async def range(self, request: RangeRequest) -> Steps[RangeResponse]:
         validation.validate_range(request)
@@ -112,7 +113,20 @@ class KvService:
             if not renewals:
                 if call.input_ended:
                     return
-                await call.wait()
+                await self._wait_for_renewal(call)
+
+    async def _wait_for_renewal(self, call: Call) -> None:
+        self._idle_streams.add(call)
+        try:
+            await call.wait()
+        finally:
+            self._idle_streams.remove(call)
+        self._backend.check_unprotected()
+
+    async def wake_all(self) -> None:
+        for call in list(self._idle_streams):
+            call.wake()
+            await asyncio.sleep(0)
 
     async def time_to_live(self, request: LeaseTimeToLiveRequest) -> Steps[LeaseTimeToLiveResponse]:
         await self._backend.read_barrier()
