@@ -23,9 +23,10 @@ from kvraft.embedded.startup import bootstrap_data, open_storage
 from kvraft.lib.clock import Clock
 from kvraft.lib.http.guards import Guards
 from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
+from kvraft.server.bootstrap.settings import V3Config
 from kvraft.server.disk_queue import ThreadQueue
 from kvraft.server.member import Member
-from kvraft.server.running_member import MemberConfig, RunningMember
+from kvraft.server.running_member import MemberConfig, RunningMember, bound_url
 from tests.support.loops import until
 
 TICK_MS = 20
@@ -79,6 +80,7 @@ class Running:
         self.data_dir = str(cluster.directory / name)
         self.files = FaultyFiles()
         self.fatal: list[BaseException] = []
+        self.url = ""  # for clients; only with `enable_v3`
         self.member: Member
         self.replica: Replica
         self.running: RunningMember
@@ -94,12 +96,16 @@ class Running:
             make_queue=ThreadQueue,
             make_log_queue=ThreadQueue,
             log_clock=cluster.log_clock,
+            v3=cluster.v3,
         )
         initial = bootstrap_data(cluster.urls, "test", self.name)
         opened = open_storage(self.files, self.data_dir, initial, WAL_SEGMENT_BYTES)
         (peers,) = await bind_all(ListenGroup(cluster.urls[self.name]))
+        client_urls = ("http://127.0.0.1:0",) if config.replica.enable_v3 else ()
+        (clients,) = await bind_all(ListenGroup(client_urls))
+        self.url = bound_url(clients) or ""
         self.running = RunningMember(
-            config, opened, peers, {}, on_fatal=self.fatal.append, on_removed=lambda: None
+            config, opened, peers, clients, on_fatal=self.fatal.append, on_removed=lambda: None
         )
         self.member, self.replica = self.running.member, self.running.replica
         await self.running.start()
@@ -144,6 +150,7 @@ class Cluster:
     ) -> None:
         self.directory = directory
         self.log_clock = log_clock
+        self.v3: V3Config = changes.pop("v3", V3Config())
         self.settings = ReplicaSettings(
             name="",
             client_urls=("http://127.0.0.1:1",),

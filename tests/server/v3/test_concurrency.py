@@ -1,0 +1,107 @@
+"""Locks and elections with contenders that wait; the recorded cases have the calls that do not."""
+
+import asyncio
+import contextlib
+import shutil
+import signal
+
+import pytest
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import Code
+from kvraft.server.v3.messages import CampaignRequest, LeaderRequest, ProclaimRequest, UnlockRequest
+from tests.server.v3.services import failure, serving
+
+pytestmark = pytest.mark.asyncio
+
+
+async def contend(clients, method, ttls_by_lease):
+    """Queue one contender per lease for the name `n`, at one member after the other."""
+    calls = []
+    for lease, ttl_s in ttls_by_lease.items():
+        client = clients[len(calls) % len(clients)]
+        await client.grant(ttl_s, lease)
+        calls.append(await client.open(method, CampaignRequest(b"n", lease, b"%d" % lease)))
+        await client.wait_for_keys(b"n", len(calls))
+    return calls
+
+
+async def test_a_lock_is_granted_in_the_order_of_requests_on_all_members(tmp_path):
+    async with serving(tmp_path, 3) as clients:
+        calls = await contend(clients, "Lock/Lock", dict.fromkeys([30, 10, 20], 900))
+        released = 0
+        for call, key in zip(calls, [b"n/1e", b"n/a", b"n/14"], strict=True):
+            lock = await call.receive()
+            assert lock.key == key
+            assert lock.header.revision >= released
+            released = (await clients[0].call("Lock/Unlock", UnlockRequest(key))).header.revision
+
+
+@pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
+async def test_a_canceled_call_deletes_its_key_and_its_successor_still_waits(tmp_path, method):
+    async with serving(tmp_path) as [client]:
+        _, second, third = await contend([client], method, dict.fromkeys([1, 2, 3], 900))
+        second.cancel()
+        await client.wait_for_keys(b"n", 2)
+        await client.compact((await client.put(b"other")).header.revision)
+        released = (await client.delete(b"n/1")).header.revision
+        assert (await third.receive()).header.revision == released
+
+
+async def test_expired_leases_release_the_lock_and_fail_their_waiting_calls(tmp_path):
+    async with serving(tmp_path) as [client]:
+        first, second, third = await contend([client], "Lock/Lock", {1: 2000, 2: 1000, 3: 9000})
+        await first.receive()
+        await client.advance(1000)
+        await client.wait_for_keys(b"n", 2)
+        await client.advance(1000)
+        assert await failure(second.receive()) == (Code.UNKNOWN, "mutex: session is expired")
+        assert (await third.receive()).key == b"n/3"
+
+
+async def test_observe_sends_every_value_of_every_leader(tmp_path):
+    async with serving(tmp_path, max_txn_ops=1) as [client]:
+        observer = await client.open("Election/Observe", LeaderRequest(b"n"))
+        calls = await contend([client], "Election/Campaign", {1: 900, 2: 900})
+        values = [(await observer.receive()).kv.value]
+        for call in calls:
+            leader = (await call.receive()).leader
+            await client.call("Election/Proclaim", ProclaimRequest(leader, b"new"))
+            await client.call("Election/Resign", ProclaimRequest(leader))
+        await contend([client], "Election/Campaign", {3: 900})
+        values += [(await observer.receive()).kv.value for _ in range(4)]
+        assert values == [b"1", b"new", b"2", b"new", b"3"]
+
+
+async def test_a_draining_member_ends_waiting_calls_and_deletes_their_keys(tmp_path):
+    async with serving(tmp_path, 3) as clients:
+        _, waiting = await contend(clients, "Lock/Lock", {1: 900, 2: 900})
+        await clients[1].member.running.client_port.drain(30)
+        assert await failure(waiting.receive()) == errors.STOPPED
+        await clients[0].wait_for_keys(b"n", 1)
+
+
+@pytest.mark.etcdctl
+async def test_the_lock_service_and_etcdctl_lock_exclude_each_other(tmp_path):
+    async with serving(tmp_path) as [client]:
+        (first,) = await contend([client], "Lock/Lock", {1: 900})
+        await first.receive()
+        flags = f"--endpoints={client.member.url} --dial-timeout=60s lock --ttl=900 n".split()
+        etcdctl = await asyncio.create_subprocess_exec(
+            shutil.which("etcdctl"), *flags, stdout=asyncio.subprocess.PIPE, env={}
+        )
+        try:
+            await client.wait_for_keys(b"n", 2)
+            await client.grant(900, 3)
+            third = await client.open("Lock/Lock", CampaignRequest(b"n", 3))
+            await client.wait_for_keys(b"n", 3)
+            await client.delete(b"n/1")
+            key = (await etcdctl.stdout.readline()).strip()
+            held = await client.get(key)
+            etcdctl.send_signal(signal.SIGINT)
+            assert held.total == 1
+            assert (await third.receive()).header.revision == held.header.revision + 1
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                etcdctl.kill()
+            await etcdctl.communicate()
