@@ -120,7 +120,7 @@ def load_profile(*, slow: bool) -> None:
         print_blob=True,
         database=None,
         derandomize=not slow,
-        max_examples=200 if slow else 50,
+        max_examples=int(os.environ.get("FUZZ_EXAMPLES", "200")) if slow else 50,
     )
     settings.load_profile("kvraft")
 

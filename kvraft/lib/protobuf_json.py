@@ -18,6 +18,7 @@ from kvraft.lib.protobuf import DecodeError, FieldSchema, M, TooManyFields, sche
 
 _URL_SAFE: Final = str.maketrans("-_", "+/")
 _INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _DECODER: Final = json.JSONDecoder()
 
@@ -67,17 +68,18 @@ def _encode_scalar(field: FieldSchema, value: Any) -> bytes:
     if field.kind == protobuf.ENUM:
         known = 0 <= value < len(field.enum)
         return b'"%b"' % field.enum[value].encode() if known else b"%d" % value
-    return (b"%d" if field.json_number else b'"%d"') % value
+    return b"%d" % value if field.json_number else b'"%d"' % value
 
 
 def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
     """Decode concatenated documents, ignoring unknown fields. Raises DecodeError."""
-    if sum(map(data.count, (b",", b"{", b"["))) > max_fields:
-        raise TooManyFields("the message has too many fields")
+    field_count = sum(map(data.count, (b",", b"{", b"[")))
     text = data.decode("utf-8-sig", "replace")
-    messages = []
+    messages: list[M] = []
     at = _skip_blanks(text, 0)
     while at < len(text):
+        if field_count + len(messages) > max_fields:  # a document may be a bare `null`
+            raise TooManyFields("the message has too many fields")
         try:
             document, at = _DECODER.raw_decode(text, at)
         except (ValueError, RecursionError) as error:
@@ -112,7 +114,7 @@ def _decode_message(message: Any, document: Any, depth_left: int) -> Any:
     values = schema_of(message).defaults.copy()
     for name, value in document.items():
         field = fields.get(name)
-        if field is None or value is None:
+        if field is None or value is None or (field.repeated and value == []):
             continue
         if not field.repeated:
             values[field.position] = _decode_value(field, value, depth_left)
@@ -133,6 +135,8 @@ def _decode_value(field: FieldSchema, value: Any, depth_left: int) -> Any:
         if type(value) is not (bool if kind == protobuf.BOOL else str):
             wanted = "true or false" if kind == protobuf.BOOL else "a string"
             raise DecodeError(f"field {field.name} must be {wanted}")
+        if type(value) is str and _SURROGATE.search(value):
+            raise DecodeError(f"field {field.name} is not valid Unicode")
         return value
     if value in field.enum:
         return field.enum.index(value)

@@ -26,7 +26,7 @@ from kvraft.server.http.header_blocks import (
     BlockError,
     encode_block,
 )
-from kvraft.server.http.limits import LINGER_TIMEOUT_S, MAX_BUFFERED_BODY_BYTES
+from kvraft.server.http.limits import LINGER_TIMEOUT_S, MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.response import NO_GRPC
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ MAX_STREAMS: Final = 8192  # per connection; generous, since each watch may hold
 MAX_RESETS_PER_S: Final = 2 * MAX_STREAMS  # a client may cancel all its calls, but not in a loop
 MAX_IDLE_FRAMES: Final = 1000  # pings, settings and empty frames per second without a response
 MAX_CONTINUATIONS: Final = 32  # of one header block; one is enough for the largest
+FULL_STALL_TIMEOUT_S: Final = 2  # of a stream, beyond the limit of unsent bytes: two sweeps
 MAX_FRAME_BYTES: Final = 16384  # the protocol's default, in both directions
 CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDATE from this size on
 CONNECTION_WINDOW_BYTES: Final = 16 << 20  # in flight; it is returned on arrival
@@ -58,10 +59,10 @@ _FRAME_HEADER: Final = Struct(">IBI")  # length and type; flags; stream
 _SETTING: Final = Struct(">HI")
 _FIXED_SIZES: Final = {PRIORITY: 5, RST_STREAM: 4, PING: 8, WINDOW_UPDATE: 4}
 _DRAIN_PING: Final = b"draining"
+_GRPC_TYPES: Final = (b"application/grpc", b"application/grpc+", b"application/grpc;")
+_STATUS_200: Final = b"\x88"  # an index into the static table
 
-GRPC_HEADERS: Final = b"\x88" + encode_block(
-    [(b"content-type", b"application/grpc")]
-)  # :status 200
+GRPC_HEADERS: Final = _STATUS_200 + encode_block([(b"content-type", b"application/grpc")])
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -260,8 +261,10 @@ class Http2Connection(asyncio.Protocol):
             self.drain()
         elif timeouts.evicts_idle:
             self.port.evictable.append(self)
+        is_full = self.port.unsent_bytes > MAX_UNSENT_BYTES
+        stall_s = FULL_STALL_TIMEOUT_S if is_full else timeouts.stall_s
         for stream in list(self._streams.values()):
-            if stream.queue and now_s - stream.progress_s > timeouts.stall_s:
+            if stream.queue and now_s - stream.progress_s > stall_s:
                 self._reset(stream, CANCEL)
             elif stream.handler is not None:
                 stream.handler.check_deadline(now_s)
@@ -359,6 +362,8 @@ class Http2Connection(asyncio.Protocol):
         misplaced = needs_connection if stream_id else kind == PRIORITY
         if kind == PUSH_PROMISE or misplaced:
             raise _ConnectionError(PROTOCOL_ERROR, f"a frame of type {kind} is not allowed here")
+        if kind == GOAWAY and len(payload) < 8:
+            raise _ConnectionError(FRAME_SIZE_ERROR, "a frame has the wrong size")
         if kind == SETTINGS:
             self._on_settings(flags, payload)
         elif kind == PING and not flags & ACK:
@@ -470,7 +475,7 @@ class Http2Connection(asyncio.Protocol):
             return
         self._streams[stream.id] = stream
         stream.input_ended = ended
-        is_grpc = headers.get(b"content-type", b"").startswith(b"application/grpc")
+        is_grpc = headers.get(b"content-type", b"")[:17] in _GRPC_TYPES
         if not (headers.get(b":method") and headers.get(b":path")):
             self._reset(stream, PROTOCOL_ERROR)
         elif not is_grpc or headers[b":method"] != b"POST":
@@ -490,8 +495,10 @@ class Http2Connection(asyncio.Protocol):
         stream = self._find(stream_id)
         data = _without_padding(flags, payload, 0)
         ended = bool(flags & END_STREAM)
-        if not data and (stream is None or not ended):
+        if not data and not ended:
             self._count_idle_frame()
+        elif not data and stream is None:
+            self._count_reset()  # a late half-close, which each stream may have
         self._credit_bytes += len(payload)
         if self._credit_bytes >= CONNECTION_WINDOW_BYTES // 4:
             self._send(WINDOW_UPDATE, 0, 0, _uint32(self._credit_bytes))
@@ -636,10 +643,16 @@ class Http2Connection(asyncio.Protocol):
         self._active_s = self.port.now_s
         if self.transport.is_closing():
             return
-        if self.transport.can_write_eof():
-            self.transport.write_eof()
-        else:
+        if not self.reads:
+            self.reads = True
+            self.transport.resume_reading()
+        if not self.transport.can_write_eof():
             self.transport.close()
+            return
+        try:
+            self.transport.write_eof()
+        except OSError:  # the client has closed already, as gRPC's does after a GOAWAY
+            self.transport.abort()
 
     def _stop_serving(self) -> None:
         self._closing = True

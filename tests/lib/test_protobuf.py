@@ -1,0 +1,185 @@
+"""The binary and JSON encodings of Protocol Buffers."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Annotated, NamedTuple
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvraft.lib import protobuf, protobuf_json
+from kvraft.lib.protobuf import DecodeError, Field, TooManyFields
+
+
+class Sample(NamedTuple):
+    signed: int = 0
+    id: Annotated[int, Field("ID", unsigned=True)] = 0
+    is_set: bool = False
+    data: bytes = b""
+    text: str = ""
+    colors: Annotated[Sequence[int], Field(enum=("RED", "BLUE"))] = ()
+    child: Sample | None = None
+    children: Sequence[Sample] = ()
+    small: Annotated[int, Field(number=64, json_number=True)] = 0
+
+
+def samples(inner):
+    def some(items):
+        return st.lists(items, max_size=3).map(lambda found: found or ())
+
+    return st.builds(
+        Sample,
+        st.integers(-(1 << 63), (1 << 63) - 1),
+        st.integers(0, (1 << 64) - 1),
+        st.booleans(),
+        st.binary(),
+        st.text(max_size=5),
+        some(st.integers(-1, 2)),
+        st.none() | inner,
+        some(inner),
+        st.integers(0, 9),
+    )
+
+
+SAMPLES = samples(samples(st.just(Sample())))
+
+
+def encoded(codec, message):
+    """Return the bytes, and the number of pauses."""
+    steps, pauses = codec.encode_in_slices(message), 0
+    try:
+        while True:
+            next(steps)
+            pauses += 1
+    except StopIteration as done:
+        return b"".join(done.value), pauses
+
+
+def from_binary(data, max_fields=1000):
+    return protobuf.decode(Sample, data, max_fields)
+
+
+def from_json(data, max_fields=1000):
+    return protobuf_json.decode_all(Sample, data, max_fields)
+
+
+@pytest.mark.parametrize(
+    ("message", "binary", "text"),
+    [
+        (Sample(), "", "{}"),
+        (Sample(-1, 300), "08ffffffffffffffffff01 10ac02", '{"signed":"-1","ID":"300"}'),
+        (Sample(is_set=True, data=b"\xff"), "1801 2201ff", '{"is_set":true,"data":"/w=="}'),
+        (Sample(text="é", small=7), "2a02c3a9 800407", '{"text":"\\u00e9","small":7}'),
+        (Sample(child=Sample()), "3a00", '{"child":{}}'),
+        (Sample(children=[Sample(), Sample()]), "4200 4200", '{"children":[{},{}]}'),
+    ],
+)
+def test_known_encodings(message, binary, text):
+    assert protobuf.encode(message) == bytes.fromhex(binary)
+    assert encoded(protobuf_json, message)[0] == text.encode()
+
+
+def test_other_forms_of_input():
+    unknown = "5001 59 0000000000000000 62 01ff 6d 00000000"
+    sent = bytes.fromhex(f"0801 32020001 {unknown} 3001 0802 1805")
+    assert from_binary(sent) == Sample(2, is_set=True, colors=[0, 1, 1])
+    text = b'\xef\xbb\xbf {"isSet":true,"ID":5,"colors":["BLUE",0],"child":null,"x":[{}]}\n'
+    assert from_json(text + b'{"data":"-_8"}null{"data":"+/\\n8="}') == [
+        Sample(id=5, is_set=True, colors=[1, 0]),
+        Sample(data=b"\xfb\xff"),
+        Sample(),
+        Sample(data=b"\xfb\xff"),
+    ]
+
+
+@pytest.mark.parametrize(
+    "data",
+    "08 0880 08ffffffffffffffffffff01 0000 0a00 2000 2202ff 2a01ff 3a010801 320180 5900 57".split(),
+)
+def test_invalid_binary_input(data):
+    with pytest.raises(DecodeError):
+        from_binary(bytes.fromhex(data))
+
+
+@pytest.mark.parametrize(
+    "text",
+    """{ [] 1 {}x {"signed":1.5} {"signed":true} {"signed":"9223372036854775808"} {"ID":-1}
+    {"is_set":1} {"data":"a"} {"data":"é"} {"data":1} {"text":1} {"text":"\\ud800"} {"colors":0}
+    {"colors":["GREEN"]} {"colors":[[]]} {"child":[]}""".split(),
+)
+def test_invalid_json_input(text):
+    with pytest.raises(DecodeError):
+        from_json(text.encode())
+
+
+def test_the_work_of_decoding_is_limited():
+    deep = Sample()
+    for _ in range(protobuf.MAX_DEPTH - 1):
+        deep = Sample(children=[deep])
+    too_deep = Sample(child=deep)
+    assert from_binary(protobuf.encode(deep)) == deep
+    assert from_json(encoded(protobuf_json, deep)[0]) == [deep]
+    for decode, data in (
+        (from_binary, protobuf.encode(too_deep)),
+        (from_binary, b"\x50\x00" * 1001),
+        (from_binary, b"\x32\xe8\x07" + bytes(1000)),
+        (from_json, encoded(protobuf_json, too_deep)[0]),
+        (from_json, b"{}" * 1001),
+        (from_json, b"null" * 1002),
+    ):
+        with pytest.raises(TooManyFields):
+            decode(data)
+    with pytest.raises(DecodeError):
+        from_json(b"[" * 100_000, 100_000)
+
+
+@pytest.mark.parametrize("codec", [protobuf, protobuf_json])
+def test_nested_lists_are_encoded_in_slices(codec):
+    message = Sample(1, child=Sample(children=[Sample(data=bytes(999))] * 200), small=2)
+    data, pauses = encoded(codec, message)
+    assert from_binary(data) == message if codec is protobuf else from_json(data) == [message]
+    assert pauses >= len(data) // (2 * protobuf.SLICE_BYTES)
+
+
+@given(SAMPLES)
+def test_round_trips(message):
+    binary = protobuf.encode(message)
+    assert encoded(protobuf, message)[0] == binary
+    assert from_binary(binary) == message
+    assert from_json(encoded(protobuf_json, message)[0] * 2) == [message, message]
+
+
+@given(SAMPLES, st.integers(0, 999), st.integers(0, 3), st.binary(max_size=12))
+def test_corrupt_input_is_decoded_or_rejected(message, position, removed, inserted):
+    for codec, decode in (
+        (protobuf, lambda data: [from_binary(data)]),
+        (protobuf_json, from_json),
+    ):
+        data = encoded(codec, message)[0]
+        at = position % (len(data) + 1)
+        try:
+            decoded = decode(data[:at] + inserted + data[at + removed :])
+        except DecodeError:
+            continue
+        assert [from_binary(protobuf.encode(each)) for each in decoded] == decoded
+
+
+NAMES = st.sampled_from([field.name for field in protobuf.schema_of(Sample).fields])
+SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text("AQ=-1é\ud800")
+VALUES = st.recursive(
+    SCALARS, lambda inner: st.lists(inner) | st.dictionaries(NAMES, inner), max_leaves=4
+)
+
+
+@given(NAMES, VALUES)
+def test_any_json_value_is_decoded_or_rejected(name, value):
+    decoded = []
+    with suppress(DecodeError):
+        decoded = from_json(json.dumps({name: value}).encode())
+    for message in decoded:
+        assert from_json(encoded(protobuf_json, message)[0]) == [message]
+        assert encoded(protobuf, message)[0] == protobuf.encode(message)

@@ -1,0 +1,62 @@
+"""Header blocks, compared with the `hpack` package."""
+
+import hpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvraft.server.http.header_blocks import (
+    CACHED_FIELDS,
+    EMPTY_TABLE,
+    MAX_HEADER_BYTES,
+    BlockDecoder,
+    BlockError,
+    encode_block,
+)
+
+TEXTS = st.sampled_from([b":path", b":method", b"POST", b"a", b"x" * 127, b"y" * 300]) | st.binary()
+FIELDS = st.lists(st.tuples(TEXTS, TEXTS), max_size=6)
+
+
+@given(st.lists(st.tuples(FIELDS, st.sampled_from([None, 0, 100]), st.booleans()), max_size=4))
+def test_blocks_are_decoded_while_the_table_size_changes(blocks):
+    encoder, decoder = hpack.Encoder(), BlockDecoder()
+    for fields, table_size, huffman in blocks:
+        if table_size is not None and table_size != encoder.header_table_size:
+            encoder.header_table_size = table_size
+        for _ in range(2):  # the second time from the table, or from the cache
+            assert decoder.decode(encoder.encode(fields, huffman)) == dict(fields)
+        assert hpack.Decoder().decode(encode_block(fields), raw=True) == fields
+
+
+@given(st.lists(st.binary(max_size=6) | FIELDS.map(encode_block), max_size=4).map(b"".join))
+def test_any_block_is_decoded_or_rejected_as_without_the_cache(block):
+    def outcome(*blocks):
+        try:
+            return list(map(BlockDecoder().decode, blocks))[-1]
+        except BlockError:
+            return None
+
+    assert outcome(EMPTY_TABLE, block) == outcome(EMPTY_TABLE + block)
+
+
+@pytest.mark.parametrize("first", [b"", EMPTY_TABLE])
+@pytest.mark.parametrize(
+    "block",
+    [b"\x82" * (MAX_HEADER_BYTES // 40), b"\x82\x20", b"\x80", b"\xbe", b"\x04\x7f", b"\xff" * 9],
+    ids=["too large", "late size", "index 0", "unknown index", "truncated", "long integer"],
+)
+def test_invalid_blocks(first, block):
+    decoder = BlockDecoder()
+    decoder.decode(first)
+    with pytest.raises(BlockError):
+        decoder.decode(block)
+
+
+def test_the_cache_is_limited():
+    decoder = BlockDecoder()
+    decoder.decode(EMPTY_TABLE)
+    for number in range(3 * CACHED_FIELDS):
+        decoder.decode(encode_block([(b"grpc-timeout", b"%dm" % number), (b"token", bytes(999))]))
+        assert len(decoder._cache) <= CACHED_FIELDS
+        assert all(name != b"token" for name, _ in decoder._cache.values())
