@@ -53,7 +53,7 @@ def test_tooz(member: Member, tmp_path: Path) -> None:
     # That test connects to port 1 instead of the server.
     arguments = ["--pyargs", "tooz.tests.test_coordination", "-k", "not connection_error_bad_host"]
     summary = run_suite(arguments, tmp_path, TOOZ_TEST_URL=f"etcd3+{member.client_url}")
-    assert summary.startswith("64 passed")
+    assert summary.startswith("65 passed")
 
 
 @pytest.mark.etcdctl
