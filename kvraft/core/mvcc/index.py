@@ -95,6 +95,10 @@ class KeyIndex:
         versions = self.versions(key)
         return None if versions is None else visible(versions, revision)
 
+    def live_count(self) -> int:
+        """Return the number of keys that are not deleted."""
+        return sum(page.live for page in self._pages)
+
     def spans(
         self, start: bytes, end: bytes | None, max_keys: int
     ) -> Iterator[tuple[Page, int, int]]:
@@ -155,13 +159,13 @@ class KeyIndex:
         ]
         self._bounds.insert(number + 1, page.keys[half])
 
-    def trim(self, key: bytes, revision: int) -> None:
-        """Drop the versions of a key that no read or watch at `revision` or later needs."""
+    def trim(self, key: bytes, revision: int) -> int:
+        """Drop and count the versions of a key that no read or watch from `revision` on needs."""
         number = bisect_right(self._bounds, key) - 1
         page = self._pages[number]
         at = bisect_left(page.keys, key)
         if at == len(page.keys) or page.keys[at] != key:
-            return
+            return 0
         versions = page.versions[at]
         if type(versions) is not list:
             versions = [versions]
@@ -175,6 +179,7 @@ class KeyIndex:
             del page.keys[at], page.versions[at]
             if number and not page.keys:
                 del self._pages[number], self._bounds[number]
+        return first
 
     def release_page(self) -> bool:
         """Free a page of an index that is no longer used; False if none was left."""

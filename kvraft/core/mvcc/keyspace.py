@@ -41,7 +41,7 @@ class KeySpace:
         self.oldest = compacted  # the history is still complete from this revision on
         self.index = KeyIndex()
         self.lease_keys: dict[int, KeySet] = {}
-        self.record_count = 0  # in the index; approximate while memory is being reclaimed
+        self.record_count = 0  # in the index
         self._history: list[KeyValue] = []
         self._head = 0  # records before this position are trimmed
         self._dropped = 0  # trimmed records that were removed from the list
@@ -163,12 +163,10 @@ class KeySpace:
                 self._finish_trim()
                 return False
             record = history[at]
-            self.index.trim(record.key, oldest)
+            self.record_count -= self.index.trim(record.key, oldest)
             if record.mod_revision < oldest:
                 history[at] = _TRIMMED
                 self._head = at + 1
-                if record.version != 1:  # it has replaced a version, or was a tombstone
-                    self.record_count -= 1 if record.version else 2
             self._trim_at = at + 1
         return True
 

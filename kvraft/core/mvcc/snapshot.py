@@ -3,6 +3,7 @@
     [0, revision, compacted revision, lease clock, [[member id, alarm], ...]]
     [1, [[deadline, id, TTL, epoch], ...]]                               leases, oldest first
     [2, [[key, create revision, mod revision, version, value, lease], ...]]
+    [3, number of leases and records]
 
 Records come in two runs: the keys that were last written before the compacted revision, in key
 order, then the history from that revision on. The sections depend on the applied log alone.
@@ -25,7 +26,7 @@ from kvraft.core.mvcc.store import MvccStore
 SECTION_ROWS: Final = 500  # restoring one takes about 2 ms
 SECTION_BYTES: Final = 1 << 20  # a section ends early at large values: 1 ms of copying
 
-HEADER, LEASES, RECORDS = range(3)
+HEADER, LEASES, RECORDS, END = range(4)
 _RECORD_TYPES: Final = [bytes, int, int, int, bytes, int]
 
 
@@ -52,8 +53,11 @@ class MvccView:
         yield self._header
         for start in range(0, len(self._leases), SECTION_ROWS):
             yield [LEASES, self._leases[start : start + SECTION_ROWS]]
+        count = len(self._leases)
         for records in _record_groups(self._keyspace, self._compacted, self._revision):
+            count += len(records)
             yield [RECORDS, records] if records else None
+        yield [END, count]
 
     def close(self) -> None:
         if self._keyspace is not None:
@@ -103,17 +107,26 @@ class MvccRestorer:
     """Builds a store from its sections. Corrupt ones may raise any exception."""
 
     def __init__(self, kind: int, revision: int, compacted: int, clock: Any, alarms: Any) -> None:
-        _require(kind == HEADER and 0 <= compacted <= revision)
+        _require(kind == HEADER and 0 <= compacted <= revision and revision > 0)
         leases = Leases(LeaseClock(*_integers(clock)))
         self.store = MvccStore(KeySpace(*_integers([revision, compacted])), leases)
         self.store.alarms = [AlarmMember(*_integers(alarm)) for alarm in alarms]
+        self.is_complete = False
         self._last_revision = 0
 
     def feed(self, kind: int, rows: Any) -> None:
-        _require(kind in (LEASES, RECORDS))
+        _require(kind in (LEASES, RECORDS, END) and not self.is_complete)
+        if kind == END:
+            leases, keyspace = self.store.leases.by_id, self.store.keyspace
+            _require(rows == len(leases) + keyspace.record_count)
+            _require(all(lease_id in leases for lease_id in keyspace.lease_keys))
+            self.is_complete = True
+            return
         for row in rows:
             if kind == LEASES:
-                self.store.leases.put(Lease(*_integers(row)))
+                lease = Lease(*_integers(row))
+                _require(lease.id not in self.store.leases.by_id)
+                self.store.leases.put(lease)
             else:
                 self._add_record(row)
 
@@ -123,6 +136,8 @@ class MvccRestorer:
         _require(
             bool(record.key) and self._last_revision <= record.mod_revision <= keyspace.revision
         )
+        # A deleted key on a lease could never be detached from it.
+        _require(record.version > 0 or record == KeyValue(record.key, 0, record.mod_revision))
         if record.mod_revision >= keyspace.compacted:
             self._last_revision = record.mod_revision
         keyspace.append(record)

@@ -216,6 +216,7 @@ class MvccStore:
 
     def take_over(self, old: MvccStore) -> None:
         """Free the store that this one replaces, once its readers have finished."""
+        old._unfinished = None  # it refers to `old`, and the server does not collect cycles
         self._replaced += [*old._replaced, old.keyspace]
 
     def reclaim(self) -> bool:

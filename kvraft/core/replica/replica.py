@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
     from kvraft.core.raft.entry import ConfChange
     from kvraft.core.store.machine import Machine
+    from kvraft.core.store.snapshot import SnapshotView
     from kvraft.core.store.store import Store
     from kvraft.lib.clock import Clock
 
@@ -199,6 +200,7 @@ class Replica:
 
         self.snapshot_index = core.applied  # the last entry of the newest snapshot
         self._snapshot_running = False  # a local snapshot is being written
+        self._snapshot_view: SnapshotView | None = None  # its view, once that is open
         self._incoming_snapshots: dict[SnapshotMeta, Store] = {}  # received, not installed yet
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
         self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time
@@ -552,12 +554,13 @@ class Replica:
     def begin_snapshot(self) -> SnapshotJob:
         """Open a frozen view of the store; its chunks may be read later."""
         self._snapshot_running = True
+        self._snapshot_view = view = self.store.snapshot()
         meta = SnapshotMeta(self.applied_index, self.applied_term, self.core.membership)
-        return SnapshotJob(meta, self.store.snapshot().chunks(store_limits.SNAPSHOT_CHUNK_NODES))
+        return SnapshotJob(meta, view.chunks(store_limits.SNAPSHOT_CHUNK_NODES))
 
     def snapshot_done(self, meta: SnapshotMeta) -> None:
         """Compact the log up to a durable snapshot, keeping a tail for slow followers."""
-        self._snapshot_running = False
+        self._end_snapshot()
         if meta.index <= self.snapshot_index:
             return  # a newer one was received from the leader meanwhile
         self.snapshot_index = meta.index
@@ -571,7 +574,13 @@ class Replica:
 
     def snapshot_failed(self) -> None:
         """Record that the snapshot could not be written; another one is due at once."""
+        self._end_snapshot()
+
+    def _end_snapshot(self) -> None:
         self._snapshot_running = False
+        if self._snapshot_view is not None:  # still open if no chunk was read; it holds garbage
+            self._snapshot_view.close()
+            self._snapshot_view = None
 
     # --- removal ---------------------------------------------------------------------------
 
@@ -700,7 +709,10 @@ class Replica:
         else:
             expiries = self._lease_expiries()
             since_ns = self.clock.monotonic_ns() - self._last_sync_ns
-            overdue = since_ns >= limits.SYNC_INTERVAL_MS * _NANOS_PER_MS
+            # The lease clock counts only from the first to the last stamp of a term. So a new
+            # leader stamps at once, then at doubling intervals: short terms must count too.
+            led_ns = self._last_sync_ns - self._leader_since_ns
+            overdue = since_ns >= min(led_ns, limits.SYNC_INTERVAL_MS * _NANOS_PER_MS)
             if not (expiries or (overdue and v3.leases.by_id)):
                 return
             self._append(expiries, timed=True)
@@ -898,8 +910,6 @@ class Replica:
         if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:
             # Ignore the outcome: the next leader tries again if this is still needed.
             self.propose(membership.version_record(self.settings.cluster_version), _ignore)
-        if self.store.v3 is not None:  # the lease clock runs from the first stamp of a term
-            self._last_sync_ns = 0
         self._v3_duty_index = 0
         self._maintain_v3()
 

@@ -265,7 +265,16 @@ def _event_node_row(node: EventNode | None) -> tuple[int, Any]:
 class Restorer:
     """Builds a store's state from the chunks of a snapshot, one short call per chunk."""
 
-    __slots__ = ("_row_count", "_events", "_last_kind", "_path", "_stack", "_state", "_v3")
+    __slots__ = (
+        "_row_count",
+        "_events",
+        "_format",
+        "_last_kind",
+        "_path",
+        "_stack",
+        "_state",
+        "_v3",
+    )
 
     def __init__(self) -> None:
         self._state = StoreState()
@@ -274,6 +283,7 @@ class Restorer:
         self._events: list[Any] = []
         self._stack = [self._state.root]
         self._path = [b""]
+        self._format = _FORMAT
         self._v3: MvccRestorer | None = None
 
     def feed(self, chunk: bytes) -> None:
@@ -314,6 +324,7 @@ class Restorer:
     def _read_header(self, version: Any, index: Any, now_ns: Any, counters: Any) -> None:
         if version not in (_FORMAT, _FORMAT_WITH_V3):
             raise CorruptSnapshot(f"snapshot format {version!r}; this version reads 1 and 2")
+        self._format = version
         _require_consistent(isinstance(counters, list) and len(counters) == len(LOGGED_COUNTERS))
         state = self._state
         state.index = _non_negative_int(index)
@@ -371,6 +382,7 @@ class Restorer:
         parts.append(part.encode() if type(part) is str else _require_bytes(part))
 
     def _read_v3(self, section: Any) -> None:
+        _require_consistent(self._format == _FORMAT_WITH_V3)
         if section is None:
             return
         if self._v3 is None:
@@ -384,6 +396,8 @@ class Restorer:
     def _read_end(self, count: Any) -> None:
         # Directories that were begun and not ended would show here as missing rows.
         _require_consistent(count == self._row_count and len(self._stack) == 1)
+        if self._format == _FORMAT_WITH_V3:
+            _require_consistent(self._v3 is not None and self._v3.is_complete)
         state = self._state
         _require_consistent(len(self._events) <= min(HISTORY_EVENTS, state.index))
         first = state.index - len(self._events) + 1

@@ -86,6 +86,7 @@ class Cluster:
     ) -> None:
         self.machines = dict(machines or {})
         self.clock = ManualClock()
+        self.incarnation = 100  # of the members that start next
         entries, hard_state = replica_builder.initial_entries(infos(count))
         recovered = Recovered(Identity(0, 9), hard_state, None, entries, [])
         self.replicas = {
@@ -213,7 +214,7 @@ class Cluster:
             replica_builder.raft_settings(number, ELECTION_TICKS),
             random.Random(number),
             self.clock,
-            100,
+            self.incarnation,
             recovered,
             store,
             self.machines.get(number),

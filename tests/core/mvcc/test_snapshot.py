@@ -1,0 +1,92 @@
+"""Corrupt v3 sections are rejected as such. `test_model` restores intact ones."""
+
+from __future__ import annotations
+
+import random
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from msgpack import packb, unpackb
+
+from kvraft.core.mvcc import messages as m
+from kvraft.core.mvcc.store import MvccStore
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.snapshot import PAUSE_CHUNK
+from kvraft.core.store.store import Store
+from tests.core.mvcc.drive import command, keys_of, with_empty_tree
+
+HEADER, V3_HEADER, LEASES, RECORDS, V3_END, END = range(6)
+
+
+def documents() -> list[Any]:
+    store = MvccStore()
+    command(store, grant=m.LeaseGrantRequest(5, 1))
+    for key in (b"a", b"b", b"c"):
+        command(store, put=m.PutRequest(key, b"v", 1))
+    command(store, delete_range=m.DeleteRangeRequest(b"b"))
+    command(store, compaction=m.CompactionRequest(4))
+    command(store, alarm=m.AlarmRequest(m.ALARM_ACTIVATE, 7, m.NOSPACE))
+    found = [unpackb(chunk) for chunk in with_empty_tree(store).snapshot().chunks(10)]
+    assert len(found) == END + 1
+    return found
+
+
+def changed(path: tuple[int, ...], value: Any) -> list[bytes]:
+    found = parent = documents()
+    for position in path[:-1]:
+        parent = parent[position]
+    parent[path[-1]] = value
+    return [packb(document) for document in found]
+
+
+def test_pauses_are_skipped() -> None:
+    chunks = [packb(document) for document in documents()]
+    paused = [*chunks[:RECORDS], PAUSE_CHUNK, *chunks[RECORDS:]]
+    assert list(Store.restore(paused).snapshot().chunks(10)) == chunks
+
+
+@pytest.mark.parametrize("first", range(V3_HEADER, END))
+def test_missing_and_repeated_sections_are_rejected(first: int) -> None:
+    chunks = [packb(document) for document in documents()]
+    variants = [chunks[:first] + chunks[end:] for end in range(first + 1, END + 1)]
+    for variant in [*variants, chunks[: first + 1] + chunks[first:]]:
+        with pytest.raises(CorruptSnapshot):
+            Store.restore(variant)
+
+
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [
+        pytest.param((HEADER, 1), 1, id="v3 data in format 1"),
+        pytest.param((HEADER, 1), 3, id="a later format"),
+        pytest.param((V3_HEADER, 1, 1), 4, id="a record beyond the revision"),
+        pytest.param((V3_HEADER, 1, 2), 6, id="compacted beyond the revision"),
+        pytest.param((LEASES, 1, 1, 0, 1), 2, id="a key without its lease"),
+        pytest.param((RECORDS, 1, 1, 0, 0), b"", id="an empty key"),
+        pytest.param((RECORDS, 1, 1, 0, 2), 5, id="history out of order"),
+        pytest.param((RECORDS, 1, 1, -1, 5), 1, id="a tombstone with a lease"),
+    ],
+)
+def test_inconsistent_sections_are_rejected(path: tuple[int, ...], value: Any) -> None:
+    with pytest.raises(CorruptSnapshot):
+        Store.restore(changed(path, value))
+
+
+def test_a_changed_field_is_rejected_or_leaves_a_store_that_works(seed: int) -> None:
+    rng, intact = random.Random(seed), documents()
+    for _ in range(400):
+        path = [rng.randrange(V3_HEADER, END)]
+        part = intact[path[0]]
+        while isinstance(part, list) and rng.random() < 0.95:
+            path.append(rng.randrange(len(part)))
+            part = part[path[-1]]
+        value = rng.choice([None, -1, 0, 1, 3, 5, 2**63, 1.5, "text", b"", b"a", b"b", [], [[]]])
+        with suppress(CorruptSnapshot):
+            store: Any = Store.restore(changed(tuple(path), value))
+            keys_of(store.v3)
+            command(store.v3, revoke=m.LeaseRef(1))
+            command(store.v3, compaction=m.CompactionRequest(store.v3.keyspace.revision))
+            for _ in range(3):
+                store.reclaim(1)
+            store.digest()

@@ -1,0 +1,83 @@
+"""Ids, rejections and progress of watches. `test_model` checks their events."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kvraft.core.mvcc import messages as m
+from kvraft.core.mvcc.slices import finish
+from kvraft.core.mvcc.store import MvccStore
+from kvraft.core.mvcc.watch import MAX_WATCH_KEY_BYTES, NO_WATCH, WatchHub, WatchSession
+from tests.core.mvcc.drive import command
+
+
+class Watched:
+    def __init__(self) -> None:
+        self.store = store = MvccStore()
+        self.hub = WatchHub(lambda: store.keyspace)
+        self.session = WatchSession(self.hub, lambda: None, 1 << 20)
+
+    def create(self, *interval: bytes, **more: Any) -> m.WatchResponse:
+        return self.session.handle(m.WatchRequest(m.WatchCreateRequest(*interval, **more)))[-1]
+
+    def responses(self) -> list[m.WatchResponse]:
+        found = []
+        while self.session.has_work():
+            found += finish(self.session.next_responses())
+        return found
+
+
+@pytest.fixture
+def watched() -> Watched:
+    return Watched()
+
+
+def test_automatic_ids_skip_those_in_use_and_rejections_take_none(watched: Watched) -> None:
+    assert [watched.create(b"a", watch_id=n).watch_id for n in (1, 0, 0)] == [1, 0, 2]
+    for response, reason in [
+        (watched.create(b"a", b"a"), "range is empty"),
+        (watched.create(b"a", watch_id=2), "duplicate watch ID"),
+        (watched.create(b"a", b"b" * MAX_WATCH_KEY_BYTES), "too many watchers"),
+    ]:
+        assert (response.watch_id, response.created, response.canceled) == (NO_WATCH, True, True)
+        assert reason in response.cancel_reason
+    assert watched.create(b"a").watch_id == 3
+
+
+def test_requested_progress_waits_for_the_events_before_it(watched: Watched) -> None:
+    watched.create(b"a")
+    command(watched.store, put=m.PutRequest(b"a"))
+    watched.session.handle(m.WatchRequest(progress_request=m.EmptyRequest()))
+    assert watched.responses() == []
+    finish(watched.hub.dispatch())
+    events, progress = watched.responses()
+    assert (len(events.events), progress) == (1, m.WatchResponse(m.header_at(2), NO_WATCH))
+
+
+def test_only_idle_watchers_that_asked_are_notified(watched: Watched) -> None:
+    for key, start in ((b"busy", 0), (b"idle", 0), (b"idle", 9)):
+        watched.create(key, start_revision=start, progress_notify=True)
+    watched.create(b"idle")
+    command(watched.store, put=m.PutRequest(b"busy"))
+    finish(watched.hub.dispatch())
+    watched.responses()
+    for expected in ([1], [0, 1]):
+        assert [each.watch_id for each in watched.session.progress_notifications()] == expected
+
+
+@pytest.mark.parametrize(("reclaims", "events", "compacted"), [(1, 2, 0), (2, 0, 3)])
+def test_a_compaction_cancels_only_a_watcher_that_stays_behind(
+    watched: Watched, reclaims: int, events: int, compacted: int
+) -> None:
+    watched.create(b"a")
+    for _ in range(2):
+        command(watched.store, put=m.PutRequest(b"a"))
+    command(watched.store, compaction=m.CompactionRequest(3))
+    for _ in range(reclaims):
+        watched.store.reclaim()
+    finish(watched.hub.dispatch())
+    (response,) = watched.responses()
+    assert (len(response.events), response.compact_revision) == (events, compacted)
+    assert watched.create(b"a", start_revision=2).compact_revision == 3

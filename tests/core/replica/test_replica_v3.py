@@ -1,0 +1,179 @@
+"""The v3 store in a replica: when it is enabled, entries in slices, and lease expiry."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kvraft.core.auth.model import SWITCH
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc import messages as m
+from kvraft.core.raft.core import Role
+from kvraft.core.raft.entry import HardState
+from kvraft.core.replica.replica import Replica
+from kvraft.core.storage import Identity, Recovered
+from kvraft.core.store.request import Op, Request, op_of
+from kvraft.core.store.store import Store
+from tests.core.mvcc.drive import encode, keys_of, plain
+from tests.core.replica.replicas import Cluster, Completion, led_by_one
+
+KEYS = 600  # deleting them takes several slices
+TTL_TICKS = 30
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    """Member 1 leads. There are KEYS keys on lease 1, which was granted just now."""
+    cluster = led_by_one(enable_v3=True)
+    submit(cluster, 1, grant=m.LeaseGrantRequest(TTL_TICKS // 10, 1))
+    puts = [m.RequestOp(None, m.PutRequest(b"%04d" % n, b"", 1)) for n in range(KEYS)]
+    submit(cluster, 1, txn=m.TxnRequest(success=puts))
+    cluster.settle()
+    return cluster
+
+
+def submit(cluster: Cluster, number: int, **request: Any) -> Completion:
+    done = Completion()
+    timed = "grant" in request or "keep_alive" in request
+    cluster[number].submit_v3(encode(**request), done, timed=timed)
+    return done
+
+
+def count(cluster: Cluster, number: int) -> int:
+    return len(keys_of(cluster[number].store.v3))
+
+
+def restart(cluster: Cluster, number: int, *, enable_v3: bool) -> None:
+    old = cluster[number]
+    old.settings = old.settings._replace(enable_v3=enable_v3)
+    old.store = Store.restore(old.store.snapshot().chunks(100))
+    cluster.incarnation += 1
+    cluster.restart(number)
+    cluster.tick(3)
+
+
+def assert_equal(cluster: Cluster) -> None:
+    cluster.tick()
+    assert len({replica.store.digest() for replica in cluster.replicas.values()}) == 1
+
+
+def test_v3_takes_effect_once_all_members_have_it() -> None:
+    cluster = led_by_one()
+    assert not any(b"v3" in record for record in cluster[1].store.records().values())
+    for number, has_flag, lacking in [(3, True, [1, 2]), (3, False, [1, 2, 3]), (2, True, [1, 3])]:
+        restart(cluster, number, enable_v3=has_flag)
+        assert cluster[1].members_without_v3() == lacking
+    cluster[1].transfer_leadership(2)
+    cluster.settle()
+    restart(cluster, 1, enable_v3=True)
+    assert cluster[2].core.role is Role.LEADER
+    assert Op.V3 not in {op_of(entry.data) for entry in cluster[2].core.log.entries}
+    assert cluster[2].store.v3 is None
+    restart(cluster, 3, enable_v3=True)
+    assert [count(cluster, number) for number in (1, 2, 3)] == [0, 0, 0]
+
+
+def test_a_member_without_the_flag_keeps_applies_and_expires_v3_data(cluster: Cluster) -> None:
+    restart(cluster, 2, enable_v3=False)
+    submit(cluster, 3, put=m.PutRequest(b"new"))
+    cluster[1].transfer_leadership(2)
+    cluster.tick()
+    assert (cluster[2].core.role, count(cluster, 2)) == (Role.LEADER, KEYS + 1)
+    cluster.tick(TTL_TICKS + 11)
+    assert keys_of(cluster[2].store.v3) == [b"new"]
+    assert_equal(cluster)
+
+
+@pytest.mark.parametrize("event", ["nothing", "leader change", "snapshot", "restart"])
+def test_an_entry_in_slices_is_atomic_and_precedes_later_work(cluster: Cluster, event: str) -> None:
+    slow, before = cluster[3], cluster[3].store.digest()
+    slow.apply = lambda _: None  # from here on, the test applies the slices
+    deleted = submit(cluster, 3, delete_range=m.DeleteRangeRequest(b"\0", b"\0", prev_kv=True))
+    written = cluster.put(3, b"/v2")
+    cluster.settle()
+    slow.core.redeliver()
+    for _ in range(2):
+        Replica.apply(slow, slow.take_work().committed)
+    read = cluster.read(3)
+    if event == "leader change":
+        cluster[1].transfer_leadership(2)
+    cluster.settle()
+    assert slow.store.v3.keyspace.record_count > KEYS
+    assert (count(cluster, 3), slow.store.digest()) == (KEYS, before)
+    assert deleted.outcomes + written.outcomes + read.outcomes == []
+
+    if event == "snapshot":
+        cluster.isolate(3)
+        submit(cluster, 1, compaction=m.CompactionRequest(3))
+        cluster.settle()
+        job = cluster[1].begin_snapshot()
+        cluster.snapshots[job.meta.index] = Store.restore(job.chunks)
+        cluster[1].snapshot_done(job.meta)
+        cluster.heal()
+        cluster.tick(3)
+        assert not deleted.unavailable.definite
+    del slow.apply
+    slow.core.redeliver()
+    if event == "restart":
+        meta, chunks = slow.begin_snapshot()
+        state = HardState(slow.core.term, slow.core.vote, slow.core.commit)
+        entries = slow.core.log.slice(meta.index + 1, slow.core.log.last)
+        recovered = Recovered(Identity(0, 9), state, meta, entries, [])
+        cluster.replicas[3] = cluster._build(3, slow.settings, recovered, Store.restore(chunks))
+    assert_equal(cluster)
+    assert (count(cluster, 3), cluster.value(3, b"/v2")) == (0, b"v")
+    if event in ("nothing", "leader change"):
+        assert len(deleted.outcome.result.prev_kvs) == KEYS
+        assert (read.outcome, written.outcome.node.value) == (None, b"v")
+
+
+def test_only_expiry_and_compaction_are_applied_while_v2_auth_is_on(cluster: Cluster) -> None:
+    cluster[1].propose(Request.put_record(SWITCH, b"true"), Completion())
+    cluster.settle()
+    rejected = [
+        submit(cluster, 2, put=m.PutRequest(b"k")),
+        submit(cluster, 2, keep_alive=m.LeaseRef(1)),
+    ]
+    submit(cluster, 1, compaction=m.CompactionRequest(2))
+    cluster.tick(TTL_TICKS)
+    assert {plain(done.outcome.result) for done in rejected} == {errors.V2_AUTH_ENABLED[1]}
+    assert (count(cluster, 2), cluster[2].store.v3.keyspace.compacted) == (0, 2)
+
+
+def test_a_lease_expires_on_the_tick_of_its_last_renewal_plus_ttl(cluster: Cluster) -> None:
+    cluster.tick(TTL_TICKS - 2)
+    submit(cluster, 2, keep_alive=m.LeaseRef(1))
+    cluster.tick(TTL_TICKS - 1)
+    assert count(cluster, 3) == KEYS
+    cluster.tick()
+    assert count(cluster, 3) == 0
+
+
+def test_time_without_a_quorum_does_not_count_against_a_lease(cluster: Cluster) -> None:
+    cluster.tick(TTL_TICKS - 6)
+    cluster.drop = lambda _: True
+    cluster.tick(3 * TTL_TICKS)
+    cluster.heal()
+    cluster.elect(1)
+    cluster.tick(TTL_TICKS)
+    assert count(cluster, 1) == KEYS
+    cluster.tick(11)
+    assert count(cluster, 1) == 0
+
+
+@pytest.mark.parametrize("term_ticks", [1, 4, 12])
+def test_frequent_elections_keep_no_lease_alive(cluster: Cluster, term_ticks: int) -> None:
+    for term in range(3 * TTL_TICKS // term_ticks + 3):
+        assert term * term_ticks > TTL_TICKS or cluster[1].store.v3.leases.by_id
+        cluster[1 + term % 2].transfer_leadership(2 - term % 2)
+        cluster.tick(term_ticks)
+        assert cluster[2 - term % 2].core.role is Role.LEADER
+    assert count(cluster, 3) == 0
+
+
+def test_a_snapshot_that_fails_before_its_first_chunk_keeps_no_history(cluster: Cluster) -> None:
+    """As when the disk is too full to create its file."""
+    cluster[1].begin_snapshot()
+    cluster[1].snapshot_failed()
+    assert not cluster[1].store.v3.keyspace.is_pinned()
