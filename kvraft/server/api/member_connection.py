@@ -444,6 +444,9 @@ class MemberConnection(ForwardingConnection):
         self._kind = kind
         self._received_counts[kind] += 1
 
+    def exempt_from_timing(self) -> None:
+        self._kind = WATCH
+
     def _count_response(self, status: int, client_s: float = 0.0) -> None:
         kind = self._kind
         if status < 400 or kind >= OTHER:

@@ -87,7 +87,7 @@ _HEADER_KINDS: Final = {
     for name in names
     for spelling in (name, b"-".join(part.capitalize() for part in name.split(b"-")))
 }
-_NO_PARSER: Final = HttpRequestParser(object())  # for closed connections
+_NO_PARSER: Final = HttpRequestParser(object())  # for connections that are not open
 _CARRIAGE_RETURN: Final = ord("\r")
 
 
@@ -159,7 +159,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         super().__init__(port)
         self._budget = port.budget
         self._known_hosts = port.guards.known_hosts
-        self._set_parser(HttpRequestParser(self))
+        self._set_parser(_NO_PARSER)
         # The request being received.
         self._receiving_request = False  # a request has begun and is not complete
         self._request_started_s = self._last_activity_s = port.now_s
@@ -203,6 +203,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start serving, unless there are too many connections."""
         self.transport = cast(asyncio.Transport, transport)
+        # Only now: after a failed TLS handshake, no `connection_lost` would break this cycle.
+        self._set_parser(HttpRequestParser(self))
         port = self.port
         self._last_activity_s = port.now_s
         port.connections.add(self)

@@ -112,6 +112,13 @@ class Exchange:
                 return value
         return None
 
+    def is_half_closed(self) -> bool:
+        """Whether the client has ended its input; a later disconnection would go unnoticed."""
+        return self._input_ended
+
+    def exempt_from_timing(self) -> None:
+        """Hook for metrics: the request may wait indefinitely, so it is never a slow one."""
+
     def _finish(self) -> None:
         """Called when the response is complete; the connection then serves the next request."""
         raise NotImplementedError

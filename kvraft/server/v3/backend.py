@@ -28,9 +28,7 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.member import Member
 
-MESSAGE_OVERHEAD_BYTES: Final = (
-    512 << 10
-)  # a message may exceed a write's limit by this, as in etcd
+MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # a message may exceed a write's limit by it, as in etcd
 MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a full transaction has about 2,500
 FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-txn-ops is raised
 MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections import deque
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
@@ -56,8 +57,19 @@ class GatewayCall(Call):
         self._queued_bytes = 0
         self._has_sent_headers = False
         self._is_complete = False  # the response ends after the queue
+        self._paused_since_s = 0.0  # 0 while the client reads
+        self._client_s = 0.0  # how long it did not, for the log of slow requests
         calls.add(self)
         exchange.defer_response(self)
+
+    def start(self) -> None:
+        if self.is_open_ended:
+            if self._exchange.is_half_closed():  # while this request was queued
+                self.abandon()
+                self._exchange.abort_response()
+                return
+            self._exchange.exempt_from_timing()
+        super().start()
 
     def _take_request(self) -> Any:
         if self._requests is None:
@@ -112,6 +124,9 @@ class GatewayCall(Call):
         exchange, budget = self._exchange, self.backend.port.budget
         if self not in self._calls or not self._has_sent_headers:
             return
+        if self._paused_since_s:
+            self._client_s += monotonic() - self._paused_since_s
+            self._paused_since_s = 0.0
         while self._queue and not exchange.paused:
             chunk = self._queue.popleft()
             self._count_queued(-len(chunk))
@@ -123,8 +138,10 @@ class GatewayCall(Call):
                 return
         if self._is_complete and not self._queue:
             self._release()
-            exchange.end_stream()
+            exchange.end_stream(self._client_s)
         else:
+            if exchange.paused:
+                self._paused_since_s = monotonic()
             self.wake()
 
     def abandon(self) -> None:

@@ -1,0 +1,194 @@
+"""The JSON gateway of a real member, byte for byte."""
+
+import asyncio
+import json
+from base64 import b64encode
+
+import pytest
+import pytest_asyncio
+
+from kvraft.core.mvcc import errors
+from kvraft.lib.http.guards import Guards
+from kvraft.server.v3.gateway import MAX_CHUNK_BYTES
+from tests.server.http.frames import Transport
+from tests.server.v3.transports import without_leaks
+from tests.support.loops import until
+from tests.support.raw_http import parse_response, parse_responses, request
+
+pytestmark = pytest.mark.asyncio
+
+
+def post(path, body=b"", *headers, **options):
+    return request(b"POST", b"/v3/" + path, body, *headers, **options)
+
+
+def put(value, key=b"k"):
+    return post(b"kv/put", b'{"key":"%b","value":"%b"}' % (b64encode(key), b64encode(value)))
+
+
+GET = post(b"kv/range", b'{"key":"aw=="}')
+GET_ALL = post(b"kv/range", b'{"key":"AA==","range_end":"AA=="}')
+WATCH = post(b"watch", b'{"create_request":{"key":"aw=="}}')
+LOCK = post(b"lock/lock", b'{"name":"bA=="}')
+
+
+class Client(Transport):
+    """Stops reading after each write while `is_slow`."""
+
+    is_slow = False
+
+    def write(self, data):
+        super().write(data)
+        if self.is_slow and not self.protocol.paused:
+            self.unsent = len(data)
+            self.protocol.pause_writing()
+
+    def catch_up(self):
+        self.is_slow = False
+        self.protocol.resume_writing()
+
+    async def responses(self, sent=b""):
+        if sent:
+            self.protocol.data_received(sent)
+        await until(lambda: self.sent and self.protocol.is_evictable() or self.closed)
+        received, self.sent = bytes(self.sent), bytearray()
+        return parse_responses(received)
+
+    async def request(self, sent):
+        (response,) = await self.responses(sent)
+        return response
+
+    async def watch(self, sent=WATCH):
+        self.protocol.data_received(sent)
+        await until(lambda: b'"created":true' in self.sent)
+
+
+@pytest_asyncio.fixture
+async def server(tmp_path):
+    async with without_leaks(tmp_path) as server:
+        yield server
+
+
+async def test_pipelined_requests_are_served_in_order(server):
+    renewals = post(b"lease/keepalive", b'{"ID":1} {"ID":"2"}')
+    sent = [put(b"1"), renewals, post(b"kv/put"), GET.replace(b"v3", b"v3beta")]
+    sent += [post(b"kv/nothing"), request(b"GET", b"/v3/kv/range"), GET.replace(b"v3", b"v3alpha")]
+    responses = await server.connect(Client).responses(b"".join(sent))
+    assert [response.status for response in responses] == [200, 200, 400, 200, 404, 405, 404]
+    lines = responses[1].body.splitlines()
+    assert [json.loads(line)["result"]["ID"] for line in lines] == ["1", "2"]
+    message = errors.EMPTY_KEY[1]
+    assert responses[2].document == {"error": message, "message": message, "code": 3}
+    assert responses[3].document["kvs"][0]["value"] == "MQ=="
+
+
+async def test_invalid_bodies(server):
+    client = server.connect(Client)
+    for sent, status, text in [
+        (post(b"kv/put", b"{"), 400, "invalid JSON"),
+        (post(b"watch", b'{"create_request":1}'), 400, "must be a JSON object"),
+        (post(b"lease/keepalive", b"null" * 16_002), 400, "too many operations"),
+        (put(bytes(1_600_000)), 400, "request is too large"),
+        (put(bytes(2_200_000)), 429, "larger than max"),
+        (post(b"kv/put", bytes(server.port.max_body_bytes + 1)), 429, "larger than max"),
+    ]:
+        response = await client.request(sent)
+        assert (response.status, text in response.document["message"]) == (status, True)
+        await server.released()
+
+
+async def test_foreign_hosts_and_origins_are_rejected(server):
+    server.port.guards = Guards(["member.test"])
+    client = server.connect(Client)
+    for host, origin, status in [
+        (b"member.test", b"http://member.test", 200),
+        (b"member.test", b"http://other.test", 403),
+        (b"other.test", b"http://other.test", 403),
+    ]:
+        sent = post(b"maintenance/status", b"", b"Origin: " + origin, host=b"Host: %b\r\n" % host)
+        assert (await client.request(sent)).status == status
+
+
+async def test_http_1_0_has_no_chunks(server):
+    watcher, writer = server.connect(Client), server.connect(Client)
+    await watcher.watch(WATCH.replace(b"HTTP/1.1", b"HTTP/1.0"))
+    assert (await writer.request(put(b"1").replace(b"HTTP/1.1", b"HTTP/1.0"))).status == 200
+    assert writer.closed
+    await until(lambda: b"events" in watcher.sent)
+    lines = watcher.sent.partition(b"\r\n\r\n")[2].splitlines()
+    assert ["events" in json.loads(line)["result"] for line in lines] == [False, True]
+
+
+async def test_a_half_close_ends_only_open_ended_calls(server):
+    watcher = server.connect(Client)
+    await watcher.watch()
+    assert not watcher.protocol.eof_received()
+    watcher.hang_up()
+    for queued in (b"", WATCH, LOCK):
+        client = server.connect(Client)
+        await server.backend.wait_for_turn()
+        client.protocol.data_received(put(b"1") + queued)
+        assert client.protocol.eof_received()
+        assert [response.status for response in await client.responses()] == [200]
+        await server.released()
+
+
+async def test_clients_may_disconnect_at_any_step(server):
+    await server.connect(Client).request(put(bytes(100_000)))
+    for iterations in (0, 1, 2, 3, 5, 8, 40):
+        clients = []
+        for sent in (put(b"1", b"other"), GET + GET, WATCH + GET, LOCK, LOCK, GET[:-1]):
+            clients.append(server.connect(Client))
+            clients[-1].is_slow = True
+            clients[-1].protocol.data_received(sent)
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        for client in clients:
+            client.hang_up()
+        await server.released()
+
+
+async def test_a_slow_watcher_misses_nothing_and_is_told_of_a_stop(server):
+    watcher, writer = server.connect(Client), server.connect(Client)
+    await watcher.watch()
+    watcher.is_slow = True
+    for _ in range(4):
+        await writer.request(put(bytes(30_000)))
+        await until(lambda: server.port.unsent_bytes)
+    assert server.port.unsent_bytes < 41_000
+    watcher.catch_up()
+    await until(lambda: watcher.sent.count(b"mod_revision") == 4)
+    watcher.protocol.drain()
+    assert watcher.closed
+    lines = parse_response(bytes(watcher.sent)).body.splitlines(keepends=True)
+    assert all(b"%x\r\n%b\r\n" % (len(line), line) in watcher.sent for line in lines)
+    stopped = {"grpc_code": 14, "http_code": 503, "message": errors.STOPPED[1], "code": 14}
+    assert json.loads(lines[-1]) == {"error": stopped}
+
+
+async def test_a_large_response_waits_for_its_reader(server):
+    reader, leaver = server.connect(Client), server.connect(Client)
+    for key in (b"a", b"b", b"c"):
+        await reader.request(put(bytes(MAX_CHUNK_BYTES // 3), key))
+    for client in reader, leaver:
+        client.is_slow = True
+        client.protocol.data_received(GET_ALL)
+    await until(lambda: server.port.unsent_bytes > 2 * MAX_CHUNK_BYTES)
+    leaver.hang_up()
+    assert len(reader.sent) < MAX_CHUNK_BYTES
+    (call,) = server.member.running.v3._gateway_calls
+    reader.catch_up()
+    (response,) = await reader.responses()
+    assert call._client_s > 0  # a slow request is then blamed on the client
+    assert [len(kv["value"]) for kv in response.document["kvs"]] == [1864136] * 3
+
+
+async def test_open_ended_calls_are_not_slow_requests(server, caplog):
+    server.port.slow.limit_s = 0.0
+    client = server.connect(Client)
+    await client.request(LOCK)
+    await client.request(GET)
+    await client.watch()
+    client.protocol.drain()
+    slow = [line.split()[3] for line in caplog.messages if line.startswith("slow request")]
+    assert slow == ["/v3/kv/range"]

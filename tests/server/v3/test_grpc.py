@@ -1,0 +1,216 @@
+"""gRPC calls of a real member, frame by frame."""
+
+import asyncio
+from urllib.parse import unquote
+
+import pytest
+import pytest_asyncio
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc import messages as mvcc
+from kvraft.lib import protobuf
+from kvraft.server.http import http2 as h2
+from kvraft.server.http.limits import MAX_UNSENT_BYTES
+from kvraft.server.v3.backend import MAX_LONG_JOBS
+from kvraft.server.v3.call import MAX_CALLS
+from kvraft.server.v3.messages import CampaignRequest
+from tests.server.http import frames
+from tests.server.v3.transports import without_leaks
+from tests.support.loops import until
+
+pytestmark = pytest.mark.asyncio
+
+PUT, RANGE, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "Txn"))
+WATCH, KEEP_ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
+LOCK = "/v3lockpb.Lock/Lock"
+OK = 0, ""
+
+
+def framed(message):
+    payload = message if isinstance(message, bytes) else protobuf.encode(message)
+    return b"\0" + len(payload).to_bytes(4) + payload
+
+
+GET = framed(mvcc.RangeRequest(b"k"))
+CREATE = framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(b"k")))
+
+
+class Client(frames.Client):
+    def __init__(self, port):
+        super().__init__(port)
+        self._last_stream = -1
+        self._received = self.send(h2.PREFACE, frames.Frame(h2.SETTINGS))
+        self.send_only(frames.initial_window(1 << 30), frames.window_update(0, 1 << 30))
+
+    def send_only(self, *sent):
+        self._received += self.send(*sent)
+
+    def open(self, path, body, flags=h2.END_STREAM, **fields):
+        self._last_stream = stream = self._last_stream + 2
+        self.send_only(frames.headers(stream, path, **fields), *frames.data(stream, body, flags))
+        return stream
+
+    def payloads(self, stream, kind):
+        self.send_only()
+        return [one.payload for one in self._received if (one.stream, one.kind) == (stream, kind)]
+
+    def messages(self, stream, message):
+        rest, found = b"".join(self.payloads(stream, h2.DATA)), []
+        while len(rest) >= (end := 5 + int.from_bytes(rest[1:5])):
+            found.append(protobuf.decode(message, rest[5:end], 10_000))
+            rest = rest[end:]
+        return found
+
+    async def status(self, stream):
+        await until(lambda: any("grpc-status" in one for one in self.payloads(stream, h2.HEADERS)))
+        blocks = self.payloads(stream, h2.HEADERS)
+        assert (blocks[0][":status"], blocks[0]["content-type"]) == ("200", "application/grpc")
+        assert len(blocks) == 1 + bool(self.payloads(stream, h2.DATA))
+        return int(blocks[-1]["grpc-status"]), unquote(blocks[-1].get("grpc-message", ""))
+
+    async def put(self, value):
+        assert await self.status(self.open(PUT, framed(mvcc.PutRequest(b"k", value)))) == OK
+
+
+@pytest_asyncio.fixture
+async def server(tmp_path):
+    async with without_leaks(tmp_path) as server:
+        yield server
+
+
+async def test_invalid_calls(server):
+    client = server.connect(Client)
+    too_large = "grpc: received message larger than max (2097153 vs. 2097152)"
+    for path, body, flags, expected in [
+        ("/a.B/C", GET, 0, (12, "unknown method /a.B/C")),
+        (RANGE, b"\1" + GET[1:], 0, (12, "grpc: compressed messages are not supported")),
+        (PUT, b"\0" + (2097153).to_bytes(4), 0, (8, too_large)),
+        (WATCH, CREATE + b"\0" + (2097153).to_bytes(4), 0, (8, too_large)),
+        (PUT, framed(mvcc.PutRequest(b"k", bytes(2097152 - 7))), 1, errors.REQUEST_TOO_LARGE),
+        (RANGE, GET[:-1], 1, (13, "grpc: the last message is truncated")),
+        (RANGE, b"", 1, (3, "the call has no request message")),
+        (RANGE, framed(b"\0"), 1, (3, "cannot decode the request: illegal field number 0")),
+        (RANGE, framed(b""), 1, errors.EMPTY_KEY),
+        (RANGE, framed(mvcc.RangeRequest(b"k", revision=9)), 1, errors.FUTURE_REVISION),
+        (PUT, framed(mvcc.PutRequest(b"k", lease=9)), 1, errors.LEASE_NOT_FOUND),
+        (TXN, framed(b"\x0a\0" * 8001), 1, errors.TOO_MANY_OPS),
+    ]:
+        assert await client.status(client.open(path, body, flags)) == expected
+        await server.released()
+
+
+async def test_messages_are_independent_of_frames(server):
+    client = server.connect(Client)
+    body = b"".join(framed(mvcc.LeaseRef(number)) for number in (1, 2, 3))
+    stream = client.open(KEEP_ALIVE, body[:16], 0)
+    await until(lambda: len(client.messages(stream, mvcc.LeaseResponse)) == 2)
+    for byte in body[16:]:
+        client.send_only(*frames.data(stream, bytes([byte])))
+        await asyncio.sleep(0)
+    client.send_only(*frames.data(stream, b"", h2.END_STREAM))
+    assert await client.status(stream) == OK
+    assert [each.id for each in client.messages(stream, mvcc.LeaseResponse)] == [1, 2, 3]
+
+
+async def test_deadlines(server):
+    client, now_s = server.connect(Client), server.port.loop.time()
+    timeouts = "1H", "60M", "3600S", "3600000m", "2H", "soon"
+    *due, later, invalid = [client.open(WATCH, CREATE, grpc_timeout=one) for one in timeouts]
+    silent, partial = client.open(RANGE, b"", 0), client.open(WATCH, CREATE[:-1], 0)
+    await until(lambda: all(client.payloads(one, h2.DATA) for one in (*due, later, invalid)))
+    await until(lambda: server.backend.call_count == len(timeouts) + 2)
+    client.protocol.check_deadline(now_s + 3599)
+    for stream in silent, partial:
+        assert await client.status(stream) == (4, "timed out waiting for the request message")
+    assert server.backend.call_count == len(timeouts)
+    client.protocol.check_deadline(now_s + 7199)
+    for stream in due:
+        assert await client.status(stream) == (4, "context deadline exceeded")
+    assert server.backend.call_count == len([later, invalid])
+
+
+@pytest.mark.parametrize("ending", ["reset", "disconnect", "protocol error"])
+async def test_calls_may_end_at_any_step(server, ending):
+    await server.connect(Client).put(bytes(100_000))
+    calls = [
+        (PUT, framed(mvcc.PutRequest(b"k", bytes(100_000)))),
+        (PUT, GET[:-1]),
+        (WATCH, CREATE),
+        (KEEP_ALIVE, framed(mvcc.LeaseRef(1)) * 3),
+        *[(LOCK, framed(CampaignRequest(b"lock")))] * 2,
+        *[(RANGE, GET)] * (MAX_LONG_JOBS + 1),
+    ]
+    for iterations in (0, 1, 2, 3, 5, 8, 40):
+        client = server.connect(Client)
+        client.send_only(frames.initial_window(10))
+        streams = [client.open(path, body, 0) for path, body in calls]
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        if ending == "disconnect":
+            client.hang_up()
+        else:
+            client.send_only(*map(frames.reset, streams if ending == "reset" else [0]))
+        await server.released()
+    assert server.backend._long_jobs._value == MAX_LONG_JOBS
+
+
+async def test_a_slow_watcher_queues_one_response_and_misses_nothing(server):
+    watcher, writer = server.connect(Client), server.connect(Client)
+    watcher.send_only(frames.initial_window(100))
+    stream = watcher.open(WATCH, CREATE)
+    await until(lambda: watcher.payloads(stream, h2.DATA))
+    for _ in range(5):
+        await writer.put(bytes(50_000))
+        await until(lambda: server.port.unsent_bytes)
+    assert server.port.unsent_bytes < 51_000
+    watcher.send_only(frames.window_update(stream, 1 << 20))
+
+    def revisions():
+        responses = watcher.messages(stream, mvcc.WatchResponse)
+        return [event.kv.mod_revision for response in responses for event in response.events]
+
+    await until(lambda: revisions() == [2, 3, 4, 5, 6])
+
+
+async def test_a_failed_tls_handshake_leaves_nothing_behind(server):
+    server.port.connection()  # the loop drops it without a call; the fixture checks for leaks
+
+
+async def test_limits_of_the_member(server):
+    client = server.connect(Client)
+    await client.put(bytes(50_000))
+    server.backend.call_count += MAX_CALLS
+    assert await client.status(client.open(RANGE, GET)) == errors.TOO_MANY_REQUESTS
+    server.backend.call_count -= MAX_CALLS
+    server.port.unsent_bytes += MAX_UNSENT_BYTES + 1
+    assert await client.status(client.open(RANGE, GET)) == errors.UNREAD_RESPONSES
+    await client.put(b"small")
+    server.port.unsent_bytes -= MAX_UNSENT_BYTES + 1
+
+
+async def test_a_call_can_require_a_leader(server):
+    client, core = server.connect(Client), server.member.replica.core
+    tolerant, strict = client.open(WATCH, CREATE), client.open(WATCH, CREATE, hasleader="true")
+    await until(lambda: client.payloads(tolerant, h2.DATA) and client.payloads(strict, h2.DATA))
+    now_s = server.port.now_s
+    client.protocol.check_deadline(now_s)
+    leader, core.leader = core.leader, 0
+    client.protocol.check_deadline(now_s + 2 * server.backend.election_s)
+    assert server.backend.call_count == 2
+    client.protocol.check_deadline(now_s + 4 * server.backend.election_s)
+    server.port.budget.full = False  # the next frames must be parsed at once
+    new = client.open(RANGE, GET, hasleader="true")
+    core.leader = leader
+    assert await client.status(strict) == await client.status(new) == errors.NO_LEADER
+    assert server.backend.call_count == 1
+
+
+async def test_draining_completes_unary_calls_and_ends_streams(server):
+    client = server.connect(Client)
+    watch, unary = client.open(WATCH, CREATE), client.open(RANGE, GET[:-1], 0)
+    await until(lambda: server.backend.call_count == 2)
+    client.protocol.drain()
+    assert await client.status(watch) == errors.STOPPED
+    client.send_only(*frames.data(unary, GET[-1:], h2.END_STREAM))
+    assert await client.status(unary) == OK
+    await until(lambda: client.eof_sent)

@@ -1,0 +1,172 @@
+"""A real gRPC client. Its calls block, so they run in threads beside the member's event loop."""
+
+import asyncio
+import json
+import re
+import socket
+import sys
+import urllib.error
+import urllib.request
+from asyncio import to_thread
+from pathlib import Path
+
+import grpc
+import pytest
+
+from jepsen_like.cluster.members import KVRAFT, Cluster, Proxy, wait_until
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc import messages as mvcc
+from kvraft.lib import protobuf
+from kvraft.server.http.listener import listen
+from kvraft.server.transport.tls import prepare
+from tests.server.transport.authority import Authority
+from tests.server.v3.services import serving
+from tests.server.v3.transports import Server
+from tests.support.loops import PATIENCE_S, each_loop
+
+OPTIONS = [
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.use_local_subchannel_pool", 1),  # each channel has its own connection
+]
+
+
+class Stub:
+    def __init__(self, url, credentials=None):
+        address = url.partition("//")[2]
+        if credentials is None:
+            self.channel = grpc.insecure_channel(address, OPTIONS)
+        else:
+            self.channel = grpc.secure_channel(address, credentials, OPTIONS)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.channel.close()
+
+    def _method(self, kind, name, response):
+        path = f"/etcdserverpb.{name}"
+        return kind(path, protobuf.encode, lambda data: protobuf.decode(response, data, 1 << 20))
+
+    def put(self, *fields):
+        method = self._method(self.channel.unary_unary, "KV/Put", mvcc.PutResponse)
+        return method(mvcc.PutRequest(*fields), PATIENCE_S)
+
+    def get(self, *fields):
+        method = self._method(self.channel.unary_unary, "KV/Range", mvcc.RangeResponse)
+        return method(mvcc.RangeRequest(*fields), PATIENCE_S)
+
+    def watch(self, key):
+        method = self._method(self.channel.stream_stream, "Watch/Watch", mvcc.WatchResponse)
+        responses = method(iter([mvcc.WatchRequest(mvcc.WatchCreateRequest(key))]), PATIENCE_S)
+        assert next(responses).created
+        return responses
+
+
+def failure(function, *arguments):
+    try:
+        function(*arguments)
+    except grpc.RpcError as error:
+        return error.code().value[0], error.details()
+    return None
+
+
+async def exercise(server, stub):
+    """Send large messages in both directions, and cancel a stream."""
+    watch = await to_thread(stub.watch, b"0")
+    values = [bytes([number]) * 1_500_000 for number in range(3)]
+    await asyncio.gather(*(to_thread(stub.put, b"%d" % n, v) for n, v in enumerate(values)))
+    assert [kv.value for kv in (await to_thread(stub.get, b"0", b"9")).kvs] == values
+    assert (await to_thread(next, watch)).events[0].kv.value == values[0]
+    too_large = 8, "grpc: received message larger than max (3000008 vs. 2097152)"
+    assert await to_thread(failure, stub.put, b"k", bytes(3_000_000)) == too_large
+    assert await to_thread(failure, stub.get, b"") == errors.EMPTY_KEY
+    watch.cancel()
+    await server.released()
+
+
+@each_loop
+async def test_calls_a_pause_and_a_graceful_stop(tmp_path):
+    async with serving(tmp_path) as (client,):
+        server = Server(client.member)
+        member = server.member.running
+        with Stub(server.member.url) as stub, Stub(server.member.url) as other:
+            await exercise(server, stub)
+            watch = await to_thread(stub.watch, b"k")
+            member.pause()
+            puts = asyncio.gather(*(to_thread(each.put, b"k") for each in (stub, other)))
+            assert not (await asyncio.wait([puts], timeout=0.05))[0]
+            await member.resume()
+            await puts
+            events = []
+            while len(events) < 2:
+                events += (await to_thread(next, watch)).events
+            # Without the member's short timeout, which a busy machine could exceed.
+            await server.port.drain(PATIENCE_S)
+            assert await to_thread(failure, next, watch) == errors.STOPPED
+
+
+@each_loop
+async def test_tls_with_client_certificates(tmp_path):
+    authority = Authority(tmp_path)
+    files, loop = authority.issue("member"), asyncio.get_running_loop()
+    paths = map(Path, (authority.file, files.key_file, files.cert_file))
+    trusted, key, certificate = map(Path.read_bytes, paths)
+    async with serving(tmp_path) as (client,):
+        server = Server(client.member)
+        sock = socket.create_server(("127.0.0.1", 0))
+        sock.setblocking(False)
+        url = f"https://127.0.0.1:{sock.getsockname()[1]}"
+        tls, _ = prepare(files, (url,), peer=False)
+        listener = await listen(loop, server.port.connection, [sock], tls.listener(url))
+        with Stub(url, grpc.ssl_channel_credentials(trusted)) as anonymous:
+            assert (await to_thread(failure, anonymous.get, b"k"))[0] == errors.Code.UNAVAILABLE
+        context = authority.context(files)
+        context.set_alpn_protocols(["h2", "http/1.1"])  # as curl and browsers
+        _, writer = await asyncio.open_connection(*sock.getsockname(), ssl=context)
+        assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "http/1.1"
+        writer.transport.abort()
+        with Stub(url, grpc.ssl_channel_credentials(trusted, key, certificate)) as stub:
+            await exercise(server, stub)
+            watch = await to_thread(stub.watch, b"k")
+            listener.close()
+            await server.port.drain(PATIENCE_S)
+            assert (await to_thread(failure, next, watch))[0] == errors.Code.UNAVAILABLE
+
+
+def gateway_failure(url):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with pytest.raises(urllib.error.HTTPError) as caught:
+        opener.open(url + "/v3/kv/range", b"{}", PATIENCE_S)
+    with caught.value as response:
+        document = json.load(response)
+    return document["code"], document["message"]
+
+
+def test_without_the_flag_nothing_is_imported_and_the_error_names_it(tmp_path):
+    def imported():
+        pattern = r"^import time:.*\| +(hpack|\S*\.(?:v3|mvcc|protobuf|http2))$"
+        return set(re.findall(pattern, member.log_file.read_text(), re.MULTILINE))
+
+    with Cluster((sys.executable, "-X", "importtime", *KVRAFT[1:]), 1, tmp_path) as cluster:
+        (member,) = cluster.start().members
+        assert member.call("PUT", "/v2/keys/k", {"value": "v"}).status == 201
+        proxies = [
+            Proxy(tmp_path, member.initial_cluster, f"--proxy={mode}", name=mode)
+            for mode in ("on", "observe")
+        ]
+        assert imported() == set()
+        try:
+            for proxy in proxies:
+                proxy.start()
+            for server in member, *proxies:
+                wait_until("it serves", lambda: server.call("GET", "/v2/keys/k").status == 200)  # noqa: B023
+                with Stub(server.client_url) as stub:
+                    code, message = failure(stub.get, b"k")
+                assert (code, "--enable-v3" in message) == (12, True)
+                assert gateway_failure(server.client_url) == (code, message)
+        finally:
+            for proxy in proxies:
+                proxy.kill()
+        assert imported() == {"hpack", "kvraft.server.http.http2"}
