@@ -11,11 +11,13 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from kvraft.core.mvcc.messages import PutRequest
 from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.node import File
 from kvraft.server import corruption
 from kvraft.server.corruption import Diverged
+from tests.core.mvcc.drive import command
 from tests.server.inprocess import Cluster, Running, steady
 from tests.support.loops import until
 
@@ -104,6 +106,16 @@ async def test_a_flipped_bit_is_found_and_stops_that_follower(
     assert not any(m.fatal for m in cluster.others(victim))
     (line,) = critical(caplog)
     assert f"the data of member {victim.member.member_id:x} differs" in line
+
+
+async def test_a_difference_in_the_v3_keys_is_found(cluster: Cluster) -> None:
+    leader = await filled(cluster)
+    victim = cluster.others(leader)[0]
+    for member in cluster.members:
+        member.replica.store.enable_v3()
+        command(member.replica.store.v3, put=PutRequest(b"k", b"1" if member is victim else b"0"))
+    assert (await compared(leader)).deviating == (victim.member.member_id,)
+    await until(lambda: bool(victim.fatal))
 
 
 async def test_a_leader_that_is_wrong_stops_itself(cluster: Cluster) -> None:

@@ -90,7 +90,7 @@ def _record_groups(keyspace: KeySpace, compacted: int, revision: int) -> Iterato
             if len(group) >= SECTION_ROWS or size >= SECTION_BYTES:
                 yield group
                 group, size, meter = [], 0, Meter()
-        if meter.spend(BATCH // 8):
+        if meter.spend(1 + BATCH // 8):
             yield []
     yield group
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 from urllib.parse import urlsplit
 
 from kvraft.client import options
@@ -50,6 +50,9 @@ from kvraft.tools.admin.download import (
     DownloadFailed,
     download,
 )
+
+if TYPE_CHECKING:
+    from kvraft.core.mvcc.store import MvccStore
 
 _MIB: Final = 1 << 20
 # kvraftctl's flags, with the other names under which this command accepts them.
@@ -337,7 +340,7 @@ def _verify_file(path: str) -> int:
         ("raft index", f"{info.meta.index} of term {info.meta.term}"),
         ("etcd index", str(verified.etcd_index)),
         ("members", _format_member_ids(info)),
-        *_summary_rows(verified.summary),
+        *_summary_rows(verified.summary, verified.v3),
     ]
     kind = "backup" if info.created_unix_s is not None else "snapshot"
     _print(f"{kind} {path}")
@@ -368,7 +371,7 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
             ("snapshots", f"{found.snapshots}, in use: {'none' if meta is None else meta.index}"),
             ("etcd index", str(replica.store.index)),
             ("members", ", ".join(map(format_id, replica.members)) or "none"),
-            *_summary_rows(summarize_store(replica.store)),
+            *_summary_rows(summarize_store(replica.store), replica.store.v3),
         ]
     )
     for remark in found.remarks:
@@ -387,12 +390,23 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     )
 
 
-def _summary_rows(summary: StoreSummary) -> list[tuple[str, str]]:
+def _summary_rows(summary: StoreSummary, v3: MvccStore | None) -> list[tuple[str, str]]:
     return [
         ("keys", str(summary.keys)),
         ("directories", str(summary.directories)),
         ("with a TTL", str(summary.with_ttl)),
+        *_v3_rows(v3),
         ("digest", summary.digest.hex()),
+    ]
+
+
+def _v3_rows(v3: MvccStore | None) -> list[tuple[str, str]]:
+    if v3 is None:
+        return []
+    keyspace = v3.keyspace
+    return [
+        ("v3 keys", f"{keyspace.index.live_count()}, revision {keyspace.revision}"),
+        ("v3 leases", str(len(v3.leases.by_id))),
     ]
 
 
@@ -425,6 +439,7 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     _print_table(
         [
             ("keys", f"{verified.summary.keys}, etcd index {verified.etcd_index}"),
+            *_v3_rows(verified.v3),
             ("source cluster", format_id(verified.info.cluster_id)),
             *(
                 ("member", f"{format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
@@ -432,6 +447,8 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
             ),
         ]
     )
+    if verified.v3 is not None:
+        _print_error("note: start the members with --enable-v3 to serve the v3 keys")
     others = [info.name for info in restored.members if info.name != settings.name]
     if others:
         _print(

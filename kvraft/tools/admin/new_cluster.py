@@ -4,8 +4,8 @@ Every initial member restores the same file with the same flags, under its own n
 derived from the flags and the file's content. So all members arrive at the same cluster without
 communicating, and a member of the original cluster that still runs is rejected.
 
-Keys, their indices and TTLs, the event history, users and roles are kept; the membership is not.
-All members begin with the same snapshot and an empty log.
+Keys, their indices and TTLs, the event history, users, roles and v3 data are kept; the membership
+is not. All members begin with the same snapshot and an empty log.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.replay import StoreSummary, summarize
 
 if TYPE_CHECKING:
+    from kvraft.core.mvcc.store import MvccStore
     from kvraft.core.storage import Files
     from kvraft.server.bootstrap.replica_builder import NewCluster
 
@@ -36,6 +37,7 @@ class VerifiedBackup(NamedTuple):
     info: BackupInfo
     summary: StoreSummary
     etcd_index: int
+    v3: MvccStore | None
 
 
 def verify_backup(files: Files, path: str) -> VerifiedBackup:
@@ -60,7 +62,7 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
         )
     if not (info.meta.index and info.meta.term):
         raise Corrupt(path, 0, "the backup contains no log entry", "start a new cluster instead")
-    return VerifiedBackup(info, found, store.index)
+    return VerifiedBackup(info, found, store.index, store.v3)
 
 
 def restored_cluster(

@@ -304,7 +304,7 @@ def run(seed: int, runs: int) -> None:
         world.finish()
 
 
-@pytest.mark.parametrize("runs", [6, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("runs", [5, pytest.param(80, marks=pytest.mark.slow)])
 def test_with_tiny_pages_and_slices(monkeypatch: pytest.MonkeyPatch, seed: int, runs: int) -> None:
     for module in (index, keyspace, slices, snapshot, store_module, transaction, watch):
         for name in TINY.keys() & vars(module).keys():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Any
 
 import pytest
@@ -177,3 +178,16 @@ def test_a_snapshot_that_fails_before_its_first_chunk_keeps_no_history(cluster: 
     cluster[1].begin_snapshot()
     cluster[1].snapshot_failed()
     assert not cluster[1].store.v3.keyspace.is_pinned()
+
+
+def test_without_the_flag_log_and_snapshot_have_the_bytes_of_format_1() -> None:
+    """The hash is from the last commit without v3."""
+    cluster = led_by_one()
+    cluster.put(2, b"/a", ttl=1)
+    cluster[1].transfer_leadership()
+    cluster.tick(12)
+    assert cluster[2].expire_now() or cluster[3].expire_now()
+    cluster.tick()
+    parts = [entry.data for entry in cluster[1].core.log.entries]
+    parts += cluster[1].begin_snapshot().chunks
+    assert sha256(b"".join(parts)).hexdigest().startswith("0a4fc8491d3a6b42")

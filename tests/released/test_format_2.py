@@ -1,0 +1,175 @@
+"""Format 2 adds the v3 key space: the way there from format 1, and every way to copy its data.
+
+`format-2.tar.xz` has a data directory and a backup that later versions must open. It was made by
+`python -m tests.released.test_format_2`, and must never be made again.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import tarfile
+import tempfile
+from base64 import b64encode
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from jepsen_like.cluster import released
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member, free_ports, wait_until
+from tests.released.contents import ask
+from tests.released.test_released import Start, kvraft_, start, state_of  # noqa: F401
+from tests.released.test_upgrade import compared, restart
+
+ARCHIVE: Final = Path(__file__).with_name("format-2.tar.xz")
+LAST_WITHOUT_V3: Final = "59d648a2"
+V3: Final = "--enable-v3"
+ALL_KEYS: Final = {"key": b"\0", "range_end": b"\0"}
+YEARS_S: Final = 2_000_000_000
+
+
+def call(member: Member, path: str, **fields: Any) -> Any:
+    document = json.loads(json.dumps(fields, default=lambda raw: b64encode(raw).decode()))
+    return ask(member.client_url, "POST", f"/v3/{path}", document=document)
+
+
+def fill(member: Member) -> None:
+    """Apply every kind of command, except an expiry."""
+    ask(member.client_url, "PUT", "/v2/keys/beside", {"value": "v3"})
+    for lease in (1, -2, 3):
+        call(member, "lease/grant", ID=lease, TTL=YEARS_S)
+    for number in range(40):
+        lease = (0, 1, -2, 3)[number % 4]
+        call(member, "kv/put", key=b"\xff%d" % (number % 9), value=b"%d" % number, lease=lease)
+    call(member, "kv/deleterange", key=b"\xff1", range_end=b"\xff3")
+    call(member, "kv/compaction", revision=38)
+    compare = {"key": b"\xff1", "target": "CREATE", "create_revision": 0}
+    call(member, "kv/txn", compare=[compare], success=[{"request_put": {"key": b"by a txn"}}])
+    call(member, "lease/revoke", ID=3)
+    call(member, "lease/keepalive", ID=1)
+    call(member, "maintenance/alarm", action="ACTIVATE", memberID=7, alarm="NOSPACE")
+
+
+def contents(member: Member) -> list[Any]:
+    found = [
+        *(call(member, "kv/range", revision=revision, **ALL_KEYS) for revision in (0, 38)),
+        *(call(member, "lease/timetolive", ID=lease, keys=True) for lease in (1, -2, 3)),
+        call(member, "maintenance/hash"),
+        call(member, "maintenance/alarm"),
+    ]
+    for response in found:
+        response["header"] = response["header"].get("revision")
+        response.pop("TTL", None)
+    size = call(member, "maintenance/status")["dbSize"]
+    return [*found, size, ask(member.client_url, "GET", "/v2/keys/beside")["node"]["value"]]
+
+
+@pytest.fixture
+def stored(tmp_path: Path) -> Path:
+    with tarfile.open(ARCHIVE) as packed:
+        packed.extractall(tmp_path / "stored", filter="tar")
+    return tmp_path / "stored"
+
+
+def expected_in(stored: Path) -> Any:
+    return json.loads((stored / "expected.json").read_text())
+
+
+def test_stored_data_is_read_to_the_last_bit(stored: Path) -> None:
+    assert state_of(stored / "m1.data") == expected_in(stored)["state"]
+    told = kvraft_("verify", stored / "all.backup")
+    assert expected_in(stored)["state"]["digest"] in told
+    assert "v3 keys         5, revision 44\n  v3 leases       2\n" in told
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["restart", "restore", "offline backup", "kvraftctl backup"])
+def test_v3_data_survives(way: str, stored: Path, start: Start) -> None:  # noqa: F811
+    source, backup, copy = stored / "m1.data", stored / "all.backup", stored / "copy"
+    flags = [V3]
+    if way == "restart":
+        copy = source
+        start(copy).terminate()  # without the flag
+    elif way == "kvraftctl backup":
+        kvraft_("backup", "--data-dir", source, "--backup-dir", copy, module="kvraft_cli.main")
+        flags.append("--force-new-cluster")
+    else:
+        if way == "offline backup":
+            backup = stored / "offline.backup"
+            kvraft_("backup", "--data-dir", source, "--out", backup)
+        assert V3 in kvraft_("restore", backup, "--data-dir", copy)
+    assert contents(start(copy, *flags)) == expected_in(stored)["contents"]
+
+
+def has_snapshot_from(member: Member, index: int) -> bool:
+    ask(member.client_url, "PUT", "/v2/keys/filler", {"value": ""})
+    saved = re.findall(r"saved snapshot at index (\d+)", member.log_file.read_text())
+    return int(saved[-1]) >= index
+
+
+@pytest.mark.slow
+@pytest.mark.released
+def test_a_cluster_is_upgraded_gets_v3_grows_and_loses_its_quorum(tmp_path: Path) -> None:
+    released.unpack(tmp_path / "old", LAST_WITHOUT_V3)
+    flags = ("--corrupt-check-interval=1", "--snapshot-count=20")
+    with Cluster(released.command(tmp_path / "old"), 3, tmp_path) as cluster:
+        members, written = cluster.members, set()
+        for member in members:
+            member.extra_flags = flags
+        cluster.start()
+        for member in members:  # the others still run the old version, and apply the same log
+            member.extra_flags = (*flags, V3)
+            restart(member)
+            cluster.wait_ready()
+            for through in members:
+                key = f"/written/{member.name}-{through.name}"
+                path, form = f"/v2/keys{key}", {"value": "v"}
+                wait_until(key, lambda: through.call("PUT", path, form).status < 300)  # noqa: B023
+                written.add(key)
+        fill(members[0])
+        expected = contents(members[0])
+        for _ in range(20):  # more than a leader keeps of its log
+            ask(members[0].client_url, "PUT", "/v2/keys/large", {"value": "x" * 900_000})
+        index = int(members[0].call("GET", "/v2/keys/large").headers["x-raft-index"])
+        for member in members:
+            wait_until("a later snapshot", partial(has_snapshot_from, member, index))
+
+        new = Member(KVRAFT, "m4", tmp_path, tuple(free_ports(2)))
+        new.initial_cluster, new.initial_cluster_state = "", "existing"
+        new.extra_flags = (*flags, V3, f"--join={members[0].client_url}")
+        members.append(new)
+        new.start()
+        new.wait_ready()
+        compared(members)
+        assert "sent a snapshot" in "".join(member.log_file.read_text() for member in members)
+        assert [contents(member) for member in members] == [expected] * 4
+
+        cluster.kill()
+        new.extra_flags = (V3, "--force-new-cluster")
+        new.start()
+        new.wait_ready()
+        assert contents(new) == expected
+        listed = ask(new.client_url, "GET", "/v2/keys/written")["node"]["nodes"]
+        assert {node["key"] for node in listed} == written
+
+
+def make_archive() -> None:
+    with tempfile.TemporaryDirectory() as name, Cluster(KVRAFT, 1, Path(name)) as cluster:
+        place, member = Path(name), cluster.members[0]
+        member.extra_flags = (V3, "--snapshot-count=25")
+        cluster.start()
+        fill(member)
+        found = contents(member)
+        member.terminate()
+        kvraft_("backup", "--data-dir", member.data_dir, "--out", place / "all.backup")
+        expected = {"contents": found, "state": state_of(member.data_dir)}
+        (place / "expected.json").write_text(json.dumps(expected))
+        with tarfile.open(ARCHIVE, "x:xz") as packed:
+            for part in ("m1.data", "all.backup", "expected.json"):
+                packed.add(place / part, part)
+
+
+if __name__ == "__main__":
+    make_archive()
