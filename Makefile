@@ -271,7 +271,7 @@ sim: $(READY) ## simulate whole clusters under faults: SEED=1 RUNS=2000; 8 to 16
 sim-layers: $(READY)
 	$(BIN)/python -m jepsen_like sim-layers --seed $(SEED) --runs $(RUNS) $(ARGS)
 
-fuzz: $(READY) ## corrupt a small log in every way, cut the power at every step, fuzz the v3 parsers; 6 minutes
+fuzz: $(READY) ## corrupt a small log in every way, cut the power at every step, fuzz the v3 parsers; 4 minutes
 	$(BIN)/python -m jepsen_like fuzz $(ARGS)
 	FUZZ_EXAMPLES=5000 $(BIN)/pytest -q -n $(JOBS) --slow --timeout 1200 -m hypothesis \
 	    tests/lib/test_protobuf.py tests/server/http/test_header_blocks.py tests/server/http/test_http2.py
