@@ -123,7 +123,7 @@ def version_of(found: Object) -> str:
     return str(found["metadata"]["resourceVersion"])
 
 
-def check_kills(server: ApiServer, log: Path) -> None:
+def check_kills(server: ApiServer) -> None:
     """Kill the leader amid writes, then the other members, so that every stream has to move.
 
     Watches see each object once, in order, and nothing else.
@@ -156,13 +156,7 @@ def check_kills(server: ApiServer, log: Path) -> None:
             victim.start()
             victim.wait_ready()
     for path, reader in zip(paths, readers, strict=True):
-        events, expected = reader.result(), [("ADDED", server.get(f"{path}/{n}")) for n in NAMES]
-        # As with etcd, a slow election ends the cache's own watch, and the cache starts over.
-        if path == CACHED and "etcdserver: no leader" in log.read_text() and events != expected:
-            assert events.pop()[1]["reason"] == "Expired"
-            print(f"the watch cache was reset after {len(events)} events")
-            del expected[len(events) :]
-        assert events == expected
+        assert reader.result() == [("ADDED", server.get(f"{path}/{name}")) for name in NAMES]
 
 
 def check_conflicts(server: ApiServer, path: str) -> None:
@@ -200,7 +194,7 @@ def test_kube_apiserver(
     cluster = start_cluster(3, "--snapshot-count=150")  # restart from a snapshot and a log
     server = ApiServer(cluster, start_program, tmp_path)
     server.start("--etcd-compaction-interval=0")
-    check_kills(server, tmp_path / "kube-apiserver.log")
+    check_kills(server)
     for path in (CACHED, UNCACHED):
         check_conflicts(server, path)
         check_paging(server, path)
