@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -41,7 +41,7 @@ def finish(steps: Steps[T]) -> T:
 
 
 def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> Steps[list[T]]:
-    """Return the first `count` items in stable order."""
+    """Return the first `count` items in stable order. May empty `items`."""
     if len(items) <= SLICE_UNITS:
         return sorted(items, key=key, reverse=reverse)[:count]
     runs = []
@@ -53,4 +53,19 @@ def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> 
     while batch := list(islice(merged, BATCH)):
         result += batch
         yield
+    while runs:
+        runs.pop()
+        yield
+    yield from release((items,))
     return result
+
+
+def release(message: Sequence[Any]) -> Steps[None]:
+    """Empty the long lists within a message: freeing a million items at once takes 50 ms."""
+    for field in message:
+        if isinstance(field, list) and len(field) > SLICE_UNITS:
+            while field:
+                del field[-8 * SLICE_UNITS :]
+                yield
+        elif isinstance(field, (list, tuple)):
+            yield from release(field)

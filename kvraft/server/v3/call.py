@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.slices import Steps
+from kvraft.core.mvcc.slices import Steps, release
 from kvraft.lib.program.logs import logger
 from kvraft.lib.protobuf import DecodeError, TooManyFields
 from kvraft.server.http.limits import MAX_UNSENT_BYTES
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from kvraft.server.v3.backend import Backend
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
+LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
 LEADERLESS_ELECTIONS: Final = 3  # election timeouts until a call that requires a leader fails
 
 _log = logger("etcdserver")
@@ -184,4 +185,7 @@ class Call:
         if type(response) is not HealthResponse:
             header = self.backend.header(response[0].revision)
             response = tuple.__new__(type(response), (header, *response[1:]))
-        return (yield from self._encode(response))
+        pieces = yield from self._encode(response)
+        if len(pieces) > LARGE_RESPONSE_PIECES:
+            yield from release(response)
+        return pieces
