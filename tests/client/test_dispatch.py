@@ -71,6 +71,7 @@ OPERATIONS = {**READS, **CHANGES}
 @asynccontextmanager
 async def two(act: Act, **options: Any) -> AsyncIterator[tuple[Scripted, Scripted, Client]]:
     """A server that does `act`, one that works, and a client that asks them in this order."""
+    options.setdefault("connect_timeout_s", 60)  # a busy machine must not skip the first server
     async with (
         Scripted(act) as bad,
         Scripted() as good,

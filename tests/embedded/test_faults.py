@@ -118,6 +118,9 @@ async def test_nothing_acknowledged_is_lost_and_no_event_missed(snapshot_count: 
         await campaign.faults()
         await asyncio.gather(*writing)
         await cluster.wait_ready(10)
+        for node in cluster.nodes * 2:
+            # An abandoned write may still be queued. The first of these requeues it at the latest.
+            await node.set("/barrier", "")
         tree = await cluster.leader().get("/keys", quorum=True)
         found = {node.key: node.created_index for node in tree.node.nodes}
         for key, index in campaign.acknowledged.items():

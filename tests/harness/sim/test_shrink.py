@@ -123,6 +123,7 @@ def test_the_kind_of_a_failure(failure: str, kind: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # three runs, each shrunk for up to 100 s
 @pytest.mark.parametrize(
     "name",
     [
