@@ -155,8 +155,8 @@ def _split_command_line(parser: Parser, words: Sequence[str]) -> tuple[Sequence[
         if found := shutil.which(command_line[0], os.F_OK):
             parser.error(f"{name!r} is not executable: run `chmod +x {os.fsdecode(found)}`")
         if "/" in name and os.path.isdir(command_line[0]):
-            parser.error(f"{name!r} is a directory: give the path of a program")
-        parser.error(f"cannot find the program {name!r}: install it, or give its path")
+            parser.error(f"{name!r} is a directory: give the path of an executable")
+        parser.error(f"cannot find the command {name!r}: install it, or give its path")
     return words[:end], command_line
 
 

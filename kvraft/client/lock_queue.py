@@ -55,7 +55,7 @@ def queue_nodes(nodes: Iterable[KeyNode]) -> list[KeyNode]:
 def queue_directory(parent: str, name: str) -> str:
     """Return the directory of the queue `name`. Raises ValueError for an invalid name."""
     if not name.strip("/"):
-        raise ValueError(f"the name must not be empty: {name!r}")
+        raise ValueError(f"a lock or election name must not be empty or only slashes: {name!r}")
     return stored_key(f"{parent}/{name}")
 
 

@@ -191,11 +191,11 @@ class Server(PortalOwner):
         self._close_action = self.cluster.close
         (self.url,) = self.cluster.urls
         (self.address,) = self.cluster.addresses
-        where = urlsplit(self.url)
-        assert where.hostname is not None
-        assert where.port is not None
-        self.host: str = where.hostname
-        self.port: int = where.port
+        parts = urlsplit(self.url)
+        assert parts.hostname is not None
+        assert parts.port is not None
+        self.host: str = parts.hostname
+        self.port: int = parts.port
 
     def client(self, **settings: Any) -> SyncClient:
         """Return a new `SyncClient(url, **settings)`, which is closed with the server."""

@@ -397,7 +397,9 @@ class AsyncCluster:
         for name in named:
             self._node(name)
         if len(set(named)) < len(named):
-            raise ControlError("a member can be in only one group")
+            raise ControlError(
+                "cannot partition: a member is listed twice; put it in only one group"
+            )
         nodes = self._all_nodes()
         rest = tuple(name for name in nodes if name not in named)
         sides = tuple(group for group in (*requested, rest) if group)

@@ -52,11 +52,11 @@ class Fault(enum.Enum):
     it succeeds after a delay.
     """
 
-    REFUSED = "never sent; the caller is told"
-    LOST = "never arrives; nobody knows"
-    UNANSWERED = "carried out; the answer is lost"
-    LATE = "carried out long after the caller has given up"
-    SLOW = "carried out and answered, late"
+    REFUSED = "never sent; the caller gets an error"
+    LOST = "sent, but never arrives"
+    UNANSWERED = "applied; the response is lost"
+    LATE = "applied after the caller has timed out"
+    SLOW = "succeeds after a delay"
 
 
 class _Node(NamedTuple):

@@ -28,7 +28,7 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 from kvraft_cli.json_stream import NotStreamable
-from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode, records_of, sort_records
+from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode, records_of, sort_records
 from kvraft_cli.mirror.status import find_hidden, omitted_data
 from kvraft_cli.mirror.store_io import RecordListing
 from kvraft_cli.mirror.tree import REPLACEMENT_CHAR
@@ -74,9 +74,9 @@ async def run(context: Context, settings: Settings) -> int:
         async with connect(context) as client:
             if not settings.no_auto_hidden:
                 settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))
-            head, records = await _read_export(client, settings, progress)
+            header, records = await _read_export(client, settings, progress)
             omitted = await omitted_data(client, None, (settings.key, *settings.hidden))
-        lines = encode(head, _with_progress(records, progress))
+        lines = encode(header, _with_progress(records, progress))
         if output.is_stdout and context.stdout.isatty():
             progress.close()  # the bar would cover the first line
             context.stdout.writelines(line.decode() for line in lines)
@@ -86,13 +86,13 @@ async def run(context: Context, settings: Settings) -> int:
                     write(line)
     for text in () if settings.quiet else omitted:
         print_line(context.stderr, f"not exported: {text}")
-    _report(context, settings, head, records)
+    _report(context, settings, header, records)
     return 0
 
 
 async def _read_export(
     client: Client, settings: Settings, progress: Progress
-) -> tuple[ExportHead, list[KeyRecord]]:
+) -> tuple[ExportHeader, list[KeyRecord]]:
     try:
         version = str((await client.version()).get("etcdserver", ""))
     except ClientError:
@@ -116,8 +116,8 @@ async def _read_export(
                 record = record._replace(ttl_s=record.ttl_s + late_s)
             records.setdefault(record.key, record)
     program = f"kvraftctl {__version__}"
-    head = ExportHead(settings.key, tuple(settings.hidden), index, taken_s, version, program)
-    return head, sort_records(records.values())
+    header = ExportHeader(settings.key, tuple(settings.hidden), index, taken_s, version, program)
+    return header, sort_records(records.values())
 
 
 async def _read_records(
@@ -164,7 +164,7 @@ def _output_errors() -> Iterator[None]:
 
 
 def _report(
-    context: Context, settings: Settings, head: ExportHead, records: Sequence[KeyRecord]
+    context: Context, settings: Settings, header: ExportHeader, records: Sequence[KeyRecord]
 ) -> None:
     replaced = [
         record.key
@@ -181,5 +181,5 @@ def _report(
         where = "" if settings.output == "-" else f" to {settings.output}"
         print_line(
             context.stderr,
-            f"exported {plural(len(records), 'key')} at index {head.etcd_index}{where}",
+            f"exported {plural(len(records), 'key')} at index {header.etcd_index}{where}",
         )

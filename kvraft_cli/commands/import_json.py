@@ -38,7 +38,7 @@ from kvraft_cli.extra_command import (
     print_line,
 )
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.export_file import BadExport, ExportHead, read
+from kvraft_cli.mirror.export_file import BadExport, ExportHeader, read
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, rebase_key, without_expired
 from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
 from kvraft_cli.terminal import Progress
@@ -91,15 +91,15 @@ def add_arguments(parser: Parser) -> None:
     )
     add_switch(parser, "--edited", "accept a modified file: skip the count and digest checks")
     add_switch(parser, "--dry-run", "print the plan without writing anything")
-    read = integer_parser(1, "a number of requests", MAX_CONCURRENCY)
+    parse_concurrency = integer_parser(1, "a number of requests", MAX_CONCURRENCY)
     text = f"number of concurrent requests (default: {DEFAULT_CONCURRENCY})"
-    add_value(parser, "-c --concurrency", "N", text, read, DEFAULT_CONCURRENCY)
+    add_value(parser, "-c --concurrency", "N", text, parse_concurrency, DEFAULT_CONCURRENCY)
     add_switch(parser, "-q --quiet", "print only errors")
 
 
 async def run(context: Context, settings: Settings) -> int:
-    head, wanted, expired = _load_export(settings, context.stdin.buffer)
-    roots = _listing_roots(head, settings, wanted)
+    header, wanted, expired = _load_export(settings, context.stdin.buffer)
+    roots = _listing_roots(header, settings, wanted)
     async with connect(context) as client:
         existing = await _read_existing(client, roots, wanted)
         # the keys that have another value on the server
@@ -131,14 +131,14 @@ async def run(context: Context, settings: Settings) -> int:
                 _report_interruption(context, importer, count)
                 print_line(context.stderr, f"kvraftctl import-json: {describe_error(first)}")
                 return EXIT_DIFFERENT
-        already = len(existing) - len(conflicts)
+        unchanged = len(existing) - len(conflicts)
         existing = await _read_existing(client, roots, wanted)
     lost = _find_lost_keys(importer, _missing_keys(settings, wanted, existing))
     kept = len(conflicts) if settings.if_absent else 0
-    return _report(context, settings, importer, already, kept, expired, lost)
+    return _report(context, settings, importer, unchanged, kept, expired, lost)
 
 
-def _load_export(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree, int]:
+def _load_export(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHeader, Tree, int]:
     """Read the export; return its header, the keys to import, and the number of expired keys.
 
     Raises CommandFailed, even for an error in the last line: no key of an invalid file is written.
@@ -148,42 +148,42 @@ def _load_export(settings: Settings, stdin: IO[bytes]) -> tuple[ExportHead, Tree
     with contextlib.ExitStack() as stack:
         file = stdin if name == "-" else stack.enter_context(Path(name).open("rb"))
         try:
-            head, records = read(_read_lines(file), edited=settings.edited)
-            age_s = max(0.0, time.time() - head.time_s)
+            header, records = read(_read_lines(file), edited=settings.edited)
+            age_s = max(0.0, time.time() - header.time_s)
             found = dict(entries_of(records, now=now, age_s=age_s, ttl=settings.ttl))
         except (BadExport, UnicodeDecodeError) as error:
             raise CommandFailed(f"{'stdin' if name == '-' else name}: {error}") from None
-    inside = found
+    selected = found
     if settings.prefix != "/":
-        inside = {key: found[key] for key in found if is_within(key, settings.prefix)}
-        if found and not inside:
+        selected = {key: found[key] for key in found if is_within(key, settings.prefix)}
+        if found and not selected:
             raise CommandFailed(
                 f"--prefix: the file has nothing at or below {settings.prefix}; it is an export of "
-                f"{head.key}"
+                f"{header.key}"
             )
-    kept = without_expired(inside, now)
-    expired = len(inside) - len(kept)
+    kept = without_expired(selected, now)
+    expired = len(selected) - len(kept)
     if settings.to is not None:
-        names = ((rebase_key(key, head.key, settings.to), entry) for key, entry in kept.items())
+        names = ((rebase_key(key, header.key, settings.to), entry) for key, entry in kept.items())
         kept = {key: entry for key, entry in names if key != "/"}
     # A directory comes before its content, also in an edited file.
-    return head, {key: kept[key] for key in sorted(kept, key=sort_key)}, expired
+    return header, {key: kept[key] for key in sorted(kept, key=sort_key)}, expired
 
 
 def _read_lines(file: IO[bytes]) -> Iterable[bytes]:
     """Read the lines as UTF-8, also from a file saved as UTF-16 or with lone CRs."""
     first = file.readline(CHUNK_BYTES)
-    wide = first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    if wide or b"\r" in first.strip():
-        return _transcode_lines(first, file, "utf-16" if wide else "utf-8")
+    is_utf16 = first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    if is_utf16 or b"\r" in first.strip():
+        return _transcode_lines(first, file, "utf-16" if is_utf16 else "utf-8")
     if first and not first.endswith(b"\n"):
         first += file.readline()
     return itertools.chain((first,), file)
 
 
 def _transcode_lines(first: bytes, file: IO[bytes], encoding: str) -> Iterator[bytes]:
-    plain = codecs.getincrementaldecoder(encoding)()
-    decoder = io.IncrementalNewlineDecoder(plain, translate=True)
+    byte_decoder = codecs.getincrementaldecoder(encoding)()
+    decoder = io.IncrementalNewlineDecoder(byte_decoder, translate=True)
     rest = ""
     piece = first
     while piece:
@@ -196,21 +196,21 @@ def _transcode_lines(first: bytes, file: IO[bytes], encoding: str) -> Iterator[b
 async def _read_existing(client: Client, roots: Sequence[str], wanted: Tree) -> ExistingKeys:
     existing: ExistingKeys = {}
 
-    def take(entries: Iterable[tuple[str, Entry]]) -> None:
+    def record_existing(entries: Iterable[tuple[str, Entry]]) -> None:
         for key, entry in entries:
-            if (ours := wanted.get(key)) is not None:
+            if (imported := wanted.get(key)) is not None:
                 # Equal values are kept once.
-                existing[key] = ours.value if entry.value == ours.value else entry.value
+                existing[key] = imported.value if entry.value == imported.value else entry.value
 
     for root in roots:
-        await store_io.scan(client, root, time.monotonic, lambda: take)
+        await store_io.scan(client, root, time.monotonic, lambda: record_existing)
     return existing
 
 
-def _listing_roots(head: ExportHead, settings: Settings, wanted: Tree) -> list[str]:
+def _listing_roots(header: ExportHeader, settings: Settings, wanted: Tree) -> list[str]:
     """Choose keys whose listings cover all wanted keys; hidden keys need their own listing."""
-    first = settings.prefix if is_within(settings.prefix, head.key) else head.key
-    roots = [rebase_key(first, head.key, settings.to)]
+    first = settings.prefix if is_within(settings.prefix, header.key) else header.key
+    roots = [rebase_key(first, header.key, settings.to)]
     for key in wanted:
         if not any(is_within(key, root) and not is_hidden(key, root) for root in roots):
             hidden = [each for each in (key, *parents_of(key)) if "/_" in each]
@@ -229,11 +229,11 @@ def _check_conflicts(settings: Settings, existing: ExistingKeys, conflicts: Sequ
             f"cannot import: the server has a different value for {plural(len(conflicts), 'key')} "
             f"(first: {conflicts[0]}); pass --overwrite or --if-absent (nothing was written)"
         )
-    full = next((key for key in conflicts if existing[key] is None), None)
-    if full is not None:
+    directory = next((key for key in conflicts if existing[key] is None), None)
+    if directory is not None:
         raise CommandFailed(
-            f"--overwrite: {full} is a directory on the server but not in the export; "
-            f"remove it first: kvraftctl rm --recursive {full}"
+            f"--overwrite: {directory} is a directory on the server but not in the export; "
+            f"remove it first: kvraftctl rm --recursive {directory}"
         )
 
 
@@ -241,19 +241,19 @@ def _missing_keys(settings: Settings, wanted: Tree, existing: ExistingKeys) -> I
     """Yield the keys to write. --if-absent skips keys with other values, and all below them."""
     kept: set[str] = set()
     for key, entry in wanted.items():
-        other = key in existing
-        if other and existing[key] == entry.value:
+        exists = key in existing
+        if exists and existing[key] == entry.value:
             continue
-        if settings.if_absent and other:
+        if settings.if_absent and exists:
             kept.add(key)
         elif not (kept and any(parent in kept for parent in parents_of(key))):
-            yield MissingKey(key, entry, other)
+            yield MissingKey(key, entry, overwrite=exists)
 
 
 def _show_plan(context: Context, settings: Settings, wanted: Tree, existing: ExistingKeys) -> None:
-    for verb, other in (("replace", True), ("create", False)):
+    for verb, overwrite in (("replace", True), ("create", False)):
         for missing in _missing_keys(settings, wanted, existing):
-            if missing.other is other:
+            if missing.overwrite is overwrite:
                 context.stdout.write(f"{verb} {missing.key} {format_value(missing.entry.value)}\n")
 
 
@@ -280,14 +280,14 @@ def _report(
     context: Context,
     settings: Settings,
     importer: Importer,
-    already: int,
+    unchanged: int,
     kept: int,
     expired: int,
     lost: Sequence[str],
 ) -> int:
     parts = [f"{plural(importer.written, 'key')} written"]
     for count, text in (
-        (already + importer.existing, "already present"),
+        (unchanged + importer.existing, "already present"),
         (kept, "skipped"),
         (expired, "expired since the export"),
         (len(importer.skipped), "changed by another client"),
@@ -295,13 +295,13 @@ def _report(
     ):
         if count:
             parts.append(f"{count} {text}")
-    wrong = [*([] if settings.if_absent else importer.skipped), *lost]
-    if wrong or not settings.quiet:
+    mismatched = [*([] if settings.if_absent else importer.skipped), *lost]
+    if mismatched or not settings.quiet:
         print_line(context.stderr, "imported: " + ", ".join(parts))
-    if wrong:
+    if mismatched:
         print_line(
             context.stderr,
-            f"kvraftctl import-json: {wrong[0]} differs from the file: another client is "
+            f"kvraftctl import-json: {mismatched[0]} differs from the file: another client is "
             "writing to it; stop that client and run the same command again",
         )
-    return EXIT_DIFFERENT if wrong else 0
+    return EXIT_DIFFERENT if mismatched else 0

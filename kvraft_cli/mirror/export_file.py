@@ -50,7 +50,7 @@ class BadExport(CallerError):
         self.line = line
 
 
-class ExportHead(NamedTuple):
+class ExportHeader(NamedTuple):
     """The first line of an export. `key` and `hidden` are the exported roots."""
 
     key: str
@@ -90,11 +90,11 @@ def records_of(node: KeyNode) -> list[KeyRecord]:
     return records
 
 
-def encode(head: ExportHead, records: Iterable[KeyRecord]) -> Iterator[bytes]:
+def encode(header: ExportHeader, records: Iterable[KeyRecord]) -> Iterator[bytes]:
     """Yield the lines of an export file."""
     digest = hashlib.sha256()
     count = -1
-    for document in chain((_head_document(head),), map(_record_document, records)):
+    for document in chain((_header_document(header),), map(_record_document, records)):
         line = _encode_line(document)
         digest.update(line)
         count += 1
@@ -102,15 +102,15 @@ def encode(head: ExportHead, records: Iterable[KeyRecord]) -> Iterator[bytes]:
     yield _encode_line({"end": True, "count": count, "sha256": digest.hexdigest()})
 
 
-def _head_document(head: ExportHead) -> dict[str, Any]:
+def _header_document(header: ExportHeader) -> dict[str, Any]:
     return {
         "kvraft_export": FORMAT,
-        "key": head.key,
-        "hidden": list(head.hidden),
-        "etcd_index": head.etcd_index,
-        "time": round(head.time_s, 3),
-        "server": head.server,
-        "program": head.program,
+        "key": header.key,
+        "hidden": list(header.hidden),
+        "etcd_index": header.etcd_index,
+        "time": round(header.time_s, 3),
+        "server": header.server,
+        "program": header.program,
     }
 
 
@@ -128,7 +128,9 @@ def _encode_line(document: dict[str, Any]) -> bytes:
     return _ESCAPED.sub(lambda found: f"\\u{ord(found[0]):04x}", text).encode() + b"\n"
 
 
-def read(lines: Iterable[bytes], *, edited: bool = False) -> tuple[ExportHead, Iterator[KeyRecord]]:
+def read(
+    lines: Iterable[bytes], *, edited: bool = False
+) -> tuple[ExportHeader, Iterator[KeyRecord]]:
     """Parse an export; return its header and an iterator of its records. Raises BadExport.
 
     The file is known to be complete only when the iterator ends: do nothing irreversible before
@@ -140,16 +142,16 @@ def read(lines: Iterable[bytes], *, edited: bool = False) -> tuple[ExportHead, I
     if first is None:
         raise BadExport(1, "the file is empty", "export again")
     number, line, document = first
-    head = _parse_head(document, number)
-    return head, _read_records(documents, head, _Digest(line, head), edited)
+    header = _parse_header(document, number)
+    return header, _read_records(documents, header, _Digest(line, header), edited)
 
 
 class _Digest:
     """The digest of the lines as they are, and as `encode` would write them."""
 
-    def __init__(self, line: bytes, head: ExportHead) -> None:
+    def __init__(self, line: bytes, header: ExportHeader) -> None:
         self._as_read = hashlib.sha256(line)
-        self._as_written = hashlib.sha256(_encode_line(_head_document(head)))
+        self._as_written = hashlib.sha256(_encode_line(_header_document(header)))
 
     def add(self, line: bytes, record: KeyRecord) -> None:
         self._as_read.update(line)
@@ -161,13 +163,13 @@ class _Digest:
 
 def _read_records(
     documents: Iterator[tuple[int, bytes, dict[str, Any]]],
-    head: ExportHead,
+    header: ExportHeader,
     digest: _Digest,
     edited: bool,
 ) -> Iterator[KeyRecord]:
     number = 1
     keys: set[str] = set()
-    roots = [clean_key(root) for root in (head.key, *head.hidden)]
+    roots = [clean_key(root) for root in (header.key, *header.hidden)]
     whole = "/" in roots
     for number, line, document in documents:
         if "end" in document:
@@ -252,7 +254,7 @@ def _parse_error(number: int, reason: str, is_cut: bool) -> BadExport:
     return BadExport(number, reason, "use a file written by `export`, saved as UTF-8")
 
 
-def _parse_head(document: dict[str, Any], number: int) -> ExportHead:
+def _parse_header(document: dict[str, Any], number: int) -> ExportHeader:
     version = document.get("kvraft_export")
     if version is None:
         raise BadExport(number, "the export header is missing", "use a file written by `export`")
@@ -264,7 +266,7 @@ def _parse_head(document: dict[str, Any], number: int) -> ExportHead:
     time_s = document.get("time")
     if not isinstance(hidden, list) or not isinstance(time_s, int | float):
         raise BadExport(number, "the header lacks `hidden` or `time`", "export again")
-    return ExportHead(
+    return ExportHeader(
         str(document.get("key", "/")),
         tuple(str(key) for key in hidden),
         _integer_field(document, "etcd_index", number) or 0,
@@ -308,7 +310,7 @@ def _check_end(document: dict[str, Any], number: int, count: int, digest: _Diges
     if document.get("count") != count:
         raise BadExport(
             number,
-            f"{count} keys were read, but the end line says {document.get('count')}",
+            f"{count} keys were read, but the end line counts {document.get('count')}",
             f"lines were lost or added; export again, {EDITED_HINT}",
         )
     if not digest.matches(document.get("sha256")):

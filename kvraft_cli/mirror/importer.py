@@ -45,7 +45,7 @@ class MissingKey(NamedTuple):
 
     key: str
     entry: Entry
-    other: bool  # True if the key exists with a different value
+    overwrite: bool  # True if the key exists with a different value
 
 
 def entries_of(
@@ -191,7 +191,7 @@ class Importer:
         else:
             now = self._clock()
             outcomes = await self._bulk_writer.write(
-                [put(key, entry, entry.ttl_s(now), new=not other) for key, entry, other in batch]
+                [put(key, entry, entry.ttl_s(now), new=not exists) for key, entry, exists in batch]
             )
         self.written += outcomes.count(True)
         for missing, outcome in zip(batch, outcomes, strict=True):
@@ -237,7 +237,7 @@ class Importer:
     async def _write_once(self, missing: MissingKey) -> None:
         key, wanted = missing.key, missing.entry
         ttl_s = wanted.ttl_s(self._clock())
-        if missing.other:
+        if missing.overwrite:
             await store_io.write(self._server, key, wanted, ttl_s)
         elif wanted.value is None:
             await self._server.make_dir(key, ttl=ttl_s)

@@ -9,7 +9,7 @@ import pytest
 from kvraft.client.client import Client
 from kvraft.core.replica.replica import TIMED_OUT
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.export_file import ExportHead, encode
+from kvraft_cli.mirror.export_file import ExportHeader, encode
 from tests.cli.conftest import Ran, closed_url, kvraftctl
 from tests.support.scripted import Stub, answer
 
@@ -46,7 +46,7 @@ def test_the_url_of_a_key_is_rejected_as_an_endpoint(source, path):
         (["--endpoints", given, "top", "--once"], "--endpoints"),
         (["--endpoints", given, "bench"], "--endpoints"),
     ):
-        typed = b"".join(encode(ExportHead("/", (), 1, time.time(), "", ""), ()))
+        typed = b"".join(encode(ExportHeader("/", (), 1, time.time(), "", ""), ()))
         ran = kvraftctl(*words, typed=typed)
         assert (ran.code, ran.out) == (2, ""), words
         assert f": {argument}: " in ran.err

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode
+from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from tests.cli.conftest import Ran, interrupt
 
 
@@ -32,7 +32,7 @@ def test_all_keys_arrive_and_a_second_import_writes_nothing(source, dump, target
 def test_an_interrupted_import_says_how_to_go_on(tmp_path, target):
     records = [KeyRecord(f"/k/{number}", "v") for number in range(1500)]
     path = tmp_path / "many.json"
-    path.write_bytes(b"".join(encode(ExportHead("/", (), 1, time.time(), "", ""), records)))
+    path.write_bytes(b"".join(encode(ExportHeader("/", (), 1, time.time(), "", ""), records)))
     target.at_next_write(interrupt)
     ran = target.ctl("import-json", "-c", "1", str(path))
     assert ran.code == 130

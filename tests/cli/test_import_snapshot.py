@@ -10,7 +10,7 @@ import pytest
 
 from kvraft.lib.cli.errors import BadResponse, RequestError
 from kvraft_cli.commands.import_snapshot import SnapshotImport
-from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode
+from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from kvraft_cli.snapshot_04 import Snapshot
 from tests.cli.conftest import Ran, kvraftctl
 from tests.cli.test_snapshot_04 import NOW, directory, file
@@ -116,7 +116,7 @@ def test_a_refusal_is_told(tmp_path):
 def test_an_export_is_no_snapshot(start_member, tmp_path):
     """The original takes any JSON object for an empty snapshot; a person is told what it is."""
     path = tmp_path / "keys.json"
-    head = ExportHead("/", (), 1, 0.0, "2.3.8", "kvraftctl")
+    head = ExportHeader("/", (), 1, 0.0, "2.3.8", "kvraftctl")
     path.write_bytes(b"".join(encode(head, [KeyRecord("/a", "1")])))
     ran = start_member().ctl("import", "--snap", str(path))
     assert (ran.code, ran.out) == (

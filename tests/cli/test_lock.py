@@ -233,10 +233,10 @@ def test_the_signal_that_ends_a_command(machines):
     [
         ("", "missing COMMAND: put it after `--`, as in `lock nightly -- report`"),
         ("x true", "missing COMMAND: put it after `--`, as in `lock nightly -- report`"),
-        ("x -- no-such", "cannot find the program 'no-such': install it, or give its path"),
+        ("x -- no-such", "cannot find the command 'no-such': install it, or give its path"),
         ("-- true", "the following arguments are required: NAME"),
         ("x -- /etc/passwd", "'/etc/passwd' is not executable: run `chmod +x /etc/passwd`"),
-        ("x -- /etc", "'/etc' is a directory: give the path of a program"),
+        ("x -- /etc", "'/etc' is a directory: give the path of an executable"),
         (
             "--once-per soon x -- true",
             (

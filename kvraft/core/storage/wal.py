@@ -297,8 +297,8 @@ class Wal:
         name = SegmentName(0, 0)  # as etcd names it, though the first entry has index 1
         if snapshot is not None:
             index, term = snapshot.index, snapshot.term
-            known = HardState(term, 0, index)
-            head = SegmentHead(identity, 1, 0, index, term, known, (snapshot,))
+            prior_state = HardState(term, 0, index)
+            head = SegmentHead(identity, 1, 0, index, term, prior_state, (snapshot,))
             name = SegmentName(1, index + 1)
         framer = Framer()
         content = [framer.frame(RecordKind.HEAD, head.prior_index + 1, encode_head(head))]
@@ -562,8 +562,8 @@ class Wal:
         try:
             self.cut()
         except DiskFull:
-            later = self._framer.offset + self._segment_bytes // 64
-            self._cut_at_bytes = max(later, self._cut_at_bytes)
+            retry_at_bytes = self._framer.offset + self._segment_bytes // 64
+            self._cut_at_bytes = max(retry_at_bytes, self._cut_at_bytes)
 
     def _fail(self, error: OSError) -> DiskFailed:
         return self.reject_writes(f"{self.path}: {error.strerror or error}")

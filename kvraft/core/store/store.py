@@ -145,8 +145,8 @@ class Store:
             machine.restore(parts)
         except Exception as error:  # application code may raise anything
             raise MachineFailed(
-                f"the state machine cannot restore a snapshot's {sum(map(len, parts))} bytes:"
-                f" {error!r}; start the version of the application that wrote it"
+                f"the state machine cannot restore a snapshot ({sum(map(len, parts))} bytes):"
+                f" {error!r}; run the application version that wrote the snapshot"
             ) from error
 
     def command(self, command: bytes, index: int) -> Applied:

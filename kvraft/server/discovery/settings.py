@@ -38,7 +38,7 @@ Usage of kvraft-discovery:
       --version               print the version
       --help                  print this help
 """
-HELP: Final = _HELP.format(rate=limits.NEW_PER_MINUTE, connections=limits.MAX_CONNECTIONS)
+HELP: Final = _HELP.format(rate=limits.NEW_TOKENS_PER_MINUTE, connections=limits.MAX_CONNECTIONS)
 EXAMPLES: Final = """
 Each option can be set in the environment: DISC_ADDR for --addr, DISC_TOKEN_TTL for --token-ttl.
 
@@ -129,7 +129,7 @@ def _build_settings(texts: Mapping[str, str | None]) -> DiscoverySettings:
         client_url=_parse_client_url(texts["client_url"] or ""),
         token_ttl_s=_parse_token_ttl_s(texts["token_ttl"] or "0"),
         new_per_minute=_parse_int_flag(
-            "new-per-minute", texts["new_per_minute"], limits.NEW_PER_MINUTE, 0
+            "new-per-minute", texts["new_per_minute"], limits.NEW_TOKENS_PER_MINUTE, 0
         ),
         max_connections=_parse_int_flag(
             "max-connections", texts["max_connections"], limits.MAX_CONNECTIONS, 1

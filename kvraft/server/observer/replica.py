@@ -265,7 +265,10 @@ class SourceFrames:
         term = state.replica.core.term
         if frame.term < term:
             if not self._source_verifies:
-                raise UnusableSource("the source is in an outdated term")
+                raise UnusableSource(
+                    f"the source is stale: its Raft term {frame.term} is below this "
+                    f"observer's term {term}"
+                )
             frame = frame._replace(term=term)  # the later leader left no entry in this history
         if type(frame) is InstallSnapshot:
             self._message, self._restorer = frame, Restorer()

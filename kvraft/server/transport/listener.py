@@ -220,7 +220,7 @@ class PeerConnection(asyncio.Protocol):
             data = data.replace(b"\n", b"\r\n")  # typed by hand
         self._header_bytes += len(data)
         if self._header_bytes > limits.MAX_PEER_HEADER_BYTES:
-            self._reject(431, "request head too large")
+            self._reject(431, "request headers too large")
             return
         try:
             self._parser.feed_data(data)

@@ -41,14 +41,14 @@ class TerminalFrontend:
         self._editor = Editor(
             complete=self._console.complete,
             on_line=self._lines.put_nowait,
-            on_choices=self._show_choices,
-            on_end=self._quit,
+            on_completions=self._show_completions,
+            on_eof=self._quit,
         )
         self._keyboard = Keyboard(
             stdin,
             on_ready=self._show_prompt,
             on_line=self._lines.put_nowait,
-            on_end=self._quit,
+            on_eof=self._quit,
             on_keys=self._on_keys if screen.terminal else None,
         )
 
@@ -75,7 +75,7 @@ class TerminalFrontend:
         self._editor.feed(keys)
         self._screen.show_input(self._editor.text, self._editor.cursor)
 
-    def _show_choices(self, choices: Sequence[str]) -> None:
+    def _show_completions(self, choices: Sequence[str]) -> None:
         self._screen.line("  ".join(choices))
 
     def _quit(self) -> None:
@@ -119,10 +119,10 @@ class TerminalFrontend:
         while True:
             await asyncio.sleep(POLL_S)
             async with self._output_lock:
-                for name, known in failures.items():
-                    failures[name] = now = cluster.failure(name)
-                    if now and now != known:
-                        self._screen.line(self._screen.red(f"{name} has stopped: {now}"))
+                for name, reported in failures.items():
+                    failures[name] = failure = cluster.failure(name)
+                    if failure and failure != reported:
+                        self._screen.line(self._screen.red(f"{name} has stopped: {failure}"))
                 for name, followed in sources.items():
                     source = cluster.source(name)
                     if source not in (followed, None):  # None: it is between two sources

@@ -34,16 +34,16 @@ class Editor:
         *,
         complete: Callable[[str], Sequence[str]],
         on_line: Callable[[str], None],
-        on_choices: Callable[[Sequence[str]], None],
-        on_end: Callable[[], None],
+        on_completions: Callable[[Sequence[str]], None],
+        on_eof: Callable[[], None],
     ) -> None:
-        """`complete` returns the completions of a text, and `on_choices` shows several."""
+        """`complete` returns the completions of a text, and `on_completions` shows several."""
         self.text = ""
         self.cursor = 0
         self._complete = complete
         self._on_line = on_line
-        self._on_choices = on_choices
-        self._on_end = on_end
+        self._on_completions = on_completions
+        self._on_eof = on_eof
         self._pending_input = ""
         self._history: list[str] = []
         self._history_index = 0  # the length of the history while a new line is edited
@@ -84,11 +84,11 @@ class Editor:
         self._set_text("")
         self._on_line(line)
 
-    def _end_or_delete(self) -> None:
+    def _eof_or_delete(self) -> None:
         if self.text:
             self._delete()
         else:
-            self._on_end()
+            self._on_eof()
 
     def _delete(self) -> None:
         self._cut(self.cursor, self.cursor + 1)
@@ -143,7 +143,7 @@ class Editor:
         if len(choices) == 1:
             self._insert(" ")
         elif common == word:
-            self._on_choices(choices)
+            self._on_completions(choices)
 
 
 # \x01 is Ctrl-A, \x02 Ctrl-B, and so on.
@@ -153,7 +153,7 @@ _KEY_BINDINGS: Final[dict[str, Callable[[Editor], None]]] = {
     "\t": Editor._tab,
     "\x01": Editor._home,
     "\x02": Editor._left,
-    "\x04": Editor._end_or_delete,
+    "\x04": Editor._eof_or_delete,
     "\x05": Editor._end,
     "\x06": Editor._right,
     "\x08": Editor._backspace,
@@ -285,7 +285,7 @@ class Keyboard:
 
     The kernel stops a background process that reads from its terminal, so this class polls until it
     is in the foreground. A standard input that is not a terminal is left alone. For line editing
-    the terminal is in cbreak mode without echo; `stop` restores it. `on_end` is called at end of
+    the terminal is in cbreak mode without echo; `stop` restores it. `on_eof` is called at end of
     input.
     """
 
@@ -295,18 +295,18 @@ class Keyboard:
         *,
         on_ready: Callable[[], None],
         on_line: Callable[[str], None],
-        on_end: Callable[[], None],
+        on_eof: Callable[[], None],
         on_keys: Callable[[str], None] | None = None,
     ) -> None:
         """`on_ready` is called whenever this process becomes the foreground job.
 
-        `on_keys`, if given, receives keys as they are typed, in place of `on_line` and `on_end`.
+        `on_keys`, if given, receives keys as they are typed, in place of `on_line` and `on_eof`.
         """
         self._loop = asyncio.get_running_loop()
         self._stdin = stdin
         self._on_ready = on_ready
         self._on_line = on_line
-        self._on_end = on_end
+        self._on_eof = on_eof
         self._fd = -1
         self._reading = False
         self._timer: asyncio.TimerHandle | None = None
@@ -384,7 +384,7 @@ class Keyboard:
             return
         if not data:
             self.stop()
-            self._on_end()
+            self._on_eof()
             return
         if self._on_keys is not None:
             self._on_keys(self._decoder.decode(data))

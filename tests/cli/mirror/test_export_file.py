@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvraft.client.model import KeyNode
 from kvraft_cli.mirror.export_file import (
     BadExport,
-    ExportHead,
+    ExportHeader,
     KeyRecord,
     encode,
     read,
@@ -17,7 +17,7 @@ from kvraft_cli.mirror.export_file import (
     sort_records,
 )
 
-HEAD = ExportHead("/", ("/_hidden",), 42, 1795286400.125, "2.3.8", "kvraftctl 1")
+HEAD = ExportHeader("/", ("/_hidden",), 42, 1795286400.125, "2.3.8", "kvraftctl 1")
 RECORDS = [
     KeyRecord("/a", "x", None, None, 7, 6),
     KeyRecord("/d", None, 30, "2026-11-21T18:00:30Z", 8, 8),

@@ -56,7 +56,7 @@ async def test_unknown_outcomes_are_looked_at_and_counted_once(monkeypatch):
             raise OutcomeUnknown("lost on the way back")
 
     wanted = {"/d": Entry(None), **{f"/d/{number}": Entry(str(number)) for number in range(40)}}
-    missing = (MissingKey(key, entry, other=False) for key, entry in wanted.items())
+    missing = (MissingKey(key, entry, overwrite=False) for key, entry in wanted.items())
     async with Server() as server:
         server.before, server.after = before, after
         importer = Importer(server, None, time.monotonic)

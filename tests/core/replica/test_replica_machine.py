@@ -170,7 +170,7 @@ def test_a_machine_that_cannot_read_the_snapshot_is_named() -> None:
         def restore(self, parts: object) -> None:
             raise KeyError("version")
 
-    with pytest.raises(MachineFailed, match="cannot restore a snapshot's 3 bytes"):
+    with pytest.raises(MachineFailed, match=r"cannot restore a snapshot \(3 bytes\)"):
         a_snapshot().attach(Picky())
 
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvraft.client.errors import KeyNotFound
-from kvraft_cli.mirror.export_file import ExportHead, KeyRecord, encode
+from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from tests.cli.conftest import Ran, kvraftctl
 from tests.server.webui.conftest import click, open_key, row
 
@@ -111,7 +111,7 @@ def test_a_reformatted_export_is_read_as_unchanged(page, time_s):
     values = ['}{ "] \\', "ü😀\x7f\x85\u2028\0\n"]
     records = [KeyRecord(f"/{place}", value) for place, value in enumerate(values)]
     records += [KeyRecord("/_d", None, 5, "2026-11-21T20:29:46Z", 3, 2)]
-    head = ExportHead("/", ("/_d",), 3, time_s, "2.3.8", "kvraftctl")
+    head = ExportHeader("/", ("/_d",), 3, time_s, "2.3.8", "kvraftctl")
     text = b"".join(encode(head, records)).decode()
     script = """async (text) => {
         const { decode } = await import("/ui/exported.js");

@@ -201,7 +201,10 @@ async def test_what_is_not_understood() -> None:
             ("advance -1", f"Invalid time '-1': {examples}. Usage: advance SECONDS"),
             ("stop m2", "unknown member 'm2'; choose from m1"),
             ("start m1", "m1 is already running."),
-            ("partition m1,m1", "a member can be in only one group"),
+            (
+                "partition m1,m1",
+                "cannot partition: a member is listed twice; put it in only one group",
+            ),
         ):
             assert (await shell.execute(line)).text == answer, line
 

@@ -101,8 +101,8 @@ class Typed:
         self.editor = Editor(
             complete=self._complete,
             on_line=self.lines.append,
-            on_choices=self.choices.append,
-            on_end=self._end,
+            on_completions=self.choices.append,
+            on_eof=self._end,
         )
 
     def _complete(self, text: str) -> Sequence[str]:
@@ -194,7 +194,7 @@ class Recorder:
             stdin,
             on_ready=self._ready,
             on_line=self.lines.append,
-            on_end=self._end,
+            on_eof=self._end,
             on_keys=self.lines.append if keys else None,
         )
 

@@ -241,15 +241,15 @@ async def last_change_s(name: str, user: bool) -> float:
     return int(since_us) / 1_000_000
 
 
-async def _systemctl(user: bool, *words: str) -> tuple[str, int]:
+async def _systemctl(user: bool, *args: str) -> tuple[str, int]:
     """Run systemctl; return its output and exit status."""
     scope = ["--user"] if user else []
-    async with _subprocess("systemctl", *scope, *words) as process:
+    async with _subprocess("systemctl", *scope, *args) as process:
         try:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
                 text, _ = await process.communicate()
         except TimeoutError:
-            reason = f"systemctl {words[0]} {words[-1]} timed out after {STATUS_TIMEOUT_S:.0f} s"
+            reason = f"systemctl {args[0]} {args[-1]} timed out after {STATUS_TIMEOUT_S:.0f} s"
             raise BackendError(reason) from None
     return text.decode(errors="replace"), process.returncode or 0
 
@@ -258,10 +258,10 @@ async def unit_journal(
     name: str, user: bool, lines: int, *, follow: bool, output: str
 ) -> AsyncIterator[str]:
     unit = f"--user-unit={name}" if user else f"--unit={name}"
-    words = [unit, "--no-pager", f"--lines={lines}", f"--output={output}"]
+    args = [unit, "--no-pager", f"--lines={lines}", f"--output={output}"]
     if follow:
-        words.append("--follow")
-    async with _subprocess("journalctl", *words) as process:
+        args.append("--follow")
+    async with _subprocess("journalctl", *args) as process:
         assert process.stdout is not None
         try:
             async for line in process.stdout:
