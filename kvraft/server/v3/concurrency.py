@@ -3,13 +3,17 @@
 A contender creates `<name>/<lease id in hex>` on its lease. The key with the lowest create revision
 wins, and every other contender waits for the deletion of the key before its own. So these calls
 exclude clients that run the same recipe themselves, such as `etcdctl lock`.
+
+A canceled call deletes its key, perhaps late, when its client has already won through another
+member with the same lease. So, unlike in etcd, every call writes the key, and deletes it only if
+that write is still the last.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc import messages, validation
 from kvraft.core.mvcc.errors import Code, RpcError
@@ -29,6 +33,7 @@ from kvraft.core.mvcc.messages import (
     WatchCreateRequest,
     header_at,
 )
+from kvraft.server.v3.backend import response_of
 from kvraft.server.v3.messages import (
     CampaignRequest,
     CampaignResponse,
@@ -48,7 +53,7 @@ if TYPE_CHECKING:
 
 DEFAULT_TTL_S: Final = 60  # of the lease that a call without one gets, as in etcd
 
-_RECIPE_OPS: Final = 3  # the largest transaction here; --max-txn-ops limits only those of clients
+_RECIPE_OPS: Final = 2  # the largest transaction here; --max-txn-ops limits only those of clients
 _NO_LEADER: Final = Code.UNKNOWN, "election: no leader"
 _NOT_LEADER: Final = Code.UNKNOWN, "election: not leader"
 _NO_LEADER_KEY: Final = Code.UNKNOWN, '"leader" field must be provided'
@@ -81,7 +86,8 @@ class ConcurrencyService:
 
     async def resign(self, request: ProclaimRequest) -> EmptyResponse:
         leader = _leader_of(request)
-        return EmptyResponse((await self._write(_release(leader.key, leader.rev))).header)
+        response = await self._write(_delete_if(_created_at(leader.key, leader.rev)))
+        return EmptyResponse(response.header)
 
     async def leader(self, request: LeaderRequest) -> LeaderResponse:
         response = await self._read(_first_contender(request.name))
@@ -114,60 +120,93 @@ class ConcurrencyService:
     ) -> tuple[ResponseHeader | None, LeaderKey]:
         lease = request.lease or (await self._kv.grant(LeaseGrantRequest(DEFAULT_TTL_S))).id
         key = b"%b/%x" % (request.name, lease)
-        put = RequestOp(request_put=PutRequest(key, request.value if sets_value else b"", lease))
+        create = RequestOp(request_put=PutRequest(key, request.value if sets_value else b"", lease))
+        touch = RequestOp(request_put=PutRequest(key, lease=lease, ignore_value=True))
         get = RequestOp(RangeRequest(key))
-        differs = Compare(messages.NOT_EQUAL, messages.VALUE, key, value=request.value)
-        update = [RequestOp(request_txn=TxnRequest([differs], [put]))] if sets_value else []
-        join = TxnRequest([_created_at(key, 0)], [put, get], [*update, get])
-        created = 0
+        join = TxnRequest(
+            [_created_at(key, 0)], [create, get], [create if sets_value else touch, get]
+        )
+        outcome = self._submit(join)
         try:
-            read = (await self._write(join)).responses[-1].response_range
-            assert read is not None
-            created = read.kvs[0].create_revision
-            header = await self._wait_until_first(request.name, key, created)
-        except (RpcError, asyncio.CancelledError) as error:
-            if created or isinstance(error, asyncio.CancelledError):
-                self._withdraw(key, created)
+            joined: TxnResponse = response_of(await asyncio.shield(outcome))
+        except asyncio.CancelledError:
+            outcome.add_done_callback(self._withdraw_if_created)
             raise
-        return header, LeaderKey(request.name, key, created, lease)
+        own = _own_key(joined)
+        may_withdraw = joined.succeeded  # else an earlier call may hold the lock with this key
+        try:
+            while True:
+                header, current, predecessor = await self._find_place(request.name, own)
+                if predecessor is not None:
+                    may_withdraw = True
+                    await self._wait_for_deletion(predecessor, header.revision)
+                elif current.mod_revision == own.mod_revision:
+                    return header, LeaderKey(request.name, key, own.create_revision, lease)
+                else:
+                    return await self._take_back(request.name, own, touch)
+        except (RpcError, asyncio.CancelledError):
+            if may_withdraw:
+                self._withdraw(own)
+            raise
 
-    def _withdraw(self, key: bytes, created: int) -> None:
-        """Delete the key of a call that has failed; if that fails too, its lease does it."""
-        delete = TxnRequest(success=[RequestOp(request_delete_range=DeleteRangeRequest(key))])
-        command = self._backend.command()._replace(
-            txn=_release(key, created) if created else delete
-        )
-        with suppress(RpcError):
-            self._backend.submit(command).cancel()  # only the wait for its outcome
-
-    async def _wait_until_first(
-        self, name: bytes, key: bytes, created: int
-    ) -> ResponseHeader | None:
-        before = _first_contender(name)._replace(
-            sort_order=messages.DESCEND, max_create_revision=created, limit=2
-        )
-        while True:
-            response = await self._read(before)
-            assert response.header is not None
-            if not response.kvs or response.kvs[0].key != key:
-                raise RpcError(*_SESSION_EXPIRED)
-            if len(response.kvs) == 1:
-                return response.header
-            deletion = WatchCreateRequest(
-                response.kvs[1].key, b"", response.header.revision + 1, filters=[messages.PUT]
+    async def _find_place(
+        self, name: bytes, own: KeyValue
+    ) -> tuple[ResponseHeader, KeyValue, KeyValue | None]:
+        """Return the current state of a contender's key, and the key before it if there is one."""
+        response = await self._read(
+            _first_contender(name)._replace(
+                sort_order=messages.DESCEND, max_create_revision=own.create_revision, limit=2
             )
-            change = await self._watches.wait_for_event(deletion)
-            if change.cancel_reason:
-                raise RpcError(Code.RESOURCE_EXHAUSTED, change.cancel_reason)
+        )
+        assert response.header is not None
+        if not response.kvs or response.kvs[0].key != own.key:
+            raise RpcError(*_SESSION_EXPIRED)
+        return response.header, response.kvs[0], response.kvs[1] if response.kvs[1:] else None
+
+    async def _wait_for_deletion(self, record: KeyValue, revision: int) -> None:
+        deletion = WatchCreateRequest(record.key, b"", revision + 1, filters=[messages.PUT])
+        change = await self._watches.wait_for_event(deletion)
+        if change.cancel_reason:
+            raise RpcError(Code.RESOURCE_EXHAUSTED, change.cancel_reason)
+
+    async def _take_back(
+        self, name: bytes, own: KeyValue, touch: RequestOp
+    ) -> tuple[ResponseHeader | None, LeaderKey]:
+        """Write a winning key again, since another call has written it and could withdraw it."""
+        response = await self._write(
+            TxnRequest([_created_at(own.key, own.create_revision)], [touch])
+        )
+        if not response.succeeded:
+            raise RpcError(*_SESSION_EXPIRED)
+        return response.header, LeaderKey(name, own.key, own.create_revision, own.lease)
+
+    def _withdraw_if_created(self, outcome: asyncio.Future[Any]) -> None:
+        with suppress(RpcError):
+            joined = response_of(outcome.result())
+            if joined.succeeded:
+                self._withdraw(_own_key(joined))
+
+    def _withdraw(self, own: KeyValue) -> None:
+        """Delete the key of a failed call, unless another has written it; else its lease does."""
+        unchanged = Compare(messages.EQUAL, messages.MOD, own.key, mod_revision=own.mod_revision)
+        self._submit(_delete_if(unchanged)).cancel()  # only the wait for its outcome
 
     async def _read(self, request: RangeRequest) -> RangeResponse:
         return await self._backend.run(await self._kv.range(request))
 
-    async def _write(self, request: TxnRequest) -> TxnResponse:
+    def _submit(self, request: TxnRequest) -> asyncio.Future[Any]:
         validation.validate_txn(request, _RECIPE_OPS)
-        command = self._backend.command()._replace(txn=request)
-        response: TxnResponse = await self._backend.propose(command)
+        return self._backend.submit(self._backend.command()._replace(txn=request))
+
+    async def _write(self, request: TxnRequest) -> TxnResponse:
+        response: TxnResponse = response_of(await self._submit(request))
         return response
+
+
+def _own_key(joined: TxnResponse) -> KeyValue:
+    read = joined.responses[-1].response_range
+    assert read is not None
+    return read.kvs[0]
 
 
 def _leader_of(request: ProclaimRequest) -> LeaderKey:
@@ -180,9 +219,8 @@ def _created_at(key: bytes, revision: int) -> Compare:
     return Compare(messages.EQUAL, messages.CREATE, key, create_revision=revision)
 
 
-def _release(key: bytes, created: int) -> TxnRequest:
-    delete = RequestOp(request_delete_range=DeleteRangeRequest(key))
-    return TxnRequest([_created_at(key, created)], [delete])
+def _delete_if(compare: Compare) -> TxnRequest:
+    return TxnRequest([compare], [RequestOp(request_delete_range=DeleteRangeRequest(compare.key))])
 
 
 def _first_contender(name: bytes) -> RangeRequest:

@@ -11,6 +11,7 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code
 from kvraft.server.v3.messages import CampaignRequest, LeaderRequest, ProclaimRequest, UnlockRequest
 from tests.server.v3.services import failure, serving
+from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -46,6 +47,30 @@ async def test_a_canceled_call_deletes_its_key_and_its_successor_still_waits(tmp
         await client.compact((await client.put(b"other")).header.revision)
         released = (await client.delete(b"n/1")).header.revision
         assert (await third.receive()).header.revision == released
+
+
+@pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
+async def test_a_late_cancellation_does_not_take_the_lock_from_the_retry(tmp_path, method):
+    async with serving(tmp_path, 3) as [leader, stalled, other]:
+        _, abandoned = await contend([leader, stalled], method, {1: 900, 2: 900})
+        stalled.member.running.member.pause()  # it sees the cancellation, and proposes nothing
+        abandoned.cancel()
+        replica = stalled.member.running.replica
+        await until(lambda: len(replica.proposals))
+        await leader.delete(b"n/1")
+        await other.call(method, CampaignRequest(b"n", 2, b"2"))
+        stalled.member.running.member.resume()
+        await until(lambda: not len(replica.proposals))
+        assert (await leader.get(b"n/2")).total == 1
+
+
+async def test_a_winner_takes_back_a_key_that_an_abandoned_call_has_written(tmp_path):
+    async with serving(tmp_path) as [client]:
+        _, retry = await contend([client], "Lock/Lock", {1: 900, 2: 900})
+        late_join = (await client.put(b"n/2", lease=2)).header.revision
+        await client.delete(b"n/1")
+        await retry.receive()
+        assert (await client.get(b"n/2")).kvs[0].mod_revision > late_join
 
 
 async def test_expired_leases_release_the_lock_and_fail_their_waiting_calls(tmp_path):
