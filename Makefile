@@ -33,7 +33,7 @@ CORE := build/core
 # These tests also run on the compiled build, and so many runs of the simulator.
 COMPILED_RUNS := 20
 ON_BOTH := tests/core/raft tests/core/store tests/core/replica tests/embedded/test_odd_values.py \
-           tests/server/http tests/server/api \
+           tests/server/http tests/server/api tests/core/mvcc tests/server/v3 \
            tests/system/conformance/test_keys.py tests/system/conformance/test_admin.py
 # Real v3 clients: where they are installed, and their tests with the pinned versions.
 CLIENTS      := build/v3-clients

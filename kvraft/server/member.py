@@ -73,6 +73,7 @@ if TYPE_CHECKING:
     from kvraft.server.transport.tls import Tls
 
 HEALTH_TIMEOUT_MS: Final = 1000  # /health fails if a quorum read takes longer
+V3_NO_SPACE: Final = "alarm NOSPACE: v3 puts are rejected until `etcdctl alarm disarm`"
 
 
 _log = logger("etcdserver")
@@ -374,7 +375,10 @@ class Member:
 
     @property
     def write_rejection_reason(self) -> str:
-        """The reason for rejecting all writes; empty if writes are accepted."""
+        """The reason for rejecting all writes, or all v3 puts; empty if they are accepted."""
+        v3 = self._replica.store.v3
+        if v3 is not None and v3.alarms and self._replica.settings.enable_v3:
+            return V3_NO_SPACE
         return DISK_FULL if self._replica.disk_full else ""
 
     def self_stats(self) -> dict[str, object]:

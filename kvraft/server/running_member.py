@@ -11,11 +11,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.replica.replica import ReplicaSettings
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.net.urls import format_url, parse_address
+from kvraft.lib.program.logs import logger
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
@@ -112,6 +114,8 @@ class RunningMember:
             from kvraft.server.v3 import api  # nothing of v3 is loaded without it
 
             self.v3 = api.V3Api(self.member, self.replica, self.client_port, config.v3)
+        else:
+            self.replica.on_v3_change = cache(_warn_that_v3_is_not_served)
         self.initial_member_ids = (
             opened.initial_member_ids
         )  # empty unless this start bootstraps the cluster
@@ -189,6 +193,12 @@ class RunningMember:
         addresses.close(self._peer_sockets, self._client_sockets)
         for _ in range(2):  # event loops release sockets one or two iterations later
             await asyncio.sleep(0)
+
+
+def _warn_that_v3_is_not_served() -> None:
+    logger("etcdserver").warning(
+        "the cluster has v3 enabled, but this member does not serve it; add --enable-v3"
+    )
 
 
 def _client_port(member: Member, config: MemberConfig) -> ClientPort:

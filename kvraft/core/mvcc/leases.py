@@ -4,7 +4,8 @@ The lease clock is log time (see `replica.log_time`) without the periods that ha
 advances only between two stamps of the same term. So no lease expires early or without a leader.
 
 A change of leader also restarts a lease at its full TTL, since its client may have to reconnect.
-Unlike in etcd that happens once between two renewals, so frequent elections keep no lease alive.
+Unlike in etcd, only changes before the original deadline count. So elections add at most one TTL
+and the grace period, and keep no lease alive.
 """
 
 from __future__ import annotations

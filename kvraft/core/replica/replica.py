@@ -199,6 +199,7 @@ class Replica:
         self._reauthorizer = Reauthorizer(self, self._own_changes)  # writes that those outdated
 
         self.snapshot_index = core.applied  # the last entry of the newest snapshot
+        self._format_changed = False  # no snapshot has v3 yet: earlier releases would start here
         self._snapshot_running = False  # a local snapshot is being written
         self._snapshot_view: SnapshotView | None = None  # its view, once that is open
         self._incoming_snapshots: dict[SnapshotMeta, Store] = {}  # received, not installed yet
@@ -536,6 +537,8 @@ class Replica:
         """
         if self._snapshot_running:
             return False
+        if self._format_changed:
+            return True
         count = self.applied_index - self.snapshot_index
         v3 = self.store.v3
         return self.bytes_since_snapshot() >= limits.SNAPSHOT_LOG_BYTES or (
@@ -560,6 +563,8 @@ class Replica:
 
     def snapshot_done(self, meta: SnapshotMeta) -> None:
         """Compact the log up to a durable snapshot, keeping a tail for slow followers."""
+        if self._snapshot_view is not None and self._snapshot_view.has_v3:
+            self._format_changed = False
         self._end_snapshot()
         if meta.index <= self.snapshot_index:
             return  # a newer one was received from the leader meanwhile
@@ -731,6 +736,7 @@ class Replica:
         store = self.store
         if not command:
             if not self.members_without_v3():  # one may have restarted without it meanwhile
+                self._format_changed = self._format_changed or store.v3 is None
                 store.enable_v3()
             return True
         if store.v3 is None:
@@ -880,6 +886,7 @@ class Replica:
         self.store.take_over(old)
         self.applied_index, self.applied_term = meta.index, meta.term
         self.snapshot_index = meta.index
+        self._format_changed = False
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
             self.removals.own_removal_found(self.clock.monotonic_ns())

@@ -116,7 +116,8 @@ class SnapshotView(FrozenTree):
 
             self._v3 = snapshot.MvccView(state.v3)
         self._pause_chunk = pause_chunk
-        version = _FORMAT if self._v3 is None else _FORMAT_WITH_V3
+        self.has_v3 = self._v3 is not None
+        version = _FORMAT_WITH_V3 if self.has_v3 else _FORMAT
         self._header = [_HEADER_CHUNK, version, state.index, state.now_ns, counters]
         self._root = state.root
         self._records = records

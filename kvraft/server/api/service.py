@@ -130,7 +130,7 @@ class Service(Protocol):
 
     @property
     def write_rejection_reason(self) -> str:
-        """Why this member currently rejects all writes; empty if it does not."""
+        """Why this member currently rejects writes; empty if it does not."""
 
     def self_stats(self) -> dict[str, object]:
         """The document of `/v2/stats/self`."""

@@ -288,7 +288,11 @@ def _v3_config(flags: FlagSet) -> V3Config:
     """Read the flags of the v3 API; as in etcd, 0 selects the default of a limit."""
     default = V3Config()
     if not flags.boolean("enable-v3"):
-        return default  # variables that are meant for an etcd 3 must not prevent the start
+        # Only a warning: variables that are meant for an etcd 3 must not prevent the start.
+        for name in sorted(flags.given & {"auto-compaction-retention", "quota-backend-bytes"}):
+            text = f"--{name} has no effect without --enable-v3"
+            flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
+        return default
     if flags.text("proxy") != "off":
         raise _flag_error("a proxy or observer cannot serve the v3 API; remove --enable-v3.")
     config = V3Config(

@@ -34,6 +34,7 @@ FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-
 MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory
 ITERATION_S: Final = 0.004  # of v3 work that uses up the budget of an event loop iteration
 WAKEUP_COST_BYTES: Final = 20_000  # a waiting call continues: about 50 per iteration
+MAX_ENABLE_WAIT_S: Final = 4.0  # for members that have not started; etcdctl gives up after 5 s
 START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
 
 T = TypeVar("T")
@@ -81,12 +82,13 @@ class Backend:
             others = [members[id_] for id_ in lacking if id_ != self.member.member_id]
             # A member that has published its URLs without v3 will not change by itself.
             hopeless = any(other.client_urls for other in others) and waited_s > self.election_s
-            if others and (hopeless or waited_s > self.timeout_s):
+            if others and (hopeless or waited_s > min(MAX_ENABLE_WAIT_S, self.timeout_s)):
                 names = ", ".join(other.name or format_id(other.id) for other in others)
                 raise RpcError(
                     Code.FAILED_PRECONDITION if hopeless else Code.UNAVAILABLE,
                     "kvraft: the v3 API takes effect once all members run with --enable-v3; "
-                    f"start these with that flag: {names}",
+                    f"start these with that flag, or remove them with "
+                    f"`kvraftctl member remove`: {names}",
                 )
             if waited_s > self.timeout_s:
                 raise RpcError(*errors.TIMED_OUT)

@@ -7,6 +7,7 @@ since the server's garbage collector would not free the cycle.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
 LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
 LEADERLESS_ELECTIONS: Final = 3  # election timeouts until a call that requires a leader fails
+
+_TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 _log = logger("etcdserver")
 
@@ -45,12 +49,17 @@ class Method(NamedTuple):
 class Call:
     """The base class of the transports, which implement the methods that raise here."""
 
-    def __init__(self, backend: Backend, method: Method, requires_leader: bool) -> None:
+    def __init__(
+        self, backend: Backend, method: Method, has_leader: bytes | None, timeout: bytes | None
+    ) -> None:
+        """The last two are the values of the call's headers `hasleader` and `grpc-timeout`."""
         self.backend = backend
         self.method = method
         self.input_ended = False
         self.has_ended = False
-        self._requires_leader = requires_leader
+        self._requires_leader = has_leader == b"true"
+        self._timeout = timeout or b""
+        self._began_s = backend.port.loop.time()
         self._leader_seen_s = backend.port.now_s
         self._task: asyncio.Task[None] | None = None
         self._waiter: asyncio.Future[None] | None = None
@@ -105,7 +114,11 @@ class Call:
             self.end(RpcError(*errors.STOPPED))
 
     def check_deadline(self, now_s: float) -> None:
-        if not self._requires_leader or self.backend.replica.core.leader:
+        """gRPC clients cancel a call at its deadline, so the server spares each call a timer."""
+        timeout = _TIMEOUT.fullmatch(self._timeout)
+        if timeout and now_s - self._began_s > int(timeout[1]) * _UNITS_S[timeout[2]]:
+            self.end(RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
+        elif not self._requires_leader or self.backend.replica.core.leader:
             self._leader_seen_s = now_s
         elif now_s - self._leader_seen_s > LEADERLESS_ELECTIONS * self.backend.election_s:
             self.end(RpcError(*errors.NO_LEADER))

@@ -47,7 +47,8 @@ class GatewayCall(Call):
         self, backend: Backend, method: Method, exchange: Exchange, calls: set[GatewayCall]
     ) -> None:
         """The call is in `calls` while its exchange waits for it."""
-        super().__init__(backend, method, exchange.field(b"grpc-metadata-hasleader") == b"true")
+        has_leader = exchange.field(b"grpc-metadata-hasleader")
+        super().__init__(backend, method, has_leader, exchange.field(b"grpc-timeout"))
         self.input_ended = True
         self.is_open_ended = method.is_streaming or method.may_block
         self._exchange = exchange

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
@@ -20,8 +18,6 @@ MAX_QUEUED_BYTES: Final = 16 << 10  # of a stream's responses, before its method
 
 _PREFIX_BYTES: Final = 5  # a compression flag and a length
 _OK: Final = grpc_status(Code.OK, "")
-_TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
-_UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
 def open_call(backend: Backend, methods: Mapping[bytes, Method], stream: Stream) -> GrpcCall | None:
@@ -46,11 +42,11 @@ class GrpcCall(Call):
     """Implements `http2.StreamHandler`."""
 
     def __init__(self, backend: Backend, method: Method, stream: Stream) -> None:
-        super().__init__(backend, method, stream.headers.get(b"hasleader") == b"true")
+        headers = stream.headers
+        super().__init__(backend, method, headers.get(b"hasleader"), headers.get(b"grpc-timeout"))
         self._stream = stream
         self._input = bytearray()
-        self._timeout = stream.headers.get(b"grpc-timeout", b"")
-        self._began_s = self._last_input_s = backend.port.loop.time()
+        self._last_input_s = backend.port.now_s
         self._has_request = False
         self._has_sent_headers = False
 
@@ -63,14 +59,9 @@ class GrpcCall(Call):
         self.wake()
 
     def check_deadline(self, now_s: float) -> None:
-        """Clients cancel a call at its deadline, so the server can spare each call a timer."""
-        timeout = _TIMEOUT.fullmatch(self._timeout)
-        timeout_s = inf if timeout is None else int(timeout[1]) * _UNITS_S[timeout[2]]
         if not self._input and (self._has_request or self.method.is_streaming):
             self._last_input_s = now_s
-        if now_s - self._began_s > timeout_s:
-            self.end(RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
-        elif now_s - self._last_input_s > self.backend.port.timeouts.request_s:
+        if now_s - self._last_input_s > self.backend.port.timeouts.request_s:
             self.end(RpcError(Code.DEADLINE_EXCEEDED, "timed out waiting for the request message"))
         else:
             super().check_deadline(now_s)

@@ -135,6 +135,7 @@ class Upkeep:
         self._backend = backend
         self._keep_s = REVISION_MODE_AGE_S if config.keep_revisions else config.keep_history_s
         self._samples: deque[tuple[float, int]] = deque()  # log time and revision
+        self._deferred_revision = 0
         self._warnings = DedupLogger(_log)
 
     async def run_once(self) -> None:
@@ -142,7 +143,10 @@ class Upkeep:
         self._warn_about_quota()
         revision = self._revision_to_compact() if self._keep_s else 0
         backend = self._backend
-        if revision > backend.store.keyspace.compacted and status_of(backend.replica).is_leader:
+        if revision > 0 and not status_of(backend.replica).is_leader:
+            # A follower acts one sample later, in case the leader does not have the flags.
+            revision, self._deferred_revision = self._deferred_revision, revision
+        if revision > backend.store.keyspace.compacted:
             command = backend.command()._replace(compaction=CompactionRequest(revision))
             with suppress(RpcError):  # the next sample tries again
                 await backend.propose(command)

@@ -86,16 +86,23 @@ def test_a_member_without_the_flag_keeps_applies_and_expires_v3_data(cluster: Cl
     assert_equal(cluster)
 
 
+def test_enabling_v3_is_followed_by_a_snapshot_that_earlier_releases_refuse(cluster):
+    assert cluster[2].snapshot_due()
+    cluster[2].snapshot_done(cluster[2].begin_snapshot().meta)
+    assert not cluster[2].snapshot_due()
+
+
 @pytest.mark.parametrize("event", ["nothing", "leader change", "snapshot", "restart"])
-def test_an_entry_in_slices_is_atomic_and_precedes_later_work(cluster: Cluster, event: str) -> None:
-    slow, before = cluster[3], cluster[3].store.digest()
-    slow.apply = lambda _: None  # from here on, the test applies the slices
+def test_an_entry_in_slices_is_atomic_and_precedes_later_work(cluster, event, monkeypatch):
+    slow, before, apply = cluster[3], cluster[3].store.digest(), Replica.apply
+    # From here on, the test applies the slices of that member.
+    monkeypatch.setattr(Replica, "apply", lambda one, entries: one is slow or apply(one, entries))
     deleted = submit(cluster, 3, delete_range=m.DeleteRangeRequest(b"\0", b"\0", prev_kv=True))
     written = cluster.put(3, b"/v2")
     cluster.settle()
     slow.core.redeliver()
     for _ in range(2):
-        Replica.apply(slow, slow.take_work().committed)
+        apply(slow, slow.take_work().committed)
     read = cluster.read(3)
     if event == "leader change":
         cluster[1].transfer_leadership(2)
@@ -114,7 +121,7 @@ def test_an_entry_in_slices_is_atomic_and_precedes_later_work(cluster: Cluster, 
         cluster.heal()
         cluster.tick(3)
         assert not deleted.unavailable.definite
-    del slow.apply
+    monkeypatch.undo()
     slow.core.redeliver()
     if event == "restart":
         meta, chunks = slow.begin_snapshot()

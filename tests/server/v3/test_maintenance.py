@@ -53,6 +53,8 @@ async def test_the_quota_warns_then_rejects_puts_until_the_operator_recovers(tmp
         assert "--quota-backend-bytes" in caplog.text
         assert await failure(client.put(b"k", bytes(40_000))) == errors.NO_SPACE
         await until(lambda: "etcdctl alarm disarm" in caplog.text)
+        client.member.member.health((health := []).append)
+        assert health == [False]
         full = await client.call("Maintenance/Status")
         assert full.errors == [f"memberID:{client.id} alarm:NOSPACE "]
         await client.compact((await client.delete(b"k")).header.revision, physical=True)
@@ -85,3 +87,18 @@ async def test_automatic_compaction_keeps_the_retention(tmp_path, config, expect
             compacted.append(api.backend.store.keyspace.compacted)
             await client.advance(1000)
         assert compacted == expected
+
+
+async def test_a_follower_compacts_one_sample_later_if_the_leader_does_not(tmp_path):
+    async with serving(tmp_path, 3, keep_history_s=500) as clients:
+        for client in clients:
+            await client.member.running.v3.stop()
+        leader, follower, _ = clients
+        backend, compacted = follower.member.running.v3.backend, []
+        upkeep = Upkeep(backend)
+        for _ in range(4):
+            await follower.put(b"k")
+            await upkeep.run_once()
+            compacted.append(backend.store.keyspace.compacted)
+            await leader.advance(1000)
+        assert compacted == [0, 0, 2, 3]
