@@ -11,6 +11,7 @@ message or raises DecodeError.
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
+from functools import lru_cache
 from types import UnionType
 from typing import (
     Annotated,
@@ -37,6 +38,9 @@ _UINT64_MASK: Final = (1 << 64) - 1
 _INT64_MAX: Final = (1 << 63) - 1
 
 M = TypeVar("M", bound=tuple[Any, ...])
+
+new_message: Final = tuple.__new__
+"""Builds a message from all its fields, in a third of the time that its class takes."""
 
 
 class DecodeError(ValueError):
@@ -165,12 +169,22 @@ def _put_field(out: bytearray, field: FieldSchema, value: Any) -> None:
     out += field.tag
     if field.is_varint:
         number: int = int(value)
-        _put_varint(out, number if number >= 0 else number & _UINT64_MASK)
+        if 0 <= number < 1 << 56:
+            _put_varint(out, number)
+        else:
+            out += _long_varint(number)
         return
     kind = field.kind
     data: bytes = value if kind == BYTES else encode(value) if kind == MESSAGE else value.encode()
     _put_varint(out, len(data))
     out += data
+
+
+@lru_cache(maxsize=256)  # the same member and cluster ids are in every response
+def _long_varint(number: int) -> bytes:
+    out = bytearray()
+    _put_varint(out, number & _UINT64_MASK)
+    return bytes(out)
 
 
 def _put_varint(out: bytearray, number: int) -> None:
@@ -225,7 +239,7 @@ class _Decoder:
                 values[field.position] += items
             else:
                 values[field.position] = items
-        return tuple.__new__(message, values)
+        return new_message(message, values)
 
     def _value(self, field: FieldSchema, end: int, depth_left: int) -> Any:
         kind = field.kind

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated, Final, NamedTuple
 
-from kvraft.lib.protobuf import Field
+from kvraft.lib.protobuf import Field, new_message
 
 UInt64 = Annotated[int, Field(unsigned=True)]
 LeaseId = Annotated[int, Field("ID")]
@@ -53,7 +53,7 @@ class EmptyResponse(NamedTuple):
 
 
 def header_at(revision: int) -> ResponseHeader:
-    return ResponseHeader(0, 0, revision, 0)
+    return new_message(ResponseHeader, (0, 0, revision, 0))
 
 
 # --- keys ------------------------------------------------------------------------------------

@@ -31,6 +31,7 @@ from kvraft.core.mvcc.messages import (
     header_at,
 )
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
+from kvraft.lib.protobuf import new_message
 
 WRITE_UNITS: Final = 4  # the work of appending one record (see `slices`)
 
@@ -148,13 +149,13 @@ class Transaction:
         revision = self.revision = self._write_revision
         old = self._index.get(request.key, revision)
         if old is None:
-            record = KeyValue(request.key, revision, revision, 1, request.value, request.lease)
+            fields = (request.key, revision, revision, 1, request.value, request.lease)
         else:
             value = old.value if request.ignore_value else request.value
             lease = old.lease if request.ignore_lease else request.lease
-            record = KeyValue(old.key, old.create_revision, revision, old.version + 1, value, lease)
-        self._keyspace.append(record)
-        return PutResponse(header_at(revision), old if request.prev_kv else None)
+            fields = (old.key, old.create_revision, revision, old.version + 1, value, lease)
+        self._keyspace.append(new_message(KeyValue, fields))
+        return new_message(PutResponse, (header_at(revision), old if request.prev_kv else None))
 
     def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
         deleted = 0
@@ -202,8 +203,8 @@ class Transaction:
                     raise RpcError(*errors.FUTURE_REVISION)
                 if 0 < op.request_range.revision < compacted:
                     raise RpcError(*errors.COMPACTED)
-        response = yield from self._execute(request, iter(outcomes))
-        return TxnResponse(header_at(self.revision), response.succeeded, response.responses)
+        succeeded, responses = yield from self._execute(request, iter(outcomes))
+        return new_message(TxnResponse, (header_at(self.revision), succeeded, responses))
 
     def _choose_path(
         self, request: TxnRequest, outcomes: list[bool], taken: list[RequestOp]
@@ -219,6 +220,10 @@ class Transaction:
 
     def _compare_all(self, compares: Sequence[Compare]) -> Steps[bool]:
         for compare in compares:
+            if not compare.range_end and (only := self._index.get(compare.key, self.revision)):
+                if not _holds(compare, only):
+                    return False
+                continue
             found = False
             end = interval_end(compare.key, compare.range_end)
             for page, low, high in self._index.spans(compare.key, end, BATCH):
@@ -232,24 +237,30 @@ class Transaction:
                 return False
         return True
 
-    def _execute(self, request: TxnRequest, outcomes: Iterator[bool]) -> Steps[TxnResponse]:
+    def _execute(
+        self, request: TxnRequest, outcomes: Iterator[bool]
+    ) -> Steps[tuple[bool, list[ResponseOp]]]:
         succeeded = next(outcomes)
         responses = []
         for op in request.success if succeeded else request.failure:
             if op.request_put is not None:
-                responses.append(ResponseOp(None, self.put(op.request_put)))
+                responses.append(
+                    new_message(ResponseOp, (None, self.put(op.request_put), None, None))
+                )
             elif op.request_delete_range is not None:
                 deleted = yield from self.delete_range(op.request_delete_range)
                 responses.append(ResponseOp(None, None, deleted))
             elif op.request_txn is not None:
                 nested = yield from self._execute(op.request_txn, outcomes)
-                responses.append(ResponseOp(None, None, None, nested))
+                responses.append(
+                    ResponseOp(None, None, None, TxnResponse(ResponseHeader(), *nested))
+                )
             elif op.request_range is not None and self._responds:
                 read = yield from self.range(op.request_range)
                 responses.append(ResponseOp(read))
             if self._meter.spend(2 * WRITE_UNITS):
                 yield
-        return TxnResponse(ResponseHeader(), succeeded, responses)
+        return succeeded, responses
 
 
 def _holds(compare: Compare, record: KeyValue) -> bool:

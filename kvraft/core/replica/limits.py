@@ -21,6 +21,7 @@ DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full di
 
 # --- storage -----------------------------------------------------------------------------
 SNAPSHOT_KEYS_PER_CHANGE: Final = 10  # keys written per change; a start replays a tenth as many
+V3_RECORD_WEIGHT: Final = 5  # in keys; each v3 write adds a record, so two are written per change
 SNAPSHOT_LOG_BYTES: Final = 64_000_000  # log bytes since the last snapshot, in memory and on disk
 KEPT_LOG_BYTES: Final = 16_000_000  # before the last snapshot, for slow followers: 5000 x 3 KB
 SNAPSHOT_RETRY_S: Final = 1  # first delay after a snapshot failed on a full disk; then doubled

@@ -544,7 +544,8 @@ class Replica:
         return self.bytes_since_snapshot() >= limits.SNAPSHOT_LOG_BYTES or (
             count > self.settings.snapshot_count
             and count * limits.SNAPSHOT_KEYS_PER_CHANGE
-            >= self.store.count_nodes() + (0 if v3 is None else v3.keyspace.record_count)
+            >= self.store.count_nodes()
+            + (0 if v3 is None else v3.keyspace.record_count * limits.V3_RECORD_WEIGHT)
         )
 
     def bytes_since_snapshot(self) -> int:

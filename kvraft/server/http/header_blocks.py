@@ -2,7 +2,7 @@
 
 Decoding with `hpack` costs more than the rest of a call. The server therefore announces a dynamic
 table of size 0. Once the client has complied, a field's bytes always mean the same, and are looked
-up in a cache. Whole blocks cannot be cached, since `grpc-timeout` differs in each.
+up in a cache. Only `grpc-timeout` differs in each call; its few characters are decoded here.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from hpack import Decoder, HPACKError
+from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 
 MAX_HEADER_BYTES: Final = 16 << 10  # encoded or decoded; gRPC's own limit is 8 KiB
 CACHED_FIELDS: Final = 64  # per connection; a client uses about ten, and one per method
@@ -20,6 +21,14 @@ EMPTY_TABLE: Final = b"\x20"
 """Begins a block to declare that the encoder uses no dynamic table."""
 
 _FIELD_OVERHEAD_BYTES: Final = 32  # RFC 7541, section 4.1
+_TIMEOUT: Final = b"grpc-timeout"
+# By the next 8 bits of a Huffman-coded timeout: its next character, and the length of that code.
+_TIMEOUT_CODES: Final[dict[int, tuple[int, int]]] = {
+    REQUEST_CODES[char] << 8 - REQUEST_CODES_LENGTH[char] | rest: (char, REQUEST_CODES_LENGTH[char])
+    for char in b"0123456789HMSmun"
+    for rest in range(1 << 8 - REQUEST_CODES_LENGTH[char])
+}
+_MAX_TIMEOUT_BYTES: Final = 9  # eight digits and a unit
 
 
 class BlockError(Exception):
@@ -33,6 +42,7 @@ class BlockDecoder:
         self._decoder = Decoder(MAX_HEADER_BYTES)
         self._is_stateless = False
         self._cache: dict[bytes, tuple[bytes, bytes]] = {}
+        self._timeout_name = b""  # how this client's timeout field begins
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
         """Return the last value of each field. Raises BlockError."""
@@ -47,11 +57,7 @@ class BlockDecoder:
             encoded = block[at:end]
             field = self._cache.get(encoded)
             if field is None:
-                field = self._decode(encoded)[0]
-                if len(self._cache) >= CACHED_FIELDS:
-                    self._cache.clear()
-                if len(encoded) <= CACHED_FIELD_BYTES:
-                    self._cache[encoded] = field
+                field = self._decode_field(encoded)
             name, value = field
             fields[name] = value
             size += len(name) + len(value) + _FIELD_OVERHEAD_BYTES
@@ -60,12 +66,50 @@ class BlockDecoder:
             at = end
         return fields
 
+    def _decode_field(self, encoded: bytes) -> tuple[bytes, bytes]:
+        if self._timeout_name and encoded.startswith(self._timeout_name):
+            value = _decode_timeout(encoded, len(self._timeout_name))
+            if value:
+                return _TIMEOUT, value
+        field = self._decode(encoded)[0]
+        if field[0] == _TIMEOUT:  # not in the static table, so its name is a literal
+            length, at = _read_integer(encoded, 1, 0x7F)
+            self._timeout_name = encoded[: at + length]
+        if len(self._cache) >= CACHED_FIELDS:
+            self._cache.clear()
+        if len(encoded) <= CACHED_FIELD_BYTES:
+            self._cache[encoded] = field
+        return field
+
     def _decode(self, block: bytes) -> list[tuple[bytes, bytes]]:
         try:
             fields: Any = self._decoder.decode(block, raw=True)
         except (HPACKError, ValueError) as error:
             raise BlockError(str(error)) from None
         return [(bytes(name), bytes(value)) for name, value in fields]
+
+
+def _decode_timeout(field: bytes, at: int) -> bytes:
+    """Decode the value at this position; empty if it is unusual, and left to `hpack`."""
+    length = field[at] & 0x7F
+    if length > _MAX_TIMEOUT_BYTES or at + 1 + length != len(field):
+        return b""
+    if not field[at] & 0x80:
+        return field[at + 1 :]
+    value = bytearray()
+    bits = count = 0  # not yet decoded
+    while True:
+        if count < 8 and at + 1 < len(field):
+            at += 1
+            bits, count = bits << 8 | field[at], count + 8
+        if count < 8 and bits == (1 << count) - 1:  # padding
+            return bytes(value)
+        code = _TIMEOUT_CODES.get(bits << 8 >> count)
+        if code is None or code[1] > count:
+            return b""
+        value.append(code[0])
+        count -= code[1]
+        bits &= (1 << count) - 1
 
 
 def _end_of_field(block: bytes, at: int) -> int:

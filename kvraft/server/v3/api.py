@@ -137,12 +137,15 @@ class V3Api:
             if self.backend.port.draining:
                 call.shut_down()
 
+    def _check_gateway_deadlines(self) -> None:
+        for call in list(self._gateway_calls):
+            call.check_deadline(self.backend.port.now_s)
+
     async def _check_calls_forever(self) -> None:
         backend, was_protected = self.backend, False
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
-            for call in list(self._gateway_calls):
-                call.check_deadline(backend.port.now_s)
+            self._check_gateway_deadlines()
             is_protected = backend.replica.store.is_auth_enabled()
             if is_protected and not was_protected:
                 _log.warning("%s", errors.V2_AUTH_ENABLED[1].removeprefix("kvraft: "))

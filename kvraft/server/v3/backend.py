@@ -64,7 +64,8 @@ class Backend:
 
     def header(self, revision: int) -> ResponseHeader:
         member = self.member
-        return ResponseHeader(member.cluster_id, member.member_id, revision, self.replica.core.term)
+        fields = (member.cluster_id, member.member_id, revision, self.replica.core.term)
+        return protobuf.new_message(ResponseHeader, fields)
 
     # --- admission -------------------------------------------------------------------------
 

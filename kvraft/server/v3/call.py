@@ -16,7 +16,7 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps, release
 from kvraft.lib.program.logs import logger
-from kvraft.lib.protobuf import DecodeError, TooManyFields
+from kvraft.lib.protobuf import DecodeError, TooManyFields, new_message
 from kvraft.server.http.limits import MAX_UNSENT_BYTES
 from kvraft.server.v3.messages import HealthResponse
 
@@ -197,7 +197,7 @@ class Call:
         response = result if isinstance(result, tuple) else (yield from result)
         if type(response) is not HealthResponse:
             header = self.backend.header(response[0].revision)
-            response = tuple.__new__(type(response), (header, *response[1:]))
+            response = new_message(type(response), (header, *response[1:]))
         pieces = yield from self._encode(response)
         if len(pieces) > LARGE_RESPONSE_PIECES:
             yield from release(response)

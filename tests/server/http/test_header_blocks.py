@@ -60,3 +60,22 @@ def test_the_cache_is_limited():
         decoder.decode(encode_block([(b"grpc-timeout", b"%dm" % number), (b"token", bytes(999))]))
         assert len(decoder._cache) <= CACHED_FIELDS
         assert all(name != b"token" for name, _ in decoder._cache.values())
+
+
+@given(st.from_regex(rb"[0-9]{1,8}[HMSmun]", fullmatch=True) | st.binary(max_size=9), st.booleans())
+def test_a_timeout_is_decoded_as_by_hpack(value, huffman):
+    encoder, decoder = hpack.Encoder(), BlockDecoder()
+    encoder.header_table_size = 0
+    for timeout in (b"1S", b"2S"):
+        decoder.decode(encoder.encode([(b"grpc-timeout", timeout)], huffman))
+    block = encoder.encode([(b"grpc-timeout", value)], huffman)
+    assert decoder.decode(block) == {b"grpc-timeout": value}
+    # The same bytes as a Huffman code, which is usually invalid.
+    block = decoder._timeout_name + bytes([0x80 | len(value)]) + value
+    try:
+        expected = dict(hpack.Decoder().decode(block, raw=True))
+    except hpack.HPACKError:
+        with pytest.raises(BlockError):
+            decoder.decode(block)
+    else:
+        assert decoder.decode(block) == expected

@@ -66,8 +66,10 @@ async def test_v3_takes_effect_once_the_last_member_has_the_flag(tmp_path, caplo
             client = Client(first, exits)
             code, message = await failure(client.put(b"k"))
             assert code == Code.FAILED_PRECONDITION
-            assert message.endswith("--enable-v3; start these with that flag: m2")
-            await until(lambda: "start these with that flag: m2" in caplog.text)
+            assert message.endswith(", or remove them with `kvraftctl member remove`: m2")
+            await until(
+                lambda: ", or remove them with `kvraftctl member remove`: m2" in caplog.text
+            )
             await last.stop()
             await last.start()
             await until(first.running.v3.backend.is_started)

@@ -119,6 +119,13 @@ async def test_http_1_0_has_no_chunks(server):
     assert ["events" in json.loads(line)["result"] for line in lines] == [False, True]
 
 
+async def test_a_waiting_call_ends_at_its_deadline(server):
+    assert (await server.connect(Client).request(LOCK)).status == 200
+    impatient = post(b"lock/lock", b'{"name":"bA=="}', b"Grpc-Timeout: 1m")
+    response = await server.connect(Client).request(impatient)
+    assert (response.status, json.loads(response.body)["code"]) == (504, 4)
+
+
 async def test_a_half_close_ends_only_open_ended_calls(server):
     watcher = server.connect(Client)
     await watcher.watch()
