@@ -48,7 +48,7 @@ class Transaction:
     ) -> None:
         """Without `responds` no client waits on this member, so reads are skipped."""
         self.revision = keyspace.revision  # what reads see; one more after the first change
-        self._write_revision = keyspace.revision + 1
+        self._write_revision: Any = keyspace.revision + 1  # compiled: records share one object
         self._keyspace = keyspace
         self._index = keyspace.index
         self._leases = leases
@@ -146,14 +146,28 @@ class Transaction:
             raise RpcError(*errors.KEY_NOT_FOUND)
 
     def put(self, request: PutRequest) -> PutResponse:
-        revision = self.revision = self._write_revision
+        revision = self.revision = int(self._write_revision)
         old = self._index.get(request.key, revision)
         if old is None:
-            fields = (request.key, revision, revision, 1, request.value, request.lease)
+            fields = (
+                request.key,
+                self._write_revision,
+                self._write_revision,
+                1,
+                request.value,
+                request.lease,
+            )
         else:
             value = old.value if request.ignore_value else request.value
             lease = old.lease if request.ignore_lease else request.lease
-            fields = (old.key, old.create_revision, revision, old.version + 1, value, lease)
+            fields = (
+                old.key,
+                old.create_revision,
+                self._write_revision,
+                old.version + 1,
+                value,
+                lease,
+            )
         self._keyspace.append(new_message(KeyValue, fields))
         return new_message(PutResponse, (header_at(revision), old if request.prev_kv else None))
 

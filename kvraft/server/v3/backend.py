@@ -7,6 +7,7 @@ iteration.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -107,13 +108,16 @@ class Backend:
 
     def submit(self, command: Command) -> asyncio.Future[Any]:
         """Propose a command; the future's result is for `response_of`."""
+        outcome: asyncio.Future[Any] = self.port.loop.create_future()
+        self.submit_with(command, partial(_complete, outcome))
+        return outcome
+
+    def submit_with(self, command: Command, done: Callable[[Any], None]) -> None:
         payload = protobuf.encode(command)
         if len(payload) > self.config.max_request_bytes:
             raise RpcError(*errors.REQUEST_TOO_LARGE)
-        outcome: asyncio.Future[Any] = self.port.loop.create_future()
         timed = command.grant is not None or command.keep_alive is not None
-        self.member.submit_v3(payload, partial(_complete, outcome), timed=timed)
-        return outcome
+        self.member.submit_v3(payload, done, timed=timed)
 
     async def propose(self, command: Command) -> Any:
         """Replicate and apply a command, and return its response."""

@@ -10,18 +10,17 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.slices import Steps, release
+from kvraft.core.mvcc.messages import Command
+from kvraft.core.mvcc.slices import Steps, finish, release
 from kvraft.lib.program.logs import logger
 from kvraft.lib.protobuf import DecodeError, TooManyFields, new_message
 from kvraft.server.http.limits import MAX_UNSENT_BYTES
+from kvraft.server.v3.backend import Backend, response_of
 from kvraft.server.v3.messages import HealthResponse
-
-if TYPE_CHECKING:
-    from kvraft.server.v3.backend import Backend
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
 LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
@@ -44,6 +43,8 @@ class Method(NamedTuple):
     handler: Callable[[Any], Awaitable[Any]]
     is_streaming: bool = False
     may_block: bool = False  # it can wait indefinitely, although it is unary
+    command: Callable[[Any], Command] | None = None
+    """If the handler only proposes this command, the call needs no task: a fifth of its cost."""
 
 
 class Call:
@@ -61,6 +62,8 @@ class Call:
         self._timeout = timeout or b""
         self._began_s = backend.port.loop.time()
         self._leader_seen_s = backend.port.now_s
+        self._is_counted = False
+        self._awaits_command = False  # it has no task, and its request has not arrived yet
         self._task: asyncio.Task[None] | None = None
         self._waiter: asyncio.Future[None] | None = None
 
@@ -93,7 +96,13 @@ class Call:
             self.end(RpcError(*errors.NO_LEADER))
         else:
             backend.call_count += 1
-            self._task = backend.port.loop.create_task(self._run())
+            self._is_counted = True
+            if self.method.command is None or not backend.is_started():
+                self._task = backend.port.loop.create_task(self._run(None))
+            else:
+                self._awaits_command = True
+                if self.input_ended:
+                    self.wake()
 
     def end(self, error: RpcError | None) -> None:
         """Stop the method, and send the call's status."""
@@ -104,9 +113,12 @@ class Call:
     def reset(self) -> None:
         """Stop the method, because the client has gone."""
         self.has_ended = True
+        self._awaits_command = False
+        if self._is_counted:
+            self._is_counted = False
+            self.backend.call_count -= 1
         task, self._task = self._task, None
         if task is not None:
-            self.backend.call_count -= 1
             task.cancel()
 
     def shut_down(self) -> None:
@@ -125,18 +137,50 @@ class Call:
 
     def wake(self) -> None:
         """End `wait`: there is input, room for output, or other work."""
-        if self._waiter is not None and not self._waiter.done():
+        if self._awaits_command:
+            self._propose_request()
+        elif self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    async def _run(self) -> None:
+    def _propose_request(self) -> None:
+        assert self.method.command is not None
+        try:
+            request = self._poll_required()
+            if request is not None:
+                self._awaits_command = False
+                self.backend.check_unprotected()
+                self.backend.submit_with(self.method.command(request), self._on_outcome)
+        except RpcError as failure:
+            self.end(failure)
+
+    def _on_outcome(self, outcome: Any) -> None:
+        """Called by the replica as it applies entries, so only a small response is sent at once."""
+        if self.has_ended:
+            return
+        try:
+            response = response_of(outcome)
+        except RpcError as failure:
+            self.end(failure)
+            return
+        if any(response[1:]):
+            self._task = self.backend.port.loop.create_task(self._run(response))
+        else:
+            self._write(finish(self._compute_and_encode(response)))
+            self.end(None)
+
+    async def _run(self, response: Any) -> None:
+        """Run the method, or only send its response if there is one already."""
         backend, error = self.backend, None
         try:
             if not backend.is_started():
                 await backend.wait_until_started()
-            backend.check_unprotected()
-            if self.method.is_streaming:
+            if response is not None:
+                await self._send(response)
+            elif self.method.is_streaming:
+                backend.check_unprotected()
                 await self.method.handler(self)
             else:
+                backend.check_unprotected()
                 request = self.poll()
                 if request is None:
                     request = await self.receive()
@@ -146,9 +190,7 @@ class Call:
         except Exception:
             _log.exception("cannot serve a v3 call")
             error = RpcError(Code.INTERNAL, "kvraft: internal error; see the member's log")
-        if self._task is not None:
-            self._task = None
-            backend.call_count -= 1
+        self._task = None
         self.end(error)
 
     # --- for methods -----------------------------------------------------------------------
@@ -172,10 +214,14 @@ class Call:
 
     async def receive(self) -> Any:
         """Return the request of a method that takes exactly one."""
-        while (request := self.poll()) is None:
-            if self.input_ended:
-                raise RpcError(Code.INVALID_ARGUMENT, "the call has no request message")
+        while (request := self._poll_required()) is None:
             await self.wait()
+        return request
+
+    def _poll_required(self) -> Any:
+        request = self.poll()
+        if request is None and self.input_ended:
+            raise RpcError(Code.INVALID_ARGUMENT, "the call has no request message")
         return request
 
     async def send(self, response: Any) -> None:

@@ -11,6 +11,7 @@ from kvraft.core.mvcc import errors, validation
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.leases import MAX_TTL_S
 from kvraft.core.mvcc.messages import (
+    Command,
     CompactionRequest,
     DeleteRangeRequest,
     DeleteRangeResponse,
@@ -58,9 +59,12 @@ class KvService:
         return (yield from store.read_only_txn(request))
 
     async def put(self, request: PutRequest) -> PutResponse:
-        validation.validate_put(request)
-        response: PutResponse = await self._backend.propose(self._command._replace(put=request))
+        response: PutResponse = await self._backend.propose(self.put_command(request))
         return response
+
+    def put_command(self, request: PutRequest) -> Command:
+        validation.validate_put(request)
+        return Command(self._command.quota_bytes, self._command.proposer, request)
 
     async def delete_range(self, request: DeleteRangeRequest) -> DeleteRangeResponse:
         validation.validate_delete_range(request)
