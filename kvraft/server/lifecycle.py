@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 GC_THRESHOLD_OBJECTS = 20_000  # young objects that trigger a collection: about 2 ms
 GC_CHECK_INTERVAL_S = 0.05
+GC_BUSY_INTERVAL_S = 0.01  # while objects are created quickly: the threshold can take only 20 ms
 
 _log = logs.logger("etcdserver")
 _main_log = logs.logger("etcdmain")
@@ -235,6 +236,7 @@ class GarbageCollector:
     def __init__(self, pauses: Histogram | None = None) -> None:
         """Create an inactive collector. `pauses` records the seconds that each collection takes."""
         self._pauses = pauses
+        self._young = 0  # objects at the last check
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
@@ -248,16 +250,16 @@ class GarbageCollector:
             self._handle.cancel()
         gc.enable()
 
-    def _schedule(self) -> None:
-        self._handle = asyncio.get_running_loop().call_later(
-            GC_CHECK_INTERVAL_S, self._collect_if_due
-        )
+    def _schedule(self, delay_s: float = GC_CHECK_INTERVAL_S) -> None:
+        self._handle = asyncio.get_running_loop().call_later(delay_s, self._collect_if_due)
 
     def _collect_if_due(self) -> None:
-        if gc.get_count()[0] > GC_THRESHOLD_OBJECTS:
+        young = gc.get_count()[0]
+        is_busy, self._young = abs(young - self._young) > GC_THRESHOLD_OBJECTS // 10, young
+        if young > GC_THRESHOLD_OBJECTS:
             began_s = monotonic()
             gc.collect(0)
             gc.freeze()
             if self._pauses is not None:
                 self._pauses.observe(monotonic() - began_s)
-        self._schedule()
+        self._schedule(GC_BUSY_INTERVAL_S if is_busy else GC_CHECK_INTERVAL_S)
