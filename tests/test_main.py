@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 from pathlib import Path
@@ -11,6 +12,13 @@ import pytest
 from jepsen_like.cluster.members import KVRAFT, Cluster
 from kvraft.main import main
 from kvraft.server.bootstrap import server_flags
+
+
+@pytest.fixture(autouse=True)
+def _restore_the_collector():
+    """`main` disables it, since it expects to own the process."""
+    yield
+    gc.enable()
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The cluster that pages run against, its reset between two pages, and the mapping of ports.
+"""The cluster that pages run against, and the mapping of ports.
 
 Pages use port 2379, as readers would. A test machine may have something else there, and runs
 several pages at once, so each documented port is mapped to a free one while a page runs.
@@ -70,7 +70,7 @@ def watchers_at(url: str) -> int:
 
 
 class Playground:
-    """`kvraft dev`, started with the first page that asks for it."""
+    """`kvraft dev`, started for each page that uses it."""
 
     def __init__(self) -> None:
         self._directory = tempfile.TemporaryDirectory(prefix="kvraft-docs-")
@@ -81,7 +81,7 @@ class Playground:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stop()
+        self.stop()
         self._directory.cleanup()
 
     def ports(self) -> Ports:
@@ -107,7 +107,8 @@ class Playground:
         wait_until("kvraft dev has started", started)
         self._ports = [int(port) for port in _PORT.findall(log.read_text())]
 
-    def _stop(self) -> None:
+    def stop(self) -> None:
+        """Discard the cluster, so that no page sees what an earlier one has left."""
         process, self._process = self._process, None
         if process is not None:
             process.terminate()  # not SIGINT: a shell may have had it ignored (`&`)
@@ -117,27 +118,6 @@ class Playground:
                 process.kill()
                 process.wait()
 
-    def reset(self) -> None:
-        """Remove all keys, users and roles. If that is not allowed, the cluster is replaced."""
-        if self._process is None:
-            return
-        try:
-            self._clear(f"http://127.0.0.1:{self._ports[0]}")
-            wait_until("nobody watches", lambda: not self.watchers())
-        except (OSError, LookupError, TypeError):
-            self._stop()
-
     def watchers(self) -> int:
         """The number of open watches at all members."""
         return sum(watchers_at(f"http://127.0.0.1:{port}") for port in self._ports)
-
-    def _clear(self, url: str) -> None:
-        root = call(url, "GET", "/v2/keys/", timeout_s=REQUEST_TIMEOUT_S).body["node"]
-        paths = [f"/v2/keys{node['key']}?recursive=true" for node in root.get("nodes", ())]
-        for kind, name in (("users", "user"), ("roles", "role")):
-            listing = call(url, "GET", f"/v2/auth/{kind}", timeout_s=REQUEST_TIMEOUT_S).body
-            paths += [f"/v2/auth/{kind}/{record[name]}" for record in listing[kind] or ()]
-        for path in paths:
-            call(url, "DELETE", path, timeout_s=REQUEST_TIMEOUT_S)
-        if call(url, "GET", "/v2/auth/enable", timeout_s=REQUEST_TIMEOUT_S).body["enabled"]:
-            self._stop()

@@ -56,7 +56,7 @@ def run_page(path: Path, playground: Playground, *, renew: bool = False) -> Repo
         with tempfile.TemporaryDirectory(prefix="kvraft-page-") as directory:
             ports = Ports({})
             if page.mark != "own servers":
-                playground.reset()
+                playground.stop()
                 ports = playground.ports()
             run = _Run(path, Path(directory), ports, report)
             try:

@@ -444,7 +444,7 @@ def test_the_counters_come_in_a_fixed_order(store: Store) -> None:
 
 
 def test_every_operation_has_a_handler(store: Store) -> None:
-    for op in set(Op) - {Op.COMMAND}:  # that one is for the machine, see `Store.command`
+    for op in set(Op) - {Op.COMMAND, Op.V3}:  # those go to the machine and to `Store.v3`
         assert op in store._handlers
 
 

@@ -316,7 +316,8 @@ def test_a_search_takes_as_long_for_every_text() -> None:
         return time.thread_time() - begun
 
     usual = max(cpu_s(b"zzz") for _ in range(5))
-    assert cpu_s(b"a" * 1248 + b"ba") < 20 * usual  # hundreds of times with a step for each pair
+    worst_text = min(cpu_s(b"a" * 1248 + b"ba") for _ in range(5))  # one run may be disturbed
+    assert worst_text < 20 * usual  # hundreds of times with a step for each pair
 
 
 def test_the_ttl_is_listed() -> None:

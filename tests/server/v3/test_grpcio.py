@@ -161,7 +161,9 @@ def test_without_the_flag_nothing_is_imported_and_the_error_names_it(tmp_path):
             for proxy in proxies:
                 proxy.start()
             for server in member, *proxies:
-                wait_until("it serves", lambda: server.call("GET", "/v2/keys/k").status == 200)  # noqa: B023
+                wait_until(
+                    "it serves", lambda one=server: one.call("GET", "/v2/keys/k").status == 200
+                )
                 with Stub(server.client_url) as stub:
                     code, message = failure(stub.get, b"k")
                 assert (code, "--enable-v3" in message) == (12, True)
