@@ -135,6 +135,11 @@ class SnapshotJob(NamedTuple):
 class Replica:
     """Connects a `RaftCore` with a `Store`, and tracks this member's pending requests."""
 
+    _snapshot_running = False  # a local snapshot is being written
+    _snapshot_view: SnapshotView | None = None  # its view, once that is open
+    _format_changed = False  # no snapshot has v3 yet, so an earlier release would start on the log
+    _v3_duty_index = 0  # as leader: the last entry that `_maintain_v3` has appended
+
     def __init__(
         self,
         settings: ReplicaSettings,
@@ -179,7 +184,6 @@ class Replica:
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
         self.wake: Callable[[], None] = _ignore  # called when an authorizer has resubmitted work
         self.on_v3_change: Callable[[], None] = _ignore  # called after `store.v3` may have changed
-        self._v3_duty_index = 0  # as leader: the last entry that `_maintain_v3` has appended
 
         self.proposals = ProposalTable()  # pending writes of this member's clients
         self._reads = ReadQueue()  # pending quorum reads
@@ -199,9 +203,6 @@ class Replica:
         self._reauthorizer = Reauthorizer(self, self._own_changes)  # writes that those outdated
 
         self.snapshot_index = core.applied  # the last entry of the newest snapshot
-        self._format_changed = False  # no snapshot has v3 yet: earlier releases would start here
-        self._snapshot_running = False  # a local snapshot is being written
-        self._snapshot_view: SnapshotView | None = None  # its view, once that is open
         self._incoming_snapshots: dict[SnapshotMeta, Store] = {}  # received, not installed yet
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
         self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time

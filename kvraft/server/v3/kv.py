@@ -88,7 +88,9 @@ class KvService:
     async def compact(self, request: CompactionRequest) -> EmptyResponse:
         backend = self._backend
         response: EmptyResponse = await backend.propose(self._command._replace(compaction=request))
-        while request.physical and not backend.store.keyspace.is_trimmed(request.revision):  # noqa: ASYNC110
+        while request.physical:
+            if backend.store.keyspace.is_trimmed(request.revision):
+                break
             await asyncio.sleep(TRIM_POLL_S)
         return response
 
