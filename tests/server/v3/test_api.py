@@ -1,6 +1,7 @@
 """When the v3 API is served, and what it says when it is not."""
 
 import contextlib
+from functools import partial
 
 import pytest
 
@@ -11,7 +12,7 @@ from kvraft.core.mvcc.messages import LeaseRef
 from kvraft.server.v3.messages import CampaignRequest, LeaderRequest
 from tests.server import inprocess
 from tests.server.v3.services import Client, failure, serving
-from tests.support.loops import until
+from tests.support.loops import PATIENCE_S, until
 
 pytestmark = pytest.mark.asyncio
 
@@ -33,7 +34,8 @@ async def test_methods_that_are_not_served_name_the_alternative(tmp_path):
 
 
 async def test_v2_auth_rejects_calls_and_ends_open_streams(tmp_path):
-    async with serving(tmp_path) as [client], V2Client(client.member.url) as v2:
+    v2_client = partial(V2Client, timeout_s=PATIENCE_S, connect_timeout_s=PATIENCE_S)
+    async with serving(tmp_path) as [client], v2_client(client.member.url) as v2:
         for lease in (1, 2):
             await client.grant(900, lease)
         await client.call("Lock/Lock", CampaignRequest(b"n", 1))
@@ -50,7 +52,7 @@ async def test_v2_auth_rejects_calls_and_ends_open_streams(tmp_path):
         calls = [client.put(b"k"), client.get(b"k", serializable=True)]
         for call in (*calls, *(stream.receive() for stream in streams)):
             assert await failure(call) == errors.V2_AUTH_ENABLED
-        async with V2Client(client.member.url, username="root", password="secret") as root:
+        async with v2_client(client.member.url, username="root", password="secret") as root:
             await root.auth.disable()
         assert (await client.get(b"n/1")).total == 1
 

@@ -151,7 +151,8 @@ async def test_calls_may_end_at_any_step(server, ending):
         else:
             client.send_only(*map(frames.reset, streams if ending == "reset" else [0]))
         await server.released()
-    assert server.backend._long_jobs._value == MAX_LONG_JOBS
+    # A canceled task releases its slot when it runs next.
+    await until(lambda: server.backend._long_jobs._value == MAX_LONG_JOBS)
 
 
 async def test_a_slow_watcher_queues_one_response_and_misses_nothing(server):
