@@ -175,6 +175,8 @@ VARYING: Final = tuple(
     )
 )
 _ANY: Final = "..."
+# Printed only if a command takes longer than usual: by kvraft-fleetctl, and by `kvraft dev`.
+_PROGRESS_NOTE: Final = re.compile(r'\S+: waiting to be scheduled|still running ".*".*')
 
 
 def plain(line: str) -> str:
@@ -188,13 +190,18 @@ def same(expected: list[str], actual: list[str]) -> bool:
     """Whether the output matches the page.
 
     Ids, times and indices differ in each run, so they match any other of their kind. Within a line
-    `...` matches anything; alone on a line it matches any number of lines.
+    `...` matches anything; alone on a line it matches any number of lines. Progress notes of a slow
+    machine are ignored.
     """
+    return _same(expected, [line for line in actual if not _PROGRESS_NOTE.fullmatch(line.strip())])
+
+
+def _same(expected: list[str], actual: list[str]) -> bool:
     if not expected:
         return not actual
     if expected[0].strip() == _ANY:
-        return any(same(expected[1:], actual[skip:]) for skip in range(len(actual) + 1))
-    return bool(actual) and _same_line(expected[0], actual[0]) and same(expected[1:], actual[1:])
+        return any(_same(expected[1:], actual[skip:]) for skip in range(len(actual) + 1))
+    return bool(actual) and _same_line(expected[0], actual[0]) and _same(expected[1:], actual[1:])
 
 
 def _same_line(expected: str, actual: str) -> bool:

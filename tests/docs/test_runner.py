@@ -93,3 +93,9 @@ def test_no_block_escapes_the_parser() -> None:
         parse("```sh\nls\n")
     with pytest.raises(MarkdownError, match="line 2"):
         typed(parse("```console\noutput\n```\n").blocks[0])
+
+
+def test_progress_notes_of_a_slow_machine_are_ignored() -> None:
+    notes = ["a@1.service: waiting to be scheduled", 'still running "kill": there is no leader']
+    assert same(["a", "b"], ["a", *notes, "b"])
+    assert not same(["a", "b"], ["a", *notes])
