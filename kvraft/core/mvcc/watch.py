@@ -130,9 +130,9 @@ class WatchHub:
             self._late = None
         # No pause until all are marked, or a session could report progress ahead of its events.
         sessions, self._awaiting_progress = self._awaiting_progress, {}
+        _mark_behind(late, first, sessions)  # first: `matches` may lack their earlier revisions
         for interval, revision in matches.items():
             _mark_behind(self._groups.get(interval, ()), revision, sessions)
-        _mark_behind(late, first, sessions)
         self.revision = last
         for session in sessions:
             session.wake()

@@ -81,3 +81,15 @@ def test_a_compaction_cancels_only_a_watcher_that_stays_behind(
     (response,) = watched.responses()
     assert (len(response.events), response.compact_revision) == (events, compacted)
     assert watched.create(b"a", start_revision=2).compact_revision == 3
+
+
+def test_a_watcher_created_during_a_dispatch_gets_the_revisions_already_passed(watched) -> None:
+    watched.create(b"other")
+    for _ in range(2000):
+        command(watched.store, put=m.PutRequest(b"a"))
+    dispatch = watched.hub.dispatch()
+    next(dispatch)
+    watched.create(b"a", start_revision=2)
+    finish(dispatch)
+    events = [event for response in watched.responses() for event in response.events]
+    assert [event.kv.mod_revision for event in events] == list(range(2, 2002))
