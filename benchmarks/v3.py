@@ -192,7 +192,8 @@ class LargeKeySpace:
 
 async def large_key_space(member: Member, keys: int) -> dict[str, float | tuple[float, float]]:
     """Return the bytes per key, and for each operation its seconds and the probe's longest wait."""
-    work = LargeKeySpace(member, await Channel.open(member.client_url), keys)
+    channel = await Channel.open(member.client_url)
+    work = LargeKeySpace(member, channel, keys)
     steps: dict[str, Callable[[], Awaitable[None]]] = {
         "load": work.load,
         "count": work.count,
@@ -222,6 +223,8 @@ async def large_key_space(member: Member, keys: int) -> dict[str, float | tuple[
             figures.setdefault("bytes per key", (member.resident_bytes() - empty_bytes) / keys)
     finally:
         prober.kill()
+        prober.join()
+        channel.transport.close()
     return figures
 
 
