@@ -231,7 +231,7 @@ cover-core: $(READY)
 	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
 
 # A failure in one part does not keep the others from running.
-nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 80 minutes on two cores
+nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 90 minutes on two cores
 	@$(MAKE) --no-print-directory -k test-slow cover-core compiled pythons mutants fuzz sim \
 	    sim-layers v3-clients jepsen
 
