@@ -181,9 +181,7 @@ class Call:
                 await self.method.handler(self)
             else:
                 backend.check_unprotected()
-                request = self.poll()
-                if request is None:
-                    request = await self.receive()
+                request = await self.receive()
                 await self._send(await self.method.handler(request))
         except RpcError as failure:
             error = RpcError(failure.code, failure.message)

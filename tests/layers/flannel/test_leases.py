@@ -237,7 +237,7 @@ def test_a_lost_lease_counts_for_a_while():
     assert lost.with_held([ONE], 105.0) == [ONE, TWO, THREE]
     assert lost.with_held([ONE], 110.0) == [ONE, THREE]
     assert lost.with_held([ONE, THREE], 114.0) == [ONE, THREE]
-    assert lost.with_held([ONE], 116.0) == [ONE, THREE], "the time begins anew"
+    assert lost.with_held([ONE], 116.0) == [ONE, THREE], "the timer restarts"
 
 
 def test_a_lost_lease_ends_when_its_host_or_subnet_has_another():
