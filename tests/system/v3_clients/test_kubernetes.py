@@ -19,7 +19,15 @@ from typing import Any, Final
 import pytest
 import trustme
 
-from jepsen_like.cluster.members import LOCALHOST, Cluster, Response, call, free_ports, wait_until
+from jepsen_like.cluster.members import (
+    LOCALHOST,
+    Cluster,
+    Member,
+    Response,
+    call,
+    free_ports,
+    wait_until,
+)
 from tests.system.integration.conftest import StartCluster
 from tests.system.v3_clients.support import TIMEOUT_S, StartProgram, gateway, installed
 
@@ -36,8 +44,9 @@ WIDGET_SPEC: Final = {
     "names": {"plural": "widgets", "kind": "Widget"},
     "versions": [{"name": "v1", "served": True, "storage": True, "schema": SCHEMA}],
 }
-WRITES_PER_KILL: Final = 40
-NAMES: Final = [f"object-{number:03}" for number in range(3 * WRITES_PER_KILL)]
+LEADER_KILLS: Final = 10
+WRITES_PER_STEP: Final = 10  # while a member is down, and again once it is back
+FIRST, LAST = "object-000000", "object-last"
 
 Object = dict[str, Any]
 
@@ -123,46 +132,98 @@ def version_of(found: Object) -> str:
     return str(found["metadata"]["resourceVersion"])
 
 
-def check_kills(server: ApiServer) -> None:
-    """Kill the leader amid writes, then the other members, so that every stream has to move.
+class Writer:
+    """Creates and reads objects one after another, and finally the object `LAST`."""
+
+    def __init__(self, server: ApiServer, path: str) -> None:
+        self._server, self.path = server, path
+        self.created: list[Object] = []
+        self.may_retry, self.stopping = True, False
+
+    def run(self) -> None:
+        try:
+            while not self.stopping:
+                self._create(f"object-{len(self.created):06}")
+        finally:
+            self._create(LAST)  # ends the watch
+
+    def _create(self, name: str) -> None:
+        if self.may_retry:
+            body = self._server.create(self.path, name)
+            conflict = body["kind"] == "Status"
+            self.created.append(self._server.get(f"{self.path}/{name}") if conflict else body)
+            return
+        written = self._server.call("POST", self.path, {"metadata": {"name": name}})
+        read = self._server.call("GET", f"{self.path}/{name}")
+        assert (written.status, read.status, read.body) == (201, 200, written.body), written
+        self.created.append(written.body)
+
+    def watch(self, version: str) -> list[tuple[str, Object]]:
+        events = []
+        with closing(self._server.watch(self.path, version)) as watch:
+            for kind, found in watch:
+                events.append((kind, found))
+                if kind == "ERROR" or found["metadata"]["name"] == LAST:
+                    break
+        return events
+
+
+def check_restarts(server: ApiServer) -> None:
+    """Kill the leader repeatedly amid writes, then restart each member, which fails no request.
 
     Watches see each object once, in order, and nothing else.
     """
 
-    def create_all(path: str, names: list[str]) -> None:
-        for name in names:
-            server.create(path, name)
+    def wait_for_writes() -> None:
+        goals = [len(writer.created) + WRITES_PER_STEP for writer in writers]
 
-    def read_all(path: str, version: str) -> list[tuple[str, Object]]:
-        events = []
-        with closing(server.watch(path, version)) as watch:
-            for kind, found in watch:
-                events.append((kind, found))
-                if kind == "ERROR" or found["metadata"]["name"] == NAMES[-1]:
-                    break
-        return events
+        def reached() -> bool:
+            errors = [future.exception() for future in writing + watching if future.done()]
+            assert not errors
+            return all(len(one.created) >= goal for one, goal in zip(writers, goals, strict=True))
 
-    paths, leader = (CACHED, UNCACHED), server.cluster.leader()
-    victims = sorted(server.cluster.members, key=lambda member: member is not leader)
-    with ThreadPoolExecutor() as pool:
-        readers = [pool.submit(read_all, path, version_of(server.get(path))) for path in paths]
-        for number, victim in enumerate(victims):
-            names = NAMES[number * WRITES_PER_KILL :][:WRITES_PER_KILL]
-            writers = [pool.submit(create_all, path, names) for path in paths]
-            server.retry("GET", f"{UNCACHED}/{names[0]}", None, 200, poll_s=0.01)
-            victim.kill()
+        wait_until("objects are created", reached, TIMEOUT_S)
+
+    def restart(member: Member) -> None:
+        wait_for_writes()
+        member.start()
+        member.wait_ready()
+        wait_for_writes()
+
+    writers = [Writer(server, path) for path in (CACHED, UNCACHED)]
+    with ThreadPoolExecutor(2 * len(writers)) as pool:
+        watching = [pool.submit(one.watch, version_of(server.get(one.path))) for one in writers]
+        writing = [pool.submit(one.run) for one in writers]
+        try:
+            wait_for_writes()
+            for _ in range(LEADER_KILLS):
+                (leader := server.cluster.leader()).kill()
+                restart(leader)
             for writer in writers:
-                writer.result()
-            victim.start()
-            victim.wait_ready()
-    for path, reader in zip(paths, readers, strict=True):
-        assert reader.result() == [("ADDED", server.get(f"{path}/{name}")) for name in NAMES]
+                writer.may_retry = False
+            wait_for_writes()
+            for member in server.cluster.members:
+                member.terminate()
+                restart(member)
+        finally:
+            for writer in writers:
+                writer.stopping = True
+    for writer, written, watched in zip(writers, writing, watching, strict=True):
+        written.result()
+        assert watched.result() == [("ADDED", one) for one in writer.created]
+        assert server.get(writer.path)["items"] == [stored(one) for one in writer.created]
+        print(f"{writer.path}: {len(writer.created)} objects")
+
+
+def stored(found: Object) -> Object:
+    """Return an object as a list has it."""
+    return {name: value for name, value in found.items() if name not in ("kind", "apiVersion")}
 
 
 def check_conflicts(server: ApiServer, path: str) -> None:
-    old = server.get(one := f"{path}/{NAMES[0]}")
+    old = server.get(one := f"{path}/{FIRST}")
     watch = server.watch(path, version_of(server.get(path)))
-    assert server.call("POST", path, {"metadata": {"name": NAMES[0]}}).status == 409
+    assert server.call("POST", path, {"metadata": {"name": FIRST}}).status == 409
     old["metadata"]["labels"] = {"writer": "one"}
     new = server.retry("PUT", one, old, 200)
     old["metadata"]["labels"] = {"writer": "two"}
@@ -180,10 +241,10 @@ def check_paging(server: ApiServer, path: str) -> None:
     page = server.get(f"{path}?limit=7")
     assert page["metadata"]["remainingItemCount"] == len(expected) - 7
     server.create(path, "z-too-late")
-    server.retry("DELETE", f"{path}/{NAMES[-1]}", None, 200)
+    server.retry("DELETE", f"{path}/{LAST}", None, 200)
     items = page["items"]
     while token := page["metadata"].get("continue"):
-        page = server.get(f"{path}?limit=7&continue={token}")
+        page = server.get(f"{path}?limit=70&continue={token}")
         items += page["items"]
     assert items == expected
 
@@ -194,7 +255,7 @@ def test_kube_apiserver(
     cluster = start_cluster(3, "--snapshot-count=150")  # restart from a snapshot and a log
     server = ApiServer(cluster, start_program, tmp_path)
     server.start("--etcd-compaction-interval=0")
-    check_kills(server)
+    check_restarts(server)
     for path in (CACHED, UNCACHED):
         check_conflicts(server, path)
         check_paging(server, path)
