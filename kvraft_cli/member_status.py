@@ -30,9 +30,14 @@ APPLIED_METRICS: Final = ("kvraft_applied_index", "etcd_server_proposals_applied
 KEY_COUNT_METRICS: Final = ("kvraft_db_keys",)
 MEMORY_METRICS: Final = ("process_resident_memory_bytes",)
 OWN_VERSION: Final = re.compile(r'^kvraft_info\{[^}]*\bversion="([^"]*)"', re.MULTILINE)
+STARTED_CALLS: Final = re.compile(r"^grpc_server_started_total\{.*\} (\d[\d.e+]*)$", re.MULTILINE)
 COLUMNS: Final = (
     *("member", "state", "term", "commit", "applied", "lag"),
     *("writes/s", "watchers", "keys", "memory", "version", "endpoint"),
+)
+V3_COLUMNS: Final = (
+    *("member", "v3 keys", "revision", "size", "quota"),
+    *("leases", "calls/s", "watchers", "alarm"),
 )
 # Columns that a narrow terminal leaves out, in this order.
 OPTIONAL_COLUMNS: Final = (
@@ -60,6 +65,26 @@ class MemberSample:
 
 
 @dataclass(slots=True)
+class V3Status:
+    keys: int
+    revision: int
+    size_bytes: int
+    quota_bytes: int
+    leases: int | None
+    calls_per_s: float | None  # started at this member
+    watchers: int
+    alarm: str | None  # empty if none is raised
+
+    def cells(self) -> tuple[str, ...]:
+        size = f"{self.size_bytes / 1e6:.1f} MB"
+        share = f"{self.size_bytes / self.quota_bytes:.0%}" if self.quota_bytes > 0 else None
+        rate = None if self.calls_per_s is None else f"{self.calls_per_s:.0f}"
+        alarm = "none" if self.alarm == "" else self.alarm
+        cells = (self.keys, self.revision, size, share, self.leases, rate, self.watchers, alarm)
+        return tuple("-" if cell is None else str(cell) for cell in cells)
+
+
+@dataclass(slots=True)
 class MemberRow:
     name: str
     url: str
@@ -77,6 +102,7 @@ class MemberRow:
     own_version: str = ""  # of kvraft; `version` is what clients may rely on
     observers: list[Mapping[str, Any]] = field(default_factory=list)  # as the member lists them
     more_observers: int = 0  # that it does not list
+    v3: V3Status | None = None
 
     def cells(self) -> tuple[str, ...]:
         rate = None if self.writes_per_s is None else f"{self.writes_per_s:.0f}"
@@ -117,7 +143,32 @@ def _build_row(sample: MemberSample, before: MemberSample | None) -> MemberRow:
         row.version = str(sample.version.get("etcdserver", ""))
     info = (sample.self_stats or {}).get("leaderInfo") or {}
     row.leader = str(info.get("leader", ""))
+    if "etcd_debugging_mvcc_current_revision" in numbers:
+        row.v3 = _v3_status(numbers, _call_rate(sample, before))
     return row
+
+
+def _v3_status(numbers: Mapping[str, float], calls_per_s: float | None) -> V3Status:
+    alarm = numbers.get("kvraft_nospace_alarm")
+    return V3Status(
+        keys=int(numbers.get("etcd_debugging_mvcc_keys_total", 0)),
+        revision=int(numbers["etcd_debugging_mvcc_current_revision"]),
+        size_bytes=int(numbers.get("etcd_mvcc_db_total_size_in_bytes", 0)),
+        quota_bytes=int(numbers.get("etcd_server_quota_backend_bytes", 0)),
+        leases=_first_metric(numbers, ("kvraft_leases",), None),
+        calls_per_s=calls_per_s,
+        watchers=int(numbers.get("etcd_debugging_mvcc_watcher_total", 0)),
+        alarm=None if alarm is None else "NOSPACE" if alarm else "",
+    )
+
+
+def _call_rate(sample: MemberSample, before: MemberSample | None) -> float | None:
+    if before is None or not before.metrics or sample.taken_s <= before.taken_s:
+        return None
+    now, then = (
+        sum(map(float, STARTED_CALLS.findall(each.metrics or ""))) for each in (sample, before)
+    )
+    return max(0.0, (now - then) / (sample.taken_s - before.taken_s))
 
 
 def _state(sample: MemberSample, disk_full: bool) -> str:
@@ -203,11 +254,21 @@ def format_summary(rows: Sequence[MemberRow]) -> str:
     text += f", term {terms[-1]}" if terms else ""
     observers = sum(len(row.observers) + row.more_observers for row in rows)
     text += f", {observers} observers" if observers else ""
+    text += ", ALARM NOSPACE" if any(row.v3 and row.v3.alarm for row in rows) else ""
     return text
 
 
 def format_table(rows: Sequence[MemberRow]) -> list[str]:
-    lines = [COLUMNS, *(row.cells() for row in rows)]
+    return _align([COLUMNS, *(row.cells() for row in rows)])
+
+
+def format_v3_table(rows: Sequence[MemberRow]) -> list[str]:
+    """Return a blank line and the table of the members that serve v3; nothing if none does."""
+    lines = [(one_line(row.name), *row.v3.cells()) for row in rows if row.v3 is not None]
+    return ["", *_align([V3_COLUMNS, *lines])] if lines else []
+
+
+def _align(lines: Sequence[Sequence[str]]) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
@@ -236,4 +297,6 @@ def to_document(rows: Sequence[MemberRow]) -> dict[str, Any]:
     members = [asdict(row) for row in rows]
     for member in members:
         del member["own_version"]
+        if member["v3"] is None:
+            del member["v3"]
     return {"members": members, "summary": format_summary(rows)}

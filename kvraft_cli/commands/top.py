@@ -21,6 +21,7 @@ from kvraft_cli.member_status import (
     fit_table,
     format_summary,
     format_table,
+    format_v3_table,
     to_document,
     with_observers,
     with_own_versions,
@@ -39,6 +40,7 @@ top shows one row per member. It queries each member at its advertised client UR
 endpoint if the member is reachable only there. lag: committed entries that the member has not yet
 applied. writes/s: changes applied to the store, including expirations. A dash marks a value that
 etcd does not report. Observers are indented below the member or observer that they follow.
+A second table shows the v3 key space of the members that serve it; quota is the share in use.
 
 With --once, or without a terminal, top prints one table after one interval, because a rate needs
 two samples. The credentials of --username are sent to the given endpoints, where a reverse proxy
@@ -83,6 +85,7 @@ async def run(context: Context, settings: Settings) -> int:
                 for line in (
                     format_summary(rows),
                     *format_table(with_own_versions(with_observers(rows))),
+                    *format_v3_table(rows),
                 ):
                     context.stdout.write(line + "\n")
             return 0
@@ -191,7 +194,8 @@ def _render(members: list[MemberRow], last_error: str, width: int, height: int) 
     from rich.text import Text
 
     shown = Table(box=None, pad_edge=False, padding=(0, COLUMN_GAP, 0, 0), header_style="dim")
-    rows = with_observers(members, max(0, height - _OTHER_LINES - len(members)))
+    v3 = [Text(line, no_wrap=True) for line in format_v3_table(members)]
+    rows = with_observers(members, max(0, height - _OTHER_LINES - len(members) - len(v3)))
     head, *lines = fit_table(rows, width)
     for name in head:
         left = name in ("member", "state", "version", "endpoint")
@@ -202,4 +206,4 @@ def _render(members: list[MemberRow], last_error: str, width: int, height: int) 
     title = Text(
         escape_controls(last_error or format_summary(members)), style="red" if last_error else ""
     )
-    return Group(title, "", shown, "", Text("q: quit", style="dim"))
+    return Group(title, "", shown, *v3, "", Text("q: quit", style="dim"))

@@ -12,6 +12,7 @@ from kvraft_cli.member_status import (
     fit_table,
     format_summary,
     format_table,
+    format_v3_table,
     parse_metrics,
     to_document,
     with_observers,
@@ -79,6 +80,31 @@ def test_an_etcd_tells_less_and_a_dead_member_nothing():
     )
     assert lines[2].split() == ["c", "unreachable", *"-" * 9, "http://c"]
     assert format_summary(rows) == "2 members, 1 reachable, NO LEADER, term 1"
+
+
+def test_only_members_with_v3_are_in_the_second_table():
+    def with_v3(puts, taken_s):
+        sample = ours("a", "StateLeader")
+        sample.taken_s = taken_s
+        sample.metrics += f"""\
+etcd_debugging_mvcc_keys_total 4
+etcd_debugging_mvcc_current_revision 9
+etcd_debugging_mvcc_watcher_total 6
+etcd_mvcc_db_total_size_in_bytes 1.5e+06
+etcd_server_quota_backend_bytes 2e+06
+kvraft_leases 2
+kvraft_nospace_alarm 1
+grpc_server_started_total{{grpc_method="Put"}} {puts}
+grpc_server_started_total{{grpc_method="Range"}} 3
+"""
+        return sample
+
+    rows = build_rows([with_v3("1.00001e+06", 10.0), ours("b")], {"http://a": with_v3(999990, 8.0)})
+    _, _, line = format_v3_table(rows)
+    assert line.split() == ["a", "4", "9", "1.5", "MB", "75%", "2", "10", "6", "NOSPACE"]
+    assert format_summary(rows).endswith(", ALARM NOSPACE")
+    assert ["v3" in member for member in to_document(rows)["members"]] == [True, False]
+    assert format_v3_table(rows[1:]) == []
 
 
 def test_a_full_disk_is_told():
