@@ -1,8 +1,9 @@
 """The metrics of a member as Prometheus metric families.
 
 The names of etcd 2.3 come first, so that its dashboards and alerts keep working (etcd-2.3.8.md,
-section 18); ours begin with `kvraft_` and are described in docs/operations/monitoring.md. As with
-the original, families with labels appear only once they have been used.
+section 18); ours begin with `kvraft_` and are described in docs/operations/monitoring.md. The names
+of etcd 3 are those that its dashboard and alerts need, as far as we measure the same thing. As with
+the original, most families with labels appear only once they have been used.
 
 `collect_families` takes a consistent snapshot of the counters, in about a millisecond.
 `format_families` turns it into bytes, which takes longer, and may run in a thread. Nothing here is
@@ -39,10 +40,12 @@ from kvraft.server.status import status_of
 
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
+    from kvraft.core.mvcc.store import MvccStore
     from kvraft.core.store.stats import Stats
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.diagnostics import MemberParts
     from kvraft.server.metrics import Metrics
+    from kvraft.server.v3.metrics import V3Metrics
 
 _Labels = tuple[str, ...]
 _SENT_LABELS: Final = ("sendingType", "remoteID", "msgType")
@@ -78,6 +81,33 @@ _WRITE_ACTIONS: Final = (
     ("delete", "delete"),
     ("compareAndDelete", "compare_and_delete"),
 )
+
+# By family name, which omits a counter's `_total`: the same family's name in etcd 3.
+_ETCD_3_NAMES: Final = {
+    "kvraft_has_leader": "etcd_server_has_leader",
+    "kvraft_is_leader": "etcd_server_is_leader",
+    "kvraft_leader_changes": "etcd_server_leader_changes_seen",
+    "kvraft_commit_index": "etcd_server_proposals_committed_total",
+    "kvraft_applied_index": "etcd_server_proposals_applied_total",
+    "etcd_server_pending_proposal_total": "etcd_server_proposals_pending",
+    "etcd_server_proposal_failed": "etcd_server_proposals_failed",
+    "etcd_wal_fsync_durations_seconds": "etcd_disk_wal_fsync_duration_seconds",
+    "etcd_snapshot_save_total_durations_seconds": "etcd_debugging_snap_save_total_duration_seconds",
+    "kvraft_peer_sent_bytes": "etcd_network_peer_sent_bytes",
+    "kvraft_peer_received_bytes": "etcd_network_peer_received_bytes",
+}
+_GRPC_LABELS: Final = ("grpc_type", "grpc_service", "grpc_method")
+_STREAM_TYPES: Final = {
+    "etcdserverpb.Watch/Watch": "bidi_stream",
+    "etcdserverpb.Lease/LeaseKeepAlive": "bidi_stream",
+    "etcdserverpb.Maintenance/Snapshot": "server_stream",
+    "v3electionpb.Election/Observe": "server_stream",
+}
+_GRPC_CODES: Final = """
+    OK Canceled Unknown InvalidArgument DeadlineExceeded NotFound AlreadyExists PermissionDenied
+    ResourceExhausted FailedPrecondition Aborted OutOfRange Unimplemented Internal Unavailable
+    DataLoss Unauthenticated
+""".split()
 
 
 @cache
@@ -115,7 +145,7 @@ class _Families(CollectorRegistry):
 
 def collect_families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
     """Collect a consistent snapshot of a member's metrics; `http` are its client port's."""
-    return [
+    families = [
         *_server_metrics(parts),
         *_http_metrics(http),
         *_sent_message_metrics(parts),
@@ -124,6 +154,13 @@ def collect_families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
         *_peer_metrics(parts),
         *_process_metrics(parts, http),
     ]
+    families += [_renamed(family) for family in families if family.name in _ETCD_3_NAMES]
+    families += _peer_network_metrics(parts)
+    if http.v3 is not None:
+        families += grpc_metrics(http.v3)
+        if parts.replica.store.v3 is not None:
+            families += _mvcc_metrics(parts.replica.store.v3, http.v3.quota_bytes)
+    return families
 
 
 # --- helpers ------------------------------------------------------------------------------
@@ -290,6 +327,98 @@ def _store_metrics(stats: Stats, http: HttpMetrics, parts: MemberParts) -> Itera
 
 def _with_samples(*metrics: Metric) -> Iterator[Metric]:
     return (metric for metric in metrics if metric.samples)
+
+
+# --- the names of etcd 3 ------------------------------------------------------------------
+
+
+def _renamed(family: Metric) -> Metric:
+    name = _ETCD_3_NAMES[family.name]
+    peer_label = "From" if "received" in name else "To"
+    renamed = Metric(name, family.documentation, family.type)
+    for sample in family.samples:
+        labels = {peer_label if key == "remoteID" else key: v for key, v in sample.labels.items()}
+        renamed.add_sample(name + sample.name.removeprefix(family.name), labels, sample.value)
+    return renamed
+
+
+def _peer_network_metrics(parts: MemberParts) -> Iterator[Metric]:
+    failures = CounterMetricFamily(
+        "etcd_network_peer_sent_failures_total",
+        "Messages that could not be sent to the peer.",
+        labels=("To",),
+    )
+    round_trips = HistogramMetricFamily(
+        "etcd_network_peer_round_trip_time_seconds",
+        "Round-trip time of the heartbeats that this member sent as the leader.",
+        labels=("To",),
+    )
+    for member_id in _other_members(parts):
+        label = (format_id(member_id),)
+        failed = sum(sent.failed for sent in parts.peers.traffic(member_id).values())
+        failures.add_metric(label, failed)
+        round_trips.add_metric(label, *_buckets(parts.peers.round_trips(member_id)))
+    yield from _with_samples(failures, round_trips)
+
+
+def grpc_metrics(v3: V3Metrics) -> Iterator[Metric]:
+    """Yield the metrics of the v3 calls that a member or an observer serves."""
+    started = CounterMetricFamily(
+        "grpc_server_started_total", "Calls started.", labels=_GRPC_LABELS
+    )
+    handled = CounterMetricFamily(
+        "grpc_server_handled_total", "Calls ended, by status.", labels=(*_GRPC_LABELS, "grpc_code")
+    )
+    durations = HistogramMetricFamily(
+        "grpc_server_handling_seconds", "Duration of calls in seconds.", labels=_GRPC_LABELS
+    )
+    for name, calls in v3.methods.items():
+        labels = (_STREAM_TYPES.get(name, "unary"), *name.split("/"))
+        started.add_metric(labels, calls.started)
+        for code, count in zip(_GRPC_CODES, calls.handled, strict=True):
+            if count or code == "OK":  # dashboards subtract ended streams, even before the first
+                handled.add_metric((*labels, code), count)
+        if calls.started:
+            durations.add_metric(labels, *_buckets(calls.durations))
+    yield from _with_samples(started, handled, durations)
+    yield _counter(
+        "etcd_network_client_grpc_received_bytes_total",
+        "Bytes of v3 request messages, including the gateway's JSON.",
+        sum(calls.received_bytes for calls in v3.methods.values()),
+    )
+    yield _counter(
+        "etcd_network_client_grpc_sent_bytes_total",
+        "Bytes of v3 response messages, including the gateway's JSON.",
+        sum(calls.sent_bytes for calls in v3.methods.values()),
+    )
+    streams, watchers = v3.watch_counts()
+    yield _gauge("etcd_debugging_mvcc_watch_stream_total", "Open v3 watch streams.", streams)
+    yield _gauge("etcd_debugging_mvcc_watcher_total", "Open v3 watchers.", watchers)
+
+
+def _mvcc_metrics(store: MvccStore, quota_bytes: int) -> Iterator[Metric]:
+    keys, leases, size = store.keyspace, store.leases, store.size_bytes
+    for name, help_text, value in (
+        ("etcd_server_quota_backend_bytes", "The limit for the size of v3 data.", quota_bytes),
+        ("etcd_mvcc_db_total_size_in_bytes", "Size of v3 keys, history and leases.", size),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: there is no fragmentation.", size),
+        ("etcd_debugging_mvcc_keys_total", "Existing v3 keys.", keys.index.live_count()),
+        ("etcd_debugging_mvcc_current_revision", "Current revision.", keys.revision),
+        ("etcd_debugging_mvcc_compact_revision", "Last compacted revision.", keys.compacted),
+        ("kvraft_leases", "Existing v3 leases.", len(leases.by_id)),
+        ("kvraft_nospace_alarm", "1 while the NOSPACE alarm is raised.", bool(store.alarms)),
+    ):
+        yield _gauge(name, help_text, value)
+    for name, help_text, value in (
+        ("etcd_mvcc_put_total", "Puts applied, also within transactions.", keys.puts),
+        ("etcd_mvcc_delete_total", "Deletes applied, also within transactions.", keys.deletes),
+        ("etcd_mvcc_range_total", "Ranges read, also within transactions.", keys.ranges),
+        ("etcd_mvcc_txn_total", "Transactions executed.", keys.txns),
+        ("etcd_debugging_lease_granted_total", "Leases granted.", leases.grants),
+        ("etcd_debugging_lease_renewed_total", "Lease renewals.", leases.renewals),
+        ("etcd_debugging_lease_revoked_total", "Leases revoked or expired.", leases.revocations),
+    ):
+        yield _counter(name, help_text, value)
 
 
 # --- our own --------------------------------------------------------------------------------

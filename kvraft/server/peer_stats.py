@@ -26,6 +26,7 @@ _RATE_WINDOW = 200
 _RATE_EXPIRY_NS = 10**9
 _NEVER_REACHED_MS = 9223372036854776000.0  # about 2**63, as in etcd 2.3
 SENT_BOUNDS_S: Final = exponential_buckets(0.0005, 13)
+ROUND_TRIP_BOUNDS_S: Final = exponential_buckets(0.0001, 16)  # as in etcd 3
 
 
 class SentFrames:
@@ -72,6 +73,7 @@ class _Follower:
         self.sent: dict[type[Any], SentFrames] = {}
         self.heartbeat_ns: int | None = None  # when the heartbeat without a reply was sent
         self.round_trip_s = 0.0  # of the last heartbeat that got a reply
+        self.round_trips = Histogram(ROUND_TRIP_BOUNDS_S)
 
     def record_latency(self, latency_ms: float) -> None:
         self.success += 1
@@ -184,6 +186,10 @@ class PeerStats:
         follower = self._followers.get(member)
         return 0.0 if follower is None else follower.round_trip_s
 
+    def round_trips(self, member: int) -> Histogram:
+        """Return the round trips of all heartbeats to a member, which only a leader sends."""
+        return self._follower(member).round_trips
+
     def _follower(self, member: int) -> _Follower:
         follower = self._followers.get(member)
         if follower is None:
@@ -194,6 +200,7 @@ class PeerStats:
         follower = self._followers.get(member)
         if follower is not None and follower.heartbeat_ns is not None:
             follower.round_trip_s = (now_ns - follower.heartbeat_ns) / 1e9
+            follower.round_trips.observe(follower.round_trip_s)
             follower.heartbeat_ns = None
 
     def _on_append_reply(self, reply: AppendReply, now_ns: int) -> None:

@@ -35,6 +35,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects writes: its disk is full"
 
+      - alert: KvraftQuotaExceeded
+        expr: kvraft_nospace_alarm == 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} rejects v3 puts: the NOSPACE alarm is raised"
+
+      - alert: KvraftQuotaNearlyFull
+        expr: etcd_mvcc_db_total_size_in_bytes{job="kvraft"} / etcd_server_quota_backend_bytes{job="kvraft"} > 0.8
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "v3 data on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of the quota"
+
       - alert: KvraftDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(etcd_wal_fsync_durations_seconds_bucket[5m]))) > 0.1
         for: 5m

@@ -108,6 +108,26 @@ ETCD: Final[dict[str, tuple[str, tuple[str, ...], list[float]]]] = {
     "etcd_store_watchers": ("gauge", (), []),
 }
 """What dashboards of etcd 2.3 rely on: kind, labels and buckets of each name."""
+ETCD_3: Final[dict[str, tuple[str, tuple[str, ...], list[float]]]] = {
+    "etcd_server_has_leader": ("gauge", (), []),
+    "etcd_server_is_leader": ("gauge", (), []),
+    "etcd_server_leader_changes_seen_total": ("counter", (), []),
+    "etcd_server_proposals_committed_total": ("gauge", (), []),
+    "etcd_server_proposals_applied_total": ("gauge", (), []),
+    "etcd_server_proposals_pending": ("gauge", (), []),
+    "etcd_server_proposals_failed_total": ("counter", (), []),
+    "etcd_disk_wal_fsync_duration_seconds": ("histogram", (), SERVER_BOUNDS),
+    "etcd_debugging_snap_save_total_duration_seconds": ("histogram", (), SERVER_BOUNDS),
+    "etcd_network_peer_sent_bytes_total": ("counter", ("To",), []),
+    "etcd_network_peer_received_bytes_total": ("counter", ("From",), []),
+    "etcd_network_peer_sent_failures_total": ("counter", ("To",), []),
+    "etcd_network_peer_round_trip_time_seconds": (
+        "histogram",
+        ("To",),
+        [0.0001 * 2**power for power in range(16)],
+    ),
+}
+"""The same for etcd 3, as far as it does not concern the v3 API."""
 
 
 @pytest.fixture
@@ -239,11 +259,15 @@ async def test_the_names_are_those_of_the_original_and_of_the_documentation(tmp_
         await until(lambda: len(leader.member._hub.connected()) == 1)
         await leader.put("b")
         leader.member.metrics.probes[other.member.member_id] = Probe(0.001, 0.5)
-        names = shown(await scrape(leader, used_metrics()))
+        text = await scrape(leader, used_metrics())
         await other.start()
         # A listener that is closed while it accepts a connection leaves a socket behind (asyncio).
         await until(lambda: all(len(m.member._hub.connected()) == 2 for m in cluster.members))
-    for name, expected in ETCD.items():
+    lost = f'{{To="{other.member.member_id:x}"}}'
+    assert value(text, f"etcd_network_peer_sent_bytes_total{lost}") > 0
+    assert value(text, "etcd_server_is_leader") == 1
+    names = shown(text)
+    for name, expected in (ETCD | ETCD_3).items():
         kind, labels, bounds = names.pop(name)
         assert (kind, labels) == expected[:2], name
         assert bounds == pytest.approx(expected[2]), name
@@ -251,7 +275,7 @@ async def test_the_names_are_those_of_the_original_and_of_the_documentation(tmp_
     assert foreign == []
     own = {name for name in names if name.startswith("kvraft_")}
     described = set(re.findall(r"^\| `(kvraft_\w+)", DOCUMENT.read_text("utf-8"), re.MULTILINE))
-    assert own == described
+    assert own | {"kvraft_leases", "kvraft_nospace_alarm"} == described  # those need v3
     assert all(f"`{name}`" in DOCUMENT.read_text("utf-8") for name in ETCD)
 
 

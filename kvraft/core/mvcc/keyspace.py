@@ -42,6 +42,7 @@ class KeySpace:
         self.index = KeyIndex()
         self.lease_keys: dict[int, KeySet] = {}
         self.record_count = 0  # in the index
+        self.puts = self.deletes = self.ranges = self.txns = 0  # executed here; only for metrics
         self._history: list[KeyValue] = []
         self._head = 0  # records before this position are trimmed
         self._dropped = 0  # trimmed records that were removed from the list

@@ -41,6 +41,7 @@ class Leases:
         self.clock = clock
         self.by_id: dict[int, Lease] = {}
         self._by_deadline: list[Lease] = []
+        self.grants = self.renewals = self.revocations = 0  # applied here; only for metrics
 
     def advance(self, log_ns: int) -> None:
         """Apply a stamp of log time."""
@@ -57,6 +58,10 @@ class Leases:
 
     def renew(self, lease_id: int, ttl_s: int) -> None:
         """Create a lease, or restart its TTL."""
+        if lease_id in self.by_id:
+            self.renewals += 1
+        else:
+            self.grants += 1
         self.put(Lease(self.clock.now_ns + ttl_s * _NS, lease_id, ttl_s, self.clock.epoch))
 
     def put(self, lease: Lease) -> None:
@@ -67,6 +72,7 @@ class Leases:
         insort(self._by_deadline, lease)
 
     def remove(self, lease_id: int) -> None:
+        self.revocations += 1
         del self._by_deadline[bisect_left(self._by_deadline, self.by_id.pop(lease_id))]
 
     def remaining_s(self, lease: Lease, log_ns: int) -> int:

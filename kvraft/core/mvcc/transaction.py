@@ -59,6 +59,7 @@ class Transaction:
 
     def range(self, request: RangeRequest) -> Steps[RangeResponse]:
         """Read at a revision that the caller has checked."""
+        self._keyspace.ranges += 1
         revision = request.revision if request.revision > 0 else self.revision
         limit = request.limit if request.limit > 0 else 0
         filtered = bool(
@@ -146,6 +147,7 @@ class Transaction:
             raise RpcError(*errors.KEY_NOT_FOUND)
 
     def put(self, request: PutRequest) -> PutResponse:
+        self._keyspace.puts += 1
         revision = self.revision = int(self._write_revision)
         old = self._index.get(request.key, revision)
         if old is None:
@@ -172,6 +174,7 @@ class Transaction:
         return new_message(PutResponse, (header_at(revision), old if request.prev_kv else None))
 
     def delete_range(self, request: DeleteRangeRequest) -> Steps[DeleteRangeResponse]:
+        self._keyspace.deletes += 1
         deleted = 0
         previous: list[KeyValue] = []
         end = interval_end(request.key, request.range_end)
@@ -217,6 +220,7 @@ class Transaction:
                     raise RpcError(*errors.FUTURE_REVISION)
                 if 0 < op.request_range.revision < compacted:
                     raise RpcError(*errors.COMPACTED)
+        self._keyspace.txns += 1
         succeeded, responses = yield from self._execute(request, iter(outcomes))
         return new_message(TxnResponse, (header_at(self.revision), succeeded, responses))
 

@@ -18,6 +18,7 @@ from kvraft.core.histogram import Histogram, exponential_buckets
 if TYPE_CHECKING:
     from kvraft.server.api.params import Params
     from kvraft.server.api.service import Service
+    from kvraft.server.v3.metrics import V3Metrics
 
 SLOW_LINES_PER_SECOND: Final = 10  # slow requests logged; when all are slow, some are enough
 MAX_EXCERPT_BYTES: Final = 200  # of a path or a name in a log line; it may have a megabyte
@@ -57,7 +58,7 @@ def kind_of_get(params: Params) -> int:
 class HttpMetrics:
     """The counters of one client port."""
 
-    __slots__ = ("connections", "durations", "failed", "received", "recursive_reads", "slow")
+    __slots__ = ("connections", "durations", "failed", "received", "recursive_reads", "slow", "v3")
 
     def __init__(self) -> None:
         self.received = [0] * (WATCH + 1)
@@ -65,6 +66,7 @@ class HttpMetrics:
         self.durations = [Histogram(DURATION_BUCKETS_S) for _ in self.received]
         self.failed: dict[tuple[int, int], int] = {}  # by kind and status
         self.slow = 0  # requests beyond the limit, whether they were logged or not
+        self.v3: V3Metrics | None = None
         # Brought up to date by `/metrics`.
         self.connections = 0
         self.recursive_reads = 0

@@ -1,0 +1,32 @@
+"""The counters of the v3 API on one client port; `server.metric_families` names them.
+
+Only the methods in the API's table have counters, so a client cannot create a time series.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvraft.core.histogram import Histogram
+
+HANDLING_BOUNDS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+CANCELED: Final = 1  # the status code of a call whose client has gone
+STATUS_CODES: Final = 17  # gRPC defines 0 to 16
+
+
+class MethodMetrics:
+    """The calls of one method, over gRPC or the gateway."""
+
+    def __init__(self) -> None:
+        self.started = 0
+        self.handled = [0] * STATUS_CODES
+        self.durations = Histogram(HANDLING_BOUNDS_S)
+        self.received_bytes = 0
+        self.sent_bytes = 0
+
+
+class V3Metrics(NamedTuple):
+    methods: dict[str, MethodMetrics]  # by gRPC name, such as `etcdserverpb.KV/Put`
+    watch_counts: Callable[[], tuple[int, int]]  # streams and watchers
+    quota_bytes: int
