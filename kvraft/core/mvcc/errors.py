@@ -23,6 +23,7 @@ class Code(IntEnum):
     UNIMPLEMENTED = 12
     INTERNAL = 13
     UNAVAILABLE = 14
+    UNAUTHENTICATED = 16
 
 
 class RpcError(KvraftError):
@@ -65,10 +66,33 @@ UNREAD_RESPONSES: Final = (
         "itself has been applied"
     ),
 )
-V2_AUTH_ENABLED: Final = (
-    Code.PERMISSION_DENIED,
-    (
-        "kvraft: the v3 API has no authentication, so it is not served while v2 auth is enabled; "
-        "run `kvraftctl auth disable`, or use the v2 API"
-    ),
+
+USER_EMPTY: Final = Code.INVALID_ARGUMENT, "etcdserver: user name is empty"
+ROLE_EMPTY: Final = Code.INVALID_ARGUMENT, "etcdserver: role name is empty"
+PERMISSION_NOT_GIVEN: Final = Code.INVALID_ARGUMENT, "etcdserver: permission not given"
+INVALID_AUTH_MANAGEMENT: Final = Code.INVALID_ARGUMENT, "etcdserver: invalid auth management"
+AUTH_FAILED: Final = (
+    Code.INVALID_ARGUMENT,
+    "etcdserver: authentication failed, invalid user ID or password",
+)
+PERMISSION_DENIED: Final = Code.PERMISSION_DENIED, "etcdserver: permission denied"
+NO_ROOT_USER: Final = Code.FAILED_PRECONDITION, "etcdserver: root user does not exist"
+NO_ROOT_ROLE: Final = Code.FAILED_PRECONDITION, "etcdserver: root user does not have root role"
+USER_EXISTS: Final = Code.FAILED_PRECONDITION, "etcdserver: user name already exists"
+USER_NOT_FOUND: Final = Code.FAILED_PRECONDITION, "etcdserver: user name not found"
+ROLE_EXISTS: Final = Code.FAILED_PRECONDITION, "etcdserver: role name already exists"
+ROLE_NOT_FOUND: Final = Code.FAILED_PRECONDITION, "etcdserver: role name not found"
+ROLE_NOT_GRANTED: Final = Code.FAILED_PRECONDITION, "etcdserver: role is not granted to the user"
+PERMISSION_NOT_GRANTED: Final = (
+    Code.FAILED_PRECONDITION,
+    "etcdserver: permission is not granted to the role",
+)
+INVALID_TOKEN: Final = Code.UNAUTHENTICATED, "etcdserver: invalid auth token"
+AUTH_RECORD_TOO_LARGE: Final = (
+    Code.RESOURCE_EXHAUSTED,
+    "kvraft: this user or role would be too large; use shorter names, and grant prefixes",
+)
+TOO_MANY_AUTH_RECORDS: Final = (
+    Code.RESOURCE_EXHAUSTED,
+    "kvraft: there are too many users, roles and permissions; delete some",
 )

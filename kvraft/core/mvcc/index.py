@@ -220,5 +220,13 @@ class KeySet:
                 return page[at : at + count]
         return []
 
+    def first_from(self, key: bytes) -> bytes | None:
+        number = self._page_of(key)
+        for page in self.pages[number : number + 2]:
+            at = bisect_left(page, key)
+            if at < len(page):
+                return page[at]
+        return None
+
     def _page_of(self, key: bytes) -> int:
         return bisect_right(self.pages, key, 1, key=_FIRST) - 1

@@ -24,6 +24,10 @@ VERSION, CREATE, MOD, VALUE, LEASE = range(5)
 PUT, DELETE = range(2)  # types of events; also the filters NOPUT and NODELETE
 ALARM_GET, ALARM_ACTIVATE, ALARM_DEACTIVATE = range(3)
 NOSPACE: Final = 1
+READ, WRITE, READWRITE = range(3)
+AUTH_ENABLE, AUTH_DISABLE = range(2)  # the actions of an `AuthChange`
+USER_ADD, USER_DELETE, USER_CHANGE_PASSWORD, USER_GRANT_ROLE, USER_REVOKE_ROLE = range(2, 7)
+ROLE_ADD, ROLE_DELETE, ROLE_GRANT_PERMISSION, ROLE_REVOKE_PERMISSION = range(7, 11)
 
 
 class KeyValue(NamedTuple):
@@ -254,6 +258,41 @@ class AlarmResponse(NamedTuple):
     alarms: Sequence[AlarmMember] = ()
 
 
+# --- auth ------------------------------------------------------------------------------------
+
+
+class Permission(NamedTuple):
+    access: Annotated[int, Field("permType", enum=("READ", "WRITE", "READWRITE"))] = READ
+    key: bytes = b""
+    range_end: bytes = b""
+
+
+class Caller(NamedTuple):
+    """The user that a token or a client certificate names."""
+
+    name: str = ""
+    password_revision: int = 0  # of the password that a token was issued for; else 0
+
+
+ANONYMOUS: Final = Caller()
+
+
+class AuthChange(NamedTuple):
+    action: int = AUTH_ENABLE
+    user: str = ""
+    role: str = ""
+    password_hash: str = ""
+    permission: Permission | None = None
+
+
+class TokenUse(NamedTuple):
+    """Adds a token of the command's caller, or renews it."""
+
+    digest: bytes = b""
+    lifetime_ns: int = 0
+    is_new: bool = False
+
+
 # --- the log ---------------------------------------------------------------------------------
 
 
@@ -274,3 +313,6 @@ class Command(NamedTuple):
     keep_alive: LeaseRef | None = None
     expire: LeaseRef | None = None
     alarm: AlarmRequest | None = None
+    caller: Caller | None = None
+    auth: AuthChange | None = None
+    token: TokenUse | None = None

@@ -2,8 +2,12 @@
 
     [0, revision, compacted revision, lease clock, [[member id, alarm], ...]]
     [1, [[deadline, id, TTL, epoch], ...]]                               leases, oldest first
+    [4, [[auth is enabled, auth revision]]]                 4 to 7 only after the first auth change
+    [5, [[name, password hash, password revision, [role, ...]], ...]]    users
+    [6, [[name, [[access, key, range end], ...]], ...]]                  roles
+    [7, [[digest, deadline, [user, password revision]], ...]]            tokens
     [2, [[key, create revision, mod revision, version, value, lease], ...]]
-    [3, number of leases and records]
+    [3, number of rows]
 
 Records come in two runs: the keys that were last written before the compacted revision, in key
 order, then the history from that revision on. The sections depend on the applied log alone.
@@ -17,16 +21,18 @@ from zlib import crc32
 
 from msgpack import packb
 
+from kvraft.core.mvcc.auth import ROOT, Role, Token, User
 from kvraft.core.mvcc.keyspace import KeySpace
 from kvraft.core.mvcc.leases import Lease, LeaseClock, Leases
-from kvraft.core.mvcc.messages import AlarmMember, KeyValue
+from kvraft.core.mvcc.messages import AlarmMember, Caller, KeyValue, Permission
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.core.mvcc.store import MvccStore
 
 SECTION_ROWS: Final = 500  # restoring one takes about 2 ms
+SECTION_ROLES: Final = 4  # each may have thousands of permissions
 SECTION_BYTES: Final = 1 << 20  # a section ends early at large values: 1 ms of copying
 
-HEADER, LEASES, RECORDS, END = range(4)
+HEADER, LEASES, RECORDS, END, AUTH, USERS, ROLES, TOKENS = range(8)
 _RECORD_TYPES: Final = [bytes, int, int, int, bytes, int]
 
 
@@ -44,16 +50,26 @@ class MvccView:
             store.leases.clock,
             [*store.alarms],
         ]
-        self._leases = list(store.leases.by_id.values())
+        auth = store.auth
+        self._tables: list[tuple[int, list[Any]]] = [
+            (LEASES, list(store.leases.by_id.values())),
+            (AUTH, [[auth.is_enabled, auth.revision]] if auth.revision > 1 else []),
+            (USERS, list(auth.users.values())),
+            (ROLES, list(auth.roles.values())),
+            (TOKENS, list(auth.tokens.values())),
+        ]
         keyspace.pin(self._compacted)
 
     def sections(self) -> Iterator[list[Any] | None]:
         """Yield the sections, and None after a slice of work that has not filled one."""
         assert self._keyspace is not None, "the view is closed"
         yield self._header
-        for start in range(0, len(self._leases), SECTION_ROWS):
-            yield [LEASES, self._leases[start : start + SECTION_ROWS]]
-        count = len(self._leases)
+        count = 0
+        for kind, rows in self._tables:
+            count += len(rows)
+            step = SECTION_ROLES if kind == ROLES else SECTION_ROWS
+            for start in range(0, len(rows), step):
+                yield [kind, rows[start : start + step]]
         for records in _record_groups(self._keyspace, self._compacted, self._revision):
             count += len(records)
             yield [RECORDS, records] if records else None
@@ -113,22 +129,44 @@ class MvccRestorer:
         self.store.alarms = [AlarmMember(*_integers(alarm)) for alarm in alarms]
         self.is_complete = False
         self._last_revision = 0
+        self._row_count = 0
 
     def feed(self, kind: int, rows: Any) -> None:
-        _require(kind in (LEASES, RECORDS, END) and not self.is_complete)
+        _require(kind in range(LEASES, TOKENS + 1) and not self.is_complete)
         if kind == END:
             leases, keyspace = self.store.leases.by_id, self.store.keyspace
-            _require(rows == len(leases) + keyspace.record_count)
+            auth = self.store.auth
+            _require(rows == self._row_count)
+            roles = {role for user in auth.users.values() for role in user.roles}
+            _require(roles <= {ROOT, *auth.roles})
             _require(all(lease_id in leases for lease_id in keyspace.lease_keys))
             self.is_complete = True
             return
         for row in rows:
+            self._row_count += 1
             if kind == LEASES:
                 lease = Lease(*_integers(row))
                 _require(lease.id not in self.store.leases.by_id)
                 self.store.leases.put(lease)
-            else:
+            elif kind == RECORDS:
                 self._add_record(row)
+            else:
+                self._add_auth_row(kind, row)
+
+    def _add_auth_row(self, kind: int, row: list[Any]) -> None:
+        auth = self.store.auth
+        if kind == AUTH:
+            auth.is_enabled, auth.revision = _typed(row, bool, int)
+        elif kind == USERS:
+            name, password_hash, revision, roles = _typed(row, str, str, int, list)
+            auth.put_user(User(name, password_hash, revision, tuple(roles)))
+        elif kind == ROLES:
+            name, rows = _typed(row, str, list)
+            permissions = [Permission(*_typed(each, int, bytes, bytes)) for each in rows]
+            auth.put_role(Role(name, tuple(permissions)))
+        else:
+            digest, deadline_ns, caller = _typed(row, bytes, int, list)
+            auth.tokens[digest] = Token(digest, deadline_ns, Caller(*_typed(caller, str, int)))
 
     def _add_record(self, row: list[Any]) -> None:
         _require([type(field) for field in row] == _RECORD_TYPES)
@@ -145,6 +183,11 @@ class MvccRestorer:
 
 def _integers(row: list[Any]) -> list[int]:
     _require(all(type(field) is int for field in row))
+    return row
+
+
+def _typed(row: list[Any], *types: type) -> list[Any]:
+    _require(tuple(map(type, row)) == types)
     return row
 
 

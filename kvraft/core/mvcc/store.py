@@ -1,4 +1,4 @@
-"""The v3 state machine: keys, leases and alarms, driven by the commands in the log.
+"""The v3 state machine: keys, leases, alarms and users, driven by the commands in the log.
 
 A command may take several calls of `apply`. Until the last one, readers and snapshots see the state
 before the command. Invariant: two stores that apply the same log are equal, down to the bytes of
@@ -10,6 +10,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvraft.core.mvcc import errors, messages
+from kvraft.core.mvcc.auth import AuthStore
+from kvraft.core.mvcc.authorization import Rights
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.keyspace import KeySpace, size_of
 from kvraft.core.mvcc.leases import LeaseClock, Leases
@@ -17,6 +19,7 @@ from kvraft.core.mvcc.messages import (
     AlarmMember,
     AlarmRequest,
     AlarmResponse,
+    Caller,
     Command,
     EmptyResponse,
     LeaseGrantRequest,
@@ -52,6 +55,7 @@ class MvccStore:
         self.keyspace = KeySpace() if keyspace is None else keyspace
         self.leases = Leases(LeaseClock()) if leases is None else leases
         self.alarms: list[AlarmMember] = []
+        self.auth = AuthStore()
         self._meter = Meter()
         self._unfinished: Steps[Any] | None = None
         self._replaced: list[KeySpace] = []  # by snapshots, and not yet freed
@@ -61,17 +65,20 @@ class MvccStore:
         """What the quota limits: about the memory in use, history included."""
         return EMPTY_BYTES + self.keyspace.size_bytes + LEASE_BYTES * len(self.leases.by_id)
 
+    def rights(self, caller: Caller) -> Rights:
+        return Rights(self.auth, self.keyspace, caller)
+
     # --- the log ---------------------------------------------------------------------------
 
-    def apply(self, payload: bytes, *, responds: bool, locked: bool) -> Any:
+    def apply(self, payload: bytes, *, responds: bool) -> Any:
         """Apply a slice of a command. Returns its response or RpcError, or None if unfinished.
 
         An unfinished command must be passed again. `responds`: a client waits on this member.
-        `locked`: clients' commands are rejected. Raises protobuf.DecodeError.
+        Raises protobuf.DecodeError.
         """
         steps = self._unfinished
         if steps is None:
-            steps = self._execute(payload, responds, locked)
+            steps = self._execute(payload, responds)
         self._unfinished = None
         try:
             next(steps)
@@ -87,13 +94,13 @@ class MvccStore:
         due = self.leases.due(log_ns, EXPIRE_LEASES)
         return [protobuf.encode(Command(expire=LeaseRef(lease_id))) for lease_id in due]
 
-    def _execute(self, payload: bytes, responds: bool, locked: bool) -> Steps[Any]:
+    def _execute(self, payload: bytes, responds: bool) -> Steps[Any]:
         """Never yields after its first visible change."""
         if self._meter.spend(COMMAND_UNITS + min(len(payload) // 16, 500)):
             yield
         command = protobuf.decode(Command, payload, _UNLIMITED, protobuf.MAX_DEPTH + 1)
-        if locked and command.expire is None and command.compaction is None:
-            raise RpcError(*errors.V2_AUTH_ENABLED)
+        if self.auth.is_enabled and command.expire is None:
+            self.rights(command.caller or messages.ANONYMOUS).require_command(command)
         transaction = Transaction(self.keyspace, self.leases.by_id, self._meter, responds=responds)
         response: Any
         if command.put is not None:
@@ -129,6 +136,10 @@ class MvccStore:
             return AlarmResponse(header, self._change_alarm(command.alarm))
         if command.compaction is not None:
             self.keyspace.compact(command.compaction.revision)
+        elif command.auth is not None:
+            self.auth.change(command.auth)
+        elif command.token is not None and command.caller is not None:
+            self.auth.use_token(command.token, command.caller, self.leases.clock.stamp_ns)
         return EmptyResponse(header)
 
     def _check_quota(self, command: Command, added_bytes: int) -> None:
@@ -185,11 +196,13 @@ class MvccStore:
             self.keyspace.unpin(pinned)
 
     def time_to_live(
-        self, request: LeaseTimeToLiveRequest, log_ns: int
+        self, request: LeaseTimeToLiveRequest, log_ns: int, caller: Caller = messages.ANONYMOUS
     ) -> Steps[LeaseTimeToLiveResponse]:
         """Describe a lease. A long list of keys may reflect writes during the call."""
         keys: list[bytes] = []
+        self.rights(caller)
         while request.keys and request.id in self.keyspace.lease_keys:
+            self.rights(caller).require_lease(messages.READ, request.id)
             batch = self.keyspace.lease_keys[request.id].after(keys[-1] if keys else b"", 8 * BATCH)
             if not batch:
                 break
@@ -203,13 +216,15 @@ class MvccStore:
         remaining_s = self.leases.remaining_s(lease, log_ns)
         return LeaseTimeToLiveResponse(header, lease.id, remaining_s, lease.ttl_s, keys)
 
-    def list_leases(self) -> Steps[LeaseLeasesResponse]:
+    def list_leases(self, caller: Caller = messages.ANONYMOUS) -> Steps[LeaseLeasesResponse]:
         header, meter = header_at(self.keyspace.revision), Meter()
-        leases = []
+        leases, rights = [], self.rights(caller)
         for lease_id in list(self.leases.by_id):
+            rights.require_lease(messages.READ, lease_id)
             leases.append(LeaseRef(lease_id))
-            if meter.spend(1):
+            if meter.spend(1 if rights.is_root else 5):
                 yield
+                rights = self.rights(caller)
         return LeaseLeasesResponse(header, leases)
 
     # --- freeing memory --------------------------------------------------------------------

@@ -744,7 +744,7 @@ class Replica:
         if store.v3 is None:
             raise MalformedRequest("a v3 command before v3 was enabled")
         responds = self.proposals.has(request_id)
-        outcome = store.v3.apply(command, responds=responds, locked=store.is_auth_enabled())
+        outcome = store.v3.apply(command, responds=responds)
         if outcome is None:
             return False
         if responds:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import binascii
 import logging
 import re
-from asyncio import AbstractEventLoop
+from asyncio import AbstractEventLoop, BaseTransport
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -46,6 +46,10 @@ if TYPE_CHECKING:
 GUEST_LOG_INTERVAL_S: Final = 1  # one log line for thousands of anonymous requests
 
 INSUFFICIENT_CREDENTIALS: Final = "Insufficient credentials"
+V3_ROOT_REQUIRED: Final = (
+    "Insufficient credentials: v3 auth is enabled, so name and password must also be those of a v3 "
+    "user with the root role"
+)
 BUSY: Final = "too many passwords are being checked or changed; try again"
 # As strict as Go: the library's own strictness differs between its versions.
 _BASE64: Final = re.compile(
@@ -318,6 +322,32 @@ class AccessControl:
             exchange.auth_records = SWITCH_BIT
             run()
 
+    def require_v3_root(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
+        """Like `require_root`, for the users of the v3 API; the member must have caught up."""
+        v3 = self._service.store.v3
+        if v3 is None or not v3.auth.is_enabled:
+            run()
+            return
+
+        def reject() -> None:
+            exchange.respond_message(401, V3_ROOT_REQUIRED)
+
+        def authorize(user: User) -> None:
+            (run if ROOT in (user.roles or ()) else reject)()
+
+        if header := authorization(exchange):
+            rejections = _Rejections(reject, lambda: exchange.respond_message(503, BUSY))
+            self._authenticate(exchange, header, authorize, rejections, self._v3_user)
+        else:
+            reject()
+
+    def _v3_user(self, name: str) -> User | None:
+        v3 = self._service.store.v3
+        user = None if v3 is None else v3.auth.users.get(name)
+        if user is None or not user.password_hash:
+            return None
+        return User(name, user.password_hash, user.roles)
+
     def identify_root(self, exchange: MemberConnection, callback: Callable[[bool], None]) -> None:
         """Report whether the client has the root role, even while auth is off."""
         self.identify(
@@ -371,14 +401,16 @@ class AccessControl:
         header: bytes,
         accepted: Callable[[User], None],
         rejections: _Rejections,
+        find_user: Callable[[str], User | None] | None = None,
     ) -> None:
+        find_user = find_user or self.auth.user
         credentials = parse_basic(header)
         if credentials is None:
             _log.warning("auth: malformed basic auth encoding")
             rejections.credentials()
             return
         name, password = credentials
-        user = self.auth.user(name) if name else None
+        user = find_user(name) if name else None
         stats = self._service.store.stats
         if user is None:
             expected = None
@@ -388,12 +420,12 @@ class AccessControl:
             stats.gets_success += 1
 
         def on_password_checked(matches: bool | None) -> None:
-            current_user = self.auth.user(name) if name else None
+            current_user = find_user(name) if name else None
             if matches is None:
                 rejections.busy()
             elif (None if current_user is None else current_user.password) != expected:
                 # The password was changed during the check.
-                self._authenticate(exchange, header, accepted, rejections)
+                self._authenticate(exchange, header, accepted, rejections, find_user)
             elif current_user is None:
                 _log.warning("auth: no such user: %s.", excerpt(name))
                 rejections.credentials()
@@ -406,7 +438,7 @@ class AccessControl:
         matches = self.passwords.cached_result(name, expected, password)
         if matches is None:
             self.passwords.check(
-                name, expected, password, _client_address(exchange), on_password_checked
+                name, expected, password, client_address(exchange.transport), on_password_checked
             )
         else:
             on_password_checked(matches)
@@ -417,8 +449,8 @@ def _directory_path(exchange: MemberConnection, path: bytes) -> bytes:
     return path + b"/" if exchange.path[-1:] == b"/" and path != b"/" else path
 
 
-def _client_address(exchange: MemberConnection) -> str:
-    peer = exchange.transport.get_extra_info("peername")
+def client_address(transport: BaseTransport) -> str:
+    peer = transport.get_extra_info("peername")
     return str(peer[0]) if peer else ""
 
 

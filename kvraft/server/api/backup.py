@@ -125,14 +125,17 @@ class BackupRoute:
             if outcome is not None:
                 self._reject(exchange, outcome.cause)
             else:  # authorize again, against the newest state
-                exchange.member.access.require_root(
-                    exchange, lambda: self._authorize_password_hashes(exchange)
-                )
+                exchange.member.access.require_root(exchange, lambda: self._authorize_v3(exchange))
 
         if params.quorum:
             self._service.read_barrier(on_read_barrier)
         else:
-            self._authorize_password_hashes(exchange)
+            self._authorize_v3(exchange)
+
+    def _authorize_v3(self, exchange: MemberConnection) -> None:
+        """A backup has both key spaces, so the root of one API must not suffice."""
+        access = exchange.member.access
+        access.require_v3_root(exchange, lambda: self._authorize_password_hashes(exchange))
 
     def _authorize_password_hashes(self, exchange: MemberConnection) -> None:
         """Start the backup; password hashes, if there are any, are included only for root."""

@@ -236,6 +236,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _number("max-request-bytes", 1_572_864, "Maximum size of a v3 write in bytes"),
             _number("max-txn-ops", 128, "Maximum number of operations in a transaction"),
+            _number("auth-token-ttl", 300, "Seconds until an unused v3 auth token expires"),
             _time(
                 "experimental-watch-progress-notify-interval",
                 600_000,

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 MAX_ELECTION_MS: Final = 50_000
 MIN_ELECTION_HEARTBEATS: Final = 5
 MAX_V3_REQUEST_BYTES: Final = 10 << 20  # the most that etcd recommends; one event loop step
+MAX_TOKEN_TTL_S: Final = 10**9  # 31 years: a deadline in nanoseconds must fit into 63 bits
 _SEE_HELP: Final = "See 'etcd --help'."
 
 
@@ -66,6 +67,8 @@ class V3Config(NamedTuple):
     keep_history_s: float = 0  # auto compaction, periodic; 0: off
     keep_revisions: int = 0  # auto compaction by revision; 0: off
     progress_notify_s: float = 600
+    token_ttl_s: int = 300
+    trusts_common_name: bool = False  # a client certificate names the user of a gRPC call
 
 
 class ServerSettings(NamedTuple):
@@ -301,6 +304,8 @@ def _v3_config(flags: FlagSet) -> V3Config:
         max_txn_ops=flags.number("max-txn-ops") or default.max_txn_ops,
         progress_notify_s=flags.number("experimental-watch-progress-notify-interval") / 1000
         or default.progress_notify_s,
+        token_ttl_s=min(flags.number("auth-token-ttl"), MAX_TOKEN_TTL_S) or default.token_ttl_s,
+        trusts_common_name=flags.boolean("client-cert-auth"),
     )
     if config.max_request_bytes > MAX_V3_REQUEST_BYTES:
         raise _flag_error(f"--max-request-bytes must be at most {MAX_V3_REQUEST_BYTES}.")

@@ -2,6 +2,6 @@
 
 Start with `api`, which lists the methods and attaches them to the port. A `call` runs one method;
 `grpc` and `gateway` are its two transports. The methods are in `kv` (keys and leases), `watch`,
-`concurrency` (locks and elections) and `maintenance`. They reach the member through `backend`,
-and the key space is `core.mvcc`. Nothing imports this package without `--enable-v3`.
+`concurrency` (locks and elections), `auth` and `maintenance`. They reach the member through
+`backend`, and the key space is `core.mvcc`. Nothing imports this package without `--enable-v3`.
 """

@@ -15,6 +15,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.server.http.response import JSON, PLAIN_ERROR
 from kvraft.server.http.router import NOT_FOUND, reject_method
 from kvraft.server.v3 import messages
+from kvraft.server.v3.auth import AuthService
 from kvraft.server.v3.backend import Backend
 from kvraft.server.v3.call import Method
 from kvraft.server.v3.concurrency import ConcurrencyService
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
 
 UPKEEP_INTERVAL_S: Final = 1.0  # as the port's own sweep of connections
 
-_NO_AUTH: Final = "it has no v3 authentication; require client certificates with --client-cert-auth"
 # A method, its path in the gateway, and what to do instead.
 _NOT_SERVED: Final = (
     ("Cluster/MemberAdd", "cluster/member/add", "use `kvraftctl member add`, or `kvraft --join`"),
@@ -52,21 +52,6 @@ _NOT_SERVED: Final = (
     ("Maintenance/Snapshot", "maintenance/snapshot", "use `kvraft backup`"),
     ("Maintenance/Hash", "", "use HashKV, or `kvraft verify`"),
     ("Maintenance/Downgrade", "maintenance/downgrade", "use `kvraft restore` with an old backup"),
-    ("Auth/AuthEnable", "auth/enable", _NO_AUTH),
-    ("Auth/AuthDisable", "auth/disable", _NO_AUTH),
-    ("Auth/UserAdd", "auth/user/add", _NO_AUTH),
-    ("Auth/UserGet", "auth/user/get", _NO_AUTH),
-    ("Auth/UserList", "auth/user/list", _NO_AUTH),
-    ("Auth/UserDelete", "auth/user/delete", _NO_AUTH),
-    ("Auth/UserChangePassword", "auth/user/changepw", _NO_AUTH),
-    ("Auth/UserGrantRole", "auth/user/grant", _NO_AUTH),
-    ("Auth/UserRevokeRole", "auth/user/revoke", _NO_AUTH),
-    ("Auth/RoleAdd", "auth/role/add", _NO_AUTH),
-    ("Auth/RoleGet", "auth/role/get", _NO_AUTH),
-    ("Auth/RoleList", "auth/role/list", _NO_AUTH),
-    ("Auth/RoleDelete", "auth/role/delete", _NO_AUTH),
-    ("Auth/RoleGrantPermission", "auth/role/grant", _NO_AUTH),
-    ("Auth/RoleRevokePermission", "auth/role/revoke", _NO_AUTH),
 )
 
 _log = logger("etcdserver")
@@ -86,11 +71,12 @@ class V3Api:
         self._upkeep = Upkeep(backend)
         self._gateway_calls: set[GatewayCall] = set()
         self._tasks: list[asyncio.Task[None]] = []
-        self._kv = kv = KvService(backend)
+        kv = KvService(backend)
         rows = [
             *_key_methods(kv, self._watches),
             *_concurrency_methods(ConcurrencyService(backend, kv, self._watches)),
             *_maintenance_methods(MaintenanceService(backend)),
+            *_auth_methods(AuthService(backend, port.access.passwords)),
         ]
         by_grpc_path = {f"/{name}".encode(): method for name, _, method in rows}
         self._by_gateway_path = {
@@ -142,16 +128,13 @@ class V3Api:
             call.check_deadline(self.backend.port.now_s)
 
     async def _check_calls_forever(self) -> None:
-        backend, was_protected = self.backend, False
+        backend, auth_revision = self.backend, 0
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
             self._check_gateway_deadlines()
-            is_protected = backend.replica.store.is_auth_enabled()
-            if is_protected and not was_protected:
-                _log.warning("%s", errors.V2_AUTH_ENABLED[1].removeprefix("kvraft: "))
-                await self._watches.wake_all()  # they end
-                await self._kv.wake_all()
-            was_protected = is_protected
+            if backend.is_started() and auth_revision != backend.store.auth.revision:
+                auth_revision = backend.store.auth.revision
+                await self._watches.wake_all()  # idle watchers may have lost their permission
 
     async def _keep_up_forever(self) -> None:
         has_warned = False
@@ -211,30 +194,55 @@ def _concurrency_methods(locks: ConcurrencyService) -> Iterator[_Row]:
 
 
 def _maintenance_methods(admin: MaintenanceService) -> Iterator[_Row]:
-    nothing_to_do = Method(mvcc.EmptyRequest, admin.nothing_to_do)
+    defragment = Method(mvcc.EmptyRequest, admin.defragment)
     hash_kv = Method(messages.HashKvRequest, admin.hash_kv)
     move_leader = Method(messages.MoveLeaderRequest, admin.move_leader)
     member_list = Method(messages.MemberListRequest, admin.member_list)
     for name, paths, method in (
         ("Maintenance/Status", "maintenance/status", Method(mvcc.EmptyRequest, admin.status)),
         ("Maintenance/Alarm", "maintenance/alarm", Method(mvcc.AlarmRequest, admin.alarm)),
-        ("Maintenance/Defragment", "maintenance/defragment", nothing_to_do),
+        ("Maintenance/Defragment", "maintenance/defragment", defragment),
         ("Maintenance/HashKV", "maintenance/hashkv maintenance/hash", hash_kv),
         ("Maintenance/MoveLeader", "maintenance/transfer-leadership", move_leader),
         ("Cluster/MemberList", "cluster/member/list", member_list),
-        ("Auth/AuthStatus", "auth/status", nothing_to_do),
-        # Clients with a password continue without one after this error.
-        ("Auth/Authenticate", "auth/authenticate", _failing(*errors.AUTH_NOT_ENABLED)),
     ):
         yield f"etcdserverpb.{name}", paths, method
-    yield "grpc.health.v1.Health/Check", "", Method(mvcc.EmptyRequest, admin.health)
+    yield "grpc.health.v1.Health/Check", "", Method(mvcc.EmptyRequest, admin.health, is_public=True)
     for name, path, advice in _NOT_SERVED:
         message = f"kvraft does not serve {name.partition('/')[2]}: {advice}"
         yield f"etcdserverpb.{name}", path, _failing(Code.UNIMPLEMENTED, message)
 
 
+def _auth_methods(auth: AuthService) -> Iterator[_Row]:
+    def change(request: type, action: int) -> Method:
+        return Method(request, partial(auth.change, action))
+
+    empty, m = mvcc.EmptyRequest, messages
+    login = Method(m.AuthenticateRequest, auth.authenticate, is_public=True)
+    for name, path, method in (
+        ("Authenticate", "authenticate", login),
+        ("AuthStatus", "status", Method(empty, auth.status, is_public=True)),
+        ("AuthEnable", "enable", change(empty, mvcc.AUTH_ENABLE)),
+        ("AuthDisable", "disable", change(empty, mvcc.AUTH_DISABLE)),
+        ("UserAdd", "user/add", Method(m.UserAddRequest, auth.add_user)),
+        ("UserGet", "user/get", Method(m.UserRequest, auth.get_user)),
+        ("UserList", "user/list", Method(empty, auth.list_users)),
+        ("UserDelete", "user/delete", change(m.UserRequest, mvcc.USER_DELETE)),
+        ("UserChangePassword", "user/changepw", Method(m.PasswordRequest, auth.change_password)),
+        ("UserGrantRole", "user/grant", change(m.GrantRoleRequest, mvcc.USER_GRANT_ROLE)),
+        ("UserRevokeRole", "user/revoke", change(m.RevokeRoleRequest, mvcc.USER_REVOKE_ROLE)),
+        ("RoleAdd", "role/add", change(m.RoleAddRequest, mvcc.ROLE_ADD)),
+        ("RoleGet", "role/get", Method(m.RoleRequest, auth.get_role)),
+        ("RoleList", "role/list", Method(empty, auth.list_roles)),
+        ("RoleDelete", "role/delete", change(m.RoleRequest, mvcc.ROLE_DELETE)),
+        ("RoleGrantPermission", "role/grant", Method(m.GrantRequest, auth.grant_permission)),
+        ("RoleRevokePermission", "role/revoke", Method(m.RevokeRequest, auth.revoke_permission)),
+    ):
+        yield f"etcdserverpb.Auth/{name}", f"auth/{path}", method
+
+
 def _failing(code: Code, message: str) -> Method:
-    async def fail(_: object) -> None:
+    async def fail(*_: object) -> None:
         raise RpcError(code, message)
 
-    return Method(mvcc.EmptyRequest, fail)
+    return Method(mvcc.EmptyRequest, fail, is_public=True)

@@ -8,14 +8,26 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from hashlib import sha256
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvraft.core.ids import format_id
 from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.auth import Token
+from kvraft.core.mvcc.authorization import Rights
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.messages import Command, ResponseHeader
+from kvraft.core.mvcc.messages import (
+    ANONYMOUS,
+    Caller,
+    Command,
+    PutRequest,
+    ResponseHeader,
+    TokenUse,
+    header_at,
+)
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import Unavailable
@@ -37,6 +49,9 @@ ITERATION_S: Final = 0.004  # of v3 work that uses up the budget of an event loo
 WAKEUP_COST_BYTES: Final = 20_000  # a waiting call continues: about 50 per iteration
 MAX_ENABLE_WAIT_S: Final = 4.0  # for members that have not started; etcdctl gives up after 5 s
 START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
+TOKEN_SLACK: Final = 0.1  # of its TTL: how much longer a token lives, and how often it is renewed
+
+_UNKNOWN_TOKEN: Final = Caller("", -1)
 
 T = TypeVar("T")
 
@@ -54,6 +69,7 @@ class Backend:
         self.timeout_s = replica.settings.request_timeout_ms / 1000
         self.election_s = replica.settings.election_ticks * replica.settings.tick_ms / 1000
         self.call_count = 0
+        self._renewing: set[bytes] = set()  # tokens
         self._long_jobs = asyncio.Semaphore(MAX_LONG_JOBS)
 
     @property
@@ -67,6 +83,9 @@ class Backend:
         member = self.member
         fields = (member.cluster_id, member.member_id, revision, self.replica.core.term)
         return protobuf.new_message(ResponseHeader, fields)
+
+    def local_header(self) -> ResponseHeader:
+        return header_at(self.store.keyspace.revision)
 
     # --- admission -------------------------------------------------------------------------
 
@@ -96,27 +115,86 @@ class Backend:
                 raise RpcError(*errors.TIMED_OUT)
             await asyncio.sleep(max(START_POLL_S, waited_s / 10))
 
-    def check_unprotected(self) -> None:
-        if self.replica.store.is_auth_enabled():
-            raise RpcError(*errors.V2_AUTH_ENABLED)
+    # --- auth ------------------------------------------------------------------------------
+
+    def known_caller(self, token: bytes, common_name: str) -> Caller | None:
+        """Identify a client from the local store; None if that may be too old to do it."""
+        auth = self.store.auth
+        if token:
+            record = self.renew_token(token, 1.0)
+            return None if record is None else record.caller
+        if auth.is_enabled and common_name not in auth.users:
+            return None
+        return Caller(common_name) if common_name else ANONYMOUS
+
+    async def identify(self, token: bytes, common_name: str) -> Caller:
+        """Return who a client is. The permission checks reject one that is not a user."""
+        caller = self.known_caller(token, common_name)
+        if caller is None:
+            await self.catch_up()
+            caller = self.known_caller(token, common_name)
+        return caller or (_UNKNOWN_TOKEN if token else Caller(common_name))
+
+    def renew_token(self, token: bytes, share: float) -> Token | None:
+        """Return a token unless it has expired, and renew it if less than this share of its TTL
+        is left. Renewals go through the log, so that a token is valid on all members.
+        """
+        record = self.store.auth.tokens.get(_digest(token))
+        left_ns = 0 if record is None else record.deadline_ns - self.member.now_ns()
+        if record is None or left_ns <= 0:
+            return None
+        if left_ns < share * self.config.token_ttl_s * 1e9 and token not in self._renewing:
+            with suppress(RpcError):  # its user has changed, so the call fails anyway
+                renewal = self.submit(self._token_command(token, record.caller, is_new=False))
+                renewal.add_done_callback(lambda _: self._renewing.remove(token))
+                self._renewing.add(token)
+        return record
+
+    async def add_token(self, token: bytes, caller: Caller) -> None:
+        await self.propose(self._token_command(token, caller, is_new=True))
+
+    def _token_command(self, token: bytes, caller: Caller, *, is_new: bool) -> Command:
+        lifetime_ns = int(self.config.token_ttl_s * (1 + TOKEN_SLACK) * 1e9)
+        return self.command(caller)._replace(token=TokenUse(_digest(token), lifetime_ns, is_new))
+
+    async def authorize(self, caller: Caller, require: Callable[[Rights], None]) -> None:
+        """Check a request that needs no quorum; a denial is checked again once up to date."""
+        with suppress(RpcError):
+            require(self.store.rights(caller))
+            return
+        await self.catch_up()
+        require(self.store.rights(caller))
+
+    async def require_root(self, caller: Caller) -> None:
+        await self.authorize(caller, Rights.require_root)
+
+    async def catch_up(self) -> None:
+        """Apply what has been committed, unless there is no leader to confirm it."""
+        if self.replica.core.leader:
+            await self.read_barrier()
 
     # --- the log ---------------------------------------------------------------------------
 
-    def command(self) -> Command:
-        """Return a command without a request."""
-        return Command(self.config.quota_bytes, self.member.member_id)
+    def command(self, caller: Caller, put: PutRequest | None = None) -> Command:
+        """Return a command of a caller. Only users can write to the log while auth is enabled."""
+        auth = self.store.auth
+        if auth.is_enabled:
+            auth.user_of(caller)
+        if caller.name:
+            return Command(self.config.quota_bytes, self.member.member_id, put, caller=caller)
+        return Command(self.config.quota_bytes, self.member.member_id, put)
 
     def submit(self, command: Command) -> asyncio.Future[Any]:
         """Propose a command; the future's result is for `response_of`."""
         outcome: asyncio.Future[Any] = self.port.loop.create_future()
-        self.submit_with(command, partial(_complete, outcome))
+        self.submit_with(command, partial(complete, outcome))
         return outcome
 
     def submit_with(self, command: Command, done: Callable[[Any], None]) -> None:
         payload = protobuf.encode(command)
         if len(payload) > self.config.max_request_bytes:
             raise RpcError(*errors.REQUEST_TOO_LARGE)
-        timed = command.grant is not None or command.keep_alive is not None
+        timed = not (command.grant is None and command.keep_alive is None and command.token is None)
         self.member.submit_v3(payload, done, timed=timed)
 
     async def propose(self, command: Command) -> Any:
@@ -126,11 +204,10 @@ class Backend:
     async def read_barrier(self) -> None:
         """Wait until the local store is fresh enough for a linearizable read."""
         outcome: asyncio.Future[Any] = self.port.loop.create_future()
-        self.member.read_barrier(partial(_complete, outcome))
+        self.member.read_barrier(partial(complete, outcome))
         failure = await outcome
         if failure is not None:
             raise _unavailable(failure)
-        self.check_unprotected()
 
     # --- long work -------------------------------------------------------------------------
 
@@ -169,7 +246,7 @@ class Backend:
 
     def _give_turn(self, turn: asyncio.Future[Any]) -> None:
         self.port.budget.spend(WAKEUP_COST_BYTES)
-        _complete(turn, None)
+        complete(turn, None)
 
 
 def response_of(outcome: Any) -> Any:
@@ -183,7 +260,11 @@ def response_of(outcome: Any) -> Any:
     return response
 
 
-def _complete(future: asyncio.Future[Any], outcome: Any) -> None:
+def _digest(token: bytes) -> bytes:
+    return sha256(token).digest()[:16]
+
+
+def complete(future: asyncio.Future[Any], outcome: Any) -> None:
     if not future.done():  # else the call was canceled
         future.set_result(outcome)
 

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.messages import Command
+from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command
 from kvraft.core.mvcc.slices import Steps, finish, release
 from kvraft.lib.program.logs import logger
 from kvraft.lib.protobuf import DecodeError, TooManyFields, new_message
@@ -24,6 +24,7 @@ from kvraft.server.v3.messages import HealthResponse
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
 LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
+OPEN_CALL_TOKEN_SHARE: Final = 0.3  # of its TTL, when an idle stream renews its token: rarely
 LEADERLESS_ELECTIONS: Final = 3  # election timeouts until a call that requires a leader fails
 
 _TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
@@ -35,27 +36,35 @@ _log = logger("etcdserver")
 class Method(NamedTuple):
     """A method's request class and its implementation.
 
-    A unary handler takes the request. It returns the response, or `Steps` that compute it. A
-    streaming handler takes the `Call`.
+    A unary handler takes the request and the `Call`. It returns the response, or `Steps` that
+    compute it. A streaming handler takes the `Call`. Each checks the permissions of `Call.caller`.
     """
 
     request: Any
-    handler: Callable[[Any], Awaitable[Any]]
+    handler: Callable[..., Awaitable[Any]]
     is_streaming: bool = False
     may_block: bool = False  # it can wait indefinitely, although it is unary
-    command: Callable[[Any], Command] | None = None
+    command: Callable[[Any, Caller], Command] | None = None
     """If the handler only proposes this command, the call needs no task: a fifth of its cost."""
+    is_public: bool = False  # it needs no user, and ignores a token
 
 
 class Call:
     """The base class of the transports, which implement the methods that raise here."""
 
     def __init__(
-        self, backend: Backend, method: Method, has_leader: bytes | None, timeout: bytes | None
+        self,
+        backend: Backend,
+        method: Method,
+        token: bytes,
+        has_leader: bytes | None,
+        timeout: bytes | None,
     ) -> None:
         """The last two are the values of the call's headers `hasleader` and `grpc-timeout`."""
         self.backend = backend
         self.method = method
+        self.token = token[7:] if token.startswith(b"Bearer ") else token
+        self.caller = ANONYMOUS
         self.input_ended = False
         self.has_ended = False
         self._requires_leader = has_leader == b"true"
@@ -68,6 +77,14 @@ class Call:
         self._waiter: asyncio.Future[None] | None = None
 
     # --- the transport's part --------------------------------------------------------------
+
+    def address(self) -> str:
+        """Return the client's IP address."""
+        raise NotImplementedError
+
+    def _common_name(self) -> str:
+        """Return the user that the client's certificate names; empty if that does not count."""
+        return ""
 
     def _take_request(self) -> Any:
         """Return the next complete request, or None. Raises RpcError or DecodeError."""
@@ -97,9 +114,13 @@ class Call:
         else:
             backend.call_count += 1
             self._is_counted = True
-            if self.method.command is None or not backend.is_started():
+            caller = None
+            if self.method.command is not None and backend.is_started():
+                caller = backend.known_caller(self.token, self._common_name())
+            if caller is None:
                 self._task = backend.port.loop.create_task(self._run(None))
             else:
+                self.caller = caller
                 self._awaits_command = True
                 if self.input_ended:
                     self.wake()
@@ -127,6 +148,8 @@ class Call:
 
     def check_deadline(self, now_s: float) -> None:
         """gRPC clients cancel a call at its deadline, so the server spares each call a timer."""
+        if self.token and self.caller.name:  # its client needs the token to reconnect
+            self.backend.renew_token(self.token, OPEN_CALL_TOKEN_SHARE)
         timeout = _TIMEOUT.fullmatch(self._timeout)
         if timeout and now_s - self._began_s > int(timeout[1]) * _UNITS_S[timeout[2]]:
             self.end(RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
@@ -148,8 +171,9 @@ class Call:
             request = self._poll_required()
             if request is not None:
                 self._awaits_command = False
-                self.backend.check_unprotected()
-                self.backend.submit_with(self.method.command(request), self._on_outcome)
+                self.backend.submit_with(
+                    self.method.command(request, self.caller), self._on_outcome
+                )
         except RpcError as failure:
             self.end(failure)
 
@@ -176,13 +200,13 @@ class Call:
                 await backend.wait_until_started()
             if response is not None:
                 await self._send(response)
-            elif self.method.is_streaming:
-                backend.check_unprotected()
-                await self.method.handler(self)
             else:
-                backend.check_unprotected()
-                request = await self.receive()
-                await self._send(await self.method.handler(request))
+                if not self.method.is_public:
+                    self.caller = await backend.identify(self.token, self._common_name())
+                if self.method.is_streaming:
+                    await self.method.handler(self)
+                else:
+                    await self._send(await self.method.handler(await self.receive(), self))
         except RpcError as failure:
             error = RpcError(failure.code, failure.message)
         except Exception:
@@ -230,8 +254,6 @@ class Call:
 
     async def _send(self, result: Any) -> None:
         pieces = await self.backend.run(self._compute_and_encode(result))
-        if self.method.is_streaming:
-            self.backend.check_unprotected()
         if len(pieces) > 1 and self.backend.port.unsent_bytes > MAX_UNSENT_BYTES:
             raise RpcError(*errors.UNREAD_RESPONSES)
         self._write(pieces)

@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc import messages, validation
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import (
+    Caller,
     Compare,
     DeleteRangeRequest,
     EmptyResponse,
@@ -66,31 +68,32 @@ class ConcurrencyService:
         self._kv = kv
         self._watches = watches
 
-    async def lock(self, request: CampaignRequest) -> LockResponse:
-        header, leader = await self._acquire(request, sets_value=False)
+    async def lock(self, request: CampaignRequest, call: Call) -> LockResponse:
+        header, leader = await self._acquire(request, call, sets_value=False)
         return LockResponse(header, leader.key)
 
-    async def unlock(self, request: UnlockRequest) -> EmptyResponse:
-        return EmptyResponse((await self._kv.delete_range(DeleteRangeRequest(request.key))).header)
+    async def unlock(self, request: UnlockRequest, call: Call) -> EmptyResponse:
+        deleted = await self._kv.delete_range(DeleteRangeRequest(request.key), call)
+        return EmptyResponse(deleted.header)
 
-    async def campaign(self, request: CampaignRequest) -> CampaignResponse:
-        return CampaignResponse(*await self._acquire(request, sets_value=True))
+    async def campaign(self, request: CampaignRequest, call: Call) -> CampaignResponse:
+        return CampaignResponse(*await self._acquire(request, call, sets_value=True))
 
-    async def proclaim(self, request: ProclaimRequest) -> EmptyResponse:
+    async def proclaim(self, request: ProclaimRequest, call: Call) -> EmptyResponse:
         leader = _leader_of(request)
         put = RequestOp(request_put=PutRequest(leader.key, request.value, leader.lease))
-        response = await self._write(TxnRequest([_created_at(leader.key, leader.rev)], [put]))
+        response = await self._write(call, TxnRequest([_created_at(leader.key, leader.rev)], [put]))
         if not response.succeeded:
             raise RpcError(*_NOT_LEADER)
         return EmptyResponse(response.header)
 
-    async def resign(self, request: ProclaimRequest) -> EmptyResponse:
+    async def resign(self, request: ProclaimRequest, call: Call) -> EmptyResponse:
         leader = _leader_of(request)
-        response = await self._write(_delete_if(_created_at(leader.key, leader.rev)))
+        response = await self._write(call, _delete_if(_created_at(leader.key, leader.rev)))
         return EmptyResponse(response.header)
 
-    async def leader(self, request: LeaderRequest) -> LeaderResponse:
-        response = await self._read(_first_contender(request.name))
+    async def leader(self, request: LeaderRequest, call: Call) -> LeaderResponse:
+        response = await self._read(call, _first_contender(request.name))
         if not response.kvs:
             raise RpcError(*_NO_LEADER)
         return LeaderResponse(response.header, response.kvs[0])
@@ -98,7 +101,7 @@ class ConcurrencyService:
     async def observe(self, call: Call) -> None:
         """Send every value of every leader, reading the key space at each revision that matters."""
         first = _first_contender((await call.receive()).name)
-        response = await self._read(first)
+        response = await self._read(call, first)
         assert response.header is not None
         revision = response.header.revision
         sent: KeyValue | None = None
@@ -113,12 +116,12 @@ class ConcurrencyService:
             elif not change.compact_revision:
                 raise RpcError(Code.RESOURCE_EXHAUSTED, change.cancel_reason)
             revision = max(revision, self._backend.store.keyspace.compacted)
-            response = await self._read(first._replace(revision=revision, serializable=True))
+            response = await self._read(call, first._replace(revision=revision, serializable=True))
 
     async def _acquire(
-        self, request: CampaignRequest, *, sets_value: bool
+        self, request: CampaignRequest, call: Call, *, sets_value: bool
     ) -> tuple[ResponseHeader | None, LeaderKey]:
-        lease = request.lease or (await self._kv.grant(LeaseGrantRequest(DEFAULT_TTL_S))).id
+        lease = request.lease or (await self._kv.grant(LeaseGrantRequest(DEFAULT_TTL_S), call)).id
         key = b"%b/%x" % (request.name, lease)
         create = RequestOp(request_put=PutRequest(key, request.value if sets_value else b"", lease))
         touch = RequestOp(request_put=PutRequest(key, lease=lease, ignore_value=True))
@@ -126,37 +129,38 @@ class ConcurrencyService:
         join = TxnRequest(
             [_created_at(key, 0)], [create, get], [create if sets_value else touch, get]
         )
-        outcome = self._submit(join)
+        outcome = self._submit(call.caller, join)
         try:
             joined: TxnResponse = response_of(await asyncio.shield(outcome))
         except asyncio.CancelledError:
-            outcome.add_done_callback(self._withdraw_if_created)
+            outcome.add_done_callback(partial(self._withdraw_if_created, call.caller))
             raise
         own = _own_key(joined)
         may_withdraw = joined.succeeded  # else an earlier call may hold the lock with this key
         try:
             while True:
-                header, current, predecessor = await self._find_place(request.name, own)
+                header, current, predecessor = await self._find_place(call, request.name, own)
                 if predecessor is not None:
                     may_withdraw = True
                     await self._wait_for_deletion(predecessor, header.revision)
                 elif current.mod_revision == own.mod_revision:
                     return header, LeaderKey(request.name, key, own.create_revision, lease)
                 else:
-                    return await self._take_back(request.name, own, touch)
+                    return await self._take_back(call, request.name, own, touch)
         except (RpcError, asyncio.CancelledError):
             if may_withdraw:
-                self._withdraw(own)
+                self._withdraw(call.caller, own)
             raise
 
     async def _find_place(
-        self, name: bytes, own: KeyValue
+        self, call: Call, name: bytes, own: KeyValue
     ) -> tuple[ResponseHeader, KeyValue, KeyValue | None]:
         """Return the current state of a contender's key, and the key before it if there is one."""
         response = await self._read(
+            call,
             _first_contender(name)._replace(
                 sort_order=messages.DESCEND, max_create_revision=own.create_revision, limit=2
-            )
+            ),
         )
         assert response.header is not None
         if not response.kvs or response.kvs[0].key != own.key:
@@ -170,36 +174,37 @@ class ConcurrencyService:
             raise RpcError(Code.RESOURCE_EXHAUSTED, change.cancel_reason)
 
     async def _take_back(
-        self, name: bytes, own: KeyValue, touch: RequestOp
+        self, call: Call, name: bytes, own: KeyValue, touch: RequestOp
     ) -> tuple[ResponseHeader | None, LeaderKey]:
         """Write a winning key again, since another call has written it and could withdraw it."""
         response = await self._write(
-            TxnRequest([_created_at(own.key, own.create_revision)], [touch])
+            call, TxnRequest([_created_at(own.key, own.create_revision)], [touch])
         )
         if not response.succeeded:
             raise RpcError(*_SESSION_EXPIRED)
         return response.header, LeaderKey(name, own.key, own.create_revision, own.lease)
 
-    def _withdraw_if_created(self, outcome: asyncio.Future[Any]) -> None:
+    def _withdraw_if_created(self, caller: Caller, outcome: asyncio.Future[Any]) -> None:
         with suppress(RpcError):
             joined = response_of(outcome.result())
             if joined.succeeded:
-                self._withdraw(_own_key(joined))
+                self._withdraw(caller, _own_key(joined))
 
-    def _withdraw(self, own: KeyValue) -> None:
+    def _withdraw(self, caller: Caller, own: KeyValue) -> None:
         """Delete the key of a failed call, unless another has written it; else its lease does."""
         unchanged = Compare(messages.EQUAL, messages.MOD, own.key, mod_revision=own.mod_revision)
-        self._submit(_delete_if(unchanged)).cancel()  # only the wait for its outcome
+        with suppress(RpcError):  # its user may have been deleted
+            self._submit(caller, _delete_if(unchanged)).cancel()  # only the wait for its outcome
 
-    async def _read(self, request: RangeRequest) -> RangeResponse:
-        return await self._backend.run(await self._kv.range(request))
+    async def _read(self, call: Call, request: RangeRequest) -> RangeResponse:
+        return await self._backend.run(await self._kv.range(request, call))
 
-    def _submit(self, request: TxnRequest) -> asyncio.Future[Any]:
+    def _submit(self, caller: Caller, request: TxnRequest) -> asyncio.Future[Any]:
         validation.validate_txn(request, _RECIPE_OPS)
-        return self._backend.submit(self._backend.command()._replace(txn=request))
+        return self._backend.submit(self._backend.command(caller)._replace(txn=request))
 
-    async def _write(self, request: TxnRequest) -> TxnResponse:
-        response: TxnResponse = response_of(await self._submit(request))
+    async def _write(self, call: Call, request: TxnRequest) -> TxnResponse:
+        response: TxnResponse = response_of(await self._submit(call.caller, request))
         return response
 
 

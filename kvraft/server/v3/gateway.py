@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf_json
+from kvraft.server.api.access import client_address
 from kvraft.server.http.response import JSON
 from kvraft.server.v3.call import Call, Method
 from kvraft.server.v3.grpc import message_too_large
@@ -35,6 +36,7 @@ _HTTP_STATUS: Final = {
     Code.OUT_OF_RANGE: 400,
     Code.UNIMPLEMENTED: 501,
     Code.UNAVAILABLE: 503,
+    Code.UNAUTHENTICATED: 401,
 }
 
 
@@ -48,7 +50,10 @@ class GatewayCall(Call):
     ) -> None:
         """The call is in `calls` while its exchange waits for it."""
         has_leader = exchange.field(b"grpc-metadata-hasleader")
-        super().__init__(backend, method, has_leader, exchange.field(b"grpc-timeout"))
+        token = exchange.field(b"authorization") or exchange.field(b"grpc-metadata-token") or b""
+        super().__init__(
+            backend, method, token.strip(), has_leader, exchange.field(b"grpc-timeout")
+        )
         self.input_ended = True
         self.is_open_ended = method.is_streaming or method.may_block
         self._exchange = exchange
@@ -71,6 +76,9 @@ class GatewayCall(Call):
                 return
             self._exchange.exempt_from_timing()
         super().start()
+
+    def address(self) -> str:
+        return client_address(self._exchange.transport)
 
     def _take_request(self) -> Any:
         if self._requests is None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf
+from kvraft.server.api.access import client_address
 from kvraft.server.http.http2 import GRPC_HEADERS, Stream, grpc_status
 from kvraft.server.v3.call import Call, Method
 
@@ -43,7 +44,9 @@ class GrpcCall(Call):
 
     def __init__(self, backend: Backend, method: Method, stream: Stream) -> None:
         headers = stream.headers
-        super().__init__(backend, method, headers.get(b"hasleader"), headers.get(b"grpc-timeout"))
+        token = headers.get(b"token") or headers.get(b"authorization", b"")
+        has_leader, timeout = headers.get(b"hasleader"), headers.get(b"grpc-timeout")
+        super().__init__(backend, method, token, has_leader, timeout)
         self._stream = stream
         self._input = bytearray()
         self._last_input_s = backend.port.now_s
@@ -65,6 +68,16 @@ class GrpcCall(Call):
             self.end(RpcError(Code.DEADLINE_EXCEEDED, "timed out waiting for the request message"))
         else:
             super().check_deadline(now_s)
+
+    def address(self) -> str:
+        return client_address(self._stream.connection.transport)
+
+    def _common_name(self) -> str:
+        if self.token or not self.backend.config.trusts_common_name:
+            return ""
+        certificate = self._stream.connection.transport.get_extra_info("peercert") or {}
+        subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
+        return str(subject.get("commonName", ""))
 
     def _take_request(self) -> Any:
         buffer = self._input

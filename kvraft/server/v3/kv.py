@@ -11,6 +11,8 @@ from kvraft.core.mvcc import errors, validation
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.leases import MAX_TTL_S
 from kvraft.core.mvcc.messages import (
+    READ,
+    Caller,
     Command,
     CompactionRequest,
     DeleteRangeRequest,
@@ -42,52 +44,54 @@ MIN_TTL_ELECTIONS: Final = 1.5  # as etcd: a shorter lease could not be renewed 
 class KvService:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._command = backend.command()
-        self._idle_streams: set[Call] = set()  # of LeaseKeepAlive
 
-    async def range(self, request: RangeRequest) -> Steps[RangeResponse]:
+    async def range(self, request: RangeRequest, call: Call) -> Steps[RangeResponse]:
         validation.validate_range(request)
         if not request.serializable:
             await self._backend.read_barrier()
-        return self._read(request)
+        return self._read(request, call.caller)
 
-    def _read(self, request: RangeRequest | TxnRequest) -> Steps[Any]:
+    def _read(self, request: RangeRequest | TxnRequest, caller: Caller) -> Steps[Any]:
         """Looks up the store only when the job starts: a snapshot may replace it until then."""
         store = self._backend.store
         if isinstance(request, RangeRequest):
+            if store.auth.is_enabled:
+                store.rights(caller).require_range(READ, request.key, request.range_end)
             return (yield from store.range(request))
+        store.rights(caller).require_txn(request)
         return (yield from store.read_only_txn(request))
 
-    async def put(self, request: PutRequest) -> PutResponse:
-        response: PutResponse = await self._backend.propose(self.put_command(request))
+    async def put(self, request: PutRequest, call: Call) -> PutResponse:
+        response: PutResponse = await self._backend.propose(self.put_command(request, call.caller))
         return response
 
-    def put_command(self, request: PutRequest) -> Command:
+    def put_command(self, request: PutRequest, caller: Caller) -> Command:
         validation.validate_put(request)
-        return Command(self._command.quota_bytes, self._command.proposer, request)
+        return self._backend.command(caller, request)
 
-    async def delete_range(self, request: DeleteRangeRequest) -> DeleteRangeResponse:
+    async def delete_range(self, request: DeleteRangeRequest, call: Call) -> DeleteRangeResponse:
         validation.validate_delete_range(request)
-        command = self._command._replace(delete_range=request)
+        command = self._backend.command(call.caller)._replace(delete_range=request)
         response: DeleteRangeResponse = await self._backend.propose(command)
         return response
 
-    async def txn(self, request: TxnRequest) -> TxnResponse | Steps[TxnResponse]:
+    async def txn(self, request: TxnRequest, call: Call) -> TxnResponse | Steps[TxnResponse]:
         validation.validate_txn(request, self._backend.config.max_txn_ops)
         serializable = []
         for op in validation.all_operations(request):
             if op.request_range is None:
-                command = self._command._replace(txn=request)
+                command = self._backend.command(call.caller)._replace(txn=request)
                 response: TxnResponse = await self._backend.propose(command)
                 return response
             serializable.append(op.request_range.serializable)
         if not (serializable and all(serializable)):  # compares alone must not be stale either
             await self._backend.read_barrier()
-        return self._read(request)
+        return self._read(request, call.caller)
 
-    async def compact(self, request: CompactionRequest) -> EmptyResponse:
+    async def compact(self, request: CompactionRequest, call: Call) -> EmptyResponse:
         backend = self._backend
-        response: EmptyResponse = await backend.propose(self._command._replace(compaction=request))
+        command = backend.command(call.caller)._replace(compaction=request)
+        response: EmptyResponse = await backend.propose(command)
         while request.physical:
             if backend.store.keyspace.is_trimmed(request.revision):
                 break
@@ -96,16 +100,17 @@ class KvService:
 
     # --- leases ----------------------------------------------------------------------------
 
-    async def grant(self, request: LeaseGrantRequest) -> LeaseResponse:
+    async def grant(self, request: LeaseGrantRequest, call: Call) -> LeaseResponse:
         if request.ttl > MAX_TTL_S:
             raise RpcError(*errors.TTL_TOO_LARGE)
         ttl_s = max(request.ttl, math.ceil(MIN_TTL_ELECTIONS * self._backend.election_s))
         grant = LeaseGrantRequest(ttl_s, request.id or secrets.randbits(62) + 1)
-        response: LeaseResponse = await self._backend.propose(self._command._replace(grant=grant))
+        command = self._backend.command(call.caller)._replace(grant=grant)
+        response: LeaseResponse = await self._backend.propose(command)
         return response
 
-    async def revoke(self, request: LeaseRef) -> EmptyResponse:
-        command = self._command._replace(revoke=request)
+    async def revoke(self, request: LeaseRef, call: Call) -> EmptyResponse:
+        command = self._backend.command(call.caller)._replace(revoke=request)
         response: EmptyResponse = await self._backend.propose(command)
         return response
 
@@ -113,31 +118,21 @@ class KvService:
         while True:
             renewals: list[asyncio.Future[Any]] = []
             while len(renewals) < MAX_PIPELINED_RENEWALS and (request := call.poll()) is not None:
-                renewals.append(self._backend.submit(self._command._replace(keep_alive=request)))
+                command = self._backend.command(call.caller)._replace(keep_alive=request)
+                renewals.append(self._backend.submit(command))
             for renewal in renewals:
                 await call.send(response_of(await renewal))
             if not renewals:
                 if call.input_ended:
                     return
-                await self._wait_for_renewal(call)
+                await call.wait()
 
-    async def _wait_for_renewal(self, call: Call) -> None:
-        self._idle_streams.add(call)
-        try:
-            await call.wait()
-        finally:
-            self._idle_streams.remove(call)
-        self._backend.check_unprotected()
-
-    async def wake_all(self) -> None:
-        for call in list(self._idle_streams):
-            call.wake()
-            await asyncio.sleep(0)
-
-    async def time_to_live(self, request: LeaseTimeToLiveRequest) -> Steps[LeaseTimeToLiveResponse]:
+    async def time_to_live(
+        self, request: LeaseTimeToLiveRequest, call: Call
+    ) -> Steps[LeaseTimeToLiveResponse]:
         await self._backend.read_barrier()
-        return self._backend.store.time_to_live(request, self._backend.member.now_ns())
+        return self._backend.store.time_to_live(request, self._backend.member.now_ns(), call.caller)
 
-    async def leases(self, _: EmptyRequest) -> Steps[LeaseLeasesResponse]:
+    async def leases(self, _: EmptyRequest, call: Call) -> Steps[LeaseLeasesResponse]:
         await self._backend.read_barrier()
-        return self._backend.store.list_leases()
+        return self._backend.store.list_leases(call.caller)

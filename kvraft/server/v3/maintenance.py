@@ -8,14 +8,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc import errors, messages
+from kvraft.core.mvcc.auth import ROOT, partial_protection
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import (
     AlarmRequest,
     AlarmResponse,
+    Caller,
     CompactionRequest,
     EmptyRequest,
     EmptyResponse,
-    ResponseHeader,
     header_at,
 )
 from kvraft.core.mvcc.slices import Steps
@@ -35,6 +36,7 @@ from kvraft.server.v3.messages import (
 
 if TYPE_CHECKING:
     from kvraft.server.v3.backend import Backend
+    from kvraft.server.v3.call import Call
 
 SERVER_VERSION: Final = "3.5.33"  # 3.5 is the last series that serves both APIs
 CLUSTER_VERSION: Final = "3.5.0"
@@ -51,15 +53,13 @@ class MaintenanceService:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    def _header(self) -> ResponseHeader:
-        return header_at(self._backend.store.keyspace.revision)
-
-    async def status(self, _: EmptyRequest) -> StatusResponse:
+    async def status(self, _: EmptyRequest, call: Call) -> StatusResponse:
+        self._backend.store.rights(call.caller)  # any user
         store, raft = self._backend.store, status_of(self._backend.replica)
         problems = [] if raft.leader else [errors.NO_LEADER[1]]
         problems += [f"memberID:{alarm.member_id} alarm:NOSPACE " for alarm in store.alarms]
         return StatusResponse(
-            self._header(),
+            self._backend.local_header(),
             SERVER_VERSION,
             db_size=store.size_bytes,
             leader=raft.leader,
@@ -71,34 +71,39 @@ class MaintenanceService:
             is_learner=raft.member_id in raft.learners,
         )
 
-    async def alarm(self, request: AlarmRequest) -> AlarmResponse:
+    async def alarm(self, request: AlarmRequest, call: Call) -> AlarmResponse:
         backend = self._backend
         if request.action == messages.ALARM_GET:
             await backend.read_barrier()
+            backend.store.rights(call.caller)  # any user
             alarms = [alarm for alarm in backend.store.alarms if request.alarm in (0, alarm.alarm)]
-            return AlarmResponse(self._header(), alarms)
+            return AlarmResponse(self._backend.local_header(), alarms)
         if request.action == messages.ALARM_ACTIVATE and request.alarm > messages.NOSPACE:
             reason = "kvraft: only NOSPACE can be raised; a member with corrupt data stops instead"
             raise RpcError(Code.UNIMPLEMENTED, reason)
-        response: AlarmResponse = await backend.propose(backend.command()._replace(alarm=request))
+        command = backend.command(call.caller)._replace(alarm=request)
+        response: AlarmResponse = await backend.propose(command)
         return response
 
-    async def nothing_to_do(self, _: EmptyRequest) -> EmptyResponse:
-        """Defragment, since compaction frees the memory itself; and AuthStatus: not enabled."""
-        return EmptyResponse(self._header())
+    async def defragment(self, _: EmptyRequest, call: Call) -> EmptyResponse:
+        """Does nothing, since compaction frees the memory itself."""
+        await self._backend.require_root(call.caller)
+        return EmptyResponse(self._backend.local_header())
 
-    async def hash_kv(self, request: HashKvRequest) -> Steps[HashKvResponse]:
+    async def hash_kv(self, request: HashKvRequest, call: Call) -> Steps[HashKvResponse]:
+        await self._backend.require_root(call.caller)
         return self._hash(request.revision)
 
     def _hash(self, revision: int) -> Steps[HashKvResponse]:
-        keyspace, header = self._backend.store.keyspace, self._header()
+        keyspace, header = self._backend.store.keyspace, self._backend.local_header()
         keyspace.check_readable(revision)
         compacted = keyspace.compacted or -1
         checksum = yield from hash_keys(keyspace, revision if revision > 0 else keyspace.revision)
         return HashKvResponse(header, checksum, compacted)
 
-    async def move_leader(self, request: MoveLeaderRequest) -> EmptyResponse:
+    async def move_leader(self, request: MoveLeaderRequest, call: Call) -> EmptyResponse:
         backend, target = self._backend, request.target_id
+        await backend.require_root(call.caller)
         raft = status_of(backend.replica)
         if not raft.is_leader:
             raise RpcError(*errors.NOT_LEADER)
@@ -111,11 +116,12 @@ class MaintenanceService:
             if backend.port.loop.time() > deadline_s:
                 raise RpcError(*errors.TIMED_OUT)
             await asyncio.sleep(LEADER_POLL_S)
-        return EmptyResponse(self._header())
+        return EmptyResponse(self._backend.local_header())
 
-    async def member_list(self, request: MemberListRequest) -> MemberListResponse:
+    async def member_list(self, request: MemberListRequest, call: Call) -> MemberListResponse:
         if request.linearizable:
             await self._backend.read_barrier()
+        self._backend.store.rights(call.caller)  # any user
         learners = status_of(self._backend.replica).learners
         members = [
             MemberEntry(info.id, info.name, info.peer_urls, info.client_urls, info.id in learners)
@@ -123,12 +129,12 @@ class MaintenanceService:
         ]
         return MemberListResponse(header_at(0), members)
 
-    async def health(self, _: EmptyRequest) -> HealthResponse:
+    async def health(self, _: EmptyRequest, __: Call) -> HealthResponse:
         return HealthResponse(1)
 
 
 class Upkeep:
-    """Compacts the history automatically, and warns about the quota."""
+    """Compacts the history automatically, and warns about the quota and an unprotected API."""
 
     def __init__(self, backend: Backend) -> None:
         config = backend.config
@@ -137,17 +143,21 @@ class Upkeep:
         self._samples: deque[tuple[float, int]] = deque()  # log time and revision
         self._deferred_revision = 0
         self._warnings = DedupLogger(_log)
+        self._auth_warnings = DedupLogger(_log)
 
     async def run_once(self) -> None:
         """Called about once a second, after v3 has been enabled."""
         self._warn_about_quota()
+        v2_auth = self._backend.replica.store.is_auth_enabled()
+        warning = partial_protection(v2=v2_auth, v3=self._backend.store.auth.is_enabled)
+        self._auth_warnings.update(*([warning] if warning else []))
         revision = self._revision_to_compact() if self._keep_s else 0
         backend = self._backend
         if revision > 0 and not status_of(backend.replica).is_leader:
             # A follower acts one sample later, in case the leader does not have the flags.
             revision, self._deferred_revision = self._deferred_revision, revision
         if revision > backend.store.keyspace.compacted:
-            command = backend.command()._replace(compaction=CompactionRequest(revision))
+            command = backend.command(Caller(ROOT))._replace(compaction=CompactionRequest(revision))
             with suppress(RpcError):  # the next sample tries again
                 await backend.propose(command)
                 _log.debug("compacted the v3 history at revision %d", revision)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated, NamedTuple
 
-from kvraft.core.mvcc.messages import KeyValue, ResponseHeader, UInt64
+from kvraft.core.mvcc.messages import KeyValue, Permission, ResponseHeader, UInt64
 from kvraft.lib.protobuf import Field
 
 # --- cluster and maintenance -----------------------------------------------------------------
@@ -107,3 +107,98 @@ class LeaderRequest(NamedTuple):
 class LeaderResponse(NamedTuple):
     header: ResponseHeader | None = None
     kv: KeyValue | None = None
+
+
+# --- auth ------------------------------------------------------------------------------------
+
+Name = Annotated[str, Field("name")]
+HashedPassword = Annotated[str, Field("hashedPassword")]
+
+
+class AuthenticateRequest(NamedTuple):
+    name: str = ""
+    password: str = ""
+
+
+class AuthenticateResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    token: str = ""
+
+
+class AuthStatusResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    enabled: bool = False
+    revision: Annotated[int, Field("authRevision", unsigned=True)] = 0
+
+
+class UserAddOptions(NamedTuple):
+    no_password: bool = False
+
+
+class UserAddRequest(NamedTuple):
+    name: str = ""
+    password: str = ""
+    options: UserAddOptions | None = None
+    hashed_password: HashedPassword = ""
+
+
+class PasswordRequest(NamedTuple):
+    """AuthUserChangePasswordRequest."""
+
+    name: str = ""
+    password: str = ""
+    hashed_password: HashedPassword = ""
+
+
+class UserRequest(NamedTuple):
+    """AuthUserGetRequest and AuthUserDeleteRequest."""
+
+    user: Name = ""
+
+
+class GrantRoleRequest(NamedTuple):
+    user: str = ""
+    role: str = ""
+
+
+class RevokeRoleRequest(NamedTuple):
+    user: Name = ""
+    role: str = ""
+
+
+class RoleAddRequest(NamedTuple):
+    role: Name = ""
+
+
+class RoleRequest(NamedTuple):
+    """AuthRoleGetRequest and AuthRoleDeleteRequest."""
+
+    role: str = ""
+
+
+class GrantRequest(NamedTuple):
+    role: Name = ""
+    permission: Annotated[Permission | None, Field("perm")] = None
+
+
+class RevokeRequest(NamedTuple):
+    role: str = ""
+    key: bytes = b""
+    range_end: bytes = b""
+
+
+class RolesResponse(NamedTuple):
+    """AuthUserGetResponse and AuthRoleListResponse."""
+
+    header: ResponseHeader | None = None
+    roles: Sequence[str] = ()
+
+
+class UserListResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    users: Sequence[str] = ()
+
+
+class RoleGetResponse(NamedTuple):
+    header: ResponseHeader | None = None
+    permissions: Annotated[Sequence[Permission], Field("perm")] = ()

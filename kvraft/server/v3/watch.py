@@ -5,16 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
-from kvraft.core.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
-from kvraft.core.mvcc.watch import WatchHub, WatchSession
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.index import interval_end
+from kvraft.core.mvcc.messages import READ, Caller, WatchCreateRequest, WatchRequest, WatchResponse
+from kvraft.core.mvcc.watch import NO_WATCH, Interval, WatchHub, WatchSession
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kvraft.server.v3.backend import Backend
     from kvraft.server.v3.call import Call
+
+_DENIED: Final = f"rpc error: code = PermissionDenied desc = {errors.PERMISSION_DENIED[1]}"
+_INVALID_TOKEN: Final = f"rpc error: code = Unauthenticated desc = {errors.INVALID_TOKEN[1]}"
 
 
 class WatchService:
@@ -64,21 +71,48 @@ class WatchService:
     async def watch(self, call: Call) -> None:
         """Serve one stream. Requests and events take turns, so that neither starves the other."""
         backend, notified = self._backend, self._notification_round
+        auth_revision = backend.store.auth.revision  # that its watchers have been checked against
         with self._session(call.wake) as session:
             while True:
                 await backend.wait_for_turn()
-                backend.check_unprotected()
                 request = call.poll()
-                responses = [] if request is None else session.handle(request)
+                responses = [] if request is None else await self._handle(call, session, request)
                 if session.has_work():
                     responses += await backend.run(session.next_responses())
                 elif notified != self._notification_round:
                     notified = self._notification_round
                     responses += session.progress_notifications()
-                elif request is None:
+                elif request is None and auth_revision == backend.store.auth.revision:
                     await call.wait()
+                while auth_revision != backend.store.auth.revision:
+                    auth_revision = backend.store.auth.revision
+                    revoked = await backend.run(session.revoke(partial(self._denial, call.caller)))
+                    ids = {response.watch_id for response in revoked}
+                    responses = [r for r in responses if not (r.events and r.watch_id in ids)]
+                    responses += revoked
                 for response in responses:
                     await call.send(response)
+
+    async def _handle(
+        self, call: Call, session: WatchSession, request: WatchRequest
+    ) -> list[WatchResponse]:
+        backend, create = self._backend, request.create_request
+        if create is not None and backend.store.auth.is_enabled:
+            key = create.key or b"\0"
+            interval = key, interval_end(key, create.range_end)
+            if self._denial(call.caller, interval):
+                await backend.catch_up()
+            if reason := self._denial(call.caller, interval):
+                return [WatchResponse(backend.local_header(), NO_WATCH, True, True, 0, reason)]
+        return session.handle(request)
+
+    def _denial(self, caller: Caller, interval: Interval) -> str:
+        """Return why a caller may not watch an interval, or an empty string."""
+        try:
+            self._backend.store.rights(caller).require_interval(READ, *interval)
+        except RpcError as error:
+            return _INVALID_TOKEN if error.code == Code.UNAUTHENTICATED else _DENIED
+        return ""
 
     async def wait_for_event(self, request: WatchCreateRequest) -> WatchResponse:
         """Return a watcher's first response that has events, or that cancels it."""
@@ -86,7 +120,6 @@ class WatchService:
         with self._session(woken.set) as session:
             responses = session.handle(WatchRequest(request))
             while not any(response.events or response.canceled for response in responses):
-                self._backend.check_unprotected()
                 if session.has_work():
                     responses = await self._backend.run(session.next_responses())
                 else:

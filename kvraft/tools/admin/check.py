@@ -31,6 +31,7 @@ from kvraft.lib.program import process
 from kvraft.lib.program.logs import NOTICE
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.quoting import one_line, without_credentials
+from kvraft.server.backup import open_directory
 from kvraft.server.bootstrap import (
     addresses,
     admission,
@@ -541,12 +542,23 @@ def _check_member_data(
         yield warning(f"The member can start, but a file is corrupt: {text}.")
     for text in [*found.remarks, *recovered.repaired]:
         yield warning(f"{text}.")
+    if settings.enable_v3:
+        yield from _check_auth(files, settings)
     newest = max(files.modified_s(f"{paths.wal}/{name}") for name in files.list_dir(paths.wal))
     if newest > time.time() + CLOCK_BACKWARD_S:
         yield warning(
             "The system time is earlier than the newest WAL file, so the clock was set back or is "
             "not set yet; check that NTP is running."
         )
+
+
+def _check_auth(files: PosixFiles, settings: ServerSettings) -> Iterator[Finding]:
+    from kvraft.core.mvcc.auth import partial_protection  # only clusters with v3 load it
+
+    store = open_directory(files, settings.data_dir, settings.wal_dir).replica.store
+    has_v3_auth = store.v3 is not None and store.v3.auth.is_enabled
+    if text := partial_protection(v2=store.is_auth_enabled(), v3=has_v3_auth):
+        yield warning(f"{text[0].upper()}{text[1:]}.")
 
 
 def _check_permissions(files: PosixFiles, paths: Paths, own_uid: int) -> Iterator[Finding]:

@@ -25,7 +25,7 @@ def plain(outcome: Any) -> Any:
 
 
 def apply(store: MvccStore, payload: bytes, *, responds: bool = True) -> Any:
-    while (outcome := store.apply(payload, responds=responds, locked=False)) is None:
+    while (outcome := store.apply(payload, responds=responds)) is None:
         pass
     return plain(outcome)
 

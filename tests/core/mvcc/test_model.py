@@ -209,7 +209,7 @@ class World:
     def work(self) -> None:
         if self.applied < len(self.log) and self.rng.random() < 0.7:
             payload, expected, size_bytes = self.log[self.applied]
-            outcome = self.store.apply(payload, responds=True, locked=False)
+            outcome = self.store.apply(payload, responds=True)
             if outcome is not None:
                 assert plain(outcome) == expected
                 assert self.store.size_bytes == size_bytes

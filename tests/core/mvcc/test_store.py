@@ -125,7 +125,7 @@ def test_a_store_that_is_replaced_within_a_command_is_freed_without_the_collecto
         return sum(type(each) is MvccStore for each in gc.get_objects())
 
     old, new = filled(500), MvccStore()
-    assert old.apply(encode(delete_range=DELETE_ALL), responds=True, locked=False) is None
+    assert old.apply(encode(delete_range=DELETE_ALL), responds=True) is None
     gc.disable()
     try:
         before = count_stores()

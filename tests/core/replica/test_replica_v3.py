@@ -7,16 +7,14 @@ from typing import Any
 
 import pytest
 
-from kvraft.core.auth.model import SWITCH
-from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as m
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import HardState
 from kvraft.core.replica.replica import Replica
 from kvraft.core.storage import Identity, Recovered
-from kvraft.core.store.request import Op, Request, op_of
+from kvraft.core.store.request import Op, op_of
 from kvraft.core.store.store import Store
-from tests.core.mvcc.drive import encode, keys_of, plain
+from tests.core.mvcc.drive import encode, keys_of
 from tests.core.replica.replicas import Cluster, Completion, led_by_one
 
 KEYS = 600  # deleting them takes several slices
@@ -134,19 +132,6 @@ def test_an_entry_in_slices_is_atomic_and_precedes_later_work(cluster, event, mo
     if event in ("nothing", "leader change"):
         assert len(deleted.outcome.result.prev_kvs) == KEYS
         assert (read.outcome, written.outcome.node.value) == (None, b"v")
-
-
-def test_only_expiry_and_compaction_are_applied_while_v2_auth_is_on(cluster: Cluster) -> None:
-    cluster[1].propose(Request.put_record(SWITCH, b"true"), Completion())
-    cluster.settle()
-    rejected = [
-        submit(cluster, 2, put=m.PutRequest(b"k")),
-        submit(cluster, 2, keep_alive=m.LeaseRef(1)),
-    ]
-    submit(cluster, 1, compaction=m.CompactionRequest(2))
-    cluster.tick(TTL_TICKS)
-    assert {plain(done.outcome.result) for done in rejected} == {errors.V2_AUTH_ENABLED[1]}
-    assert (count(cluster, 2), cluster[2].store.v3.keyspace.compacted) == (0, 2)
 
 
 def test_a_lease_expires_on_the_tick_of_its_last_renewal_plus_ttl(cluster: Cluster) -> None:

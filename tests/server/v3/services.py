@@ -32,6 +32,8 @@ RESPONSES = {
     "Check": messages.HealthResponse,
     "Lock": messages.LockResponse,
     "Campaign": messages.CampaignResponse,
+    "Authenticate": messages.AuthenticateResponse,
+    "AuthStatus": messages.AuthStatusResponse,
     "Observe": messages.LeaderResponse,
 }
 EMPTY = mvcc.EmptyRequest()

@@ -1,18 +1,13 @@
 """When the v3 API is served, and what it says when it is not."""
 
 import contextlib
-from functools import partial
 
 import pytest
 
-from kvraft.client.client import Client as V2Client
-from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code
-from kvraft.core.mvcc.messages import LeaseRef
-from kvraft.server.v3.messages import CampaignRequest, LeaderRequest
 from tests.server import inprocess
 from tests.server.v3.services import Client, failure, serving
-from tests.support.loops import PATIENCE_S, until
+from tests.support.loops import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -25,36 +20,11 @@ async def test_methods_that_are_not_served_name_the_alternative(tmp_path):
             "Cluster/MemberAdd": "kvraft does not serve MemberAdd: use `kvraftctl member add`",
             "Cluster/MemberRemove": "`kvraftctl member remove`",
             "Maintenance/Snapshot": "`kvraft backup`",
-            "Auth/AuthEnable": "--client-cert-auth",
             "KV/Other": "unknown method /etcdserverpb.KV/Other",
         }.items():
             code, message = await failure(client.call(method))
             assert code == Code.UNIMPLEMENTED
             assert text in message
-
-
-async def test_v2_auth_rejects_calls_and_ends_open_streams(tmp_path):
-    v2_client = partial(V2Client, timeout_s=PATIENCE_S, connect_timeout_s=PATIENCE_S)
-    async with serving(tmp_path) as [client], v2_client(client.member.url) as v2:
-        for lease in (1, 2):
-            await client.grant(900, lease)
-        await client.call("Lock/Lock", CampaignRequest(b"n", 1))
-        streams = [
-            await client.watch(b"k"),
-            await client.open("Lock/Lock", CampaignRequest(b"n", 2)),
-            await client.open("Election/Observe", LeaderRequest(b"vacant")),
-            await client.open("Lease/LeaseKeepAlive", LeaseRef(1)),
-        ]
-        await streams[-1].receive()
-        await client.wait_for_keys(b"n", 2)
-        await v2.auth.add_user("root", "secret")
-        await v2.auth.enable()
-        calls = [client.put(b"k"), client.get(b"k", serializable=True)]
-        for call in (*calls, *(stream.receive() for stream in streams)):
-            assert await failure(call) == errors.V2_AUTH_ENABLED
-        async with v2_client(client.member.url, username="root", password="secret") as root:
-            await root.auth.disable()
-        assert (await client.get(b"n/1")).total == 1
 
 
 async def test_v3_takes_effect_once_the_last_member_has_the_flag(tmp_path, caplog):

@@ -1,0 +1,249 @@
+"""The users, roles and tokens of the v3 API. They are replicated, and separate from those of v2.
+
+Records are immutable, so a copy of a table is a snapshot. The store holds only hashes of passwords
+and tokens. Invariant: while auth is enabled, the user `root` exists and has the role `root`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from kvraft.core.mvcc import errors, messages
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.index import interval_end
+from kvraft.core.mvcc.messages import AuthChange, Caller, Permission, TokenUse
+
+ROOT: Final = "root"
+
+# These limits are part of the log's format: members with different ones would diverge.
+MAX_AUTH_BYTES: Final = 8 << 20  # of all users and roles, outside the quota: 10,000 of each
+MAX_RECORD_BYTES: Final = 256 << 10  # of one user or role: merging its permissions takes 3 ms
+RECORD_OVERHEAD_BYTES: Final = 256
+ITEM_OVERHEAD_BYTES: Final = 64  # of a permission, or of a role of a user
+MAX_TOKENS: Final = 65536  # 300 bytes each; the least recently used is dropped
+EXPIRE_TOKENS: Final = 100  # dropped per login or renewal, which adds at most one
+
+
+class User(NamedTuple):
+    name: str
+    password_hash: str  # empty if the user cannot log in
+    password_revision: int  # the auth revision that set the password; its tokens carry it
+    roles: tuple[str, ...]
+
+
+class Role(NamedTuple):
+    name: str
+    permissions: tuple[Permission, ...]
+
+
+class Token(NamedTuple):
+    digest: bytes
+    deadline_ns: int  # in log time
+    caller: Caller
+
+
+class KeyRanges:
+    """The keys that one role may read, or may write, as sorted and disjoint intervals."""
+
+    def __init__(self, permissions: Sequence[Permission], access: int) -> None:
+        self._starts: list[bytes] = []
+        self._ends: list[bytes | None] = []
+        for permission in permissions:  # sorted by key
+            if permission.access not in (access, messages.READWRITE):
+                continue
+            end = interval_end(permission.key, permission.range_end)
+            last = self._ends[-1] if self._ends else b""
+            if last is None:
+                break
+            if not self._ends or last < permission.key:
+                self._starts.append(permission.key)
+                self._ends.append(end)
+            elif end is None or end > last:
+                self._ends[-1] = end
+
+    def reach(self, key: bytes) -> bytes | None:
+        """Return the first key from `key` on that is not covered; None if all are."""
+        position = bisect_right(self._starts, key)
+        end = self._ends[position - 1] if position else key
+        return None if end is None else max(key, end)
+
+
+class AuthStore:
+    def __init__(self) -> None:
+        self.is_enabled = False
+        self.revision = 1  # counts the changes, but not those of tokens
+        self.users: dict[str, User] = {}
+        self.roles: dict[str, Role] = {}
+        self.tokens: OrderedDict[bytes, Token] = OrderedDict()  # least recently renewed first
+        self._size_bytes = 0
+        self._ranges: dict[str, tuple[KeyRanges, KeyRanges]] = {}  # by role; built on first use
+
+    # --- queries ---------------------------------------------------------------------------
+
+    def user_of(self, caller: Caller) -> User:
+        """Return the user that a caller still is, or raise RpcError."""
+        user = self.users.get(caller.name)
+        if user is not None and caller.password_revision in (0, user.password_revision):
+            return user
+        if caller.password_revision:
+            raise RpcError(*errors.INVALID_TOKEN)
+        raise RpcError(*(errors.PERMISSION_DENIED if caller.name else errors.USER_EMPTY))
+
+    def user(self, name: str) -> User:
+        if name not in self.users:
+            raise RpcError(*errors.USER_NOT_FOUND)
+        return self.users[name]
+
+    def role(self, name: str) -> Role:
+        if name not in self.roles:
+            raise RpcError(*errors.ROLE_NOT_FOUND)
+        return self.roles[name]
+
+    def ranges(self, role: str, access: int) -> KeyRanges:
+        """Return the keys of an existing role for READ or WRITE."""
+        both = self._ranges.get(role)
+        if both is None:
+            permissions = self.roles[role].permissions
+            both = KeyRanges(permissions, messages.READ), KeyRanges(permissions, messages.WRITE)
+            self._ranges[role] = both
+        return both[1] if access == messages.WRITE else both[0]
+
+    # --- changes ---------------------------------------------------------------------------
+
+    def use_token(self, use: TokenUse, caller: Caller, now_ns: int) -> None:
+        """Add or renew a token."""
+        if not self.is_enabled:
+            raise RpcError(*errors.AUTH_NOT_ENABLED)
+        tokens = self.tokens
+        if tokens.pop(use.digest, None) is None and not use.is_new:
+            raise RpcError(*errors.INVALID_TOKEN)
+        for _ in range(min(EXPIRE_TOKENS, len(tokens))):
+            oldest = next(iter(tokens.values()))
+            if oldest.deadline_ns > now_ns and len(tokens) < MAX_TOKENS:
+                break
+            del tokens[oldest.digest]
+        tokens[use.digest] = Token(use.digest, now_ns + use.lifetime_ns, caller)
+
+    def change(self, change: AuthChange) -> None:
+        """Apply a change, or raise RpcError and change nothing."""
+        if change.action == messages.AUTH_ENABLE:
+            self._require_root_user()
+            self.is_enabled = True
+        elif change.action == messages.AUTH_DISABLE:
+            self.is_enabled = False
+            self.tokens = OrderedDict()
+        elif change.action < messages.ROLE_ADD:
+            self._change_user(change)
+        else:
+            self._change_role(change)
+        self.revision += 1
+
+    def _require_root_user(self) -> None:
+        if ROOT not in self.users:
+            raise RpcError(*errors.NO_ROOT_USER)
+        if ROOT not in self.users[ROOT].roles:
+            raise RpcError(*errors.NO_ROOT_ROLE)
+
+    def _change_user(self, change: AuthChange) -> None:
+        action, name, role = change.action, change.user, change.role
+        if action == messages.USER_ADD:
+            if not name:
+                raise RpcError(*errors.USER_EMPTY)
+            if name in self.users:
+                raise RpcError(*errors.USER_EXISTS)
+            self.put_user(User(name, change.password_hash, self.revision + 1, ()))
+            return
+        user = self.user(name)
+        if action == messages.USER_DELETE:
+            self._protect_root(name == ROOT)
+            self._size_bytes -= _user_bytes(self.users.pop(name))
+        elif action == messages.USER_CHANGE_PASSWORD:
+            password_hash = change.password_hash if user.password_hash else ""
+            self.put_user(User(name, password_hash, self.revision + 1, user.roles))
+        elif action == messages.USER_GRANT_ROLE:
+            if role != ROOT:  # which need not be created
+                self.role(role)
+            self.put_user(user._replace(roles=tuple(sorted({*user.roles, role}))))
+        else:
+            self._protect_root(name == ROOT and role == ROOT)
+            if role not in user.roles:
+                raise RpcError(*errors.ROLE_NOT_GRANTED)
+            self._revoke_role(user, role)
+
+    def _change_role(self, change: AuthChange) -> None:
+        action, name = change.action, change.role
+        if action == messages.ROLE_ADD:
+            if not name:
+                raise RpcError(*errors.ROLE_EMPTY)
+            if name in self.roles:
+                raise RpcError(*errors.ROLE_EXISTS)
+            self.put_role(Role(name, ()))
+        elif action == messages.ROLE_DELETE:
+            self._protect_root(name == ROOT)
+            self._size_bytes -= _role_bytes(self.role(name))
+            del self.roles[name]
+            self._ranges.pop(name, None)
+            for user in [user for user in self.users.values() if name in user.roles]:
+                self._revoke_role(user, name)
+        else:
+            permission, old = change.permission or Permission(), self.role(name).permissions
+            permissions = [each for each in old if each[1:] != permission[1:]]
+            if action == messages.ROLE_GRANT_PERMISSION:
+                permissions.append(permission)
+                permissions.sort(key=lambda each: each.key)
+            elif len(permissions) == len(old):
+                raise RpcError(*errors.PERMISSION_NOT_GRANTED)
+            self.put_role(Role(name, tuple(permissions)))
+
+    def _protect_root(self, is_affected: bool) -> None:
+        if is_affected and self.is_enabled:
+            raise RpcError(*errors.INVALID_AUTH_MANAGEMENT)
+
+    def _revoke_role(self, user: User, role: str) -> None:
+        self.put_user(user._replace(roles=tuple(each for each in user.roles if each != role)))
+
+    def put_user(self, user: User) -> None:
+        old = self.users.get(user.name)
+        self._resize(0 if old is None else _user_bytes(old), _user_bytes(user))
+        self.users[user.name] = user
+
+    def put_role(self, role: Role) -> None:
+        old = self.roles.get(role.name)
+        self._resize(0 if old is None else _role_bytes(old), _role_bytes(role))
+        self.roles[role.name] = role
+        self._ranges.pop(role.name, None)
+
+    def _resize(self, old_bytes: int, new_bytes: int) -> None:
+        if new_bytes > MAX_RECORD_BYTES:
+            raise RpcError(*errors.AUTH_RECORD_TOO_LARGE)
+        if self._size_bytes + new_bytes - old_bytes > MAX_AUTH_BYTES:
+            raise RpcError(*errors.TOO_MANY_AUTH_RECORDS)
+        self._size_bytes += new_bytes - old_bytes
+
+
+def partial_protection(*, v2: bool, v3: bool) -> str:
+    """Return a warning if auth is enabled for only one of the two APIs; else an empty string."""
+    if v2 == v3:
+        return ""
+    if v2:
+        return (
+            "auth is enabled for the v2 API only: any client can read and write v3 keys; "
+            "run `etcdctl auth enable`"
+        )
+    return (
+        "auth is enabled for the v3 API only: any client can read and write v2 keys, and change "
+        "members; run `kvraftctl auth enable`, and revoke the permissions of the role guest"
+    )
+
+
+def _user_bytes(user: User) -> int:
+    roles = sum(ITEM_OVERHEAD_BYTES + len(role) for role in user.roles)
+    return RECORD_OVERHEAD_BYTES + len(user.name) + roles
+
+
+def _role_bytes(role: Role) -> int:
+    keys = sum(ITEM_OVERHEAD_BYTES + len(key) + len(end) for _, key, end in role.permissions)
+    return RECORD_OVERHEAD_BYTES + len(role.name) + keys
