@@ -71,7 +71,8 @@ class Observer(Process):
         self.world.note("observer", self.name, "starts, incarnation", self.incarnation)
         self.state = ComparedState(self)
         most = self.cluster.config.feeds_of_observer
-        self.feeds = self.state.feeds = Feeds(self.state.replica, most, self._call_soon)
+        self.feeds = Feeds(self.state.replica, most, self._call_soon, self.state.reads)
+        self.state.feeds = self.feeds
         self._search = SourceSearch(self._sources)
         self._search.own_urls = (str(self.number),)
         self._begin_search()
@@ -185,9 +186,12 @@ class Observer(Process):
         if link is not self._link:
             return
         self._received_ns = self.world.now_ns
+        has_next_slice = self.state.is_applying and data  # which is scheduled already
         try:
             self._frames.feed(data)
             check_claim(self)
+            if self.state.is_applying and not has_next_slice:
+                self.deliver_after(MILLISECOND_NS, partial(self.receive, link, b""))
         except ClusterReplaced as error:
             self._exit(str(error))
         except UnusableSource:
@@ -213,6 +217,8 @@ class Observer(Process):
     def lose(self, link: FeedLink) -> None:
         if link is self._link:
             self._link = None
+            while self.state.is_applying:  # a real observer notices the loss only afterwards
+                self.state.work()
             self.world.note("observer", self.name, "lost", link.source.number)
             self._search.lost()
             self._try_next()

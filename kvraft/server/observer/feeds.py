@@ -38,6 +38,7 @@ from kvraft.server.transport.codec import FrameEncoder, record_header
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import Unavailable
     from kvraft.core.replica.replica import Replica
+    from kvraft.server.observer.reads import SourceReads
 
 AHEAD_MARGIN_S: Final = 1  # before an observer ahead of its source is rejected: clocks drift
 
@@ -83,6 +84,7 @@ class Feed:
             None  # its log checksum, until that has been compared
         )
         self.clock_offset_ns: int | None = None  # from the source's clock; None: release 0.3.0
+        self.read_confirmed = False  # a `READ` notice follows the applied entries
 
     def is_open(self) -> bool:
         """Whether entries and heartbeats may be sent now."""
@@ -93,9 +95,17 @@ class Feeds:
     """All observers that follow one replica."""
 
     def __init__(
-        self, replica: Replica, max_feeds: int, soon: Callable[[Callable[[], None]], object]
+        self,
+        replica: Replica,
+        max_feeds: int,
+        soon: Callable[[Callable[[], None]], object],
+        reads: SourceReads | None = None,
     ) -> None:
-        """`max_feeds`: the limit of observers. `soon` schedules a call on the event loop."""
+        """`max_feeds`: the limit of observers. `soon` schedules a call on the event loop.
+
+        `reads`: the read barriers, if this source is an observer.
+        """
+        self._read_barrier = replica.read_barrier if reads is None else reads.add
         self.distance = 0  # hops to the members: one more than the distance of its own source
         self.proven = True  # False: the source may be stale, so an observer may be ahead of it
         self._replica = replica
@@ -161,6 +171,18 @@ class Feeds:
         clock_ns = feed.branch.receive(data, self._replica.applied_index, now_s)
         if clock_ns is not None:
             feed.clock_offset_ns = clock_ns - self._now_ns()
+        if feed.branch.requests_read:
+            feed.branch.requests_read = False
+            self._read_barrier(partial(self._on_read_done, feed))
+            self._replica.wake()
+
+    def _on_read_done(self, feed: Feed, problem: Unavailable | None) -> None:
+        if problem is None:
+            feed.read_confirmed = True
+            self._call_soon(self.advance)
+        elif feed in self._feeds:
+            self.end(feed)
+            feed.link.abort()  # the observer repeats its request at another source
 
     def tree(self, now_s: float) -> Tree:
         """Return the tree of all observers that follow this source, directly or through others."""
@@ -224,6 +246,9 @@ class Feeds:
                     encoded[feed.position] = batch
                 feed.position, data = encoded[feed.position]
                 feed.link.write(data)
+            if feed.read_confirmed and feed.is_open():
+                feed.read_confirmed = False
+                feed.link.write(self._encode_notice(NoticeKind.READ, 0))
 
     def _disconnect_if_stale(self) -> None:
         """Make observers find another source, even if this one still has old entries to send."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.raft.message import MalformedMessage
+from kvraft.core.replica.ready_loop import MAX_READY_PER_ITERATION
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.lib.net.addresses import server_address
 from kvraft.lib.net.sockets import connect_streams
@@ -66,6 +68,7 @@ class SourceFollower:
     async def run(self) -> None:
         """Follow one source after another, indefinitely. Raises ClusterReplaced."""
         search = self.search
+        await self._finish_applying(self._state.work)  # an earlier run may have been canceled
         while True:
             search.begin()
             up_to_date_ns = self._state.replica.up_to_date_ns
@@ -126,6 +129,7 @@ class SourceFollower:
             writer.write(upgrade_request(OBSERVE_PATH, address.header, hello, position, verify))
             await self._receive(url, cluster_id, reader, writer.write)
         finally:
+            self._state.reads.connect(None)
             writer.close()
 
     async def _receive(
@@ -150,6 +154,14 @@ class SourceFollower:
                 _log.info("following %s", url)
             if stream.feed(data):
                 reporter.send_if_due(self._now_s())
+            await self._finish_applying(partial(stream.feed, b""))
+
+    async def _finish_applying(self, step: Callable[[], object]) -> None:
+        """Apply the remaining slices, at a member's pace. The source waits meanwhile."""
+        while self._state.is_applying:
+            await asyncio.sleep(0)
+            for _ in range(MAX_READY_PER_ITERATION):
+                step()
 
 
 def _suggested_sources(error: Exception) -> list[str]:

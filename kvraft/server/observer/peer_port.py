@@ -72,7 +72,7 @@ class ObserverPeers:
         self._follower = follower
         self.member_id = status_of(state.replica).member_id
         soon = asyncio.get_running_loop().call_soon
-        self.feeds = state.feeds = Feeds(state.replica, max_observers, soon)
+        self.feeds = state.feeds = Feeds(state.replica, max_observers, soon, state.reads)
 
     @property
     def cluster_id(self) -> int:

@@ -33,6 +33,9 @@ SOURCE_SILENCE_S: Final = 3  # a source is replaced if silent or stale: longer t
 _NOTICE_FRAME_NUMBER: Final = 128  # the frames between members have lower numbers
 _CLOCK_RECORD: Final = Struct("<xQ")  # starts with a zero byte, unlike the JSON of a report
 
+READ_REQUEST: Final = b"\0"
+"""The body of a record that requests a `READ` notice. Only sources that support v3 receive it."""
+
 
 class NoticeKind(IntEnum):
     """The meaning of a notice's value."""
@@ -46,6 +49,8 @@ class NoticeKind(IntEnum):
     """The log checksum of the snapshot that follows."""
     REPLACED = 2
     """The cluster, which is at this index, does not have the observer's history."""
+    READ = 3
+    """The frames so far contain all that was committed before the observer's `READ_REQUEST`."""
 
 
 class Notice(NamedTuple):

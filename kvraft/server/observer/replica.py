@@ -6,6 +6,7 @@ relies on it, so entries count as durable at once.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -28,6 +29,7 @@ from kvraft.server.observer.protocol import (
     frame_from_wire,
     log_checksum,
 )
+from kvraft.server.observer.reads import SourceReads
 from kvraft.server.transport.codec import RecordDecoder, decode_frame
 
 if TYPE_CHECKING:
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
 MAX_DISTANCE: Final = 64  # hops from an observer to the members: a tree has about four levels
 KEPT_ENTRIES: Final = 5000  # applied entries that are kept for downstream observers
 CLOCK_INTERVAL_S: Final = 1  # between clock readings for the source: no drift accumulates
+COMPARED_REVISIONS: Final = 16  # of v3, with a snapshot that replaces an unverified log: below 1 ms
 
 
 class UnusableSource(ValueError):
@@ -94,7 +97,9 @@ class ObserverState:
         nameless = settings._replace(name="")  # so it publishes nothing
         self.replica = Replica(nameless, core, Store(), clock, 1, NullMachine())
         self._apply_waiters: dict[Callable[[], None], tuple[int, int]] = {}
+        self.reads = SourceReads()
         self.feeds: Feeds | None = None  # of observers that follow this one
+        self.is_applying = False  # `work` has stopped within an entry, and must be called again
         self.confirmed = False  # the copy has been current at least once
         self.serves_unconfirmed = True  # False if the staleness of reads is limited
 
@@ -142,7 +147,7 @@ class ObserverState:
                 f"{self.replica.applied_index}"
             )
         self.replica.receive(frame)
-        self._work()
+        self.work()
         if type(frame) is Heartbeat and self.feeds is not None:
             # In a cycle each heartbeat comes back, with a greater distance each time.
             if frame.read_round >= MAX_DISTANCE:
@@ -163,7 +168,9 @@ class ObserverState:
         """Replace the state with a snapshot from the source. Raises ClusterReplaced."""
         meta, replica = message.meta, self.replica
         went_back = store.index < replica.store.index or meta.term < replica.applied_term
-        if meta.index >= replica.applied_index and (went_back or store.contradicts(replica.store)):
+        if meta.index >= replica.applied_index and (
+            went_back or store.contradicts(replica.store) or _contradicts_v3(store, replica.store)
+        ):
             raise ClusterReplaced.at(meta.index, replica.applied_index)
         if meta.index == replica.applied_index:
             replica.reload(meta, store)
@@ -171,7 +178,7 @@ class ObserverState:
                 self.feeds.close()  # they were verified against the previous state
         else:
             replica.receive_snapshot(message, store)
-        self._work()
+        self.work()
 
     def once_applied(self, index: int, call: Callable[[], None], *, key_index: int = 0) -> None:
         """Run `call` once the entry at `index` is applied and the store has reached `key_index`."""
@@ -191,13 +198,16 @@ class ObserverState:
         """Apply entries of a source."""
         self.replica.apply(committed)
 
-    def _work(self) -> None:
+    def work(self) -> None:
+        """Apply the received entries, but at most one slice of v3 commands."""
         replica = self.replica
-        while (work := replica.take_work()) is not None:
+        self.is_applying = False
+        while not self.is_applying and (work := replica.take_work()) is not None:
             if work.persist is not None:
                 replica.persisted(work.persist)
             if work.committed:
                 self.apply(work.committed)
+                self.is_applying = replica.applied_index < work.committed[-1].index
         if self.feeds is not None:
             self.feeds.advance()
         self._drop_old_entries()
@@ -219,6 +229,21 @@ class ObserverState:
             replica.snapshot_done(last)
 
 
+def _contradicts_v3(new: Store, old: Store) -> bool:
+    """Whether the v3 history of a later snapshot does not continue that of the current store."""
+    if new.v3 is None or old.v3 is None:
+        return old.v3 is not None
+    theirs, own = new.v3.keyspace, old.v3.keyspace
+    if theirs.revision < own.revision or theirs.compacted < own.compacted:
+        return True
+    return any(
+        next(theirs.changes(revision, revision), []) != next(own.changes(revision, revision), [])
+        for revision in range(
+            max(theirs.compacted, own.revision - COMPARED_REVISIONS) + 1, own.revision + 1
+        )
+    )
+
+
 class SourceFrames:
     """Decodes the frames and snapshots on one connection, and passes them to the state."""
 
@@ -229,21 +254,28 @@ class SourceFrames:
         self._records = RecordDecoder(
             max(shared_limits.MAX_SNAPSHOT_CHUNK_BYTES, shared_limits.MAX_FRAME_BYTES)
         )
+        self._bodies: deque[bytes] = deque()  # records that wait for an entry to be applied
         self._restorer: Restorer | None = None
         self._message: InstallSnapshot | None = None
         self._checksum = UNKNOWN_CHECKSUM  # of the snapshot that is being received
         self._source_verifies = False  # a source of release 0.3.0 does not
         self._now_ns = state.replica.clock.monotonic_ns
         self._clock_sent_ns = self._now_ns()
+        state.reads.connect(None)
 
     def feed(self, data: bytes) -> bool:
-        """Process all complete records. Returns whether there were any.
+        """Process the complete records. Returns whether there were any.
+
+        While the state `is_applying`, the caller must call again, without data.
 
         Raises ClusterReplaced, UnusableSource, MalformedFrame, MalformedMessage or CorruptSnapshot.
         """
-        complete = False
-        for body in self._records.feed(data):
-            complete = True
+        self._bodies += self._records.feed(data)
+        complete = bool(self._bodies)
+        if self._state.is_applying:
+            self._state.work()
+        while self._bodies and not self._state.is_applying:
+            body = self._bodies.popleft()
             if self._restorer is None or self._message is None:
                 frame = decode_frame(body, frame_from_wire)
                 if type(frame) is Notice:
@@ -283,7 +315,11 @@ class SourceFrames:
             raise ClusterReplaced.at(notice.value, self._state.replica.applied_index)
         if notice.kind == NoticeKind.CHECKSUM:
             self._checksum = notice.value
+        elif notice.kind == NoticeKind.READ:
+            self._state.reads.confirmed()
         elif notice.kind == NoticeKind.CURRENT:
+            if notice.value and self._state.reads.send is None:
+                self._state.reads.connect(self._send)
             now_ns = self._now_ns()
             self._state.confirm(min(notice.value, now_ns))
             if self._send is not None and now_ns - self._clock_sent_ns >= CLOCK_INTERVAL_S * 10**9:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from kvraft.server.observer.protocol import decode_clock
+from kvraft.server.observer.protocol import READ_REQUEST, decode_clock
 from kvraft.server.transport.codec import RecordDecoder, record_header
 
 REPORT_INTERVAL_S: Final = (
@@ -116,6 +116,7 @@ class Branch:
     """The reports of one observer to its source."""
 
     def __init__(self) -> None:
+        self.requests_read = False  # until the source takes the request
         self._records = RecordDecoder(MAX_REPORT_BYTES)
         self._tree = Tree((), 1)  # an observer of an earlier release never reports
         self._applied = self._source_applied = 0
@@ -128,6 +129,9 @@ class Branch:
         """
         clock_ns = None
         for body in self._records.feed(data):
+            if body == READ_REQUEST:
+                self.requests_read = True
+                continue
             if (reading_ns := decode_clock(body)) is not None:
                 clock_ns = reading_ns
                 continue

@@ -47,10 +47,13 @@ class Wire:
     """Gives an observer what its source writes, as long as it reads."""
 
     def __init__(self, state: ObserverState) -> None:
+        self._state = state
         self._frames = SourceFrames(state)
 
     def write(self, data: bytes) -> None:
         self._frames.feed(data)
+        while self._state.is_applying:
+            self._frames.feed(b"")
 
     def abort(self) -> None:
         raise AssertionError("no source ends in these tests")

@@ -73,7 +73,7 @@ class Site:
 
     def observer(self) -> ObserverState:
         state = observed()
-        state.feeds = Feeds(state.replica, 2, self._turns.soon)
+        state.feeds = Feeds(state.replica, 2, self._turns.soon, state.reads)
         self._processes.append(state)
         self._advance(state, 1000 * len(self._processes))
         state.replica.up_to_date_ns = state.replica.clock.monotonic_ns()
@@ -262,3 +262,34 @@ def test_an_observer_that_starts_without_a_quorum_is_not_healthy(serves_unconfir
 def test_a_malformed_notice_is_rejected(fields: tuple[object, ...]) -> None:
     with pytest.raises(MalformedMessage, match="notice"):
         frame_from_wire(128, fields)
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_read_waits_for_a_request_that_was_sent_after_it(level: int) -> None:
+    site, seen = Site(), []
+    member, state = site.member(), site.observer()
+    source: Source = member
+    if level == 2:
+        source = site.observer()
+        Link(member, source)
+    link = Link(source, state)
+    site.run(0.3)
+
+    def read() -> None:
+        state.reads.add(lambda _: seen.append(state.replica.store.index))
+
+    link.stalled = True
+    read()
+    site.run(0.1)  # the reply to the first read is on its way
+    first = member.replica.store.index
+    member.put("/new", "")
+    read()
+    read()
+    link.deliver()
+    assert seen == [first]
+    link.abort()  # with the request of the others
+    Link(source, state)
+    site.run(0.3)
+    last = member.replica.store.index
+    assert first < last
+    assert seen == [first, last, last]
