@@ -211,7 +211,7 @@ class TagOf:
 
     def __call__(self, request: Request) -> bytes:
         """Empty for the server's own requests."""
-        if request.op in (Op.SYNC, Op.PUT_RECORD, Op.DELETE_RECORD, Op.CHECK):
+        if request.op in (Op.SYNC, Op.PUT_RECORD, Op.DELETE_RECORD, Op.CHECK, Op.V3):
             return b""
         return request.value or request.prev_value
 
@@ -238,7 +238,7 @@ def execute(model: Model, request: Request) -> Change | Rejection | list[Change]
         return model.in_order(path, value, ttl)
     if op == Op.SYNC:
         return model.sync(request.time_ns)
-    if op in (Op.CHECK, Op.COMMAND):
+    if op in (Op.CHECK, Op.COMMAND, Op.V3):
         return []
     if op == Op.PUT_RECORD:
         return model.put_record(path, request.value, request.directory)

@@ -27,6 +27,7 @@ from kvraft.core.mvcc.messages import (
     ResponseHeader,
     TxnRequest,
     TxnResponse,
+    WatchCreateRequest,
     WatchResponse,
 )
 
@@ -109,7 +110,7 @@ class _Checker:
 
     def check_real_time(self) -> str:
         for call in self._calls:
-            floor = self._seen_before(call.invoked_ns) if _is_linearizable(call.request) else 0
+            floor = self._seen_before(call.invoked_ns) if is_linearizable(call.request) else 0
             if call.response is not None and _revision(call) - _wrote(call.response) < floor:
                 raise Violation(f"a stale response, after revision {floor} was seen: {call}")
             if call.method != "Range" or not (past := call.request.revision):
@@ -186,7 +187,7 @@ class _Checker:
         )
 
     def check_leases(self) -> str:
-        linearizable = [call for call in self._answered if _is_linearizable(call.request)]
+        linearizable = [call for call in self._answered if is_linearizable(call.request)]
         last = max(linearizable, key=lambda call: call.invoked_ns, default=None)
         remaining = {one.lease for one in self.revisions.state(_revision(last))} if last else set()
         for lease, calls in self._leases.items():
@@ -216,6 +217,14 @@ class _Checker:
         events = sum(map(self._check_watch, self._history.watches))
         return f"{len(self._history.watches):,} watches received exactly their {events:,} events"
 
+    def _matching(self, request: WatchCreateRequest, first: int, last: int) -> list[KeyValue]:
+        return [
+            record
+            for records in self.revisions.changes[first : last + 1]
+            for record in records
+            if covers(request, record.key) and _type(record) not in request.filters
+        ]
+
     def _check_watch(self, watch: Watch) -> int:
         request, count = watch.request, 0
         first = request.start_revision  # of the events that are still to come
@@ -232,12 +241,7 @@ class _Checker:
                 continue
             received = _records(response)
             last = received[-1].mod_revision if received else response.header.revision
-            expected = [
-                record
-                for records in self.revisions.changes[first : last + 1]
-                for record in records
-                if covers(request, record.key) and _type(record) not in request.filters
-            ]
+            expected = self._matching(request, first, last)
             if expected and not received:
                 raise Violation(f"progress to revision {last} runs ahead of events: {where}")
             if last + 1 < first and not received:
@@ -252,6 +256,8 @@ class _Checker:
                 if event != Event(_type(record), record, None if excused else old):
                     raise Violation(f"an event has the wrong type or prev_kv: {where}: {event}")
             first, count = last + 1, count + len(received)
+        if missing := self._matching(request, first, watch.reached_revision):
+            raise Violation(f"a watch misses its last events: {watch.client}, {request}: {missing}")
         return count
 
 
@@ -285,22 +291,22 @@ def _revision(call: Call) -> int:
     return int(call.response.header.revision)
 
 
-def _operations(request: Any) -> list[Any]:
+def operations(request: Any) -> list[Any]:
     """The ranges, puts and deletes in all branches."""
     if not isinstance(request, TxnRequest):
         return [request]
     inner = [one for op in (*request.success, *request.failure) for one in op if one is not None]
-    return [operation for one in inner for operation in _operations(one)]
+    return [operation for one in inner for operation in operations(one)]
 
 
-def _is_linearizable(request: Any) -> bool:
-    return not all(isinstance(op, RangeRequest) and op.serializable for op in _operations(request))
+def is_linearizable(request: Any) -> bool:
+    return not all(isinstance(op, RangeRequest) and op.serializable for op in operations(request))
 
 
 def _may_write(request: Any, record: KeyValue) -> bool:
     """A quick test that spares most executions of the model."""
     return not record.version or any(
-        op[:2] == (record.key, record.value) for op in _operations(request)
+        op[:2] == (record.key, record.value) for op in operations(request)
     )
 
 

@@ -56,6 +56,8 @@ class Watch:
     request: WatchCreateRequest
     responses: list[tuple[int, WatchResponse]] = field(default_factory=list)
     """Each with the time of its arrival, from the `created` response on."""
+    reached_revision: int = 0
+    """If it is known without a progress response that all events up to there have arrived."""
 
 
 @dataclass

@@ -16,6 +16,7 @@ from jepsen_like.sim.member import Member
 from jepsen_like.sim.net import Network
 from jepsen_like.sim.observer import FIRST_NUMBER, Observer
 from jepsen_like.sim.state_comparison import ReferenceStates
+from jepsen_like.sim.v3_audit import V3Audit
 from jepsen_like.sim.world import World
 from kvraft.core.raft import invariants
 from kvraft.core.raft.core import Role
@@ -37,7 +38,8 @@ class Cluster:
         self.network = Network(world)
         self.agreed = CommittedLog(TagOf(), lambda: world.now_ns)
         self.ledger = Ledger()
-        self.reference = ReferenceStates()
+        self.v3 = V3Audit(world, self.agreed)
+        self.reference = ReferenceStates(self.v3 if config.v3_clients else None)
         self.auth = AuthWorkload(self)
         self.without_clients: set[int] = set()  # members that no client reaches
         self.frozen = False  # the liveness phase: only healed members are restarted

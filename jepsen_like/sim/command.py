@@ -23,7 +23,7 @@ from jepsen_like.options import (
 )
 from jepsen_like.sim.faults import ACTIONS
 from jepsen_like.sim.operator import NAMES
-from jepsen_like.sim.run import Run, RunResult, prepared_run
+from jepsen_like.sim.run import RunResult, prepared_run
 
 COMMAND: Final = "python -m jepsen_like sim"
 HOUR_NS: Final = 3600 * SECOND_NS
@@ -40,9 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         },
     )
     add_seeds(parser)
-    parser.add_argument(
-        "--safety-ms", type=natural, help="duration of the fault phase in virtual milliseconds"
-    )
+    add_run_flags(parser)
     parser.add_argument(
         "--shape",
         action="store_true",
@@ -50,24 +48,37 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def add_run_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that decide a run together with its seed."""
+    parser.add_argument(
+        "--safety-ms", type=natural, help="duration of a seed's fault phase in virtual milliseconds"
+    )
+    parser.add_argument("--v3", action="store_true", help="give a seed's cluster v3 clients")
+
+
+def run_flags(seed: int, options: argparse.Namespace) -> str:
+    length = "" if options.safety_ms is None else f" --safety-ms {options.safety_ms}"
+    return f"--seed {seed}{length}{' --v3' if options.v3 else ''}"
+
+
 def run(options: argparse.Namespace) -> int:
     seeds = seeds_of(options)
     if options.shape:
         for seed in seeds:
-            print(seed, Run(seed).config)
+            print(seed, prepared_run(seed, options.safety_ms, options.v3).config)
         return 0
     total = Total()
-    for result in run_seeds(partial(_run_one, options.safety_ms), seeds, options.jobs):
+    for result in run_seeds(partial(_run_one, options.safety_ms, options.v3), seeds, options.jobs):
         total.add(result)
         total.show_progress(len(seeds))
         if result.failure:
-            report_failure(result, options.safety_ms)
+            report_failure(result, run_flags(result.seed, options))
     total.print_summary()
     return 1 if total.failed else 0
 
 
-def _run_one(safety_ms: int | None, seed: int) -> RunResult:
-    return prepared_run(seed, safety_ms).execute()
+def _run_one(safety_ms: int | None, v3: bool, seed: int) -> RunResult:
+    return prepared_run(seed, safety_ms, v3).execute()
 
 
 class Total:
@@ -119,15 +130,13 @@ def _print_counts(title: str, counts: dict[str, int]) -> None:
         print(f"    {name:<48} {count:>10}")
 
 
-def report_failure(result: RunResult, safety_ms: int | None) -> None:
+def report_failure(result: RunResult, flags: str) -> None:
     """Print the last events, then the seed, the reason and the commands that reproduce it."""
     print(f"\nseed {result.seed}, last events:")
     for line in result.trace:
         print("   ", line)
     print("shape:", result.config)
     print(f"seed {result.seed} at commit {commit()} FAILED: {result.failure}")
-    length = "" if safety_ms is None else f" --safety-ms {safety_ms}"
-    seed = f"--seed {result.seed}{length}"
-    print(f"again: {COMMAND} {seed}")
-    print(f"see: python -m jepsen_like replay {seed} --html seed-{result.seed}.html")
-    print(f"shrink: python -m jepsen_like shrink {seed} -o seed-{result.seed}.json", flush=True)
+    print(f"again: {COMMAND} {flags}")
+    print(f"see: python -m jepsen_like replay {flags} --html seed-{result.seed}.html")
+    print(f"shrink: python -m jepsen_like shrink {flags} -o seed-{result.seed}.json", flush=True)

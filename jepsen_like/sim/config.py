@@ -49,6 +49,9 @@ class SimConfig(NamedTuple):
     feeds_of_observer: int = 2  # or one observer; further ones are redirected
     replacements: int = 0  # of the cluster's history below its observers, at the end of the run
     encoded: bool = True  # off: frames are not serialized, which saves a sixth of the time
+    v3_clients: int = 0  # each with a watch stream; 0: v3 is not enabled
+    v3_quota_bytes: int = 2 << 30
+    v3_slice_units: int = 0  # of long work, with small batches and pages; 0: as in production
 
     @property
     def tick_ns(self) -> int:
@@ -76,6 +79,7 @@ class SimConfig(NamedTuple):
             snapshot_keep_entries=self.snapshot_keep_entries,
             cluster_version="2.3.0",
             strict_reconfig=self.strict_reconfig,
+            enable_v3=self.v3_clients > 0,
         )
 
 
@@ -138,6 +142,16 @@ def draw_config(rng: random.Random) -> SimConfig:
     if rng.random() < OBSERVER_SHARE:
         config = _with_observers(rng, config)
     return config
+
+
+def with_v3(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Replace most v2 clients by v3 clients."""
+    return config._replace(
+        clients=2,
+        v3_clients=rng.randint(2, 5),
+        v3_quota_bytes=rng.choice((20_000, 40_000, config.v3_quota_bytes)),
+        v3_slice_units=rng.choice((0, 8, 8, 25, 25, 60)),
+    )
 
 
 def _draw_cluster(rng: random.Random) -> SimConfig:

@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 FOREVER_NS = 1 << 62
 MAX_BUSY_ITERATIONS = 125  # in a row with work left over: the member is in a livelock
 FILES_KEPT = 2  # snapshots, and segments of the log
+PAUSE_SHARE = 0.3  # of the slices of v3 commands: other inputs may come before the next one
+SLICE_PAUSES_MS = (0, 1, 1, 3)
 
 
 class Killed(BaseException):
@@ -84,6 +86,7 @@ class Member(Process):
         self.callers: set[int] = set()  # peers that have connected to this incarnation
         self.sending_snapshots: set[int] = set()  # to whom
         self.highest_term = 0
+        self.within_command = False  # it has applied only some slices of a v3 command
         self.comparison = StateComparison(number, cluster.reference, cluster.agreed)
         self._encoder = FrameEncoder(FRAME_NUMBERS)
 
@@ -187,8 +190,13 @@ class Member(Process):
         mode = self.disk.power_cut(mode, rng)
         self.world.fault("power cut" + (" " + when if when else ""), self.number, mode)
 
+    def count_within_command(self, what: str) -> None:
+        if self.within_command:
+            self.world.faults[f"v3 {what} within a command"] += 1
+
     def _ended(self, why: str) -> None:
-        self.up = False
+        self.count_within_command("crash")
+        self.up = self.within_command = False
         if self.world.recorder is not None:
             self.world.recorder.ended(self.number, why)
         self.steps_until_kill = 0
@@ -494,6 +502,7 @@ class KillableReplica:
         self._member = member
         self._replica = member.replica
         self._round = False  # one has begun since the last check
+        self._pausing = False  # the iteration ends between two slices of a v3 command
 
     @property
     def disk_full(self) -> bool:
@@ -504,12 +513,18 @@ class KillableReplica:
         self._replica.disk_full = full
 
     def begin_iteration(self) -> None:
+        self._pausing = False
         self._replica.begin_iteration()
 
     def take_work(self) -> Work | None:
         """Check the invariants between two rounds, then start the next round, if any."""
         if self._round:
             self._member.check()
+        if self._pausing:
+            self._round = False
+            pause_ns = self._member.rng.choice(SLICE_PAUSES_MS) * MILLISECOND_NS
+            self._member.deliver_after(pause_ns, _nothing)
+            return None
         work = self._replica.take_work()
         self._round = work is not None
         if work is not None:
@@ -518,8 +533,11 @@ class KillableReplica:
         return work
 
     def apply(self, committed: list[Entry]) -> None:
-        self._member.apply(committed)
-        self._member.may_be_killed_here()
+        member = self._member
+        member.apply(committed)
+        member.within_command = self._replica.applied_index < committed[-1].index
+        self._pausing = member.within_command and member.rng.random() < PAUSE_SHARE
+        member.may_be_killed_here()
 
     def persisted(self, persist: Persist) -> Sequence[Frame]:
         self._member.may_be_killed_here()
@@ -535,6 +553,7 @@ class KillableReplica:
 
     def begin_snapshot(self) -> SnapshotJob:
         self._member.world.faults["snapshot taken"] += 1
+        self._member.count_within_command("snapshot")
         return self._replica.begin_snapshot()
 
     def snapshot_done(self, meta: SnapshotMeta) -> None:

@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import MILLISECOND_NS
-from jepsen_like.options import USAGE_ERROR, error_text, natural, not_negative, output, set_help
+from jepsen_like.options import USAGE_ERROR, error_text, not_negative, output, set_help
 from jepsen_like.sim import page, scenario
+from jepsen_like.sim.command import add_run_flags, run_flags
 from jepsen_like.sim.run import Run, prepared_run
 from jepsen_like.sim.timeline import KINDS, LineFilter, Timeline, lines, record, render
 
@@ -32,11 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("scenario", nargs="?", type=Path, help="scenario file to replay")
     parser.add_argument("--seed", type=int, help="replay this seed instead of a scenario file")
-    parser.add_argument(
-        "--safety-ms",
-        type=natural,
-        help="with --seed: duration of the fault phase in virtual milliseconds",
-    )
+    add_run_flags(parser)
     parser.add_argument(
         "--html", type=output, metavar="FILE", help="write an HTML page with a time slider"
     )
@@ -98,9 +95,8 @@ def run(options: argparse.Namespace) -> int:
 def _prepare(options: argparse.Namespace) -> tuple[Run, str]:
     if options.scenario is not None:
         return scenario.load(options.scenario).prepare(), scenario.replay_command(options.scenario)
-    length = "" if options.safety_ms is None else f" --safety-ms {options.safety_ms}"
-    command = f"python -m jepsen_like replay --seed {options.seed}{length}"
-    return prepared_run(options.seed, options.safety_ms), command
+    command = f"python -m jepsen_like replay {run_flags(options.seed, options)}"
+    return prepared_run(options.seed, options.safety_ms, options.v3), command
 
 
 def _wanted(options: argparse.Namespace, timeline: Timeline) -> LineFilter:

@@ -20,10 +20,12 @@ from jepsen_like.check.responses import check_local_reads, check_order, check_re
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.config import SimConfig, draw_config
+from jepsen_like.sim.config import SimConfig, draw_config, with_v3
 from jepsen_like.sim.nemesis import Executor, Nemesis
 from jepsen_like.sim.operator import Operator
 from jepsen_like.sim.replacement import Replacements
+from jepsen_like.sim.v3_service import small_limits
+from jepsen_like.sim.v3_workload import V3Workload
 from jepsen_like.sim.workload import ObserverClient, Workload
 from jepsen_like.sim.world import World
 from kvraft.core.raft.invariants import InvariantViolation
@@ -69,6 +71,7 @@ class Run:
         self.world.inspect = self._inspect
         self.history = History()
         self.workload = Workload(self.cluster, self.history)
+        self.v3_workload = V3Workload(self.cluster)
         self.executor = Executor(self.cluster)
         self.nemesis = Nemesis(self.cluster, self.executor)
         self.operator = Operator(self.cluster, self.executor)
@@ -85,10 +88,11 @@ class Run:
         """Run all phases; the first violation ends the run."""
         failure = ""
         try:
-            self.safety()
-            self.liveness()
-            self.verify()
-            self.replace_histories()
+            with small_limits(self.config.v3_slice_units):
+                self.safety()
+                self.liveness()
+                self.verify()
+                self.replace_histories()
         except (Violation, InvariantViolation) as error:
             failure = f"{type(error).__name__}: {error}"
         except Exception:  # an unexpected error in production code
@@ -99,6 +103,9 @@ class Run:
         counts["watches"] = len(self.history.watches)
         counts["watch events"] = sum(len(watch.events) for watch in self.history.watches)
         counts["entries"] = len(self.cluster.agreed.entries)
+        if self.config.v3_clients:
+            counts["v3 responses"] = sum(bool(c.response) for c in self.cluster.v3.history.calls)
+            counts["v3 revisions"] = self.cluster.v3.revisions.last - 1
         world = self.world
         return RunResult(
             world.seed, self.config, failure, world.render_trace() if failure else [],
@@ -113,6 +120,7 @@ class Run:
     def safety(self) -> None:
         self.cluster.start()
         self.workload.start()
+        self.v3_workload.start()
         for observer in self.cluster.observers.values():
             ObserverClient(self.workload, observer).start()
         if self._script is not None:
@@ -159,7 +167,7 @@ class Run:
         )
 
     def _stop_clients(self) -> None:
-        self.workload.stopped = self.cluster.auth.stopped = True
+        self.workload.stopped = self.v3_workload.stopped = self.cluster.auth.stopped = True
 
     def _agree(self, budget_ns: int) -> bool:
         return self._wait_until(
@@ -254,6 +262,8 @@ class Run:
         check_ttls(history.operations, cluster.agreed, self._healthy_ns, late_ns)
         if self.operator.has_members():
             check_expired(cluster.agreed, list(model.nodes))
+            cluster.v3.check_expired()
+        self.v3_workload.check()
         self.operator.check()
         cluster.auth.check()
 
@@ -267,7 +277,8 @@ def run_seed(seed: int, config: SimConfig | None = None) -> RunResult:
     return Run(seed, config).execute()
 
 
-def prepared_run(seed: int, safety_ms: int | None = None) -> Run:
+def prepared_run(seed: int, safety_ms: int | None = None, v3: bool = False) -> Run:
     """An unstarted run with the config that its seed draws, and optionally this length."""
-    run = Run(seed)
-    return run if safety_ms is None else Run(seed, run.config._replace(safety_ms=safety_ms))
+    rng = World(seed).rng("shape")
+    config = with_v3(rng, draw_config(rng)) if v3 else draw_config(rng)
+    return Run(seed, config if safety_ms is None else config._replace(safety_ms=safety_ms))

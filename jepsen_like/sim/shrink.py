@@ -28,6 +28,7 @@ from jepsen_like.options import (
     set_help,
 )
 from jepsen_like.sim import scenario
+from jepsen_like.sim.command import add_run_flags
 from jepsen_like.sim.config import SimConfig
 from jepsen_like.sim.nemesis import Action, pairs
 from jepsen_like.sim.run import Run, prepared_run
@@ -281,11 +282,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--seed", type=int, help="shrink this failing seed instead of a scenario file"
     )
-    parser.add_argument(
-        "--safety-ms",
-        type=natural,
-        help="with --seed: duration of the fault phase in virtual milliseconds",
-    )
+    add_run_flags(parser)
     parser.add_argument("-o", "--output", type=output, required=True, metavar="FILE",
         help="write the minimized scenario to this file")  # fmt: skip
     parser.add_argument(
@@ -311,7 +308,7 @@ def run(options: argparse.Namespace) -> int:
             if options.scenario is not None:
                 found = scenario.load(options.scenario)
             else:
-                found = of_seed(prepared_run(options.seed, options.safety_ms))
+                found = of_seed(prepared_run(options.seed, options.safety_ms, options.v3))
             limits = Limits(options.max_runs, options.max_seconds)
             short = shrink(found, limits, _show if sys.stderr.isatty() else None)
     except (OSError, scenario.Malformed) as error:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from jepsen_like.check.committed_log import CommittedLog, Tally
     from jepsen_like.check.model import Change
     from jepsen_like.sim.observer import Observer
+    from jepsen_like.sim.v3_audit import V3Audit
     from jepsen_like.sim.world import World
     from kvraft.core.raft.entry import Entry
     from kvraft.core.replica.digests import CheckFrame
@@ -38,7 +39,8 @@ Summary = tuple[object, ...]
 
 
 class ReferenceStates:
-    def __init__(self) -> None:
+    def __init__(self, v3: V3Audit | None = None) -> None:
+        self.v3 = v3
         self.events: dict[int, tuple[int, bytes]] = {}  # store index -> who showed it, what
         self.summaries: dict[int, tuple[int, Summary]] = {}  # log index -> the same
 
@@ -76,12 +78,19 @@ class StateComparison:
                 f"observer {self._number} shows log index {committed[-1].index}, but no member has "
                 f"applied more than {len(self._agreed.entries)}"
             )
+        v3 = self._reference.v3
         while committed:
             left = every - replica.applied_index % every
-            self._apply_some(replica, committed[:left], tally)
-            committed = committed[left:]
+            if v3 is not None:  # it sees the effect of each new entry
+                left = min(left, v3.index + 1 - replica.applied_index)
+            batch, committed = committed[:left], committed[left:]
+            self._apply_some(replica, batch, tally)
             if not replica.applied_index % every:
                 self.compare_digest(replica.applied_index, replica.store)
+            if replica.applied_index < batch[-1].index:
+                return  # within a v3 command, which is delivered again
+            if v3 is not None:
+                v3.applied(self._number, replica.applied_index, replica.store.v3)
 
     def _apply_some(self, replica: Replica, committed: list[Entry], tally: Tally | None) -> None:
         agreed, before = self._agreed, replica.store.index
@@ -177,6 +186,8 @@ class LogHistory(StateComparison):
     ) -> None:
         for entry in committed:
             replica.apply([entry])
+            if replica.applied_index < entry.index:
+                return
             self.compare_digest(entry.index, replica.store)
 
     def compare_digest(self, applied: int, store: Store) -> None:

@@ -1,0 +1,174 @@
+"""What only the simulator can check about v3: each store's state after each entry of the log.
+
+The first member to apply an entry shows its effect. That gives the complete history of events with
+exact times, the input of `check.v3_checkers`. The size and the hash of every store must follow from
+that history, and all members and observers must agree on the rest.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from msgpack import packb
+
+from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
+from jepsen_like.check.v3_checkers import operations
+from jepsen_like.check.v3_history import ALL_KEYS, V3History
+from jepsen_like.check.v3_model import Revisions
+from kvraft.core.mvcc import snapshot
+from kvraft.core.mvcc.messages import (
+    DELETE,
+    PUT,
+    AlarmMember,
+    Command,
+    Event,
+    KeyValue,
+    PutRequest,
+    WatchCreateRequest,
+    WatchResponse,
+    header_at,
+)
+from kvraft.core.mvcc.slices import finish
+from kvraft.core.store.request import Op
+from kvraft.lib import protobuf
+
+if TYPE_CHECKING:
+    from jepsen_like.check.committed_log import Applied, CommittedLog
+    from jepsen_like.sim.world import World
+    from kvraft.core.mvcc.keyspace import KeySpace
+    from kvraft.core.mvcc.store import MvccStore
+
+EMPTY_BYTES, RECORD_BYTES, LEASE_BYTES = 4096, 256, 512  # what counts towards the quota
+MAX_STEP_NS: Final = 100 * MILLISECOND_NS  # a longer pause between two commits is an outage
+LATE_NS: Final = 2 * SECOND_NS  # of commits, while an expiry waits behind a backlog
+
+
+class V3Audit:
+    def __init__(self, world: World, agreed: CommittedLog) -> None:
+        self.history = V3History()
+        self.revisions = Revisions()
+        self.index = 0  # of the last entry whose effect is known
+        self._world = world
+        self._agreed = agreed
+        self._watch = self.history.watch("the log", WatchCreateRequest(*ALL_KEYS, 2))
+        self._summaries: dict[int, tuple[int, object]] = {}  # log index -> who showed it, what
+        self._hashed: dict[int, tuple[KeySpace, int]] = {}  # by process, with the compaction
+        self._compacted = 0
+        self._record_bytes = 0
+        self._alarms: list[AlarmMember] = []
+        self._renewals: dict[int, tuple[int, int]] = {}  # by lease: the term, and `_led_ns`
+        self._led_ns = 0  # the time in which leaders have been committing
+        self._last: Applied | None = None
+
+    def applied(self, number: int, index: int, store: MvccStore | None) -> None:
+        """Check a store that has applied `index` entries, and no part of the next one."""
+        is_first = index > self.index
+        self.index = max(index, self.index)
+        if store is None:
+            return
+        keyspace = store.keyspace
+        if is_first:
+            self._record(self._agreed.entries[index - 1], store)
+        leases = store.leases.clock, [*store.leases.by_id.values()]
+        summary = keyspace.revision, keyspace.compacted, store.size_bytes, [*store.alarms], leases
+        who, other = self._summaries.setdefault(index, (number, summary))
+        if other != summary:
+            raise Violation(
+                f"at log index {index} the v3 stores of {who} and {number} differ: {other} and "
+                f"{summary}"
+            )
+        if self._hashed.get(number) != (keyspace, keyspace.compacted):  # or restored
+            self._hashed[number] = keyspace, keyspace.compacted
+            value = finish(snapshot.hash_keys(keyspace, keyspace.revision))
+            self.check_hash(number, keyspace.compacted, keyspace.revision, value)
+
+    def check_hash(self, number: int, compacted: int, revision: int, value: int) -> None:
+        records, rows, expected = self._retained(compacted, revision), snapshot.SECTION_ROWS, 0
+        for start in range(0, len(records), rows):
+            expected = crc32(packb(records[start : start + rows]), expected)
+        if value != expected:
+            raise Violation(f"{number} has a wrong hash of revisions {compacted} to {revision}")
+
+    def _retained(self, compacted: int, revision: int) -> list[KeyValue]:
+        older = [one for one in self.revisions.state(compacted) if one.mod_revision < compacted]
+        return older + [one for r in self.revisions.changes[compacted : revision + 1] for one in r]
+
+    def _record(self, applied: Applied, store: MvccStore) -> None:
+        request, keyspace = applied.request, store.keyspace
+        payload = request.value if request is not None and request.op == Op.V3 else b""
+        command = protobuf.decode(Command, payload, len(payload), protobuf.MAX_DEPTH + 1)
+        first = self.revisions.last + 1
+        records = [one for batch in keyspace.changes(first, keyspace.revision) for one in batch]
+        if keyspace.revision != first - (not records):
+            raise Violation(f"revision {keyspace.revision} follows {first - 1}, with {records}")
+        if records:
+            self.revisions.append(records)
+            events = [Event(PUT if one.version else DELETE, one) for one in records]
+            response = WatchResponse(header_at(first), events=events)
+            self._watch.responses.append((self._world.now_ns, response))
+        self._check_quota(command, records, store)
+        self._check_leases(applied, command, store)
+
+    def _check_quota(self, command: Command, records: list[KeyValue], store: MvccStore) -> None:
+        """Deletions are always allowed, so only their tombstones may exceed the quota."""
+        free = command.quota_bytes - self._size_bytes(len(self._renewals))
+        granted = len(store.leases.by_id.keys() - self._renewals.keys())
+        added = LEASE_BYTES * granted + _bytes_of([one for one in records if one.version])
+        if added and (added > free or self._alarms):
+            raise Violation(f"{added} bytes exceed the quota: {free} free, alarms {self._alarms}")
+        puts = [op for op in operations(command.txn or command.put) if isinstance(op, PutRequest)]
+        wanted = (
+            LEASE_BYTES
+            if command.grant
+            else _bytes_of([KeyValue(p.key, value=p.value) for p in puts])
+        )
+        disarmed = AlarmMember(*command.alarm[1:]) if command.alarm else None
+        expected = [alarm for alarm in self._alarms if alarm != disarmed]
+        if store.alarms != expected and (self._alarms or wanted <= max(free, 0)):
+            raise Violation(f"the alarms are {store.alarms}, not {expected}: {free} bytes free")
+        if bool(store.alarms) != bool(self._alarms):
+            self._world.faults[f"v3 quota alarm {'raised' if store.alarms else 'disarmed'}"] += 1
+        self._alarms = [*store.alarms]
+        self._record_bytes += _bytes_of(records)
+        if (compacted := store.keyspace.compacted) != self._compacted:
+            self._compacted = compacted
+            retained = self._retained(compacted, self.revisions.last)
+            needed = [one for one in retained if one.version or one.mod_revision > compacted]
+            self._record_bytes = _bytes_of(needed)
+        if store.size_bytes != (size := self._size_bytes(len(store.leases.by_id))):
+            raise Violation(f"the store counts {store.size_bytes} bytes, but holds {size}")
+
+    def _size_bytes(self, leases: int) -> int:
+        return EMPTY_BYTES + self._record_bytes + LEASE_BYTES * leases
+
+    def _check_leases(self, applied: Applied, command: Command, store: MvccStore) -> None:
+        """A lease expires while leaders commit, however often they change.
+
+        Elections may add one TTL and a second. The leader stamps the time at doubling intervals, so
+        half of a short term may not count.
+        """
+        term, last, self._last = applied.entry.term, self._last, applied
+        if last is not None and last.entry.term == applied.term:
+            self._led_ns += min(applied.at_ns - last.at_ns, MAX_STEP_NS)
+        if command.keep_alive is not None:
+            self._renewals.pop(command.keep_alive.id, None)
+        leases = store.leases.by_id
+        if command.expire is not None and len(leases) < len(self._renewals):
+            self._world.faults["v3 lease expired"] += 1
+        self._renewals = {id_: self._renewals.get(id_, (term, self._led_ns)) for id_ in leases}
+        for id_, (renewed_term, since_ns) in self._renewals.items():
+            ttl_s, age_ns = leases[id_].ttl_s, self._led_ns - since_ns
+            if age_ns > (ttl_s if term == renewed_term else 4 * ttl_s + 2) * SECOND_NS + LATE_NS:
+                raise Violation(
+                    f"lease {id_} of {ttl_s} s does not expire: leaders of the terms "
+                    f"{renewed_term} to {term} have committed for {age_ns / SECOND_NS:.1f} s"
+                )
+
+    def check_expired(self) -> None:
+        if self._renewals:
+            raise Violation(f"leases {[*self._renewals]} do not expire in a healthy cluster")
+
+
+def _bytes_of(records: list[KeyValue]) -> int:
+    return sum(len(record.key) + len(record.value) + RECORD_BYTES for record in records)
