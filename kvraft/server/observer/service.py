@@ -13,6 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 from kvraft.core.ids import format_id
 from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import Unavailable
+from kvraft.server.metric_families import grpc_metrics
 from kvraft.server.proxy.metrics import ProxyMetrics
 
 if TYPE_CHECKING:
@@ -37,10 +38,13 @@ class ObserverMetrics(ProxyMetrics):
     def __init__(self, state: ObserverState, follower: SourceFollower) -> None:
         self._state = state
         self._follower = follower
+        self.http: HttpMetrics | None = None  # of the client port, which is created later
         super().__init__()
 
     def collect(self) -> Iterator[Metric]:
         yield from super().collect()
+        if self.http is not None and self.http.v3 is not None:
+            yield from grpc_metrics(self.http.v3)
         yield GaugeMetricFamily(
             "kvraft_observer_behind_seconds",
             "Time since this observer last had all committed entries; usually below 1.",
@@ -156,6 +160,7 @@ class ObserverService:
         return "the response itself was slow"
 
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
+        self._metrics.http = http
         done(self._metrics.exposition())
 
     def variables(self) -> dict[str, object]:

@@ -28,6 +28,7 @@ from kvraft.server.v3.maintenance import (
     MaintenanceService,
     Upkeep,
 )
+from kvraft.server.v3.metrics import MethodMetrics, V3Metrics
 from kvraft.server.v3.watch import WatchService
 
 if TYPE_CHECKING:
@@ -78,6 +79,9 @@ class V3Api:
             *_maintenance_methods(MaintenanceService(backend)),
             *_auth_methods(AuthService(backend, port.access.passwords)),
         ]
+        counters = {name: MethodMetrics() for name, _, _ in rows}
+        rows = [(name, paths, each._replace(metrics=counters[name])) for name, paths, each in rows]
+        port.metrics.v3 = V3Metrics(counters, self._watches.counts, config.quota_bytes)
         by_grpc_path = {f"/{name}".encode(): method for name, _, method in rows}
         self._by_gateway_path = {
             path.encode(): method for _, paths, method in rows for path in paths.split()

@@ -21,6 +21,7 @@ from kvraft.lib.protobuf import DecodeError, TooManyFields, new_message
 from kvraft.server.http.limits import MAX_UNSENT_BYTES
 from kvraft.server.v3.backend import Backend, response_of
 from kvraft.server.v3.messages import HealthResponse
+from kvraft.server.v3.metrics import CANCELED, MethodMetrics
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
 LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
@@ -47,6 +48,7 @@ class Method(NamedTuple):
     command: Callable[[Any, Caller], Command] | None = None
     """If the handler only proposes this command, the call needs no task: a fifth of its cost."""
     is_public: bool = False  # it needs no user, and ignores a token
+    metrics: MethodMetrics = MethodMetrics()  # `V3Api` gives each method its own
 
 
 class Call:
@@ -70,11 +72,13 @@ class Call:
         self._requires_leader = has_leader == b"true"
         self._timeout = timeout or b""
         self._began_s = backend.port.loop.time()
+        self._timed_from_s = perf_counter()  # the loop's clock may count whole milliseconds
         self._leader_seen_s = backend.port.now_s
         self._is_counted = False
         self._awaits_command = False  # it has no task, and its request has not arrived yet
         self._task: asyncio.Task[None] | None = None
         self._waiter: asyncio.Future[None] | None = None
+        method.metrics.started += 1
 
     # --- the transport's part --------------------------------------------------------------
 
@@ -128,11 +132,18 @@ class Call:
     def end(self, error: RpcError | None) -> None:
         """Stop the method, and send the call's status."""
         if not self.has_ended:
-            self.reset()
+            self._stop(Code.OK if error is None else error.code)
             self._send_status(error)
 
     def reset(self) -> None:
         """Stop the method, because the client has gone."""
+        if not self.has_ended:
+            self._stop(CANCELED)
+
+    def _stop(self, code: int) -> None:
+        metrics = self.method.metrics
+        metrics.handled[code] += 1
+        metrics.durations.observe(perf_counter() - self._timed_from_s)
         self.has_ended = True
         self._awaits_command = False
         if self._is_counted:
@@ -265,6 +276,7 @@ class Call:
             header = self.backend.header(response[0].revision)
             response = new_message(type(response), (header, *response[1:]))
         pieces = yield from self._encode(response)
+        self.method.metrics.sent_bytes += sum(map(len, pieces))
         if len(pieces) > LARGE_RESPONSE_PIECES:
             yield from release(response)
         return pieces

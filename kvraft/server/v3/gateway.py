@@ -87,6 +87,7 @@ class GatewayCall(Call):
             if exchange.body_too_large or len(body) > limit * 4 // 3 + JSON_OVERHEAD_BYTES:
                 size = exchange.port.max_body_bytes if exchange.body_too_large else len(body)
                 raise message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
+            self.method.metrics.received_bytes += len(body)
             request = self.method.request
             requests = protobuf_json.decode_all(request, body, 2 * self.backend.max_fields)
             self._requests = deque(requests or [request()])

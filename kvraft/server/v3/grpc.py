@@ -92,6 +92,7 @@ class GrpcCall(Call):
                 data = bytes(buffer[_PREFIX_BYTES:end])
                 del buffer[:end]
                 self._stream.consumed(end)
+                self.method.metrics.received_bytes += end
                 self._has_request = True
                 self._last_input_s = self.backend.port.now_s
                 return protobuf.decode(self.method.request, data, self.backend.max_fields)

@@ -37,6 +37,10 @@ class WatchService:
         if self._hub is not None and self._hub.needs_dispatch():
             self._changed.set()
 
+    def counts(self) -> tuple[int, int]:
+        """Return the numbers of streams and of watchers, including those of waiting locks."""
+        return len(self._sessions), 0 if self._hub is None else self._hub.watcher_count
+
     async def dispatch_forever(self) -> None:
         while True:
             await self._changed.wait()
