@@ -200,6 +200,22 @@ def with_records(
         yield chunk
 
 
+def with_v3(chunks: Iterable[bytes], store: MvccStore) -> Iterator[bytes]:
+    """Yield the chunks of a verified snapshot that has v3 data, with this store in its place."""
+    from kvraft.core.mvcc import snapshot  # only clusters with v3 load it
+
+    view = snapshot.MvccView(store)
+    sections = filter(None, view.sections())  # exhausted at the first old chunk
+    try:
+        for chunk in chunks:
+            if unpackb(chunk)[0] == _V3_CHUNK:
+                yield from (_pack([_V3_CHUNK, section]) for section in sections)
+            else:
+                yield chunk
+    finally:
+        view.close()
+
+
 def _record_chunks(records: Iterable[tuple[bytes, bytes]], max_rows: int) -> Iterator[bytes]:
     rows = ((len(name) + len(value), (name, value)) for name, value in records)
     for group in _group_rows(rows, max_rows):

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
 
 _MIB: Final = 1 << 20
+MAX_REVISION_BUMP: Final = 10**15  # revisions have 63 bits: room for thousands of restores
 # kvraftctl's flags, with the other names under which this command accepts them.
 _CONNECTION_FLAGS: Final = (
     (
@@ -115,6 +116,9 @@ Run it once for each member, with the same file and the same flags except --name
     kvraft restore monday.backup --data-dir /var/lib/kvraft --name a \\
         --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \\
         --initial-advertise-peer-urls http://10.0.0.1:2380
+
+A restore sets the v3 revision back. To make watchers and caches notice, add
+    --bump-revision 1000000000 --mark-compacted
 """
 
 
@@ -175,7 +179,17 @@ def restore(argv: list[str]) -> int:
     )
     for name, text in given:
         parser.add_argument(f"--{name}", help=text)
+    parser.add_argument(
+        "--bump-revision", type=int, default=0, metavar="N", help="add N to the v3 revision"
+    )
+    parser.add_argument(
+        "--mark-compacted", action="store_true", help="compact the v3 history at the new revision"
+    )
     flags = parser.parse_args(argv)
+    if not 0 <= flags.bump_revision <= MAX_REVISION_BUMP:
+        parser.error(f"--bump-revision must be between 0 and {MAX_REVISION_BUMP}")
+    if bool(flags.bump_revision) != flags.mark_compacted:
+        parser.error("--bump-revision and --mark-compacted require each other")
     values = vars(flags)
     words = [
         f"--{name}={values[name.replace('-', '_')]}"
@@ -403,10 +417,18 @@ def _summary_rows(summary: StoreSummary, v3: MvccStore | None) -> list[tuple[str
 def _v3_rows(v3: MvccStore | None) -> list[tuple[str, str]]:
     if v3 is None:
         return []
-    keyspace = v3.keyspace
+    from kvraft.core.mvcc.slices import finish  # only data with v3 loads these
+    from kvraft.core.mvcc.snapshot import hash_keys
+
+    keyspace, auth = v3.keyspace, v3.auth
+    state = "enabled" if auth.is_enabled else "disabled"
+    compacted = f", compacted at {keyspace.compacted}" if keyspace.compacted else ""
     return [
         ("v3 keys", f"{keyspace.index.live_count()}, revision {keyspace.revision}"),
         ("v3 leases", str(len(v3.leases.by_id))),
+        ("v3 hash", f"{finish(hash_keys(keyspace, keyspace.revision))}{compacted}"),
+        ("v3 size", f"{v3.size_bytes} bytes{', alarm NOSPACE' if v3.alarms else ''}"),
+        ("v3 auth", f"{state}, {len(auth.users)} users, {len(auth.roles)} roles"),
     ]
 
 
@@ -426,6 +448,8 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         )
     with mark_incomplete(files, flags.data_dir):
         verified = new_cluster.verify_backup(files, flags.file)
+        if verified.v3 is not None and flags.bump_revision:
+            new_cluster.bump_revision(verified.v3, flags.bump_revision)
         restored = new_cluster.restored_cluster(
             verified, settings.initial_cluster, settings.initial_cluster_token, settings.name
         )
@@ -449,6 +473,10 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
     )
     if verified.v3 is not None:
         _print_error("note: start the members with --enable-v3 to serve the v3 keys")
+        if not flags.bump_revision:
+            _print_error("note: without --bump-revision, restart all v3 clients that watch")
+    elif flags.bump_revision:
+        _print_error("note: --bump-revision has no effect, because the backup has no v3 data")
     others = [info.name for info in restored.members if info.name != settings.name]
     if others:
         _print(

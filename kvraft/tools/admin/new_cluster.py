@@ -5,7 +5,7 @@ derived from the flags and the file's content. So all members arrive at the same
 communicating, and a member of the original cluster that still runs is rejected.
 
 Keys, their indices and TTLs, the event history, users, roles and v3 data are kept; the membership
-is not. All members begin with the same snapshot and an empty log.
+and v3 tokens are not. All members begin with the same snapshot and an empty log.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvraft.core.replica import membership
 from kvraft.core.storage import Storage
 from kvraft.core.storage.backups import BackupInfo, SavedState, open_state
 from kvraft.core.store.errors import CorruptSnapshot
-from kvraft.core.store.snapshot import Restorer, with_records
+from kvraft.core.store.snapshot import Restorer, with_records, with_v3
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.server.bootstrap import replica_builder
@@ -65,11 +65,19 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
     return VerifiedBackup(info, found, store.index, store.v3)
 
 
+def bump_revision(v3: MvccStore, amount: int) -> None:
+    """Raise the revision and compact there, so that clients with an older one must start over."""
+    v3.keyspace.commit(v3.keyspace.revision + amount)
+    v3.keyspace.compact(v3.keyspace.revision)
+
+
 def restored_cluster(
     verified: VerifiedBackup, initial_cluster: Mapping[str, Sequence[str]], token: str, name: str
 ) -> NewCluster:
     info = verified.info
     origin = f"{info.cluster_id:x} {info.meta.index} {verified.summary.digest.hex()}"
+    if verified.v3 is not None:  # members that bumped it differently must not form one cluster
+        origin += f" {verified.v3.keyspace.revision}"
     return replica_builder.new_cluster(initial_cluster, f"{token}\n{origin}", name)
 
 
@@ -89,6 +97,10 @@ def restore(
     meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
     state = open_state(files, path)
     try:
+        chunks = _replace_members(state, cluster)
+        if verified.v3 is not None:
+            verified.v3.auth.tokens.clear()  # some may have been revoked since the backup
+            chunks = with_v3(chunks, verified.v3)
         storage = Storage.create(
             files,
             data_dir,
@@ -97,7 +109,7 @@ def restore(
             HardState(meta.term, 0, meta.index),
             wal_dir,
             snapshot=meta,
-            chunks=_replace_members(state, cluster),
+            chunks=chunks,
             restoring=True,
         )
     finally:

@@ -1,0 +1,79 @@
+"""`backup`, `verify` and `restore` with the v3 key space."""
+
+import asyncio
+import contextlib
+import io
+
+import pytest
+
+from kvraft.core.mvcc import messages as mvcc
+from kvraft.core.mvcc.auth import Token, User
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.slices import finish
+from kvraft.core.storage import PosixFiles, datadir_status
+from kvraft.server.v3.messages import HashKvRequest
+from kvraft.tools.admin import commands
+from tests.server.v3.services import serving
+from tests.tools.admin.test_commands import store_of
+
+BUMP = ("--bump-revision", "1000", "--mark-compacted")
+
+
+def run(name, *words):
+    with contextlib.redirect_stdout(io.TextIOWrapper(io.BytesIO())) as out:
+        assert commands.COMMANDS[name]([*map(str, words)]) == 0
+    return out.buffer.getvalue().decode()
+
+
+@pytest.fixture(scope="module")
+def saved(tmp_path_factory):
+    """A backup at revision 5, and what HashKV reported for it."""
+    directory = tmp_path_factory.mktemp("v3")
+
+    async def save():
+        async with serving(directory) as (client,):
+            await client.grant(600, 7)
+            for key, value in ((b"a", b"1"), (b"a", b"2"), (b"b", b"3")):
+                await client.put(key, value, 7)
+            await client.delete(b"b")
+            await client.compact(3)
+            await client.call("Maintenance/Alarm", mvcc.AlarmRequest(mvcc.ALARM_ACTIVATE, 1, 1))
+            auth = client.member.replica.store.v3.auth
+            auth.revision += 1
+            auth.put_user(User("app", "", 2, ()))
+            auth.tokens[b"t"] = Token(b"t", 1 << 62, mvcc.Caller("app", 2))
+            words = ("--endpoint", client.member.url, "--out", directory / "backup")
+            await asyncio.to_thread(run, "backup", *words)
+            return (await client.call("Maintenance/HashKV", HashKvRequest())).checksum
+
+    return directory / "backup", asyncio.run(save())
+
+
+def test_a_restore_keeps_everything_but_the_tokens(saved, tmp_path):
+    file, checksum = saved
+    run("restore", file, "--data-dir", tmp_path / "a")
+    for path in (file, tmp_path / "a"):
+        summary = " ".join(run("verify", path).split())
+        assert f"v3 keys 1, revision 5 v3 leases 1 v3 hash {checksum}, compacted at 3" in summary
+        assert "alarm NOSPACE v3 auth disabled, 1 users, 0 roles" in summary
+    assert not store_of(tmp_path / "a").v3.auth.tokens
+
+
+def test_a_bumped_revision_is_compacted_and_part_of_the_cluster_id(saved, tmp_path):
+    run("restore", saved[0], "--data-dir", tmp_path / "a")
+    run("restore", saved[0], "--data-dir", tmp_path / "b", *BUMP)
+    plain, bumped = (store_of(tmp_path / name).v3 for name in "ab")
+    everything = mvcc.RangeRequest(b"\0", b"\0")
+    response = finish(bumped.range(everything))
+    assert (response[0].revision, response[1]) == (1005, finish(plain.range(everything))[1])
+    assert bumped.size_bytes < plain.size_bytes
+    with pytest.raises(RpcError, match="compacted"):
+        finish(bumped.range(everything._replace(revision=1004)))
+    a, b = (datadir_status.read(PosixFiles(), str(tmp_path / name)).identity for name in "ab")
+    assert a.cluster_id != b.cluster_id
+
+
+@pytest.mark.parametrize("words", [BUMP[:2], BUMP[2:], ("--bump-revision=-1", BUMP[2])])
+def test_invalid_bumps_are_usage_errors(tmp_path, words):
+    with pytest.raises(SystemExit, match="2"):
+        run("restore", tmp_path / "backup", "--data-dir", tmp_path / "a", *words)
