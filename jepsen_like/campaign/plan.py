@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from jepsen_like.faults.fault import Fault, Mix, mixed, parts_of
 from jepsen_like.faults.registry import BY_NAME, FAULTS
+from jepsen_like.workloads.load import DEFAULT, V3
 
 SIZES: Final = (1, 3, 5)
 ALONE_ROWS: Final = frozenset((1, 3, 6))
@@ -27,6 +28,8 @@ class Planned(NamedTuple):
     fault: Fault | Mix
     members: int
     seed: int
+    workloads: tuple[str, ...] = ()
+    """Empty for the fault's own choice."""
 
 
 class UnknownNameError(ValueError):
@@ -69,10 +72,18 @@ def stages(
     rounds = max(1, round(seconds / max(1.0, longest_s)))
     found = []
     for number in range(rounds):
-        order = [Planned(fault, size, seed + number) for fault, size in pairs]
+        order = [_planned(fault, size, seed + number) for fault, size in pairs]
         random.Random(f"{seed + number}/order").shuffle(order)
         found += order
     return found
+
+
+def _planned(fault: Fault | Mix, size: int, seed: int) -> Planned:
+    """Add v3 clients on either 3 or 5 members, so that each fault runs with and without them."""
+    config = fault.config
+    with_v3 = (seed + fault.row + SIZES.index(size)) % 2 == 0 and not config.released
+    workloads = (*(config.workloads or DEFAULT), V3) if with_v3 else ()
+    return Planned(fault, size, seed, workloads)
 
 
 def _weight(fault: Fault | Mix) -> int:

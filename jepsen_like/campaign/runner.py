@@ -19,6 +19,7 @@ from jepsen_like.campaign.stages import run_stage, skipped, stage_directory
 from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import Verdict
 from jepsen_like.options import commit
+from jepsen_like.workloads.load import V3
 from kvraft import __version__
 
 RESULT: Final = "campaign.json"
@@ -77,9 +78,8 @@ def _run_all(
     budget = Budget(options.seconds, able)
     for number, one in enumerate(able):
         load_s = options.stage_seconds or budget.next_s()
-        job = Job(
-            one.fault, one.members, one.seed, load_s, options.mutant, workloads=options.workloads
-        )
+        workloads = options.workloads or one.workloads
+        job = Job(one.fault, one.members, one.seed, load_s, options.mutant, workloads=workloads)
         with ProgressBar(number, len(able), job, sys.stderr):
             stage = run(job, stage_directory(job, options.out / STAGES))
         budget.done(load_s, stage.seconds)
@@ -107,7 +107,12 @@ def line(stage: Stage) -> str:
     return (
         f"{head} {outcomes}  available {stage.availability:6.1%}  "
         f"longest gap {stage.longest_gap_s:4.1f} s  recovered {stage.recovered_s:4.1f} s"
+        f"{'  with v3' if _has_v3(stage) else ''}"
     )
+
+
+def _has_v3(stage: Stage) -> bool:
+    return any(one.checker == f"workload {V3}" for one in stage.verdicts)
 
 
 def _explanation(stage: Stage) -> list[str]:
@@ -131,6 +136,7 @@ def summary(campaign: Campaign) -> list[str]:
     return [
         f"{len(campaign.stages)} stages in {campaign.seconds / 60:.1f} min: {each}",
         f"operations: {responses}; {injections} strikes",
+        f"stages with v3 clients: {sum(map(_has_v3, campaign.stages))}",
         f"slowest recovery after the last fault of a stage: {slowest_s:.1f} s",
         f"verdict: {campaign.verdict()}",
     ]

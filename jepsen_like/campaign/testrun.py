@@ -25,7 +25,7 @@ from jepsen_like.faults.fault import Fault, FaultContext, Injection, Mix, parts_
 from jepsen_like.faults.processes import restore
 from jepsen_like.faults.steps import heal, wait_until_all_vote
 from jepsen_like.workloads.clients import ROOT, Recorder
-from jepsen_like.workloads.load import Load, plan_workloads
+from jepsen_like.workloads.load import V3, Load, plan_workloads
 from jepsen_like.workloads.watch_client import watch_new_servers, watched_indexes
 from jepsen_like.workloads.workload import Context
 
@@ -137,6 +137,8 @@ class TestRun:
         """The flags for all members, without those that the fault sets itself."""
         count = self._rng("flags").choice(SNAPSHOT_COUNTS)
         drawn = (*MEMBER_FLAGS, f"--snapshot-count={count}", *(() if self._foreign else OWN_FLAGS))
+        if V3 in self.work.names and not self._foreign:
+            drawn += ("--enable-v3",)
         chosen = {flag.partition("=")[0] for flag in self.job.fault.config.flags}
         return tuple(flag for flag in drawn if flag.partition("=")[0] not in chosen)
 

@@ -24,6 +24,7 @@ from jepsen_like.workloads.register import Register
 from jepsen_like.workloads.steady import Steady
 from jepsen_like.workloads.tree import Tree
 from jepsen_like.workloads.ttl import Ttl
+from jepsen_like.workloads.v3 import V3Workload
 from jepsen_like.workloads.watch import WatchWorkload
 from jepsen_like.workloads.workload import LAYERS, Context, Workload
 
@@ -48,7 +49,8 @@ FAULT_WORKLOADS: Final[dict[str, Callable[[Context], Workload]]] = {
     "consumers": Consumers,
     "steady": Steady,
 }
-WORKLOADS: Final = CLIENT_WORKLOADS | FAULT_WORKLOADS | DAEMON_WORKLOADS
+V3: Final = "v3"
+WORKLOADS: Final = CLIENT_WORKLOADS | FAULT_WORKLOADS | DAEMON_WORKLOADS | {V3: V3Workload}
 SHARES: Final = {
     "keys": 25,
     "register": 25,
@@ -62,6 +64,7 @@ SHARES: Final = {
     "confd": 10,
     "consumers": 25,
     "steady": 25,
+    V3: 25,
 }
 CLIENTS: Final = {"keys": 8, "register": 5, "consumers": 8}
 """Clients per workload; unlisted workloads have `DEFAULT_CLIENTS`."""
@@ -73,7 +76,7 @@ RATE_PER_S: Final = 300.0
 BESIDE_DAEMONS_PER_S: Final = 60.0
 """A lower rate with daemons, since about 15 of them share the machine with the members."""
 WITNESS: Final = "register"
-"""Shows that the store works in a stage that has only daemons."""
+"""Shows that the store works in a stage that has only daemons or v3 clients."""
 
 
 W = TypeVar("W", bound=Workload)
@@ -145,7 +148,7 @@ def plan_workloads(wanted: Sequence[str], config: ClusterConfig) -> WorkloadPlan
             skipped["flannel"] = reason
         else:
             config = config._replace(network=NetworkMode.NAMESPACES)
-    if set(names) <= set(LAYERS):
+    if set(names) <= {*LAYERS, V3}:
         names.append(WITNESS)
     with_daemons = bool(set(names) & set(LAYERS))
     rate_per_s = BESIDE_DAEMONS_PER_S if with_daemons else RATE_PER_S

@@ -7,9 +7,10 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from jepsen_like.campaign import experiment, plan
+from jepsen_like.campaign.control import etcd_defects
 from jepsen_like.campaign.experiment import Result
 from jepsen_like.campaign.testrun import Job, TestRun
 from jepsen_like.check.result import Verdict
@@ -21,12 +22,14 @@ from jepsen_like.options import (
     USAGE_ERROR,
     positive,
 )
+from jepsen_like.workloads.load import V3
 from jepsen_like.workloads.stale_reads import StaleReads
+from jepsen_like.workloads.v3 import V3Workload
 from jepsen_like.workloads.workload import always
 
 MEMBERS: Final = 3
 SERVERS: Final = {"kvraft": KVRAFT, "etcd": ETCD}
-WORKLOADS: Final = ("register", "watch")
+WORKLOADS: Final = ("register", "watch", V3)
 STALE_RATE_PER_S: Final = 120.0
 SECONDS: Final = 20.0
 FAULTS: Final = (
@@ -47,9 +50,13 @@ class ControlRun(TestRun):
         self.stale = self.load.add(
             "stale", StaleReads, may_continue=always, rate_per_s=STALE_RATE_PER_S
         )
+        self.v3 = cast(V3Workload, self.load.workloads[V3])
+        if self.job.server == ETCD:
+            self.v3.known_defects = etcd_defects.DEFECTS
 
     def figures(self) -> dict[str, object]:
-        return {STALE_KEYS: self.stale.stale_keys()}
+        defects = ", ".join(self.v3.defects) or "-"
+        return {STALE_KEYS: self.stale.stale_keys(), "known v3 defects": defects}
 
 
 def run_control(server: str, fault: Fault, options: argparse.Namespace, directory: Path) -> Result:

@@ -87,3 +87,10 @@ def test_the_plan_leaves_out_no_fault() -> None:
     found = stages(FAULTS, (3, 5), 1, 10.0, mix=True)
     pairs = {(part.name, one.members) for one in found for part in parts_of(one.fault)}
     assert pairs == {(one.name, size) for one in FAULTS for size in (3, 5) if one.smallest <= size}
+    for has_v3 in (False, True):
+        chosen = [one for one in found if ("v3" in one.workloads) is has_v3]
+        missing = set(FAULTS).difference(*(parts_of(one.fault) for one in chosen))
+        assert {one.name for one in missing} <= {
+            "two versions together",
+            "the leader in a minority",
+        }
