@@ -36,10 +36,15 @@ class Authority:
         not_before: datetime.datetime | None = None,
         auth: bool = True,
         key_type: trustme.KeyType = trustme.KeyType.ECDSA,
+        common_name: str | None = None,
     ) -> TlsFiles:
         """A certificate and key as two files; `auth` says that others have to show one, too."""
         issued = self.ca.issue_cert(
-            *(hosts or HOSTS), not_after=not_after, not_before=not_before, key_type=key_type
+            *(hosts or HOSTS),
+            common_name=common_name,
+            not_after=not_after,
+            not_before=not_before,
+            key_type=key_type,
         )
         certificate = self.directory / f"{name}.cert.pem"
         key = self.directory / f"{name}.key.pem"

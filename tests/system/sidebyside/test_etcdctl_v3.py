@@ -63,6 +63,88 @@ move-leader {leader}
 --endpoints {leader_url} move-leader 1
 --endpoints {leader_url} move-leader {follower}
 """
+AUTH_SCRIPT = """
+auth enable
+user add root:r
+auth enable
+user add root:again
+user grant-role root root
+user add app --interactive=false < a;
+user add certified --no-password
+user list
+role add app
+role add app
+role add other
+role list
+role get app
+role get missing
+role grant-permission app readwrite app/ --prefix
+role grant-permission app read shared
+role grant-permission app write shared
+role grant-permission app read x z
+role grant-permission other read w --from-key
+role grant-permission missing read k
+role get app
+role get other
+role revoke-permission app x
+role revoke-permission app x z
+user grant-role app app
+user grant-role app other
+user grant-role app app
+user grant-role app missing
+user grant-role missing app
+user get app
+user get app --detail
+user get missing
+user revoke-role certified app
+--user app:a put before 1
+auth enable
+put k v
+get k
+user list
+--user app:wrong get app/k
+--user missing:a get app/k
+--user app:a put app/k 1
+--user app:a get app/ --prefix
+--user app:a get app --prefix
+--user app:a get y
+--user app:a put y 1
+--user app:a put shared 1
+--user app:a put shared 2 --prev-kv
+--user app:a del shared --prev-kv
+--user app:a del shared
+--user app:a txn < value("app/k") = "1";;put app/k 2;;get y;;
+--user app:a txn < value("before") = "1";;put app/k 3;;;
+--user app:a watch app/k --rev 1 ^ 6
+--user app:a watch before
+--user app:a lock app/mutex -- /bin/echo held
+--user app:a user get app
+--user app:a role get app
+--user app:a user list
+--user app:a role add mine
+--user app:a auth disable
+--user app:a endpoint health
+--user root:r lease grant 900
+--user root:r put leased 1 --lease {lease}
+--user app:a put app/k 1 --lease {lease}
+--user app:a lease revoke {lease}
+--user root:r user delete root
+--user root:r user revoke-role root root
+--user root:r role delete root
+--user root:r role delete other
+--user root:r user get app
+--user app:a get y
+--user root:r user passwd app --interactive=false < b;
+--user app:a get app/k
+--user app:b get app/k
+--user root:r user revoke-role app app
+--user app:b get app/k
+--user root:r user delete app
+--user root:r user delete app
+--user root:r auth disable
+user list
+role list
+"""
 VARIABLE = (
     (r'(?m)^\{"level":"warn".*\n', ""),  # the client's own log
     (r"(?:http://)?127\.0\.0\.1:\d+", "ADDRESS"),
@@ -99,27 +181,28 @@ def run(url, line):
     return process.returncode, output.decode()
 
 
-def transcript(cluster):
+def transcript(cluster, script):
     leader, follower = cluster.leader(), cluster.followers()[0]
     names = {"leader_url": leader.client_url}
     for name, member in (("leader", leader), ("follower", follower)):
         names[name] = member.call("GET", "/v2/stats/self").body["id"]
-    for line in SCRIPT.strip().splitlines():
+    for line in script.strip().splitlines():
         status, output = run(follower.client_url, line.format(**names))
-        if line.startswith("lease grant"):
+        if "lease grant" in line:
             names["lease"] = output.split()[1]
         for pattern, placeholder in VARIABLE:
             output = re.sub(pattern, placeholder, output)
         yield line, status, sorted(output.splitlines()) if line == "member list" else output
 
 
-def test_the_same_output(tmp_path_factory):
+@pytest.mark.parametrize("script", [SCRIPT, AUTH_SCRIPT], ids=["keys", "auth"])
+def test_the_same_output(script, tmp_path_factory):
     transcripts = []
     for command in (KVRAFT_V3, ETCD):
         # A long election timeout, since the script depends on who leads.
         patient = (*command, "--election-timeout=5000")
         with Cluster(patient, 3, tmp_path_factory.mktemp("cluster")) as cluster:
-            transcripts.append(list(transcript(cluster.start())))
+            transcripts.append(list(transcript(cluster.start(), script)))
     assert [pair for pair in zip(*transcripts, strict=True) if pair[0] != pair[1]] == []
 
 

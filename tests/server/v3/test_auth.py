@@ -1,0 +1,221 @@
+"""Logins, tokens and permissions on running members. `tests/core/mvcc` has the rules themselves."""
+
+import asyncio
+import contextlib
+import json
+from base64 import b64encode
+from functools import partial
+from http.client import HTTPConnection
+from urllib.parse import urlsplit
+
+import pytest
+
+from kvraft.client.client import Client as V2Client
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc import messages as mvcc
+from kvraft.server.v3 import messages as m
+from tests.server.v3.services import EMPTY, failure, serving
+from tests.support.loops import PATIENCE_S, until
+
+pytestmark = pytest.mark.asyncio
+
+PUT = mvcc.PutRequest(b"app/k", b"v")
+READ = mvcc.RangeRequest(b"app/k", serializable=True)
+
+
+@pytest.fixture(autouse=True)
+def quick_hashes(monkeypatch):
+    monkeypatch.setattr("kvraft.server.api.password.BCRYPT_COST", 4)
+
+
+async def login(client, name, password="secret"):
+    return (await client.call("Auth/Authenticate", m.AuthenticateRequest(name, password))).token
+
+
+async def protect(client):
+    """Enable auth, and return the tokens of `root` and of `app`, which owns the prefix `app/`."""
+    for method, request in (
+        ("UserAdd", m.UserAddRequest("root", "secret")),
+        ("UserAdd", m.UserAddRequest("app", "secret")),
+        ("RoleAdd", m.RoleAddRequest("app")),
+        ("RoleGrantPermission", m.GrantRequest("app", mvcc.Permission(2, b"app/", b"app0"))),
+        ("UserGrantRole", m.GrantRoleRequest("root", "root")),
+        ("UserGrantRole", m.GrantRoleRequest("app", "app")),
+        ("AuthEnable", EMPTY),
+    ):
+        await client.call(f"Auth/{method}", request)
+    return await login(client, "root"), await login(client, "app")
+
+
+async def http(client, method, path, document=None, authorization=None):
+    def send():
+        address = urlsplit(client.member.url).netloc
+        with contextlib.closing(HTTPConnection(address, timeout=PATIENCE_S)) as connection:
+            headers = {"Authorization": authorization} if authorization else {}
+            connection.request(method, path, document and json.dumps(document), headers)
+            response = connection.getresponse()
+            return response.status, response.read()
+
+    return await asyncio.to_thread(send)
+
+
+async def test_every_method_but_three_rejects_a_client_without_a_user(tmp_path):
+    leader = m.LeaderKey(b"n", b"n/1", 1)
+    requests = {
+        mvcc.RangeRequest: READ,
+        mvcc.PutRequest: PUT,
+        mvcc.DeleteRangeRequest: mvcc.DeleteRangeRequest(b"k"),
+        m.UnlockRequest: m.UnlockRequest(b"k"),
+        m.ProclaimRequest: m.ProclaimRequest(leader),
+        m.GrantRequest: m.GrantRequest("app", mvcc.Permission(key=b"k")),
+    }
+    async with serving(tmp_path) as [client]:
+        await protect(client)
+        replica = client.member.running.replica
+        last, served = replica.core.log.last, set()
+        for path, method in client.member.running.client_port.open_call.args[-1].items():
+            name = path.decode().rpartition(".")[2]
+            if method.is_public or name == "Watch/Watch":
+                served.add(name)
+                continue
+            request = requests.get(method.request, method.request())
+            assert await failure(client.call(name, request)) == errors.USER_EMPTY, name
+            assert await failure(client.call(name, request, token="x")) == errors.INVALID_TOKEN
+        assert replica.core.log.last == last
+        for name in served - {
+            "Watch/Watch",
+            "Auth/Authenticate",
+            "Auth/AuthStatus",
+            "Health/Check",
+        }:
+            assert (await failure(client.call(name)))[0] == errors.Code.UNIMPLEMENTED
+
+
+async def test_a_user_needs_the_root_role_for_administration(tmp_path):
+    async with serving(tmp_path) as [client]:
+        _, app = await protect(client)
+        call = partial(client.call, token=app)
+        for method, request in (
+            ("Maintenance/Status", EMPTY),
+            ("Maintenance/Alarm", EMPTY),
+            ("Cluster/MemberList", EMPTY),
+            ("Auth/UserGet", m.UserRequest("app")),
+            ("Auth/RoleGet", m.RoleRequest("app")),
+            ("Lock/Lock", m.CampaignRequest(b"app/lock")),
+        ):
+            assert (await call(method, request)).header.member_id == client.id
+        for method, request in (
+            *((f"Maintenance/{name}", EMPTY) for name in ("Defragment", "HashKV", "MoveLeader")),
+            *((f"Auth/{name}", EMPTY) for name in ("UserList", "RoleList", "AuthDisable")),
+            ("Auth/UserGet", m.UserRequest("root")),
+            ("Auth/RoleGet", m.RoleRequest("root")),
+            ("Auth/UserChangePassword", m.PasswordRequest("app", "mine")),
+            ("KV/Txn", mvcc.TxnRequest([mvcc.Compare(key=b"other")])),
+            ("Lock/Lock", m.CampaignRequest(b"other")),
+            ("Election/Observe", m.LeaderRequest(b"other")),
+        ):
+            assert await failure(call(method, request)) == errors.PERMISSION_DENIED, method
+
+
+async def test_a_token_is_valid_on_every_member_and_after_a_restart(tmp_path):
+    async with serving(tmp_path, 3) as clients:
+        root, _ = await protect(clients[0])
+        for client in clients:
+            for other in clients:
+                await other.call("KV/Put", PUT, token=await login(client, "app"))
+        app, restarted = await login(clients[0], "app"), clients[1]
+        await restarted.member.stop()
+        await restarted.member.start()
+        assert (await restarted.call("KV/Range", READ, authorization=f"Bearer {app}")).total == 1
+        change = m.PasswordRequest("app", "new")
+        await clients[0].call("Auth/UserChangePassword", change, token=root)
+        for client in clients:
+            assert await failure(client.call("KV/Put", PUT, token=app)) == errors.INVALID_TOKEN
+            assert await failure(login(client, "app")) == errors.AUTH_FAILED
+        await clients[0].call("Auth/AuthDisable", token=root)
+        await restarted.call("KV/Put", PUT)
+        await restarted.call("KV/Put", PUT, token=app)
+    stored = b"".join(path.read_bytes() for path in tmp_path.rglob("*.wal"))
+    assert b"app/k" in stored
+    assert not any(secret.encode() in stored for secret in ("secret", root, app))
+
+
+async def test_a_token_expires_unless_a_call_or_an_open_stream_uses_it(tmp_path):
+    async with serving(tmp_path, token_ttl_s=3000) as [client]:
+        unused, used = await protect(client)
+        streaming = await login(client, "app")
+        await client.open("Lease/LeaseKeepAlive", token=streaming)
+        tokens = client.member.running.replica.store.v3.auth.tokens
+        before = set(tokens.values())
+        await client.advance(2900)
+        await client.call("KV/Range", READ, token=used)
+        await until(lambda: len(set(tokens.values()) - before) == 2)
+        await client.advance(500)
+        assert await failure(client.call("KV/Range", READ, token=unused)) == errors.INVALID_TOKEN
+        for token in (used, streaming):
+            await client.call("KV/Put", PUT, token=token)
+
+
+async def test_a_watcher_is_canceled_when_it_loses_its_permission(tmp_path):
+    create = mvcc.WatchRequest(mvcc.WatchCreateRequest(b"app/k"))
+    denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+    async with serving(tmp_path) as [client]:
+        anonymous = await client.watch(b"app/k")
+        root, app = await protect(client)
+        wider = mvcc.WatchRequest(mvcc.WatchCreateRequest(b"app/", b"\0"))
+        stream = await client.open("Watch/Watch", wider, create, token=app)
+        assert (await stream.receive())[1:6] == (-1, True, True, 0, denied)
+        assert (await stream.receive())[1:4] == (0, True, False)
+        await client.call("KV/Put", PUT, token=root)
+        assert (await stream.receive()).events
+        await client.call("Auth/UserRevokeRole", m.RevokeRoleRequest("app", "app"), token=root)
+        await client.call("KV/Put", PUT, token=root)
+        for each in (anonymous, stream):
+            assert (await each.receive())[1:] == (0, False, True, 0, denied, False, ())
+        stale = await client.open("Watch/Watch", create, token="x")
+        assert (await stale.receive()).cancel_reason.endswith(errors.INVALID_TOKEN[1])
+
+
+async def test_wrong_logins_get_one_error_and_no_password_is_logged(tmp_path, caplog):
+    async with serving(tmp_path) as [client]:
+        assert await failure(login(client, "root")) == errors.AUTH_NOT_ENABLED
+        await client.call("Auth/UserAdd", m.UserAddRequest("cert", "", m.UserAddOptions(True)))
+        hashed = m.UserAddRequest("hashed", hashed_password="JDJhJA==")
+        assert "hashedPassword" in (await failure(client.call("Auth/UserAdd", hashed)))[1]
+        await protect(client)
+        for name, password in (("app", "guess"), ("nobody", "guess"), ("cert", ""), ("", "")):
+            assert await failure(login(client, name, password)) == errors.AUTH_FAILED
+    assert "failed for user nobody" in caplog.text
+    assert "guess" not in caplog.text
+
+
+async def test_the_gateway_takes_a_token_in_the_authorization_header(tmp_path):
+    async with serving(tmp_path) as [client]:
+        await protect(client)
+        post = partial(http, client, "POST")
+        _, body = await post("/v3/auth/authenticate", {"name": "app", "password": "secret"})
+        token = json.loads(body)["token"]
+        put = partial(post, "/v3/kv/put", {"key": b64encode(b"app/k").decode()})
+        assert [(await put(each))[0] for each in (token, None, "x")] == [200, 400, 401]
+        _, body = await post("/v3/auth/role/get", {"role": "app"}, token)
+        permission = {"permType": "READWRITE", "key": "YXBwLw==", "range_end": "YXBwMA=="}
+        assert json.loads(body)["perm"] == [permission]
+
+
+async def test_a_backup_needs_the_root_role_of_each_protected_api(tmp_path, caplog):
+    async def statuses(*credentials):
+        headers = [each and "Basic " + b64encode(each).decode() for each in credentials]
+        return [(await http(client, "GET", "/v2/admin/backup", None, h))[0] for h in headers]
+
+    v2_client = partial(V2Client, timeout_s=PATIENCE_S, connect_timeout_s=PATIENCE_S)
+    async with serving(tmp_path) as [client], v2_client(client.member.url) as v2:
+        root, _ = await protect(client)
+        assert await statuses(None, b"app:secret", b"root:x", b"root:secret") == [401] * 3 + [200]
+        await until(lambda: "auth is enabled for the v3 API only" in caplog.text)
+        await v2.auth.add_user("root", "other")
+        await v2.auth.enable()
+        assert await statuses(b"root:secret", b"root:other") == [401, 401]
+        await client.call("Auth/UserChangePassword", m.PasswordRequest("root", "other"), token=root)
+        assert await statuses(b"root:other") == [200]
+        await client.call("Auth/AuthDisable", token=await login(client, "root", "other"))
+        await until(lambda: "auth is enabled for the v2 API only" in caplog.text)
