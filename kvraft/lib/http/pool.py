@@ -10,7 +10,7 @@ import asyncio
 import ssl
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from kvraft.lib.http.blocking import enable_keepalive
 from kvraft.lib.http.client_connection import Connection, ResponseHandler
@@ -33,6 +33,7 @@ POOL_SWEEP_S: Final = 0.5  # between checks of the deadlines, which are whole se
 MAX_DIAL_TIMEOUT_S: Final = 300  # if the user sets no timeout; the kernel's is two minutes
 
 
+P = TypeVar("P", bound=asyncio.Protocol)
 ContextSource = Callable[[], ssl.SSLContext]
 
 Dial = Callable[[str, Callable[[], Connection]], Coroutine[Any, Any, Connection]]
@@ -199,6 +200,10 @@ class Pool:
     # --- internals ---------------------------------------------------------------------
 
     async def _connect_by_tcp(self, endpoint: str, factory: Callable[[], Connection]) -> Connection:
+        return (await self.connect(endpoint, factory))[1]
+
+    async def connect(self, endpoint: str, factory: Callable[[], P]) -> tuple[asyncio.Transport, P]:
+        """Connect any protocol, with this pool's TLS context and timeouts. Raises OSError."""
         address = server_address(endpoint)
         context = self._context() if endpoint.startswith("https:") else None
         try:
@@ -210,7 +215,7 @@ class Pool:
             DNS_CACHE.mark_stale(address.host)
             raise
         enable_keepalive(transport.get_extra_info("socket"), self._write_timeout_ms)
-        return connection
+        return transport, connection
 
     def _on_dialed(
         self,

@@ -10,7 +10,7 @@ from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.member_connection import HEALTH, MemberConnection
 from kvraft.server.api.service import Service
-from kvraft.server.http.response import JSON, NO_GRPC, PLAIN_ERROR
+from kvraft.server.http.response import JSON, NO_GRPC, PLAIN_ERROR, V3_PREFIXES
 from kvraft.server.http.router import NOT_FOUND, Router, respond_plain_text
 
 _GET: Final = (b"GET",)
@@ -117,7 +117,7 @@ def _parse_log_level(body: bytes) -> str:
 def add_status_routes(router: Router[MemberConnection], service: Service) -> None:
     routes = StatusRoutes(service)
     router.add(b"/version", _GET, routes.version)
-    for prefix in (b"/v3/", b"/v3beta/"):
+    for prefix in V3_PREFIXES:
         router.add(prefix, (), routes.v3_is_off)
     router.add(HEALTH, _GET, routes.health)
     router.add(b"/v2/stats/self", _GET, routes.self_stats)

@@ -45,6 +45,8 @@ FRAME_COST_BYTES: Final = 1000  # a frame takes as long as so many bytes (see `s
 STREAM_COST_BYTES: Final = 15_000  # and a whole small call: 75 us
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+RELAYED_PREFACE: Final = PREFACE.replace(b"SM", b"RW")  # from a proxy; see `proxy.relay`
+READ_ONLY_PREFACE: Final = PREFACE.replace(b"SM", b"RO")  # from a read-only proxy
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY = range(8)
 WINDOW_UPDATE, CONTINUATION = 8, 9
 END_STREAM, ACK, END_HEADERS, PADDED, HAS_PRIORITY = 1, 1, 4, 8, 32
@@ -53,6 +55,7 @@ STREAM_CLOSED, FRAME_SIZE_ERROR, REFUSED_STREAM, CANCEL, COMPRESSION_ERROR = ran
 ENHANCE_YOUR_CALM: Final = 11
 _TABLE_SIZE, _ENABLE_PUSH, _MAX_STREAMS, _INITIAL_WINDOW, _FRAME_SIZE, _HEADER_LIST = range(1, 7)
 
+_PREFACES: Final = (PREFACE, RELAYED_PREFACE, READ_ONLY_PREFACE)
 _DEFAULT_WINDOW: Final = 65535
 _MAX_INT31: Final = (1 << 31) - 1
 _FRAME_HEADER: Final = Struct(">IBI")  # length and type; flags; stream
@@ -166,7 +169,7 @@ class Http2Connection(asyncio.Protocol):
         self.peer_window = _DEFAULT_WINDOW  # the send window of a new stream
         self.reads = True
         self._input = b""
-        self._preface_seen = False
+        self.preface = b""  # once it is complete
         self._settings_seen = False
         self._decoder = BlockDecoder()
         self._block: list[bytes] = []  # of a header block that needs CONTINUATION frames
@@ -309,12 +312,13 @@ class Http2Connection(asyncio.Protocol):
     def _parse_frames(self) -> bool:
         """Handle the complete frames; False if some have to wait."""
         data, at, budget = self._input, 0, self.port.budget
-        if not self._preface_seen:
-            if not PREFACE.startswith(data[: len(PREFACE)]):
+        if not self.preface:
+            start = data[: len(PREFACE)]
+            if not any(known.startswith(start) for known in _PREFACES):
                 raise _ConnectionError(PROTOCOL_ERROR, "invalid preface")
             if len(data) < len(PREFACE):
                 return True
-            self._preface_seen, at = True, len(PREFACE)
+            self.preface, at = start, len(PREFACE)
         is_done = True
         while len(data) - at >= 9:
             length = data[at] << 16 | data[at + 1] << 8 | data[at + 2]

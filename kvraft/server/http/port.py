@@ -73,6 +73,7 @@ class Port(ConnectionSlots[PortConnection]):
         self.max_body_bytes = max_body_bytes
         self.open_call: Callable[[Any], Any] | None = None
         """Returns the handler of a new HTTP/2 stream (see `http2`); None rejects all gRPC calls."""
+        self.new_relay: Callable[[Port], Any] | None = None  # on a proxy: takes HTTP/2 connections
         self.max_call_bytes = 0  # the largest gRPC message that `open_call` accepts
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
@@ -96,7 +97,8 @@ class Port(ConnectionSlots[PortConnection]):
         """Replace an idle connection whose input begins with the preface of HTTP/2."""
         from kvraft.server.http import http2  # only gRPC clients need it, and HPACK
 
-        transport, successor = connection.transport, http2.Http2Connection(self)
+        transport = connection.transport
+        successor = http2.Http2Connection(self) if self.new_relay is None else self.new_relay(self)
         transport.set_protocol(successor)
         successor.connection_made(transport)
         connection.connection_lost(None)

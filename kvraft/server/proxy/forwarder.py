@@ -105,6 +105,8 @@ def is_forwarding_loop(fields: Fields, proxy_name: bytes) -> bool:
 
 SAFE_METHODS: Final = frozenset((b"GET", b"HEAD"))  # they change nothing, so they may be repeated
 
+_WAITING_V3_CALLS: Final = (b"/watch", b"/lock/lock", b"/election/campaign", b"/election/observe")
+
 _log = logs.logger("proxy")
 
 
@@ -188,7 +190,7 @@ class ForwardedRequest:
             ),
             safe=safe,
             head_only=method == b"HEAD",
-            open_ended=target.find(b"wait=") >= 0 or target.startswith(b"/debug/"),
+            open_ended=self.is_open_ended or target.startswith(b"/debug/"),
         )
 
     # --- the response -------------------------------------------------------------------
@@ -289,7 +291,10 @@ class ForwardedRequest:
 
     @property
     def is_open_ended(self) -> bool:
-        return self._exchange.target.find(b"wait=") >= 0
+        target = self._exchange.target
+        if target.startswith(b"/v3"):
+            return target.endswith(_WAITING_V3_CALLS)
+        return target.find(b"wait=") >= 0
 
     def resume(self) -> None:
         """Resume reading from the member, now that the client has caught up."""

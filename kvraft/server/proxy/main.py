@@ -205,8 +205,9 @@ class ProxyServer(Server):
             _main_log.warning("proxy: %s", warning)
 
     def _create_port(self, proxy_context: ProxyContext) -> Port:
-        proxy = ReverseProxy(proxy_context, readonly=self._settings.proxy == "readonly")
-        return Port(
+        readonly, enable_v3 = self._settings.proxy == "readonly", self._settings.enable_v3
+        proxy = ReverseProxy(proxy_context, readonly=readonly, enable_v3=enable_v3)
+        port = Port(
             asyncio.get_running_loop(),
             build_guards(self._settings),
             proxy.serve,
@@ -214,6 +215,11 @@ class ProxyServer(Server):
             max_connections=max(1, connection_cap() // 2),  # each may need one to a member
             max_body_bytes=MAX_BODY_BYTES,
         )
+        if enable_v3:
+            from kvraft.server.proxy.relay import Relay  # it loads HTTP/2
+
+            port.new_relay = partial(Relay, context=proxy_context, readonly=readonly)
+        return port
 
     # --- members -----------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from typing import Final
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program import logs
 from kvraft.server.http.exchange import Exchange
+from kvraft.server.http.response import V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import Router, respond_plain_text
 from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext, is_forwarding_loop
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
@@ -30,6 +31,7 @@ class ReverseProxy:
         context: ProxyContext,
         *,
         readonly: bool,
+        enable_v3: bool = False,
         request_factory: Callable[
             [ProxyContext, Exchange, list[str]], ForwardedRequest
         ] = ForwardedRequest,
@@ -38,13 +40,18 @@ class ReverseProxy:
         self._context = context
         self._request_factory = request_factory
         self._readonly = readonly
+        self._v3_prefixes = V3_PREFIXES if enable_v3 else ()
         self._router: Router[Exchange] = Router()
         self._router.add(CONFIG_PATH, (b"GET",), self._show_endpoints)
         self._router.add(METRICS_PATH, (), self._show_metrics)
         self._router.add(b"/", (), self.forward)
 
     def serve(self, exchange: Exchange) -> None:
-        if self._readonly and exchange.method != b"GET":
+        if self._readonly and exchange.target.startswith(self._v3_prefixes):
+            # Only the body tells a read from a write, and only a member decodes it.
+            exchange.target = V3_READ_ONLY_PREFIX + exchange.target.split(b"/", 2)[2]
+            self._forward(exchange)
+        elif self._readonly and exchange.method != b"GET":
             exchange.cors = b""  # etcd rejects the method before it adds CORS headers
             exchange.respond(501, b"", b"")
         else:
@@ -52,10 +59,13 @@ class ReverseProxy:
 
     def forward(self, exchange: Exchange) -> None:
         """Forward a request to a member, or reject it."""
-        context = self._context
         if self._readonly and exchange.method != b"GET":
             self.serve(exchange)
-            return
+        else:
+            self._forward(exchange)
+
+    def _forward(self, exchange: Exchange) -> None:
+        context = self._context
         if not exchange.client[0]:
             exchange.client = _client_address(exchange)
         endpoints = context.director.available()
