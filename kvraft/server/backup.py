@@ -44,7 +44,13 @@ class OnlineBackup:
     """A frozen copy of a running member's store; implements `api.service.Backup`."""
 
     def __init__(
-        self, identity: Identity, replica: Replica, unix_s: int, *, passwords: bool = True
+        self,
+        identity: Identity,
+        replica: Replica,
+        unix_s: int,
+        *,
+        passwords: bool = True,
+        v3_users: bool = True,
     ) -> None:
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, replica.core.membership)
         self.etcd_index = replica.store.index
@@ -55,6 +61,8 @@ class OnlineBackup:
         self._view = replica.store.snapshot()
         if not passwords:
             self._view.edit_records(without_passwords)
+        if not v3_users:
+            self._view.omit_v3_users()
 
     def parts(self) -> Iterator[Callable[[], bytes]]:
         encoder = BackupEncoder(self._info)

@@ -318,11 +318,13 @@ class Member:
         self._replica.read_barrier(done)
         self._driver.wake()
 
-    def begin_backup(self, *, passwords: bool = True) -> OnlineBackup:
+    def begin_backup(self, *, passwords: bool = True, v3_users: bool = True) -> OnlineBackup:
         from kvraft.server.backup import OnlineBackup  # backups are rare
 
         identity = Identity(self.member_id, self.cluster_id)
-        backup = OnlineBackup(identity, self._replica, int(time.time()), passwords=passwords)
+        backup = OnlineBackup(
+            identity, self._replica, int(time.time()), passwords=passwords, v3_users=v3_users
+        )
         _log.info("sending a backup at index %d", backup.raft_index)
         return backup
 

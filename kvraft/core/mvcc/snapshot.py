@@ -60,6 +60,10 @@ class MvccView:
         ]
         keyspace.pin(self._compacted)
 
+    def omit_users(self) -> None:
+        """Only while auth is disabled, and before the first section is read."""
+        self._tables = [table for table in self._tables if table[0] != USERS]
+
     def sections(self) -> Iterator[list[Any] | None]:
         """Yield the sections, and None after a slice of work that has not filled one."""
         assert self._keyspace is not None, "the view is closed"

@@ -129,6 +129,10 @@ class SnapshotView(FrozenTree):
         """Replace the server's own records in the snapshot, before the first chunk is read."""
         self._records = list(edit(dict(self._records)).items())
 
+    def omit_v3_users(self) -> None:
+        if self._v3 is not None:
+            self._v3.omit_users()
+
     def chunks(self, max_nodes: int) -> Iterator[bytes]:
         """Yield the snapshot in chunks of at most `max_nodes` nodes, then close the view."""
         try:

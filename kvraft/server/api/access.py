@@ -322,24 +322,37 @@ class AccessControl:
             exchange.auth_records = SWITCH_BIT
             run()
 
-    def require_v3_root(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
-        """Like `require_root`, for the users of the v3 API; the member must have caught up."""
+    def require_v3_root(self, exchange: MemberConnection, run: Callable[[bool], None]) -> None:
+        """Like `require_root`, for the users of the v3 API; the member must have caught up.
+
+        While v3 auth is off, every client passes; `run` is told whether it may see the v3 users.
+        """
         v3 = self._service.store.v3
-        if v3 is None or not v3.auth.is_enabled:
-            run()
+        if v3 is None or not v3.auth.users:
+            run(True)
             return
 
         def reject() -> None:
-            exchange.respond_message(401, V3_ROOT_REQUIRED)
+            if self.is_v3_protected():
+                exchange.respond_message(401, V3_ROOT_REQUIRED)
+            else:
+                run(False)
 
         def authorize(user: User) -> None:
-            (run if ROOT in (user.roles or ()) else reject)()
+            if ROOT in (user.roles or ()):
+                run(True)
+            else:
+                reject()
 
         if header := authorization(exchange):
             rejections = _Rejections(reject, lambda: exchange.respond_message(503, BUSY))
             self._authenticate(exchange, header, authorize, rejections, self._v3_user)
         else:
             reject()
+
+    def is_v3_protected(self) -> bool:
+        v3 = self._service.store.v3
+        return v3 is not None and v3.auth.is_enabled
 
     def _v3_user(self, name: str) -> User | None:
         v3 = self._service.store.v3

@@ -6,8 +6,8 @@ marks the backup as complete, so the client notices a truncated response.
 
 With `quorum` it has every write that any member acknowledged before the request; without, what this
 member has applied, which also works without a leader. While auth is off any client may take one,
-but only root gets the password hashes: otherwise they are left out, and a header says so. The file
-format is behind `service.Backup`.
+but only root gets the password hashes: otherwise they are left out, and a header says so. The same
+holds for the users of the v3 API. The file format is behind `service.Backup`.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ MAX_BACKUPS: Final = 2  # concurrent: each holds a view, and so the old values o
 PATH: Final = b"/v2/admin/backup"
 _BUSY: Final = f"{MAX_BACKUPS} backups are already in progress; try again later"
 _WITHOUT_PASSWORDS: Final = b"X-Kvraft-Left-Out: passwords\r\n"
+_WITHOUT_V3_USERS: Final = b"X-Kvraft-Left-Out-V3: users\r\n"
 _BINARY: Final = b"Content-Type: application/octet-stream\r\n"
 
 
@@ -135,22 +136,29 @@ class BackupRoute:
     def _authorize_v3(self, exchange: MemberConnection) -> None:
         """A backup has both key spaces, so the root of one API must not suffice."""
         access = exchange.member.access
-        access.require_v3_root(exchange, lambda: self._authorize_password_hashes(exchange))
+        access.require_v3_root(
+            exchange, lambda v3_users: self._authorize_password_hashes(exchange, v3_users)
+        )
 
-    def _authorize_password_hashes(self, exchange: MemberConnection) -> None:
+    def _authorize_password_hashes(self, exchange: MemberConnection, v3_users: bool) -> None:
         """Start the backup; password hashes, if there are any, are included only for root."""
         if any(name.startswith(USERS) for name in self._service.store.records()):
             access = exchange.member.access
-            access.identify_root(exchange, lambda is_root: self._start_backup(exchange, is_root))
+            access.identify_root(
+                exchange, lambda is_root: self._start_backup(exchange, is_root, v3_users)
+            )
         else:
-            self._start_backup(exchange, True)
+            self._start_backup(exchange, True, v3_users)
 
-    def _start_backup(self, exchange: MemberConnection, passwords: bool) -> None:
+    def _start_backup(self, exchange: MemberConnection, passwords: bool, v3_users: bool) -> None:
+        if not v3_users and exchange.member.access.is_v3_protected():
+            self._authorize_v3(exchange)  # auth was enabled while a password was being checked
+            return
         if self._running >= MAX_BACKUPS:
             self._reject(exchange, _BUSY)
             return
         try:
-            backup = self._service.begin_backup(passwords=passwords)
+            backup = self._service.begin_backup(passwords=passwords, v3_users=v3_users)
         except MachineNotSaved as error:
             self._reject(exchange, str(error))
             return
@@ -168,6 +176,8 @@ class BackupRoute:
         )
         if not passwords:
             headers += _WITHOUT_PASSWORDS
+        if not v3_users:
+            headers += _WITHOUT_V3_USERS
         exchange.respond_with_stream(
             headers, BackupResponse(exchange, backup, self._loop, self._on_backup_end)
         )

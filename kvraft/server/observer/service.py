@@ -147,7 +147,7 @@ class ObserverService:
     def observer_stats(self) -> dict[str, object]:
         return {}
 
-    def begin_backup(self, *, passwords: bool = True) -> NoReturn:
+    def begin_backup(self, *, passwords: bool = True, v3_users: bool = True) -> NoReturn:
         raise NotImplementedError
 
     # --- diagnostics ---------------------------------------------------------------------

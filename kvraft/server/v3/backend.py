@@ -139,7 +139,7 @@ class Backend:
         """Return a token unless it has expired, and renew it if less than this share of its TTL
         is left. Renewals go through the log, so that a token is valid on all members.
         """
-        record = self.store.auth.tokens.get(_digest(token))
+        record = self.store.auth.tokens.get(self._digest(token))
         left_ns = 0 if record is None else record.deadline_ns - self.member.now_ns()
         if record is None or left_ns <= 0:
             return None
@@ -155,7 +155,12 @@ class Backend:
 
     def _token_command(self, token: bytes, caller: Caller, *, is_new: bool) -> Command:
         lifetime_ns = int(self.config.token_ttl_s * (1 + TOKEN_SLACK) * 1e9)
-        return self.command(caller)._replace(token=TokenUse(_digest(token), lifetime_ns, is_new))
+        use = TokenUse(self._digest(token), lifetime_ns, is_new)
+        return self.command(caller)._replace(token=use)
+
+    def _digest(self, token: bytes) -> bytes:
+        """Includes the cluster ID, so that no cluster created from a backup accepts its tokens."""
+        return sha256(b"%x %b" % (self.member.cluster_id, token)).digest()[:16]
 
     async def authorize(self, caller: Caller, require: Callable[[Rights], None]) -> None:
         """Check a request that needs no quorum; a denial is checked again once up to date."""
@@ -258,10 +263,6 @@ def response_of(outcome: Any) -> Any:
         # A new one: the traceback of this one would refer to the frames that refer to it.
         raise RpcError(response.code, response.message)
     return response
-
-
-def _digest(token: bytes) -> bytes:
-    return sha256(token).digest()[:16]
 
 
 def complete(future: asyncio.Future[Any], outcome: Any) -> None:

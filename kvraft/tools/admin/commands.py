@@ -302,8 +302,8 @@ def _backup_online(
         )
         return _fail("\n".join([str(error), *hints]))
     report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
-    if left_out:
-        report(f"omitted the users' {left_out} and the user root; use --user root to include them")
+    for omission in left_out:
+        report(f"omitted {omission}; use --user root to include them")
     return 0
 
 

@@ -34,6 +34,10 @@ BACKUP_READ_TIMEOUT_S: Final = 60  # a member that is unresponsive for this long
 Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""
 
+_OMISSIONS: Final = (  # response headers, and what they say is missing
+    (b"x-kvraft-left-out", "the users' passwords and the user root"),
+    (b"x-kvraft-left-out-v3", "the v3 users"),
+)
 NO_QUORUM: Final = "no quorum"
 
 
@@ -60,7 +64,7 @@ class BackupSource(NamedTuple):
 
 def download(
     source: BackupSource, output: OutputFile, progress: Progress
-) -> tuple[BackupInfo, str]:
+) -> tuple[BackupInfo, list[str]]:
     """Copy a backup from the first member that sends one; also returns what the member left out.
 
     Raises DownloadFailed, OutputError, or Corrupt or ForeignData if the response is not a backup.
@@ -79,8 +83,8 @@ def download(
             if written:  # a second backup would be appended to the beginning of the first
                 break
         else:
-            left_out = header_value(connection.response.fields, b"x-kvraft-left-out") or b""
-            return state.info, left_out.decode("latin-1")
+            fields = connection.response.fields
+            return state.info, [text for name, text in _OMISSIONS if header_value(fields, name)]
     raise DownloadFailed("; ".join(reasons))
 
 

@@ -99,7 +99,7 @@ def restore(
     try:
         chunks = _replace_members(state, cluster)
         if verified.v3 is not None:
-            verified.v3.auth.tokens.clear()  # some may have been revoked since the backup
+            verified.v3.auth.tokens.clear()  # they are valid only in the original cluster
             chunks = with_v3(chunks, verified.v3)
         storage = Storage.create(
             files,

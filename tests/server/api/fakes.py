@@ -169,7 +169,7 @@ class FakeService:
     def observer_stats(self) -> dict[str, object]:
         return {"observers": [], "more": 0}
 
-    def begin_backup(self, *, passwords: bool = True) -> FakeBackup:
+    def begin_backup(self, *, passwords: bool = True, v3_users: bool = True) -> FakeBackup:
         self.backup_passwords = passwords
         self.backups.append(FakeBackup(self.store.index, self.backup_parts))
         return self.backups[-1]

@@ -7,15 +7,16 @@ import io
 import pytest
 
 from kvraft.core.mvcc import messages as mvcc
-from kvraft.core.mvcc.auth import Token, User
-from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import finish
 from kvraft.core.storage import PosixFiles, datadir_status
 from kvraft.server.v3.messages import HashKvRequest
 from kvraft.tools.admin import commands
-from tests.server.v3.services import serving
+from tests.server.v3.services import EMPTY, failure, serving
+from tests.server.v3.test_auth import READ, login, protect
 from tests.tools.admin.test_commands import store_of
 
+ROOT = ("--user", "root:secret")
 BUMP = ("--bump-revision", "1000", "--mark-compacted")
 
 
@@ -23,6 +24,17 @@ def run(name, *words):
     with contextlib.redirect_stdout(io.TextIOWrapper(io.BytesIO())) as out:
         assert commands.COMMANDS[name]([*map(str, words)]) == 0
     return out.buffer.getvalue().decode()
+
+
+def back_up(client, file, *words):
+    return asyncio.to_thread(run, "backup", "--endpoint", client.member.url, "--out", file, *words)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def quick_hashes():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("kvraft.server.api.password.BCRYPT_COST", 4)
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -38,13 +50,10 @@ def saved(tmp_path_factory):
             await client.delete(b"b")
             await client.compact(3)
             await client.call("Maintenance/Alarm", mvcc.AlarmRequest(mvcc.ALARM_ACTIVATE, 1, 1))
-            auth = client.member.replica.store.v3.auth
-            auth.revision += 1
-            auth.put_user(User("app", "", 2, ()))
-            auth.tokens[b"t"] = Token(b"t", 1 << 62, mvcc.Caller("app", 2))
-            words = ("--endpoint", client.member.url, "--out", directory / "backup")
-            await asyncio.to_thread(run, "backup", *words)
-            return (await client.call("Maintenance/HashKV", HashKvRequest())).checksum
+            checksum = (await client.call("Maintenance/HashKV", HashKvRequest())).checksum
+            await protect(client)
+            await back_up(client, directory / "backup", *ROOT)
+            return checksum
 
     return directory / "backup", asyncio.run(save())
 
@@ -55,8 +64,31 @@ def test_a_restore_keeps_everything_but_the_tokens(saved, tmp_path):
     for path in (file, tmp_path / "a"):
         summary = " ".join(run("verify", path).split())
         assert f"v3 keys 1, revision 5 v3 leases 1 v3 hash {checksum}, compacted at 3" in summary
-        assert "alarm NOSPACE v3 auth disabled, 1 users, 0 roles" in summary
+        assert "alarm NOSPACE v3 auth enabled, 2 users, 1 roles" in summary
     assert not store_of(tmp_path / "a").v3.auth.tokens
+
+
+@pytest.mark.asyncio
+async def test_a_token_is_bound_to_its_cluster_id(tmp_path, monkeypatch):
+    """A copy of a data directory has the tokens in its log, under a new cluster ID."""
+    async with serving(tmp_path) as (client,):
+        await protect(client)
+        token = await login(client, "app")
+        await client.call("KV/Range", READ, token=token)
+        monkeypatch.setattr(client.member.member, "cluster_id", 1)
+        code, _ = await failure(client.call("KV/Range", READ, token=token))
+        assert code == Code.UNAUTHENTICATED
+
+
+@pytest.mark.asyncio
+async def test_only_root_gets_the_users_while_auth_is_disabled(tmp_path):
+    file = tmp_path / "backup"
+    async with serving(tmp_path) as (client,):
+        root, _ = await protect(client)
+        await client.call("Auth/AuthDisable", EMPTY, token=root)
+        for words, users in (((), 0), (("--user", "app:secret"), 0), (ROOT, 2)):
+            assert ("omitted the v3 users" in await back_up(client, file, *words)) == (not users)
+            assert f"disabled, {users} users, 1 roles" in run("verify", file)
 
 
 def test_a_bumped_revision_is_compacted_and_part_of_the_cluster_id(saved, tmp_path):
