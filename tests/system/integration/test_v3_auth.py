@@ -46,7 +46,7 @@ def test_the_common_name_is_the_user_and_an_open_v2_api_is_reported(new_cluster,
     expected = {"root": None, "app": denied, "stranger": denied, None: errors.USER_EMPTY}
     assert {name: put_as(name) for name in expected} == expected
 
-    member.stop()
+    member.kill()
     assert WARNING in run_member(member, "--check").stdout
     earlier = log_of(member).count(WARNING)
     member.start()
