@@ -270,7 +270,9 @@ class AsyncCluster:
         await self._admit_observers()
         name = f"o{len(self._observers) + 1}"
         (url,) = self._reserved_ports.reserve([port])
-        observer = Observer(name, url, self._ui, partial(self._reachable_members, name))
+        observer = Observer(
+            name, url, self._ui, self._enable_v3, partial(self._reachable_members, name)
+        )
         await observer.start()
         self._observers[name] = observer
         await self.wait_observers()

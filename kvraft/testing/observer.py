@@ -26,14 +26,19 @@ class Observer:
     """One observer, with the part of the interface of `Node` that `AsyncCluster` uses."""
 
     def __init__(
-        self, name: str, client_url: str, ui: str, reachable_members: ReachableMembers
+        self,
+        name: str,
+        client_url: str,
+        ui: str,
+        enable_v3: bool,
+        reachable_members: ReachableMembers,
     ) -> None:
         self.name = name
         self.client_url = client_url
         self.failed: BaseException | None = None
         """The fatal error that stopped the observer, if any."""
         self.paused = False
-        self._settings = _settings(name, client_url, ui)
+        self._settings = _settings(name, client_url, ui)._replace(enable_v3=enable_v3)
         self._reachable_members = reachable_members
         self._server: ObserverServer | None = None
 

@@ -296,8 +296,6 @@ def _v3_config(flags: FlagSet) -> V3Config:
             text = f"--{name} has no effect without --enable-v3"
             flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
         return default
-    if flags.text("proxy") != "off":
-        raise _flag_error("a proxy or observer cannot serve the v3 API; remove --enable-v3.")
     config = V3Config(
         quota_bytes=min(flags.number("quota-backend-bytes"), (1 << 63) - 1) or default.quota_bytes,
         max_request_bytes=flags.number("max-request-bytes") or default.max_request_bytes,

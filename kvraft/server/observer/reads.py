@@ -25,6 +25,9 @@ class SourceReads:
         self._waiting: dict[ReadDone, None] = {}
         self._round: dict[ReadDone, None] | None = None  # while a request is in flight
 
+    def __len__(self) -> int:
+        return len(self._waiting) + len(self._round or ())
+
     def add(self, done: ReadDone) -> None:
         """Call `done` once everything committed before now is applied here."""
         self._waiting[done] = None

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import HealthChecker
+    from kvraft.server.v3.api import V3Api
 
 _log = logs.logger("observer")
 
@@ -54,6 +55,7 @@ class ObserverServer(ProxyServer):
     follower: SourceFollower
     _follower_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
+    _v3: V3Api | None = None
     _reclaim_task: asyncio.Task[None] | None = None
 
     def __init__(
@@ -118,13 +120,21 @@ class ObserverServer(ProxyServer):
         self._start_following()
         metrics = ObserverMetrics(state, follower)
         service = ObserverService(state, follower, metrics)
+        settings, proxy_context = self._settings, proxy_context._replace(metrics=metrics)
         upstream = ObserverUpstream(
-            state, follower, proxy_context._replace(metrics=metrics), self._settings.max_behind_s
+            state, follower, proxy_context, settings.max_behind_s, enable_v3=settings.enable_v3
         )
         loop = asyncio.get_running_loop()
         port = ClientPort(service, loop, build_guards(self._settings), upstream)
         port.max_body_bytes = MAX_BODY_BYTES
         state.once_applied(1, port.refresh_headers)  # the first read needs the cluster id
+        if settings.enable_v3:
+            from kvraft.server.observer.v3 import ObserverV3
+
+            self._v3 = ObserverV3(
+                state, follower, upstream, proxy_context, port, settings.v3, self._on_fatal
+            ).api
+            self._v3.start()
         return port
 
     def _start_following(self) -> None:
@@ -213,9 +223,11 @@ class ObserverServer(ProxyServer):
             connection.abort()
 
     async def stop(self) -> None:
+        await super().stop()  # first: draining writes wait until they are applied here
         await self._stop_following()
         if self._follower_task is not None:
             self._peers.feeds.close()
         if self._reclaim_task is not None:
             self._reclaim_task.cancel()
-        await super().stop()
+        if self._v3 is not None:
+            await self._v3.stop()

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.lib.http.message import ConnectError, ConnectionLost
+from kvraft.server.http.response import V3_PREFIXES
 from kvraft.server.proxy.forwarder import SAFE_METHODS, ForwardedRequest
 from kvraft.server.proxy.main import get
 from kvraft.server.proxy.reverse import CONFIG_PATH, ReverseProxy
@@ -45,9 +46,12 @@ class ObserverUpstream:
         follower: SourceFollower,
         context: ProxyContext,
         max_behind_s: int,
+        *,
+        enable_v3: bool = False,
     ) -> None:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
         self._state = state
+        self._local_prefixes = V3_PREFIXES if enable_v3 else ()
         self._max_behind_s = max_behind_s or math.inf
         self._proxy = ReverseProxy(
             context,
@@ -62,7 +66,7 @@ class ObserverUpstream:
 
     def try_forward(self, exchange: Exchange) -> bool:
         path = exchange.path
-        if path in _LOCAL_PATHS:
+        if path in _LOCAL_PATHS or path.startswith(self._local_prefixes):
             return False
         if path == CONFIG_PATH:
             self._proxy.serve(exchange)
@@ -76,10 +80,12 @@ class ObserverUpstream:
         """Respond with 503 to a read if the copy is too stale. Returns whether it did."""
         if self.is_current() or not _is_read(exchange):
             return False
-        behind_s = self._state.staleness_s()
-        text = f"this observer is {behind_s:.0f} s behind the cluster, which exceeds --max-behind"
-        exchange.respond_message(503, text)
+        exchange.respond_message(503, self.describe_staleness())
         return True
+
+    def describe_staleness(self) -> str:
+        behind_s = self._state.staleness_s()
+        return f"this observer is {behind_s:.0f} s behind the cluster, which exceeds --max-behind"
 
     def is_current(self) -> bool:
         return self._state.staleness_s() <= self._max_behind_s

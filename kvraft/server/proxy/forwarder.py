@@ -120,6 +120,18 @@ class ProxyContext(NamedTuple):
     name: bytes  # of this proxy, in Via headers
 
 
+def record_failure(
+    context: ProxyContext, method: bytes, endpoint: str, error: ConnectError | ConnectionLost
+) -> None:
+    """Count a failed attempt, and prefer other endpoints for a while."""
+    context.metrics.record_dropped(method, FAILED_SENDING)
+    _log.info("failed to direct request to %s: %s", endpoint, error)
+    if isinstance(error, ReadTimeout):
+        context.health.mark_unresponsive(endpoint)
+    elif context.director.mark_failed(endpoint):
+        _log.info("marked endpoint %s unavailable", endpoint)
+
+
 class ForwardedRequest:
     """One request: the `Stream` of its client, and the `ResponseHandler` of its endpoint."""
 
@@ -255,7 +267,7 @@ class ForwardedRequest:
             exchange.abort_response()
             return
         endpoint = self._endpoints[self._attempts - 1]
-        self._record_failure(endpoint, error)
+        record_failure(self._context, exchange.method, endpoint, error)
         executed = isinstance(error, ConnectionLost) and exchange.method not in SAFE_METHODS
         if not executed and self._attempts < len(self._endpoints):
             self._try_next_endpoint()
@@ -265,15 +277,6 @@ class ForwardedRequest:
         text = f"unable to get response from {self._attempts} endpoint(s){remark}"
         _log.info("%s", text)
         exchange.respond_message(502, f"proxy: {text}")
-
-    def _record_failure(self, endpoint: str, error: ConnectError | ConnectionLost) -> None:
-        context = self._context
-        context.metrics.record_dropped(self._exchange.method, FAILED_SENDING)
-        _log.info("failed to direct request to %s: %s", endpoint, error)
-        if isinstance(error, ReadTimeout):
-            context.health.mark_unresponsive(endpoint)
-        elif context.director.mark_failed(endpoint):
-            _log.info("marked endpoint %s unavailable", endpoint)
 
     def _on_timeout(self) -> None:
         """Fail the current attempt, because the member has failed its health probes."""

@@ -1,4 +1,4 @@
-"""etcd's v3 API on a member's client port, over gRPC and the JSON gateway.
+"""etcd's v3 API on a member's or an observer's client port, over gRPC and the JSON gateway.
 
 Start with `api`, which lists the methods and attaches them to the port. A `call` runs one method;
 `grpc` and `gateway` are its two transports. The methods are in `kv` (keys and leases), `watch`,

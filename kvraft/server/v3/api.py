@@ -1,4 +1,4 @@
-"""The methods of the v3 API, and their place on a member's client port."""
+"""The methods of the v3 API, and their place on the client port."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
-from kvraft.server.http.response import JSON, PLAIN_ERROR
+from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import NOT_FOUND, reject_method
 from kvraft.server.v3 import messages
 from kvraft.server.v3.auth import AuthService
-from kvraft.server.v3.backend import Backend
+from kvraft.server.v3.backend import Backend, Host, Upstream
 from kvraft.server.v3.call import Method
 from kvraft.server.v3.concurrency import ConcurrencyService
 from kvraft.server.v3.gateway import GatewayCall
@@ -29,6 +29,7 @@ from kvraft.server.v3.maintenance import (
     Upkeep,
 )
 from kvraft.server.v3.metrics import MethodMetrics, V3Metrics
+from kvraft.server.v3.read_only import reject_writes
 from kvraft.server.v3.watch import WatchService
 
 if TYPE_CHECKING:
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from kvraft.server.api.client_port import ClientPort
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.http.exchange import Exchange
-    from kvraft.server.member import Member
 
 UPKEEP_INTERVAL_S: Final = 1.0  # as the port's own sweep of connections
 
@@ -62,12 +62,17 @@ _Row = tuple[str, str, Method]
 
 
 class V3Api:
-    """The v3 API of one member, from its start to its stop."""
+    """The v3 API of one member or observer, from its start to its stop."""
 
     def __init__(
-        self, member: Member, replica: Replica, port: ClientPort, config: V3Config
+        self,
+        member: Host,
+        replica: Replica,
+        port: ClientPort,
+        config: V3Config,
+        upstream: Upstream | None = None,
     ) -> None:
-        self.backend = backend = Backend(member, replica, port, config)
+        self.backend = backend = Backend(member, replica, port, config, upstream)
         self._watches = WatchService(backend)
         self._upkeep = Upkeep(backend)
         self._gateway_calls: set[GatewayCall] = set()
@@ -82,15 +87,15 @@ class V3Api:
         counters = {name: MethodMetrics() for name, _, _ in rows}
         rows = [(name, paths, each._replace(metrics=counters[name])) for name, paths, each in rows]
         port.metrics.v3 = V3Metrics(counters, self._watches.counts, config.quota_bytes)
-        by_grpc_path = {f"/{name}".encode(): method for name, _, method in rows}
-        self._by_gateway_path = {
-            path.encode(): method for _, paths, method in rows for path in paths.split()
-        }
-        port.open_call = partial(open_call, backend, by_grpc_path)
+        if upstream is not None:
+            rows = [(name, paths, upstream.adapt(name, paths, each)) for name, paths, each in rows]
+        read_only = [(name, paths, reject_writes(name, each)) for name, paths, each in rows]
+        port.open_call = partial(open_call, backend, _by_grpc_path(read_only), _by_grpc_path(rows))
         port.max_call_bytes = backend.max_message_bytes
         port.router.add(b"/version", (b"GET",), _serve_version)
-        for prefix in (b"/v3/", b"/v3beta/"):
-            port.router.add(prefix, (), self._serve_gateway)
+        for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX):
+            methods = _by_gateway_path(rows if prefix in V3_PREFIXES else read_only)
+            port.router.add(prefix, (), partial(self._serve_gateway, methods))
         replica.on_v3_change = self._watches.on_change
 
     def start(self) -> None:
@@ -115,8 +120,8 @@ class V3Api:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.backend.member.fail(error)
 
-    def _serve_gateway(self, exchange: Exchange) -> None:
-        method = self._by_gateway_path.get(exchange.path.split(b"/", 2)[2])
+    def _serve_gateway(self, methods: dict[bytes, Method], exchange: Exchange) -> None:
+        method = methods.get(exchange.path.split(b"/", 2)[2])
         if method is None:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
         elif exchange.method != b"POST":
@@ -150,9 +155,17 @@ class V3Api:
                     has_warned = True
                     _log.warning("%s", error.message.removeprefix("kvraft: "))
         _log.info("enabled capabilities for version 3.5")  # etcd's line, which tools wait for
-        while True:
+        while self.backend.upstream is None:
             await self._upkeep.run_once()
             await asyncio.sleep(UPKEEP_INTERVAL_S)
+
+
+def _by_grpc_path(rows: list[_Row]) -> dict[bytes, Method]:
+    return {f"/{name}".encode(): method for name, _, method in rows}
+
+
+def _by_gateway_path(rows: list[_Row]) -> dict[bytes, Method]:
+    return {path.encode(): method for _, paths, method in rows for path in paths.split()}
 
 
 def _serve_version(exchange: Exchange) -> None:

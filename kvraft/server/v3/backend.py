@@ -1,4 +1,4 @@
-"""What the methods of the v3 API need from a member, as coroutines.
+"""What the methods of the v3 API need from a member or an observer, as coroutines.
 
 All of them raise RpcError. Long work runs through `run`, within the port's budget per event loop
 iteration.
@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from kvraft.core.ids import format_id
 from kvraft.core.mvcc import errors
@@ -30,16 +30,17 @@ from kvraft.core.mvcc.messages import (
 )
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.replica import replica as causes
-from kvraft.core.replica.outcomes import Unavailable
+from kvraft.core.replica.outcomes import MemberInfo, Unavailable
 from kvraft.lib import protobuf
 from kvraft.server.http.scheduling import TURN_BYTES
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
+    from kvraft.core.replica.proposals import CommandDone
+    from kvraft.core.replica.reads import Barrier
     from kvraft.core.replica.replica import Replica
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.http.port import Port
-    from kvraft.server.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # a message may exceed a write's limit by it, as in etcd
 MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a full transaction has about 2,500
@@ -56,11 +57,51 @@ _UNKNOWN_TOKEN: Final = Caller("", -1)
 T = TypeVar("T")
 
 
-class Backend:
-    """One member, seen from the v3 API."""
+class Host(Protocol):
+    """The part of `Member` that the API uses. An observer forwards what needs the last three."""
 
-    def __init__(self, member: Member, replica: Replica, port: Port, config: V3Config) -> None:
+    @property
+    def cluster_id(self) -> int: ...
+    @property
+    def member_id(self) -> int: ...
+    def accepting(self) -> bool: ...
+    def now_ns(self) -> int: ...
+    def fail(self, error: BaseException) -> None: ...
+    def read_barrier(self, done: Barrier) -> None: ...
+    def members(self) -> list[MemberInfo]: ...
+    def submit_v3(self, command: bytes, done: CommandDone, *, timed: bool) -> None: ...
+    async def transfer_leadership(self, to: int = 0) -> None: ...
+
+
+class Upstream(Protocol):
+    """The members behind an observer."""
+
+    def has_leader(self) -> bool:
+        """Whether a leader has recently confirmed the copy."""
+
+    def rejection(self) -> RpcError | None:
+        """Return the error that ends all calls, if the copy must not be used."""
+
+    def adapt(self, name: str, paths: str, method: Any) -> Any:
+        """Return a `Method` that forwards the calls that are not served here; see `api._Row`."""
+
+    async def renew_token(self, token: bytes) -> None:
+        """Have a member renew a token."""
+
+
+class Backend:
+    """One member, or an observer if `upstream` is given, seen from the v3 API."""
+
+    def __init__(
+        self,
+        member: Host,
+        replica: Replica,
+        port: Port,
+        config: V3Config,
+        upstream: Upstream | None,
+    ) -> None:
         self.member = member
+        self.upstream = upstream
         self.replica = replica
         self.port = port
         self.config = config
@@ -92,6 +133,13 @@ class Backend:
     def is_started(self) -> bool:
         """True if v3 is enabled, and this member has caught up after its start."""
         return self.replica.store.v3 is not None and self.member.accepting()
+
+    def has_leader(self) -> bool:
+        upstream = self.upstream
+        return self.replica.core.leader != 0 if upstream is None else upstream.has_leader()
+
+    def rejection(self) -> RpcError | None:
+        return None if self.upstream is None else self.upstream.rejection()
 
     async def wait_until_started(self) -> None:
         loop = self.port.loop
@@ -145,7 +193,11 @@ class Backend:
             return None
         if left_ns < share * self.config.token_ttl_s * 1e9 and token not in self._renewing:
             with suppress(RpcError):  # its user has changed, so the call fails anyway
-                renewal = self.submit(self._token_command(token, record.caller, is_new=False))
+                if self.upstream is None:
+                    renewal = self.submit(self._token_command(token, record.caller, is_new=False))
+                else:
+                    self.store.rights(record.caller)
+                    renewal = self.port.loop.create_task(self.upstream.renew_token(token))
                 renewal.add_done_callback(lambda _: self._renewing.remove(token))
                 self._renewing.add(token)
         return record
@@ -175,7 +227,7 @@ class Backend:
 
     async def catch_up(self) -> None:
         """Apply what has been committed, unless there is no leader to confirm it."""
-        if self.replica.core.leader:
+        if self.has_leader():
             await self.read_barrier()
 
     # --- the log ---------------------------------------------------------------------------

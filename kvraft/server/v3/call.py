@@ -67,6 +67,7 @@ class Call:
         self.method = method
         self.token = token[7:] if token.startswith(b"Bearer ") else token
         self.caller = ANONYMOUS
+        self.is_binary = True  # responses are gRPC messages, not JSON
         self.input_ended = False
         self.has_ended = False
         self._requires_leader = has_leader == b"true"
@@ -113,7 +114,9 @@ class Call:
         backend = self.backend
         if backend.call_count >= MAX_CALLS:
             self.end(RpcError(*errors.TOO_MANY_REQUESTS))
-        elif self._requires_leader and not backend.replica.core.leader and backend.is_started():
+        elif (rejection := backend.rejection()) is not None:
+            self.end(rejection)
+        elif self._requires_leader and not backend.has_leader() and backend.is_started():
             self.end(RpcError(*errors.NO_LEADER))
         else:
             backend.call_count += 1
@@ -155,7 +158,7 @@ class Call:
 
     def shut_down(self) -> None:
         if self.method.is_streaming or self.method.may_block:
-            self.end(RpcError(*errors.STOPPED))
+            self.end(self.backend.rejection() or RpcError(*errors.STOPPED))
 
     def check_deadline(self, now_s: float) -> None:
         """gRPC clients cancel a call at its deadline, so the server spares each call a timer."""
@@ -164,7 +167,9 @@ class Call:
         timeout = _TIMEOUT.fullmatch(self._timeout)
         if timeout and now_s - self._began_s > int(timeout[1]) * _UNITS_S[timeout[2]]:
             self.end(RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded"))
-        elif not self._requires_leader or self.backend.replica.core.leader:
+        elif (rejection := self.backend.rejection()) is not None:
+            self.end(rejection)
+        elif not self._requires_leader or self.backend.has_leader():
             self._leader_seen_s = now_s
         elif now_s - self._leader_seen_s > LEADERLESS_ELECTIONS * self.backend.election_s:
             self.end(RpcError(*errors.NO_LEADER))
@@ -264,7 +269,10 @@ class Call:
             await self.wait()
 
     async def _send(self, result: Any) -> None:
-        pieces = await self.backend.run(self._compute_and_encode(result))
+        if type(result) is list:  # at an observer: a member has encoded it
+            pieces: list[bytes] = result
+        else:
+            pieces = await self.backend.run(self._compute_and_encode(result))
         if len(pieces) > 1 and self.backend.port.unsent_bytes > MAX_UNSENT_BYTES:
             raise RpcError(*errors.UNREAD_RESPONSES)
         self._write(pieces)

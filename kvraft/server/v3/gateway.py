@@ -1,7 +1,7 @@
 """The JSON gateway: a call as a POST over HTTP/1.x, as etcd's grpc-gateway serves it.
 
 The body holds all requests of the call. A stream's responses are one line and one chunk each, which
-some clients rely on.
+some clients rely on. Observers forward calls here in the binary encoding.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
-from kvraft.lib import protobuf_json
+from kvraft.lib import protobuf, protobuf_json
 from kvraft.server.api.access import client_address
 from kvraft.server.http.response import JSON
 from kvraft.server.v3.call import Call, Method
-from kvraft.server.v3.grpc import message_too_large
+from kvraft.server.v3.grpc import encode_message, message_too_large
 
 if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 MAX_CHUNK_BYTES: Final = 4 << 20  # a larger response is split into chunks: 2 ms of copying each
 JSON_OVERHEAD_BYTES: Final = 64 << 10  # names and punctuation, beside the base64 of a message
+
+BINARY_REQUEST: Final = b"application/x-kvraft-protobuf"  # in Content-Type: one plain message
+BINARY_RESPONSE: Final = b"application/x-kvraft-grpc"  # in Accept: length-prefixed messages
 
 _HTTP_STATUS: Final = {
     Code.INVALID_ARGUMENT: 400,
@@ -55,6 +58,8 @@ class GatewayCall(Call):
             backend, method, token.strip(), has_leader, exchange.field(b"grpc-timeout")
         )
         self.input_ended = True
+        self.is_binary = exchange.field(b"accept") == BINARY_RESPONSE
+        self._headers = b"Content-Type: %b\r\n" % BINARY_RESPONSE if self.is_binary else JSON
         self.is_open_ended = method.is_streaming or method.may_block
         self._exchange = exchange
         self._calls = calls
@@ -89,11 +94,16 @@ class GatewayCall(Call):
                 raise message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
             self.method.metrics.received_bytes += len(body)
             request = self.method.request
-            requests = protobuf_json.decode_all(request, body, 2 * self.backend.max_fields)
+            if exchange.content_type == BINARY_REQUEST:
+                requests = [protobuf.decode(request, body, self.backend.max_fields)]
+            else:
+                requests = protobuf_json.decode_all(request, body, 2 * self.backend.max_fields)
             self._requests = deque(requests or [request()])
         return self._requests.popleft() if self._requests else None
 
     def _encode(self, response: Any) -> Steps[list[bytes]]:
+        if self.is_binary:
+            return (yield from encode_message(response))
         pieces = yield from protobuf_json.encode_in_slices(response)
         if self.method.is_streaming:
             pieces[0] = b'{"result":' + pieces[0]
@@ -111,7 +121,7 @@ class GatewayCall(Call):
                 self.resume()
             else:
                 self._has_sent_headers = True
-                self._exchange.respond_with_stream(JSON, self)
+                self._exchange.respond_with_stream(self._headers, self)
 
     def _is_blocked(self) -> bool:
         return bool(self._queue) or self._exchange.paused
@@ -121,7 +131,7 @@ class GatewayCall(Call):
         if not self._has_sent_headers:
             body = b"".join(self._queue) if error is None else _error_body(error)
             self._release()
-            self._exchange.respond(status, JSON, body)
+            self._exchange.respond(status, self._headers if error is None else JSON, body)
             return
         if error is not None:
             line = _stream_error_line(error, status)

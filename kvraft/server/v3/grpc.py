@@ -9,7 +9,7 @@ from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf
 from kvraft.server.api.access import client_address
-from kvraft.server.http.http2 import GRPC_HEADERS, Stream, grpc_status
+from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
 from kvraft.server.v3.call import Call, Method
 
 if TYPE_CHECKING:
@@ -21,10 +21,16 @@ _PREFIX_BYTES: Final = 5  # a compression flag and a length
 _OK: Final = grpc_status(Code.OK, "")
 
 
-def open_call(backend: Backend, methods: Mapping[bytes, Method], stream: Stream) -> GrpcCall | None:
+def open_call(
+    backend: Backend,
+    read_only_methods: Mapping[bytes, Method],
+    methods: Mapping[bytes, Method],
+    stream: Stream,
+) -> GrpcCall | None:
     """Start the call of a new stream, or reject it."""
     path = stream.headers[b":path"]
-    method = methods.get(path)
+    is_read_only = stream.connection.preface == READ_ONLY_PREFACE
+    method = (read_only_methods if is_read_only else methods).get(path)
     if method is None:
         message = f"unknown method {path.decode(errors='replace')}"
         stream.end(GRPC_HEADERS + grpc_status(Code.UNIMPLEMENTED, message))
@@ -37,6 +43,12 @@ def open_call(backend: Backend, methods: Mapping[bytes, Method], stream: Stream)
 def message_too_large(size: int, limit: int) -> RpcError:
     message = f"grpc: received message larger than max ({size} vs. {limit})"
     return RpcError(Code.RESOURCE_EXHAUSTED, message)
+
+
+def encode_message(response: Any) -> Steps[list[bytes]]:
+    pieces = yield from protobuf.encode_in_slices(response)
+    pieces[0] = b"\0" + sum(map(len, pieces)).to_bytes(4, "big") + pieces[0]
+    return pieces
 
 
 class GrpcCall(Call):
@@ -75,6 +87,9 @@ class GrpcCall(Call):
     def _common_name(self) -> str:
         if self.token or not self.backend.config.trusts_common_name:
             return ""
+        # A relayed connection has the proxy's certificate, and an observer cannot forward a name.
+        if self._stream.connection.preface != PREFACE or self.backend.upstream is not None:
+            return ""
         certificate = self._stream.connection.transport.get_extra_info("peercert") or {}
         subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
         return str(subject.get("commonName", ""))
@@ -101,9 +116,7 @@ class GrpcCall(Call):
         return None
 
     def _encode(self, response: Any) -> Steps[list[bytes]]:
-        pieces = yield from protobuf.encode_in_slices(response)
-        pieces[0] = b"\0" + sum(map(len, pieces)).to_bytes(4, "big") + pieces[0]
-        return pieces
+        return encode_message(response)
 
     def _write(self, pieces: list[bytes]) -> None:
         if not self._has_sent_headers:

@@ -511,7 +511,6 @@ def test_v3_flags_and_their_variables(given, expected):
 @pytest.mark.parametrize(
     ("given", "message"),
     [
-        ("--proxy=on", "a proxy or observer cannot serve the v3 API"),
         ("--max-request-bytes=33554432", "--max-request-bytes must be at most 10485760"),
         ("--auto-compaction-retention=-1", 'hours, or a duration such as 30m, not "-1"'),
         ("--auto-compaction-mode=revision --auto-compaction-retention=1h", "number of revisions"),

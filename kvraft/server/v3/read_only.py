@@ -1,0 +1,42 @@
+"""Which calls change nothing: observers serve them, and read-only proxies permit only them."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from kvraft.core.mvcc import validation
+from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.messages import ALARM_GET
+from kvraft.server.v3.call import Call, Method
+
+_READS: Final = frozenset(
+    (
+        *("Range", "Watch", "LeaseTimeToLive", "LeaseLeases", "Leader", "Observe"),
+        *("Status", "HashKV", "MemberList", "Check"),
+        *("AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"),
+    )
+)
+_READ_ONLY: Final = Code.PERMISSION_DENIED, "kvraft: this proxy is read-only"
+
+
+def is_read(name: str, request: Any = None) -> bool:
+    """Whether a call of this method is a read; without a request, whether all its calls are."""
+    name = name.partition("/")[2]
+    if request is not None and name == "Txn":
+        return all(op.request_range is not None for op in validation.all_operations(request))
+    if request is not None and name == "Alarm":
+        return bool(request.action == ALARM_GET)
+    return name in _READS
+
+
+def reject_writes(name: str, method: Method) -> Method:
+    """Return the method for clients of a read-only proxy, which must still be able to log in."""
+    if is_read(name) or name.endswith("/Authenticate"):
+        return method
+
+    async def serve(request: Any, call: Call) -> Any:
+        if not is_read(name, request):
+            raise RpcError(*_READ_ONLY)
+        return await method.handler(request, call)
+
+    return method._replace(handler=serve, is_streaming=False, command=None)
