@@ -161,8 +161,7 @@ class AuthStore:
             self._protect_root(name == ROOT)
             self._size_bytes -= _user_bytes(self.users.pop(name))
         elif action == messages.USER_CHANGE_PASSWORD:
-            password_hash = change.password_hash if user.password_hash else ""
-            self.put_user(User(name, password_hash, self.revision + 1, user.roles))
+            self.put_user(User(name, change.password_hash, self.revision + 1, user.roles))
         elif action == messages.USER_GRANT_ROLE:
             if role != ROOT:  # which need not be created
                 self.role(role)
@@ -231,11 +230,12 @@ def partial_protection(*, v2: bool, v3: bool) -> str:
     if v2:
         return (
             "auth is enabled for the v2 API only: any client can read and write v3 keys; "
-            "run `etcdctl auth enable`"
+            "run `etcdctl auth enable` with the same root password"
         )
     return (
-        "auth is enabled for the v3 API only: any client can read and write v2 keys, and change "
-        "members; run `kvraftctl auth enable`, and revoke the permissions of the role guest"
+        "auth is enabled for the v3 API only: any client can read and write v2 keys, and add "
+        "a member, which receives all data; run `kvraftctl auth enable` with the same root "
+        "password, and revoke the permissions of the role guest"
     )
 
 

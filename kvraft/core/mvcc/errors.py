@@ -88,6 +88,10 @@ PERMISSION_NOT_GRANTED: Final = (
     "etcdserver: permission is not granted to the role",
 )
 INVALID_TOKEN: Final = Code.UNAUTHENTICATED, "etcdserver: invalid auth token"
+WATCH_REVOKED: Final = (
+    Code.UNAVAILABLE,
+    "kvraft: a watcher has lost its permission, or its user's password has changed; watch again",
+)
 AUTH_RECORD_TOO_LARGE: Final = (
     Code.RESOURCE_EXHAUSTED,
     "kvraft: this user or role would be too large; use shorter names, and grant prefixes",

@@ -246,17 +246,8 @@ class WatchSession:
             self.mark_behind(watcher)
         return [created]
 
-    def revoke(self, denial: Callable[[Interval], str]) -> Steps[list[WatchResponse]]:
-        """Cancel the watchers for which `denial` returns a reason."""
-        responses, meter = [], Meter()
-        for watcher in list(self._watchers.values()):
-            if reason := denial(watcher.interval):
-                self._remove(watcher)
-                header = header_at(self._hub.keyspace().revision)
-                responses.append(WatchResponse(header, watcher.id, False, True, 0, reason))
-            if meter.spend(10):
-                yield
-        return responses
+    def watchers(self) -> list[Watcher]:
+        return list(self._watchers.values())
 
     # --- events and progress ---------------------------------------------------------------
 

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc import messages, validation
+from kvraft.core.mvcc.auth import ROOT
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import (
     Caller,
@@ -133,7 +133,7 @@ class ConcurrencyService:
         try:
             joined: TxnResponse = response_of(await asyncio.shield(outcome))
         except asyncio.CancelledError:
-            outcome.add_done_callback(partial(self._withdraw_if_created, call.caller))
+            outcome.add_done_callback(self._withdraw_if_created)
             raise
         own = _own_key(joined)
         may_withdraw = joined.succeeded  # else an earlier call may hold the lock with this key
@@ -149,7 +149,7 @@ class ConcurrencyService:
                     return await self._take_back(call, request.name, own, touch)
         except (RpcError, asyncio.CancelledError):
             if may_withdraw:
-                self._withdraw(call.caller, own)
+                self._withdraw(own)
             raise
 
     async def _find_place(
@@ -184,17 +184,17 @@ class ConcurrencyService:
             raise RpcError(*_SESSION_EXPIRED)
         return response.header, LeaderKey(name, own.key, own.create_revision, own.lease)
 
-    def _withdraw_if_created(self, caller: Caller, outcome: asyncio.Future[Any]) -> None:
+    def _withdraw_if_created(self, outcome: asyncio.Future[Any]) -> None:
         with suppress(RpcError):
             joined = response_of(outcome.result())
             if joined.succeeded:
-                self._withdraw(caller, _own_key(joined))
+                self._withdraw(_own_key(joined))
 
-    def _withdraw(self, caller: Caller, own: KeyValue) -> None:
+    def _withdraw(self, own: KeyValue) -> None:
         """Delete the key of a failed call, unless another has written it; else its lease does."""
         unchanged = Compare(messages.EQUAL, messages.MOD, own.key, mod_revision=own.mod_revision)
-        with suppress(RpcError):  # its user may have been deleted
-            self._submit(caller, _delete_if(unchanged)).cancel()  # only the wait for its outcome
+        # As root, since the call may have failed because its user lost the permission.
+        self._submit(Caller(ROOT), _delete_if(unchanged)).cancel()  # only the wait for its outcome
 
     async def _read(self, call: Call, request: RangeRequest) -> RangeResponse:
         return await self._backend.run(await self._kv.range(request, call))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.index import interval_end
 from kvraft.core.mvcc.messages import READ, Caller, WatchCreateRequest, WatchRequest, WatchResponse
+from kvraft.core.mvcc.slices import Meter, Steps
 from kvraft.core.mvcc.watch import NO_WATCH, Interval, WatchHub, WatchSession
 
 if TYPE_CHECKING:
@@ -90,10 +90,7 @@ class WatchService:
                     await call.wait()
                 while auth_revision != backend.store.auth.revision:
                     auth_revision = backend.store.auth.revision
-                    revoked = await backend.run(session.revoke(partial(self._denial, call.caller)))
-                    ids = {response.watch_id for response in revoked}
-                    responses = [r for r in responses if not (r.events and r.watch_id in ids)]
-                    responses += revoked
+                    await backend.run(self._reauthorize(session, call.caller))
                 for response in responses:
                     await call.send(response)
 
@@ -109,6 +106,17 @@ class WatchService:
             if reason := self._denial(call.caller, interval):
                 return [WatchResponse(backend.local_header(), NO_WATCH, True, True, 0, reason)]
         return session.handle(request)
+
+    def _reauthorize(self, session: WatchSession, caller: Caller) -> Steps[None]:
+        """End the stream if a watcher is no longer permitted. Go's client would close a canceled
+        watcher without an error; this way it creates all again, and reports the denied one.
+        """
+        meter = Meter()
+        for watcher in session.watchers():
+            if self._denial(caller, watcher.interval):
+                raise RpcError(*errors.WATCH_REVOKED)
+            if meter.spend(10):
+                yield
 
     def _denial(self, caller: Caller, interval: Interval) -> str:
         """Return why a caller may not watch an interval, or an empty string."""

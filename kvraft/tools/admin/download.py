@@ -142,7 +142,10 @@ def _describe_error_response(status: int, body: bytes, user: str) -> str:
     except (ValueError, LookupError, TypeError):
         text = body.decode("utf-8", "replace").strip()[:200]
     if status == 401 and user:
-        return f"{text}; the name or password is wrong, or the user lacks the role root"
+        return (
+            f"{text}; the name or password is wrong, or the user lacks the role root; if both the "
+            "v2 and the v3 API have auth, the same name and password must exist in both"
+        )
     if status == 401:
         return f"{text}; auth is enabled: use --user root"
     if status == 404:

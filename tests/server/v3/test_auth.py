@@ -156,7 +156,7 @@ async def test_a_token_expires_unless_a_call_or_an_open_stream_uses_it(tmp_path)
             await client.call("KV/Put", PUT, token=token)
 
 
-async def test_a_watcher_is_canceled_when_it_loses_its_permission(tmp_path):
+async def test_a_stream_ends_when_a_watcher_loses_its_permission(tmp_path):
     create = mvcc.WatchRequest(mvcc.WatchCreateRequest(b"app/k"))
     denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
     async with serving(tmp_path) as [client]:
@@ -171,9 +171,24 @@ async def test_a_watcher_is_canceled_when_it_loses_its_permission(tmp_path):
         await client.call("Auth/UserRevokeRole", m.RevokeRoleRequest("app", "app"), token=root)
         await client.call("KV/Put", PUT, token=root)
         for each in (anonymous, stream):
-            assert (await each.receive())[1:] == (0, False, True, 0, denied, False, ())
+            assert await failure(each.receive()) == errors.WATCH_REVOKED
         stale = await client.open("Watch/Watch", create, token="x")
         assert (await stale.receive()).cancel_reason.endswith(errors.INVALID_TOKEN[1])
+
+
+async def test_a_waiting_lock_that_loses_its_permission_removes_its_key(tmp_path):
+    contenders = mvcc.RangeRequest(b"app/lock/", b"app/lock0")
+    async with serving(tmp_path) as [client]:
+        root, app = await protect(client)
+        as_root = partial(client.call, token=root)
+        held = await as_root("Lock/Lock", m.CampaignRequest(b"app/lock"))
+        waiting = await client.open("Lock/Lock", m.CampaignRequest(b"app/lock"), token=app)
+        await until(lambda: client.member.running.v3.backend.store.keyspace.revision == 3)
+        await as_root("Auth/UserDelete", m.UserRequest("app"))
+        await as_root("Lock/Unlock", m.UnlockRequest(held.key))
+        assert await failure(waiting.receive()) == errors.INVALID_TOKEN
+        await as_root("KV/Put", PUT)  # follows the removal in the log
+        assert (await as_root("KV/Range", contenders)).total == 0
 
 
 async def test_wrong_logins_get_one_error_and_no_password_is_logged(tmp_path, caplog):
@@ -182,9 +197,11 @@ async def test_wrong_logins_get_one_error_and_no_password_is_logged(tmp_path, ca
         await client.call("Auth/UserAdd", m.UserAddRequest("cert", "", m.UserAddOptions(True)))
         hashed = m.UserAddRequest("hashed", hashed_password="JDJhJA==")
         assert "hashedPassword" in (await failure(client.call("Auth/UserAdd", hashed)))[1]
-        await protect(client)
+        root, _ = await protect(client)
         for name, password in (("app", "guess"), ("nobody", "guess"), ("cert", ""), ("", "")):
             assert await failure(login(client, name, password)) == errors.AUTH_FAILED
+        await client.call("Auth/UserChangePassword", m.PasswordRequest("cert", "now"), token=root)
+        assert await login(client, "cert", "now")
     assert "failed for user nobody" in caplog.text
     assert "guess" not in caplog.text
 
