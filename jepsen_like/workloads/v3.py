@@ -156,7 +156,7 @@ class V3Workload:
             for key in chosen
         ]
         nested = mvcc.TxnRequest(
-            [mvcc.Compare(mvcc.GREATER, mvcc.VERSION, last, version=2)],
+            [mvcc.Compare(mvcc.GREATER, mvcc.VERSION, keys[0], version=2)],
             [mvcc.RequestOp(request_delete_range=mvcc.DeleteRangeRequest(last))],
             [mvcc.RequestOp(request_put=self._put(last))],
         )
