@@ -70,7 +70,7 @@ ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 
 .DEFAULT_GOAL := help
 .PHONY: help venv run test docs fmt check touched lint types layering unit test-slow examples story \
-        pythons lowest core on-core library compiled cover cover-core nightly sim sim-layers fuzz \
+        pythons lowest core on-core library compiled cover cover-core nightly sim sim-v3 sim-layers fuzz \
         mutants jepsen v3-clients bench dist wheel deb installed release upgrade clean $(ALIASES)
 
 help:
@@ -231,9 +231,9 @@ cover-core: $(READY)
 	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
 
 # A failure in one part does not keep the others from running.
-nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 90 minutes on two cores
+nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 2 hours on two cores
 	@$(MAKE) --no-print-directory -k test-slow cover-core compiled pythons mutants fuzz sim \
-	    sim-layers v3-clients jepsen
+	    sim-v3 sim-layers v3-clients jepsen
 
 # Kubernetes, Patroni, Traefik, CoreDNS and client libraries on the v3 API; installs 900 MB. Without
 # micromamba, npm, PostgreSQL or etcdctl, pytest reports which tests did not run.
@@ -266,6 +266,10 @@ $(CLIENTS)/conda/.ready: $(CLIENT_TESTS)/conda.txt
 
 sim: $(READY) ## simulate whole clusters under faults: SEED=1 RUNS=2000; 8 to 16 minutes
 	$(BIN)/python -m jepsen_like sim --seed $(SEED) --runs $(RUNS) $(ARGS)
+
+# The same with v3 clients; 15 to 25 minutes.
+sim-v3: $(READY)
+	$(BIN)/python -m jepsen_like sim --v3 --seed $(SEED) --runs $(RUNS) $(ARGS)
 
 # The same for fleet, flannel, confd and locks; 4 to 10 minutes.
 sim-layers: $(READY)

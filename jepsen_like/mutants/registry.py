@@ -13,6 +13,7 @@ from jepsen_like.mutants import (
     replica,
     storage,
     store,
+    v3,
 )
 from jepsen_like.mutants.mutant import Mutant
 
@@ -24,6 +25,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *store.MUTANTS,
     *storage.MUTANTS,
     *observers.MUTANTS,
+    *v3.MUTANTS,
     *layers.MUTANTS,
 )
 

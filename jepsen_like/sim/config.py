@@ -52,6 +52,7 @@ class SimConfig(NamedTuple):
     v3_clients: int = 0  # each with a watch stream; 0: v3 is not enabled
     v3_quota_bytes: int = 2 << 30
     v3_slice_units: int = 0  # of long work, with small batches and pages; 0: as in production
+    v3_auth: bool = False  # the v3 clients enable auth and change permissions
 
     @property
     def tick_ns(self) -> int:
@@ -149,8 +150,9 @@ def with_v3(rng: random.Random, config: SimConfig) -> SimConfig:
     return config._replace(
         clients=2,
         v3_clients=rng.randint(2, 5),
-        v3_quota_bytes=rng.choice((20_000, 40_000, config.v3_quota_bytes)),
+        v3_quota_bytes=rng.choice((15_000, 25_000, config.v3_quota_bytes)),
         v3_slice_units=rng.choice((0, 8, 8, 25, 25, 60)),
+        v3_auth=rng.random() < AUTH_SHARE,
     )
 
 

@@ -48,7 +48,9 @@ FOREVER_NS = 1 << 62
 MAX_BUSY_ITERATIONS = 125  # in a row with work left over: the member is in a livelock
 FILES_KEPT = 2  # snapshots, and segments of the log
 PAUSE_SHARE = 0.3  # of the slices of v3 commands: other inputs may come before the next one
-SLICE_PAUSES_MS = (0, 1, 1, 3)
+LONG_COMMAND_SHARE = (
+    0.001  # of the slices: the command takes seconds, as if it had millions of keys
+)
 
 
 class Killed(BaseException):
@@ -503,6 +505,7 @@ class KillableReplica:
         self._replica = member.replica
         self._round = False  # one has begun since the last check
         self._pausing = False  # the iteration ends between two slices of a v3 command
+        self._prolonged_ns = 0  # until then, the slices of that command make no progress
 
     @property
     def disk_full(self) -> bool:
@@ -522,8 +525,6 @@ class KillableReplica:
             self._member.check()
         if self._pausing:
             self._round = False
-            pause_ns = self._member.rng.choice(SLICE_PAUSES_MS) * MILLISECOND_NS
-            self._member.deliver_after(pause_ns, _nothing)
             return None
         work = self._replica.take_work()
         self._round = work is not None
@@ -534,13 +535,34 @@ class KillableReplica:
 
     def apply(self, committed: list[Entry]) -> None:
         member = self._member
+        if self._is_prolonged():
+            self._replica.core.redeliver()
+            self._pausing = True  # until the next input
+            return
         member.apply(committed)
         member.within_command = self._replica.applied_index < committed[-1].index
-        self._pausing = member.within_command and member.rng.random() < PAUSE_SHARE
+        if member.within_command and (draw := member.rng.random()) < PAUSE_SHARE:
+            self._pausing = True
+            member.deliver_after(member.rng.randint(0, 3) * MILLISECOND_NS, _nothing)
+            if draw < LONG_COMMAND_SHARE:
+                self._prolonged_ns = member.world.now_ns + member.rng.randint(0, 4 * SECOND_NS)
         member.may_be_killed_here()
+
+    def _is_prolonged(self) -> bool:
+        """A leader is spared, since it would delay expiries beyond what the checkers allow."""
+        member = self._member
+        return (
+            member.within_command
+            and member.world.now_ns < self._prolonged_ns
+            and not member.cluster.frozen
+            and self._replica.core.leader != member.number
+        )
 
     def persisted(self, persist: Persist) -> Sequence[Frame]:
         self._member.may_be_killed_here()
+        if persist.snapshot is not None:
+            self._member.count_within_command("snapshot installed")
+            self._member.within_command = False
         frames = self._replica.persisted(persist)
         self._member.may_be_killed_here()
         return frames

@@ -70,8 +70,10 @@ class V3Audit:
         keyspace = store.keyspace
         if is_first:
             self._record(self._agreed.entries[index - 1], store)
-        leases = store.leases.clock, [*store.leases.by_id.values()]
-        summary = keyspace.revision, keyspace.compacted, store.size_bytes, [*store.alarms], leases
+        summary = (
+            keyspace.revision, keyspace.compacted, store.size_bytes, [*store.alarms],
+            store.auth.revision, store.leases.clock, [*store.leases.by_id.values()],
+        )  # fmt: skip
         who, other = self._summaries.setdefault(index, (number, summary))
         if other != summary:
             raise Violation(

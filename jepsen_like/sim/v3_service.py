@@ -23,6 +23,7 @@ from kvraft.core.mvcc.watch import WatchHub, WatchSession
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Source
+    from kvraft.core.replica.reads import Barrier
 
 SMALL_LIMITS: Final = {
     "BATCH": 3, "PAGE_KEYS": 6, "RECLAIM_RECORDS": 40, "SECTION_ROWS": 50,
@@ -89,6 +90,12 @@ class V3Service:
         if compacted != self.store.keyspace.compacted:
             self.source.world.faults["v3 compaction within a read"] += 1
         self.run(steps, done)
+
+    def read_barrier(self, done: Barrier) -> None:
+        if isinstance(self.source, Observer):
+            self.source.state.reads.add(done)
+        else:
+            self.replica.read_barrier(done)
 
     def _reclaim(self) -> None:
         self.store.reclaim()

@@ -1,7 +1,7 @@
 """The v3 clients: transactions, leases and compactions on few keys, and watches that resume.
 
-Writes and linearizable reads go to members; serializable reads, hashes and watches also to
-observers. A client that is rejected by the quota recovers as an operator would.
+Writes go to members; reads, hashes and watches also to observers. A client that is rejected by the
+quota recovers as an operator would. With auth, permissions change while the clients write.
 """
 
 from __future__ import annotations
@@ -19,9 +19,12 @@ from jepsen_like.check.result import Verdict
 from jepsen_like.check.v3_history import ALL_KEYS, Method, Watch
 from jepsen_like.sim.v3_service import V3Service, WatchStream
 from kvraft.core.mvcc import errors, messages, snapshot, validation
+from kvraft.core.mvcc.auth import ROOT, AuthStore
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.messages import (
     AlarmRequest,
+    AuthChange,
+    Caller,
     Command,
     CompactionRequest,
     Compare,
@@ -30,10 +33,12 @@ from kvraft.core.mvcc.messages import (
     KeyValue,
     LeaseGrantRequest,
     LeaseRef,
+    Permission,
     PutRequest,
     RangeRequest,
     RangeResponse,
     RequestOp,
+    TokenUse,
     TxnRequest,
     WatchCreateRequest,
     WatchRequest,
@@ -53,6 +58,20 @@ FIELDS: Final[dict[Method, str]] = {
     "Put": "put", "DeleteRange": "delete_range", "Txn": "txn", "Compact": "compaction",
     "LeaseGrant": "grant", "LeaseKeepAlive": "keep_alive", "LeaseRevoke": "revoke",
 }  # fmt: skip
+USER: Final = "app"  # and its role
+AUTH_SETUP: Final = (
+    AuthChange(messages.USER_ADD, ROOT),
+    AuthChange(messages.USER_GRANT_ROLE, ROOT, ROOT),
+    AuthChange(messages.USER_ADD, USER, password_hash="hash"),
+    AuthChange(messages.ROLE_ADD, role=USER),
+    AuthChange(messages.USER_GRANT_ROLE, USER, USER),
+    AuthChange(messages.AUTH_ENABLE),
+)
+AUTH_ACTIONS: Final = (
+    *range(messages.AUTH_DISABLE, messages.ROLE_REVOKE_PERMISSION + 1),  # each one
+    *[messages.ROLE_GRANT_PERMISSION, messages.ROLE_REVOKE_PERMISSION] * 10,
+    *[messages.USER_ADD, messages.ROLE_ADD, messages.USER_GRANT_ROLE] * 2,
+)
 
 Done = Callable[[Any], None]
 
@@ -89,9 +108,9 @@ class V3Workload:
     def check(self) -> None:
         for watcher in self._watchers:
             watcher.finish()
-        for result in v3_checkers.check(self.audit.history, early_ns=EARLY_NS):
-            if result.verdict is not Verdict.PASSED:
-                raise Violation(f"{result.checker}: {result.text}")
+        results = v3_checkers.check(self.audit.history, early_ns=EARLY_NS)
+        if failed := [result for result in results if result.verdict is not Verdict.PASSED]:
+            raise Violation("; ".join(f"{result.checker}: {result.text}" for result in failed))
 
 
 class V3Client:
@@ -118,6 +137,8 @@ class V3Client:
         rng, draw = self._rng, self._rng.random()
         if self._planned:
             self._planned.popleft()()
+        elif self._config.v3_auth and rng.random() < 0.15:
+            self._send(self._change_auth, _ignore)
         elif draw < 0.3:
             self._call("Txn", self._valid_txn())
         elif draw < 0.45:
@@ -204,6 +225,25 @@ class V3Client:
 
         self._send(serve, _ignore)
 
+    def _change_auth(self, service: V3Service, done: Done) -> None:
+        rng, auth = self._rng, service.store.auth
+        if not auth.is_enabled:
+            for change in AUTH_SETUP[:-1]:
+                self._submit("auth", change, service, _ignore)
+            self._submit("auth", AUTH_SETUP[-1], service, done)
+        elif rng.random() < 0.1:
+            self._submit("token", TokenUse(rng.randbytes(4), SECOND_NS, True), service, done)
+        else:
+            permission = Permission(rng.choice((0, 1, 2, 2, 2)), *rng.choice(INTERVALS))
+            change = AuthChange(rng.choice(AUTH_ACTIONS), USER, USER, "hash", permission)
+            self._submit("auth", change, service, done)
+
+    def _caller(self, field: str, auth: AuthStore) -> Caller:
+        """A token of the password that this member knows, which may have changed since."""
+        if USER not in auth.users or field in ("auth", "alarm", "compaction"):
+            return Caller(ROOT)
+        return self._rng.choice((Caller(ROOT), Caller(USER, auth.users[USER].password_revision)))
+
     # --- calls -----------------------------------------------------------------------------
 
     def _call(self, method: Method, request: Any) -> None:
@@ -226,7 +266,7 @@ class V3Client:
 
         if all(isinstance(op, RangeRequest) for op in v3_checkers.operations(request)):
             local = not v3_checkers.is_linearizable(request)
-            self._send(partial(self._read, request, local), received, observers=local)
+            self._send(partial(self._read, request, local), received, observers=True)
         else:
             self._send(partial(self._submit, FIELDS[method], request), received)
 
@@ -260,9 +300,12 @@ class V3Client:
             if isinstance(result, RpcError) and result.message == errors.NO_SPACE[1]:
                 if not service.store.alarms:
                     raise Violation("the quota rejects a write without an alarm")
+            elif isinstance(result, RpcError) and result.message == errors.PERMISSION_DENIED[1]:
+                self._world.faults["v3 permission denied"] += 1
             done(result)
 
         command = Command(self._config.v3_quota_bytes, service.source.number, **{field: request})
+        command = command._replace(caller=self._caller(field, service.store.auth))
         timed = field in ("grant", "keep_alive")
         service.replica.submit_v3(protobuf.encode(command), applied, timed=timed)
 
@@ -278,7 +321,7 @@ class V3Client:
         if local:
             read()
         else:
-            service.replica.read_barrier(read)
+            service.read_barrier(read)
 
     def _hash(self, service: V3Service, done: Done) -> None:
         keyspace = service.store.keyspace

@@ -1,0 +1,282 @@
+"""Mutants of the v3 store: transactions, watches, leases, snapshots, the quota and permissions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from jepsen_like.mutants.mutant import Function, SimRuns, define, replaces, wraps
+from jepsen_like.mutants.situations import ROUGH
+from kvraft.core.mvcc import errors, snapshot
+from kvraft.core.mvcc.auth import AuthStore
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.keyspace import KeySpace
+from kvraft.core.mvcc.leases import Leases
+from kvraft.core.mvcc.messages import DeleteRangeResponse, WatchResponse, header_at
+from kvraft.core.mvcc.slices import Steps
+from kvraft.core.mvcc.snapshot import MvccRestorer
+from kvraft.core.mvcc.store import MvccStore
+from kvraft.core.mvcc.transaction import Transaction
+from kvraft.core.mvcc.watch import NO_WATCH, WatchSession
+from kvraft.core.replica.replica import Replica
+from kvraft.server.observer.reads import SourceReads
+
+V3: Final = ROUGH._replace(
+    clients=1, v3_clients=5, v3_slice_units=8, fault_every_ms=1000,
+    digest_every=10_000,  # or the digest would catch most of these before the v3 checkers do
+)  # fmt: skip
+CALM: Final = V3._replace(faults=(), safety_ms=2_000)
+FULL: Final = CALM._replace(v3_quota_bytes=20_000)
+ELECTIONS: Final = V3._replace(
+    faults=("kill leader",), tick_ms=20, election_ticks=5, fault_every_ms=900, safety_ms=40_000,
+    v3_clients=1,
+)  # fmt: skip
+
+# --- transactions ------------------------------------------------------------------------
+
+
+@wraps(KeySpace, "append")
+def _visible_at_once(original: Function, keyspace: KeySpace, record: Any) -> None:
+    original(keyspace, record)
+    keyspace.commit(max(keyspace.revision, record.mod_revision))
+
+
+@wraps(Transaction, "_execute")
+def _compares_late(original: Function, txn: Transaction, request: Any, _: object) -> Steps[Any]:
+    succeeded = yield from txn._compare_all(request.compare)
+    return (yield from original(txn, request, iter([succeeded])))
+
+
+@wraps(SourceReads, "add")
+def _joins_round_in_flight(original: Function, reads: SourceReads, done: Function) -> None:
+    if reads._round is None:
+        original(reads, done)
+    else:
+        reads._round[done] = None
+
+
+@wraps(KeySpace, "reclaim")
+def _ignores_pins(original: Function, keyspace: KeySpace) -> Any:
+    pins, keyspace._pins = keyspace._pins, {}
+    more = original(keyspace)
+    keyspace._pins = pins
+    return more
+
+
+# --- watches -----------------------------------------------------------------------------
+
+
+@wraps(WatchSession, "next_responses")
+def _splits_revisions(original: Function, session: WatchSession) -> Steps[list[WatchResponse]]:
+    responses = yield from original(session)
+    return [one._replace(fragment=False) for one in responses]
+
+
+@wraps(WatchSession, "_read_events")
+def _sorts_by_key(original: Function, *arguments: Any) -> Steps[list[Any]]:
+    events = yield from original(*arguments)
+    return sorted(events, key=lambda event: (event.kv.mod_revision, event.kv.key))
+
+
+@wraps(WatchSession, "next_responses")
+def _skips_compacted(original: Function, session: WatchSession) -> Any:
+    for watcher in session._behind:
+        watcher.next_revision = max(watcher.next_revision, session._hub.keyspace().oldest)
+    return original(session)
+
+
+@wraps(WatchSession, "_create")
+def _resumes_early(original: Function, session: WatchSession, request: Any, keys: KeySpace) -> Any:
+    if request.start_revision > keys.revision + 1:
+        request = request._replace(start_revision=0)
+    return original(session, request, keys)
+
+
+@wraps(WatchSession, "handle")
+def _progress_at_once(original: Function, session: WatchSession, request: Any) -> Any:
+    if request.progress_request is None:
+        return original(session, request)
+    return [WatchResponse(header_at(session._hub.revision), NO_WATCH)]
+
+
+# --- leases ------------------------------------------------------------------------------
+
+
+@wraps(Replica, "submit_v3")
+def _unstamped(original: Function, *arguments: Any, timed: bool) -> None:
+    original(*arguments, timed=False)
+
+
+@wraps(Leases, "leader_changed")
+def _restarts_always(original: Function, leases: Leases) -> None:
+    original(leases)
+    for lease in list(leases.by_id.values()):
+        leases.renew(lease.id, lease.ttl_s)
+
+
+# --- snapshots, the quota and permissions ------------------------------------------------
+
+
+@wraps(snapshot, "_record_batches")
+def _drops_last_deletion(
+    original: Function, keys: KeySpace, first: int, last: int
+) -> Iterator[Any]:
+    for batch in original(keys, first, last):
+        yield [record for record in batch if record.version or record.mod_revision > first]
+
+
+@wraps(MvccRestorer, "_add_record")
+def _restarts_versions(original: Function, restorer: MvccRestorer, row: list[Any]) -> None:
+    compacted = row[2] < restorer.store.keyspace.compacted
+    original(restorer, [*row[:3], 1, *row[4:]] if compacted else row)
+
+
+@wraps(MvccStore, "_check_quota")
+def _ignores_the_write(original: Function, store: MvccStore, command: Any, added: int) -> None:
+    original(store, command, min(added, 1))
+
+
+@wraps(MvccStore, "apply")
+def _applies_and_rejects(original: Function, store: MvccStore, *args: Any, **kwargs: Any) -> Any:
+    outcome = original(store, *args, **kwargs)
+    if store.alarms and isinstance(outcome, DeleteRangeResponse):
+        return RpcError(*errors.NO_SPACE)
+    return outcome
+
+
+@replaces(MvccStore, "_change_alarm")
+def _stays_armed(store: MvccStore, request: Any) -> list[Any]:
+    return []
+
+
+@wraps(KeySpace, "compact")
+def _frees_nothing(original: Function, keyspace: KeySpace, revision: int) -> None:
+    freed = keyspace._freed_bytes
+    original(keyspace, revision)
+    keyspace._freed_bytes = freed
+
+
+@wraps(AuthStore, "put_role")
+def _keeps_cached_ranges(original: Function, auth: AuthStore, role: Any) -> None:
+    cached = dict(auth._ranges)
+    original(auth, role)
+    auth._ranges = cached
+
+
+MUTANTS: Final = (
+    define(
+        "v3 write visible between slices",
+        "Reads see the first changes of a transaction before its last slice.",
+        _visible_at_once,
+        SimRuns(
+            CALM._replace(v3_clients=20, think_ms=10, snapshot_count=10_000),
+            "model responds differently",
+        ),
+    ),
+    define(
+        "v3 nested compare sees writes",
+        "A nested transaction compares with the writes of the outer one.",
+        _compares_late,
+        SimRuns(CALM, "model responds differently"),
+    ),
+    define(
+        "v3 observer read joins a round",
+        "An observer's linearizable read uses the reply to an earlier request.",
+        _joins_round_in_flight,
+        SimRuns(V3._replace(observers=2, faults=("slow observer",)), "a stale response"),
+    ),
+    define(
+        "v3 compaction under a read",
+        "A compaction frees records that a paused read still needs.",
+        _ignores_pins,
+        SimRuns(CALM._replace(snapshot_count=10_000), "wrong hash|responds differently|a watch"),
+    ),
+    define(
+        "v3 watch splits a revision",
+        "A large watch response is split without being marked as a fragment.",
+        _splits_revisions,
+        SimRuns(CALM, "splits a revision"),
+    ),
+    define(
+        "v3 watch sorts by key",
+        "The events of a revision are not in the order of its operations.",
+        _sorts_by_key,
+        SimRuns(CALM, "reorders events"),
+    ),
+    define(
+        "v3 watch skips compacted events",
+        "A watcher that a compaction has overtaken continues after it.",
+        _skips_compacted,
+        SimRuns(CALM, "misses an event"),
+    ),
+    define(
+        "v3 watch resumes too early",
+        "A watch that resumes at a lagging member starts at that member's revision.",
+        _resumes_early,
+        SimRuns(V3, "repeats or invents an event"),
+    ),
+    define(
+        "v3 progress ahead of events",
+        "A progress request gets its response before the pending events.",
+        _progress_at_once,
+        SimRuns(CALM, "runs ahead of events"),
+        origin="progress requests in etcd 3.4.23",
+    ),
+    define(
+        "v3 lease from an old stamp",
+        "A lease's TTL counts from the last stamp of time before its grant or renewal.",
+        _unstamped,
+        SimRuns(CALM._replace(think_ms=400, safety_ms=30_000), "expired early"),
+    ),
+    define(
+        "v3 elections keep leases alive",
+        "Every change of leader restarts all leases.",
+        _restarts_always,
+        SimRuns(ELECTIONS, "does not expire"),
+        origin="leases in etcd 3",
+    ),
+    define(
+        "v3 compaction drops its deletion",
+        "Snapshots and hashes omit a deletion at the compacted revision.",
+        _drops_last_deletion,
+        SimRuns(CALM, "wrong hash"),
+        origin="watches from the compacted revision before etcd 3.5.18",
+    ),
+    define(
+        "v3 snapshot restarts versions",
+        "A restored key with a compacted history has version 1.",
+        _restarts_versions,
+        SimRuns(V3._replace(faults=("long absence",)), "wrong hash"),
+    ),
+    define(
+        "v3 quota ignores the write",
+        "The quota is compared with the size before the write.",
+        _ignores_the_write,
+        SimRuns(FULL, "exceed the quota"),
+    ),
+    define(
+        "v3 quota error after the write",
+        "A write is applied, and still gets the quota's error.",
+        _applies_and_rejects,
+        SimRuns(FULL, "a change was rejected"),
+        origin="the quota of etcd 3.4",
+    ),
+    define(
+        "v3 alarm stays armed",
+        "Disarming the quota's alarm has no effect.",
+        _stays_armed,
+        SimRuns(FULL, "the alarms are"),
+    ),
+    define(
+        "v3 compaction frees no quota",
+        "Compacted records still count towards the quota.",
+        _frees_nothing,
+        SimRuns(FULL, "the store counts"),
+    ),
+    define(
+        "v3 stale permissions",
+        "A member uses a role's old permissions until it restarts.",
+        _keeps_cached_ranges,
+        SimRuns(V3._replace(v3_auth=True), "stores of .* differ"),
+    ),
+)

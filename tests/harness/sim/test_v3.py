@@ -1,0 +1,54 @@
+"""Simulated runs with v3 clients; `make sim-v3` has thousands, and mutants test the checkers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.__main__ import main
+from jepsen_like.check import v3_checkers
+from jepsen_like.check.result import Verdict
+from jepsen_like.check.v3_history import V3History
+from jepsen_like.mutants.mutant import patched
+from jepsen_like.mutants.registry import by_name
+from jepsen_like.sim.config import SimConfig
+from jepsen_like.sim.run import Run
+from kvraft.core.mvcc.messages import PutRequest, PutResponse, header_at
+
+CONFIG = SimConfig(
+    clients=1, v3_clients=4, v3_slice_units=8, v3_quota_bytes=15_000, v3_auth=True, observers=1,
+    faults=("kill at a step", "long absence"), fault_every_ms=400, safety_ms=4000, think_ms=30,
+)  # fmt: skip
+
+
+def test_a_run_passes_and_exercises_every_feature() -> None:
+    result = Run(1, CONFIG).execute()
+    assert not result.failure, result.failure
+    assert result.counts["v3 revisions"] > 30
+    assert result.faults.keys() >= {
+        "v3 lease expired",
+        "v3 permission denied",
+        "v3 quota alarm disarmed",
+        "v3 snapshot within a command",
+        "v3 watch overtaken by a compaction",
+    }
+
+
+def test_a_revision_that_no_watch_received_is_not_a_pass() -> None:
+    history = V3History()
+    history.invoke("c", "Put", PutRequest(b"k", b"v"), 1).complete(2, PutResponse(header_at(2)))
+    assert [result.verdict for result in v3_checkers.check(history)] == [Verdict.UNKNOWN]
+
+
+@pytest.mark.slow
+def test_a_failure_is_shrunk_and_replayed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    seed, file = ["--seed", "2", "--safety-ms", "2000", "--v3"], str(tmp_path / "scenario.json")
+    with patched(by_name("v3 compaction frees no quota").patches):
+        assert main(["sim", "--jobs", "1", *seed]) == 1
+        assert f"shrink {' '.join(seed)}" in capsys.readouterr().out
+        assert main(["shrink", *seed, "--max-runs", "5", "-o", file]) == 0
+        assert main(["replay", file, "--html", str(tmp_path / "run.html")]) == 1
+    assert main(["replay", file]) == 0
