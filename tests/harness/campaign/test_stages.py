@@ -92,6 +92,16 @@ def test_all_workloads_on_a_real_etcd(tmp_path: Path, seed: int) -> None:
     assert stage.verdict == Verdict.PASSED, (seed, stage.reason)
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_the_v3_workload_finds_a_mutant(tmp_path: Path) -> None:
+    job = Job(FakeFault(), 1, 7, LOAD_S, "v3 watch sorts by key", workloads=("v3",))
+    stage = run_stage(job, tmp_path / "stage")
+    assert stage.verdict == Verdict.FAILED
+    assert stage.reason.startswith("workload v3: ")
+    assert (tmp_path / "stage" / "v3-history.txt").stat().st_size > 0
+
+
 def test_writes_in_time_after_each_fault() -> None:
     verdict = recovery([1 * SECOND_NS, 6 * SECOND_NS], [0, 5 * SECOND_NS])
     assert "2 recoveries, the longest in 1.0 s" in verdict
