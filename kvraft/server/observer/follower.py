@@ -59,7 +59,6 @@ class SourceFollower:
         """`report`: makes the report of this observer to its source, see `tree.encode_report`."""
         self.search = search
         self.cluster_id = 0  # 0 until a source has reported it
-        self.is_replaced = False  # `run` has found another history
         self._last_warning = ""  # the last warning about sources that cannot be followed
         self._state = state
         self._context = context
@@ -69,13 +68,6 @@ class SourceFollower:
     async def run(self) -> None:
         """Follow one source after another, indefinitely. Raises ClusterReplaced."""
         await self._finish_applying(self._state.work)  # an earlier run may have been canceled
-        try:
-            await self._follow_forever()
-        except ClusterReplaced:
-            self.is_replaced = True
-            raise
-
-    async def _follow_forever(self) -> None:
         search = self.search
         while True:
             search.begin()

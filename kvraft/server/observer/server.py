@@ -23,12 +23,13 @@ from kvraft.server.driver import reclaim_regularly
 from kvraft.server.http.listener import listen
 from kvraft.server.observer.follower import SourceFollower
 from kvraft.server.observer.peer_port import ObserverPeers
-from kvraft.server.observer.replica import ObserverState
+from kvraft.server.observer.replica import ClusterReplaced, ObserverState
 from kvraft.server.observer.search import SourceSearch
 from kvraft.server.observer.service import ObserverMetrics, ObserverService
 from kvraft.server.observer.tree import encode_report, own_entry
 from kvraft.server.observer.upstream import ObserverUpstream
 from kvraft.server.proxy.main import (
+    DRAIN_SECONDS,
     MAX_BODY_BYTES,
     MemberUrls,
     ProxyServer,
@@ -41,9 +42,9 @@ if TYPE_CHECKING:
     from kvraft.lib.http.pool import Pool
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.http.port import Port
+    from kvraft.server.observer.v3 import ObserverV3
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import HealthChecker
-    from kvraft.server.v3.api import V3Api
 
 _log = logs.logger("observer")
 
@@ -55,7 +56,7 @@ class ObserverServer(ProxyServer):
     follower: SourceFollower
     _follower_task: asyncio.Task[None] | None = None
     _peers: ObserverPeers
-    _v3: V3Api | None = None
+    _v3: ObserverV3 | None = None
     _reclaim_task: asyncio.Task[None] | None = None
 
     def __init__(
@@ -129,17 +130,27 @@ class ObserverServer(ProxyServer):
         port.max_body_bytes = MAX_BODY_BYTES
         state.once_applied(1, port.refresh_headers)  # the first read needs the cluster id
         if settings.enable_v3:
-            from kvraft.server.observer.v3 import ObserverV3
+            from kvraft.server.observer import v3
 
-            self._v3 = ObserverV3(
+            self._v3 = v3.ObserverV3(
                 state, follower, upstream, proxy_context, port, settings.v3, self._on_fatal
-            ).api
-            self._v3.start()
+            )
+            self._v3.api.start()
         return port
 
     def _start_following(self) -> None:
-        self._follower_task = asyncio.create_task(self.follower.run())
+        self._follower_task = asyncio.create_task(self._follow())
         self._follower_task.add_done_callback(self._on_task_done)
+
+    async def _follow(self) -> None:
+        try:
+            await self.follower.run()
+        except ClusterReplaced:
+            if self._v3 is not None and self._port is not None:
+                # The process exits at once, and v3 clients would resume their watches unnoticed.
+                self._v3.is_replaced = True
+                await self._port.drain(DRAIN_SECONDS)
+            raise
 
     async def _stop_following(self) -> None:
         """Disconnect from the source, if there is one."""
@@ -171,10 +182,11 @@ class ObserverServer(ProxyServer):
         """Encode this observer's report on itself and its downstream observers."""
         settings, port = self._settings, self._port
         advertised = "advertise-client-urls" in settings.given
+        v3 = port.metrics.v3 if isinstance(port, ClientPort) else None
         own = own_entry(
             settings.name if "name" in settings.given else socket.gethostname(),
             settings.advertise_client_urls if advertised else settings.listen_client_urls,
-            watchers=state.replica.store.hub.count,
+            watchers=state.replica.store.hub.count + (0 if v3 is None else v3.watch_counts()[1]),
             clients=0 if port is None else len(port.connections),
         )
         below = self._peers.feeds.tree(asyncio.get_running_loop().time())
@@ -230,4 +242,4 @@ class ObserverServer(ProxyServer):
         if self._reclaim_task is not None:
             self._reclaim_task.cancel()
         if self._v3 is not None:
-            await self._v3.stop()
+            await self._v3.api.stop()

@@ -69,6 +69,7 @@ class ObserverV3:
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         self.member_id = state.replica.core.member_id
+        self.is_replaced = False  # the cluster no longer has the history of this copy
         self._state = state
         self._follower = follower
         self._upstream = upstream
@@ -98,7 +99,7 @@ class ObserverV3:
         return self._state.is_healthy()
 
     def rejection(self) -> RpcError | None:
-        if self._follower.is_replaced:
+        if self.is_replaced:
             return RpcError(*_REPLACED)
         if self._upstream.is_current():
             return None

@@ -1,0 +1,193 @@
+"""The v3 API through proxies and observers that run in this process."""
+
+import asyncio
+import contextlib
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from kvraft.core.mvcc import errors
+from kvraft.core.mvcc import messages as mvcc
+from kvraft.core.mvcc.errors import Code
+from kvraft.server.observer.replica import ClusterReplaced, SourceFrames
+from kvraft.server.observer.server import ObserverServer
+from kvraft.server.proxy.main import MemberUrls, ProxyServer
+from kvraft.server.v3 import messages as m
+from tests.server.proxy.fakes import settings
+from tests.server.v3.services import Client, failure, serving
+from tests.server.v3.test_auth import READ, http, protect, quick_hashes  # noqa: F401
+from tests.support.loops import PATIENCE_S, until
+
+pytestmark = pytest.mark.asyncio
+
+GET = mvcc.RequestOp(mvcc.RangeRequest(b"k"))
+PUT = mvcc.RequestOp(None, mvcc.PutRequest(b"k"))
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch):
+    """Nothing counts as silent because the machine is busy."""
+    monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", PATIENCE_S)
+    for module in ("follower", "replica"):
+        monkeypatch.setattr(f"kvraft.server.observer.{module}.SOURCE_SILENCE_S", PATIENCE_S)
+    monkeypatch.setattr("kvraft.server.observer.feeds._STALE_NS", int(PATIENCE_S * 1e9))
+
+
+@contextlib.asynccontextmanager
+async def through(mode, directory, *flags, first=(), **config):
+    """Yield a client of a proxy or observer, and one of the member; `first` are other endpoints."""
+    async with serving(directory, tick_ms=20, **config) as [direct]:
+        running, fatal = direct.member.running, []
+        await running.listen_for_observers("http://127.0.0.1:0", 1)
+        urls = MemberUrls((running.observer_url,), (direct.member.url,))
+        patient = ("--election-timeout=30000", "--proxy-dial-timeout=0")
+        given = settings(directory / "proxy", f"--proxy={mode}", "--enable-v3", *patient, *flags)
+        if mode == "observe":
+            server = ObserverServer(given, (), fatal.append, members=lambda: urls)
+        else:
+            server = ProxyServer(given, (), fatal.append)
+            server._known_members = lambda: urls
+        await server.start()
+        try:
+            await until(lambda: server.ready() and server._director.available())
+            server._director.available = lambda: [*first, direct.member.url]
+            url = "http://{}:{}".format(*server.addresses[0])
+            front = SimpleNamespace(
+                url=url, member=direct.member.member, server=server, fatal=fatal
+            )
+            with contextlib.ExitStack() as exits:
+                yield Client(front, exits), direct
+        finally:
+            await server.stop()
+        assert not fatal
+
+
+@pytest.mark.parametrize("mode", ["on", "observe"])
+async def test_every_kind_of_call_is_served(mode, tmp_path):
+    async with through(mode, tmp_path) as (client, direct):
+        watch = await client.watch(b"k")
+        await client.grant(60, 1)
+        await client.put(b"k", b"v", 1)
+        assert (await client.get(b"k", serializable=True)).kvs[0].value == b"v"
+        assert (await watch.receive()).events[0].kv.lease == 1
+        renewals = await client.open("Lease/LeaseKeepAlive", mvcc.LeaseRef(1), mvcc.LeaseRef(2))
+        assert [(await renewals.receive())[1:] for _ in range(2)] == [(1, 60), (2, 0)]
+        assert await failure(client.grant(60, 1)) == errors.LEASE_EXISTS
+        assert (await client.call("Maintenance/Status")).leader == direct.id
+        status, body = await http(client, "POST", "/v3/lease/keepalive", {"ID": 1})
+        assert (status, json.loads(body)["result"]["TTL"]) == (200, "60")
+        status, body = await http(client, "POST", "/v3/kv/put", {"key": "aw==", "prev_kv": True})
+        assert (status, json.loads(body)["prev_kv"]["value"]) == (200, "dg==")
+
+        await client.call("Lock/Lock", m.CampaignRequest(b"lock", 1))
+        waiting = await client.open("Lock/Lock", m.CampaignRequest(b"lock"))
+        await direct.wait_for_keys(b"lock", 2)
+        waiting.cancel()
+        await direct.wait_for_keys(b"lock", 1)
+
+
+async def test_a_read_only_proxy_rejects_writes(tmp_path):
+    rejected = Code.PERMISSION_DENIED, "kvraft: this proxy is read-only"
+    async with through("readonly", tmp_path) as (client, direct):
+        watch = await client.watch(b"k")
+        for method, request in (
+            ("KV/Put", mvcc.PutRequest(b"k")),
+            (
+                "KV/Txn",
+                mvcc.TxnRequest(failure=[mvcc.RequestOp(request_txn=mvcc.TxnRequest((), [PUT]))]),
+            ),
+            ("Lease/LeaseKeepAlive", mvcc.LeaseRef(1)),
+            ("Maintenance/Alarm", mvcc.AlarmRequest(mvcc.ALARM_ACTIVATE, 1, mvcc.NOSPACE)),
+            ("Auth/RoleAdd", m.RoleAddRequest("role")),
+        ):
+            assert await failure(client.call(method, request)) == rejected
+        status, body = await http(client, "POST", "/v3/kv/put", {"key": "aw=="})
+        assert (status, json.loads(body)["message"]) == (403, rejected[1])
+        await direct.put(b"k")
+        assert (await watch.receive()).events[0].kv.version == 1
+        assert (await client.call("KV/Txn", mvcc.TxnRequest((), [GET]))).header.revision == 2
+        status, body = await http(client, "POST", "/v3beta/kv/range", {"key": "aw=="})
+        assert (status, json.loads(body)["count"]) == (200, "1")
+
+
+async def test_an_observer_responds_only_with_what_it_has_applied(tmp_path):
+    async with through("observe", tmp_path) as (client, direct):
+        server = client.member.server
+        await server._stop_following()
+        put = asyncio.create_task(client.put(b"app/k"))
+        await direct.wait_for_keys(b"app", 1)
+        get = asyncio.create_task(client.get(b"app/k"))
+        await until(lambda: len(server.state.reads) == 2)
+        assert (await client.call("KV/Range", READ)).total == 0
+        assert (put.done(), get.done()) == (False, False)
+        server._start_following()
+        assert (await put).header.revision == (await get).kvs[0].mod_revision
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+async def test_an_observer_tries_another_member_only_if_nothing_was_sent(is_sent, tmp_path):
+    async def drop(reader, writer):
+        await reader.readline()
+        writer.close()
+
+    async with await asyncio.start_server(drop, "127.0.0.1", 0, start_serving=is_sent) as broken:
+        first = ["http://{}:{}".format(*broken.sockets[0].getsockname())]
+        async with through("observe", tmp_path, first=first) as (client, _):
+            if is_sent:
+                code, message = await failure(client.put(b"k"))
+                assert (code, "timed out" in message) == (Code.UNAVAILABLE, True)
+                first.clear()
+            assert (await client.put(b"k")).header.revision == 2
+
+
+async def test_a_stale_or_replaced_observer_ends_its_watches(tmp_path, monkeypatch):
+    async with through("observe", tmp_path, "--max-behind=100s") as (client, _):
+        server = client.member.server
+        watch = await client.watch(b"k")
+        server.state.staleness_s = lambda: 90
+        assert await failure(client.call("KV/Range", READ, hasleader="true")) == errors.NO_LEADER
+        await client.call("KV/Range", READ)
+        server.state.staleness_s = lambda: 101
+        server._port.sweep()
+        for call in (watch.receive(), client.call("KV/Range", READ), client.put(b"k")):
+            code, message = await failure(call)
+            assert (code, "--max-behind" in message) == (Code.UNAVAILABLE, True)
+        del server.state.staleness_s
+
+        def replaced(*_):
+            raise ClusterReplaced.at(1, 2)
+
+        watch = await client.watch(b"k")
+        monkeypatch.setattr("kvraft.server.observer.server.DRAIN_SECONDS", PATIENCE_S)
+        monkeypatch.setattr(SourceFrames, "feed", replaced)
+        code, message = await failure(watch.receive())
+        assert (code, "history was replaced" in message) == (Code.FAILED_PRECONDITION, True)
+        server.abort()
+        await until(lambda: client.member.fatal)
+        assert type(client.member.fatal.pop()) is ClusterReplaced
+
+
+async def test_an_observer_authorizes_reads_and_has_their_tokens_renewed(tmp_path):
+    flag = "--auth-token-ttl=100000"
+    async with through("observe", tmp_path, flag, token_ttl_s=100_000) as (client, direct):
+        _, token = await protect(client)
+        await client.call("KV/Put", mvcc.PutRequest(b"app/k"), token=token)
+        assert (await client.call("KV/Range", READ, token=token)).total == 1
+        for method, request in (("KV/Range", mvcc.RangeRequest), ("KV/Put", mvcc.PutRequest)):
+            for metadata, error in (
+                ({}, errors.USER_EMPTY),
+                ({"token": token}, errors.PERMISSION_DENIED),
+                ({"token": f"{token}\r\nX: y"}, errors.INVALID_TOKEN),
+            ):
+                assert await failure(client.call(method, request(b"other"), **metadata)) == error
+
+        def deadlines():
+            return [each.deadline_ns for each in state.replica.store.v3.auth.tokens.values()]
+
+        state = client.member.server.state
+        before = deadlines()
+        await direct.advance(50_000)
+        await client.call("KV/Range", mvcc.RangeRequest(b"app/k"), token=token)  # it catches up
+        await client.call("KV/Range", READ, token=token)
+        await until(lambda: deadlines() != before)
