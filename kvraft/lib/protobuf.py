@@ -10,7 +10,7 @@ message or raises DecodeError.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from functools import lru_cache
 from types import UnionType
 from typing import (
@@ -122,8 +122,13 @@ def encode(message: tuple[Any, ...]) -> bytes:
     return bytes(out)
 
 
-def encode_in_slices(message: tuple[Any, ...]) -> Generator[None, None, list[bytes]]:
-    """Encode a message of any size. Yields after each slice of work; returns the pieces."""
+def encode_in_slices(
+    message: tuple[Any, ...], on_slice: Callable[[int], object] = lambda size: None
+) -> Generator[None, None, list[bytes]]:
+    """Encode a message of any size. Yields after each slice of work; returns the pieces.
+
+    `on_slice` gets the size of each slice, and may raise to limit the memory.
+    """
     pieces: list[bytes] = []
     out = bytearray()
     for field in schema_of(type(message)).fields:
@@ -136,7 +141,7 @@ def encode_in_slices(message: tuple[Any, ...]) -> Generator[None, None, list[byt
             if field.kind != MESSAGE or not may_be_large(item):
                 _put_field(out, field, item)
             else:
-                inner = yield from encode_in_slices(item)
+                inner = yield from encode_in_slices(item, on_slice)
                 out += field.tag
                 _put_varint(out, sum(map(len, inner)))
                 if len(inner) == 1:
@@ -145,6 +150,7 @@ def encode_in_slices(message: tuple[Any, ...]) -> Generator[None, None, list[byt
                     pieces += [bytes(out), *inner]
                     out = bytearray()
             if len(out) >= SLICE_BYTES:
+                on_slice(len(out))
                 pieces.append(bytes(out))
                 out = bytearray()
                 yield

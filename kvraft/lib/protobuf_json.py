@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from functools import cache
 from typing import Any, Final
 
@@ -23,17 +23,19 @@ _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _DECODER: Final = json.JSONDecoder()
 
 
-def encode_in_slices(message: tuple[Any, ...]) -> Generator[None, None, list[bytes]]:
-    """Encode a message of any size. Yields after each slice of work; returns the pieces."""
+def encode_in_slices(
+    message: tuple[Any, ...], on_slice: Callable[[int], object] = lambda size: None
+) -> Generator[None, None, list[bytes]]:
+    """See `protobuf.encode_in_slices`."""
     pieces: list[bytes] = []
     out = bytearray()
-    yield from _put_message(message, out, pieces)
+    yield from _put_message(message, out, pieces, on_slice)
     pieces.append(bytes(out))
     return pieces
 
 
 def _put_message(
-    message: tuple[Any, ...], out: bytearray, pieces: list[bytes]
+    message: tuple[Any, ...], out: bytearray, pieces: list[bytes], on_slice: Callable[[int], object]
 ) -> Generator[None, None, None]:
     out += b"{"
     comma = b""
@@ -47,10 +49,11 @@ def _put_message(
             out += comma
             comma = b","
             if field.kind == protobuf.MESSAGE:
-                yield from _put_message(item, out, pieces)
+                yield from _put_message(item, out, pieces, on_slice)
             else:
                 out += _encode_scalar(field, item)
             if len(out) >= protobuf.SLICE_BYTES:
+                on_slice(len(out))
                 pieces.append(bytes(out))
                 out.clear()
                 yield

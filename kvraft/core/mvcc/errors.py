@@ -59,6 +59,7 @@ TTL_TOO_LARGE: Final = Code.OUT_OF_RANGE, "etcdserver: too large lease TTL"
 NO_LEADER: Final = Code.UNAVAILABLE, "etcdserver: no leader"
 STOPPED: Final = Code.UNAVAILABLE, "etcdserver: server stopped"
 TIMED_OUT: Final = Code.UNAVAILABLE, "etcdserver: request timed out"
+RESPONSE_TOO_LARGE: Final = Code.RESOURCE_EXHAUSTED, "kvraft: response is too large; set a limit"
 UNREAD_RESPONSES: Final = (
     Code.RESOURCE_EXHAUSTED,
     (

@@ -11,6 +11,7 @@ fragment.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -29,6 +30,7 @@ from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 
 MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
 MAX_WATCH_KEY_BYTES: Final = 64 << 20  # the keys of all watchers: 600 bytes for each
+FEW_WATCHERS: Final = 64  # a stream with fewer may exceed these limits by a fifth, despite a flood
 RESPONSE_REVISIONS: Final = 1000  # of one response, as in etcd
 RESPONSE_BYTES: Final = 512 << 10  # no further revision is added; clients accept 4 MiB by default
 EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
@@ -56,6 +58,7 @@ class Watcher:
         self.next_revision = request.start_revision or keyspace.revision + 1
         self.compacted = keyspace.compacted  # events of that revision have no previous value
         self.is_behind = False
+        self.behind_until = 0  # no later revision that has been dispatched concerns it
         self.is_idle = True  # it has had no event since the last progress notification
 
 
@@ -69,42 +72,52 @@ class WatchHub:
         self.watcher_count = 0
         self._key_bytes = 0
         self._groups: dict[Interval, dict[Watcher, None]] = {}
-        self._prefixes: dict[int, dict[bytes, Interval]] = {}  # by length
-        self._other_intervals: dict[Interval, None] = {}  # neither one key nor a prefix
+        # Those of several keys, by the prefix that all their keys share; these by their length.
+        self._prefixes: dict[int, dict[bytes, dict[Interval, None]]] = {}
+        self._abandoned: list[Watcher] = []  # of closed sessions; `dispatch` removes them
         self._late: list[Watcher] | None = None  # added during the current dispatch
         self._awaiting_progress: dict[WatchSession, None] = {}
 
-    def has_room(self, watcher: Watcher) -> bool:
+    def has_room(self, watcher: Watcher, session_watchers: int) -> bool:
+        factor = 1.2 if session_watchers < FEW_WATCHERS else 1.0
         return (
-            self.watcher_count < MAX_WATCHERS
-            and self._key_bytes + watcher.key_bytes <= MAX_WATCH_KEY_BYTES
+            self.watcher_count < factor * MAX_WATCHERS
+            and self._key_bytes + watcher.key_bytes <= factor * MAX_WATCH_KEY_BYTES
         )
 
     def add(self, watcher: Watcher) -> None:
-        start, end = interval = watcher.interval
+        interval = watcher.interval
         self.watcher_count += 1
         self._key_bytes += watcher.key_bytes
         self._groups.setdefault(interval, {})[watcher] = None
-        if end == prefix_end(start):
-            self._prefixes.setdefault(len(start), {})[start] = interval
-        elif not watcher.is_single_key:
-            self._other_intervals[interval] = None
+        if not watcher.is_single_key:
+            prefix = _shared_prefix(interval)
+            self._prefixes.setdefault(len(prefix), {}).setdefault(prefix, {})[interval] = None
         if self._late is not None:
             self._late.append(watcher)
 
     def remove(self, watcher: Watcher) -> None:
-        start, end = interval = watcher.interval
+        interval = watcher.interval
         self.watcher_count -= 1
         self._key_bytes -= watcher.key_bytes
         del self._groups[interval][watcher]
         if self._groups[interval]:
             return
         del self._groups[interval]
-        self._other_intervals.pop(interval, None)
-        if end == prefix_end(start):
-            del self._prefixes[len(start)][start]
-            if not self._prefixes[len(start)]:
-                del self._prefixes[len(start)]
+        if not watcher.is_single_key:
+            prefix = _shared_prefix(interval)
+            prefixes = self._prefixes[len(prefix)]
+            del prefixes[prefix][interval]
+            if not prefixes[prefix]:
+                del prefixes[prefix]
+            if not prefixes:
+                del self._prefixes[len(prefix)]
+
+    def abandon(self, watchers: list[Watcher]) -> None:
+        """Remove a few watchers at once, and leave the others to `dispatch`."""
+        self._abandoned += watchers[FEW_WATCHERS:]
+        for watcher in watchers[:FEW_WATCHERS]:
+            self.remove(watcher)
 
     def wake_after_dispatch(self, session: WatchSession) -> None:
         self._awaiting_progress[session] = None
@@ -113,26 +126,31 @@ class WatchHub:
         """True if `dispatch` has work. Without watchers, this call does it all."""
         if not (self._groups or self._awaiting_progress or self._late is not None):
             self.revision = self.keyspace().revision
-        return self.revision < self.keyspace().revision
+        return self.revision < self.keyspace().revision or bool(self._abandoned)
 
     def dispatch(self) -> Steps[None]:
         """Mark the watchers of the new revisions as behind, and wake their sessions."""
-        keyspace, meter = self.keyspace(), Meter()
+        meter = Meter()
+        for _ in range(min(len(self._abandoned), 8 * BATCH)):  # more would delay the events
+            self.remove(self._abandoned.pop())
+            if meter.spend(4):
+                yield
+        keyspace = self.keyspace()
         first, last = self.revision + 1, keyspace.revision
         late: list[Watcher] = []
         self._late = late
         try:
             if first < keyspace.oldest:
-                matches = dict.fromkeys(self._groups, first)
+                matches = dict.fromkeys(self._groups, (first, last))
             else:
                 matches = yield from self._match(keyspace, first, last, meter)
         finally:
             self._late = None
         # No pause until all are marked, or a session could report progress ahead of its events.
         sessions, self._awaiting_progress = self._awaiting_progress, {}
-        _mark_behind(late, first, sessions)  # first: `matches` may lack their earlier revisions
-        for interval, revision in matches.items():
-            _mark_behind(self._groups.get(interval, ()), revision, sessions)
+        _mark_behind(late, first, last, sessions)  # first: `matches` may lack earlier revisions
+        for interval, (earliest, latest) in matches.items():
+            _mark_behind(self._groups.get(interval, ()), earliest, latest, sessions)
         self.revision = last
         for session in sessions:
             session.wake()
@@ -141,35 +159,49 @@ class WatchHub:
 
     def _match(
         self, keyspace: KeySpace, first: int, last: int, meter: Meter
-    ) -> Steps[dict[Interval, int]]:
-        """Return the watched intervals that have changed, each with its first revision."""
-        matches: dict[Interval, int] = {}
+    ) -> Steps[dict[Interval, tuple[int, int]]]:
+        """Return the watched intervals that have changed, with their first and last revisions."""
+        matches: dict[Interval, tuple[int, int]] = {}
         keyspace.pin(first)
         try:
             for records in keyspace.changes(first, last):
                 for record in records:
                     key, revision = record.key, record.mod_revision
-                    if (key, key + b"\0") in self._groups:
-                        matches.setdefault((key, key + b"\0"), revision)
+                    only_key: Interval = key, key + b"\0"
+                    changed = [only_key] if only_key in self._groups else []
+                    compared = len(self._prefixes)
                     for length, prefixes in self._prefixes.items():
-                        if (prefix := prefixes.get(key[:length])) is not None:
-                            matches.setdefault(prefix, revision)
-                    for start, end in self._other_intervals:
-                        if start <= key and (end is None or key < end):
-                            matches.setdefault((start, end), revision)
-                    if meter.spend(1 + (len(self._prefixes) + len(self._other_intervals)) // 4):
+                        for start, end in prefixes.get(key[:length], ()):
+                            compared += 1
+                            if start <= key and (end is None or key < end):
+                                changed.append((start, end))
+                    for interval in changed:
+                        matches[interval] = matches.get(interval, (revision, 0))[0], revision
+                    if meter.spend(1 + compared // 4):
                         yield
         finally:
             keyspace.unpin(first)
         return matches
 
 
+def _shared_prefix(interval: Interval) -> bytes:
+    start, end = interval
+    if end == prefix_end(start):
+        return start
+    length = 0 if end is None else min(len(start), len(end))
+    difference = int.from_bytes(start[:length], "big") ^ int.from_bytes(
+        (end or b"")[:length], "big"
+    )
+    return start[: length - (difference.bit_length() + 7) // 8]
+
+
 def _mark_behind(
-    watchers: Iterable[Watcher], revision: int, sessions: dict[WatchSession, None]
+    watchers: Iterable[Watcher], first: int, last: int, sessions: dict[WatchSession, None]
 ) -> None:
     for watcher in watchers:
+        watcher.behind_until = max(watcher.behind_until, last)
         if not watcher.is_behind and watcher.session.has(watcher):
-            watcher.next_revision = max(watcher.next_revision, revision)
+            watcher.next_revision = max(watcher.next_revision, first)
             watcher.session.mark_behind(watcher)
             sessions[watcher.session] = None
 
@@ -183,13 +215,16 @@ class WatchSession:
         self._hub = hub
         self._max_message_bytes = max_message_bytes
         self._watchers: dict[int, Watcher] = {}
-        self._behind: dict[Watcher, None] = {}  # served in turn
+        # Served in turn. A plain dict finds its first item by skipping all the deleted ones.
+        self._behind: OrderedDict[Watcher, None] = OrderedDict()
         self._next_id = 0
         self._progress_revision = 0  # a progress request waits until this has been delivered
 
     def close(self) -> None:
-        for watcher in list(self._watchers.values()):
-            self._remove(watcher)
+        """The hub may need a dispatch afterwards."""
+        self._hub.abandon(list(self._watchers.values()))
+        self._watchers.clear()
+        self._behind.clear()
 
     def has(self, watcher: Watcher) -> bool:
         return self._watchers.get(watcher.id) is watcher
@@ -228,7 +263,7 @@ class WatchSession:
             reason = "mvcc: watcher range is empty"
         elif watcher.id in self._watchers:
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
-        elif not self._hub.has_room(watcher):
+        elif not self._hub.has_room(watcher, len(self._watchers)):
             reason = "kvraft: this member has too many watchers; watch prefixes, not single keys"
         else:
             reason = ""
@@ -243,6 +278,7 @@ class WatchSession:
         self._watchers[watcher.id] = watcher
         self._hub.add(watcher)
         if watcher.next_revision <= self._hub.revision:
+            watcher.behind_until = self._hub.revision
             self.mark_behind(watcher)
         return [created]
 
@@ -278,7 +314,7 @@ class WatchSession:
             keyspace.unpin(first)
         del self._behind[watcher]
         watcher.is_behind = False
-        if watcher.next_revision <= hub.revision:
+        if watcher.next_revision <= watcher.behind_until:
             self.mark_behind(watcher)
         if not events:
             return []
@@ -291,7 +327,7 @@ class WatchSession:
     def _read_events(self, watcher: Watcher, keyspace: KeySpace) -> Steps[list[Event]]:
         """Read whole revisions, and advance the watcher past them."""
         start, end = watcher.interval
-        first, last = watcher.next_revision, self._hub.revision
+        first, last = watcher.next_revision, watcher.behind_until
         batches: Iterable[list[KeyValue]]
         if watcher.is_single_key:
             own = keyspace.changes_of(start, first, last)

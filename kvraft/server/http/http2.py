@@ -4,8 +4,9 @@
 event loop iteration; streams with queued data take turns, so a blocked one delays no other.
 
 Limits: a stream's unconsumed input is limited by its window, and all input and output by the port's
-totals. Input is not read while the client does not read, or while the iteration's budget is spent.
-Floods of frames that achieve nothing end the connection.
+totals. The last fifth of each total is reserved for connections that hold little. Input is not read
+while the client does not read, or while the iteration's budget is spent. Floods of frames that
+achieve nothing end the connection.
 
 Invariant: a handler gets no call after its stream is closed, and `reset` at most once.
 """
@@ -15,10 +16,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Final, Protocol, cast
 from urllib.parse import quote
 
+from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.server.http.header_blocks import (
     EMPTY_TABLE,
     MAX_HEADER_BYTES,
@@ -26,14 +30,24 @@ from kvraft.server.http.header_blocks import (
     BlockError,
     encode_block,
 )
-from kvraft.server.http.limits import LINGER_TIMEOUT_S, MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
+from kvraft.server.http.limits import (
+    HEAVY_BYTES,
+    LINGER_TIMEOUT_S,
+    MAX_BUFFERED_BODY_BYTES,
+    MAX_PORT_STREAMS,
+    MAX_UNSENT_BYTES,
+    SMALL_INPUT_BYTES,
+)
 from kvraft.server.http.response import NO_GRPC
+from kvraft.server.http.scheduling import Share
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
 
 MAX_STREAMS: Final = 8192  # per connection; generous, since each watch may hold one for days
-MAX_RESETS_PER_S: Final = 2 * MAX_STREAMS  # a client may cancel all its calls, but not in a loop
+HEAVY_STREAMS: Final = 64  # of a connection; most clients have fewer calls at once
+MAX_RESETS: Final = MAX_STREAMS + 1000  # a client may cancel all its calls, but not in a loop
+RESETS_PER_S: Final = 1000  # are forgiven; far fewer than a member can handle
 MAX_IDLE_FRAMES: Final = 1000  # pings, settings and empty frames per second without a response
 MAX_CONTINUATIONS: Final = 32  # of one header block; one is enough for the largest
 FULL_STALL_TIMEOUT_S: Final = 2  # of a stream, beyond the limit of unsent bytes: two sweeps
@@ -41,8 +55,10 @@ MAX_FRAME_BYTES: Final = 16384  # the protocol's default, in both directions
 CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDATE from this size on
 CONNECTION_WINDOW_BYTES: Final = 16 << 20  # in flight; it is returned on arrival
 WRITE_SLICE_BYTES: Final = 256 << 10  # framed and written per iteration: 0.5 ms with TLS
+TURN_FRAMES: Final = 32  # parsed in a row while other connections wait: about a millisecond
 FRAME_COST_BYTES: Final = 1000  # a frame takes as long as so many bytes (see `scheduling`): 5 us
 STREAM_COST_BYTES: Final = 15_000  # and a whole small call: 75 us
+SWEEP_COST_BYTES: Final = 400  # checking the deadlines of a stream: 2 us
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 RELAYED_PREFACE: Final = PREFACE.replace(b"SM", b"RW")  # from a proxy; see `proxy.relay`
@@ -125,10 +141,21 @@ class Stream:
         self.progress_s = 0.0  # when its queue last began or moved
         self.trailers = b""
 
+    def count_input(self, change: int) -> None:
+        """Count memory that the request takes, at most until the stream is closed."""
+        if self.is_open:
+            self.buffered_bytes += change
+            self.connection.held_bytes += change
+            self.connection.port.buffered_bytes += change
+
+    def count_output(self, change: int) -> None:
+        self.queued_bytes += change
+        self.connection.held_bytes += change
+        self.connection.port.unsent_bytes += change
+
     def consumed(self, size: int) -> None:
         if self.is_open:
-            self.buffered_bytes -= size
-            self.connection.port.buffered_bytes -= size
+            self.count_input(-size)
             self.connection.return_credit(self, size)
 
     def send_headers(self, block: bytes) -> None:
@@ -138,14 +165,12 @@ class Stream:
     def write(self, pieces: list[bytes]) -> None:
         if not self.is_open:
             return
-        port = self.connection.port
         if not self.queue:
-            self.progress_s = port.now_s
+            self.progress_s = self.connection.port.now_s
         for piece in pieces:
             if piece:
                 self.queue.append(piece)
-                self.queued_bytes += len(piece)
-                port.unsent_bytes += len(piece)
+                self.count_output(len(piece))
         self.connection.schedule(self)
 
     def end(self, trailers: bytes) -> None:
@@ -168,6 +193,8 @@ class Http2Connection(asyncio.Protocol):
         self.stream_window = max(_DEFAULT_WINDOW, port.max_call_bytes + 2 * CREDIT_BYTES)
         self.peer_window = _DEFAULT_WINDOW  # the send window of a new stream
         self.reads = True
+        self.held_bytes = 0  # the input and output of its streams
+        self.share = Share()
         self._input = b""
         self.preface = b""  # once it is complete
         self._settings_seen = False
@@ -234,6 +261,13 @@ class Http2Connection(asyncio.Protocol):
     def is_evictable(self) -> bool:
         return not self._streams
 
+    def is_heavy(self) -> bool:
+        return len(self._streams) > HEAVY_STREAMS or self.held_bytes > HEAVY_BYTES
+
+    def _exceeds(self, total: int, limit: int) -> bool:
+        """Whether a total of the port leaves no room for this connection."""
+        return total > PRESSURE_THRESHOLD * limit and (total > limit or self.is_heavy())
+
     def abort(self) -> None:
         self._stop_serving()
         self.transport.abort()
@@ -252,7 +286,8 @@ class Http2Connection(asyncio.Protocol):
         self._schedule_flush()
 
     def check_deadline(self, now_s: float) -> None:
-        self._idle_frames = self._resets = 0
+        self._idle_frames = 0
+        self._resets = max(0, self._resets - RESETS_PER_S)
         timeouts = self.port.timeouts
         waited_s = now_s - self._active_s
         if self._closing or self._writing_paused:
@@ -266,11 +301,25 @@ class Http2Connection(asyncio.Protocol):
             self.port.evictable.append(self)
         is_full = self.port.unsent_bytes > MAX_UNSENT_BYTES
         stall_s = FULL_STALL_TIMEOUT_S if is_full else timeouts.stall_s
-        for stream in list(self._streams.values()):
-            if stream.queue and now_s - stream.progress_s > stall_s:
-                self._reset(stream, CANCEL)
-            elif stream.handler is not None:
-                stream.handler.check_deadline(now_s)
+        check = partial(self._check_stream, now_s, stall_s)
+        self._in_slices(iter(list(self._streams.values())), check, SWEEP_COST_BYTES)
+
+    def _check_stream(self, now_s: float, stall_s: int, stream: Stream) -> None:
+        if stream.queue and now_s - stream.progress_s > stall_s:
+            self._reset(stream, CANCEL)
+        elif stream.handler is not None:
+            stream.handler.check_deadline(now_s)
+
+    def _in_slices(self, rest: Iterator[Stream], act: Callable[[Stream], None], cost: int) -> None:
+        """Act on the streams that are still open, as far as each iteration's budget allows."""
+        budget = self.port.budget
+        for stream in rest:
+            if stream.is_open:
+                act(stream)
+                budget.spend(cost if stream.is_open else STREAM_COST_BYTES)
+                if budget.full:
+                    budget.later(partial(self._in_slices, rest, act, cost))
+                    return
 
     # --- receiving -------------------------------------------------------------------------
 
@@ -319,7 +368,7 @@ class Http2Connection(asyncio.Protocol):
             if len(data) < len(PREFACE):
                 return True
             self.preface, at = start, len(PREFACE)
-        is_done = True
+        is_done, frames = True, 0
         while len(data) - at >= 9:
             length = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
             if length > MAX_FRAME_BYTES:
@@ -327,7 +376,9 @@ class Http2Connection(asyncio.Protocol):
             end = at + 9 + length
             if end > len(data):
                 break
-            if budget.full or self._writing_paused:
+            frames += 1
+            turn_is_over = frames > TURN_FRAMES and budget.is_contended()
+            if budget.full or turn_is_over or self._writing_paused:
                 is_done = False
                 break
             budget.spend(FRAME_COST_BYTES + length)
@@ -388,7 +439,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _count_reset(self) -> None:
         self._resets += 1
-        if self._resets > MAX_RESETS_PER_S:
+        if self._resets > MAX_RESETS:
             raise _ConnectionError(ENHANCE_YOUR_CALM, "too many streams were reset")
 
     def _on_settings(self, flags: int, payload: bytes) -> None:
@@ -412,6 +463,7 @@ class Http2Connection(asyncio.Protocol):
         self._send(SETTINGS, ACK, 0, b"")
         change, self.peer_window = window - self.peer_window, window
         self.port.budget.spend(10 * len(payload) + 100 * len(self._streams))
+        self._idle_frames += len(self._streams) // 100  # or a flood would be too slow to be noticed
         for stream in self._streams.values():
             stream.send_window += change
             if stream.send_window > _MAX_INT31:
@@ -473,11 +525,13 @@ class Http2Connection(asyncio.Protocol):
     def _open_stream(self, stream: Stream, ended: bool) -> None:
         headers, open_call = stream.headers, self.port.open_call
         self._active_s = self.port.now_s
-        if len(self._streams) >= MAX_STREAMS or self._final_stream >= 0:
+        is_full = self._exceeds(self.port.stream_count, MAX_PORT_STREAMS - 1)
+        if is_full or len(self._streams) >= MAX_STREAMS or self._final_stream >= 0:
             self._count_reset()
             self._send(RST_STREAM, 0, stream.id, _uint32(REFUSED_STREAM))
             return
         self._streams[stream.id] = stream
+        self.port.stream_count += 1
         stream.input_ended = ended
         is_grpc = headers.get(b"content-type", b"")[:17] in _GRPC_TYPES
         if not (headers.get(b":method") and headers.get(b":path")):
@@ -514,14 +568,15 @@ class Http2Connection(asyncio.Protocol):
         stream.receive_window -= frame_bytes
         if stream.input_ended or stream.receive_window < 0:
             self._reset(stream, STREAM_CLOSED if stream.input_ended else FLOW_CONTROL_ERROR)
-        elif self.port.buffered_bytes > MAX_BUFFERED_BODY_BYTES:
+        elif self._exceeds(self.port.buffered_bytes, MAX_BUFFERED_BODY_BYTES) and (
+            stream.buffered_bytes + len(data) > SMALL_INPUT_BYTES  # else the streams' limit applies
+        ):
             self._reset(stream, ENHANCE_YOUR_CALM)
         else:
             stream.input_ended = ended
             self.return_credit(stream, frame_bytes - len(data))
             if stream.handler is not None:
-                stream.buffered_bytes += len(data)
-                self.port.buffered_bytes += len(data)
+                stream.count_input(len(data))
                 stream.handler.data_received(data, ended)
 
     def return_credit(self, stream: Stream, size: int) -> None:
@@ -581,7 +636,8 @@ class Http2Connection(asyncio.Protocol):
             self._close()
 
     def _can_send_data(self) -> bool:
-        return bool(self._sendable) and self._send_window > 0 and not self._writing_paused
+        can_write = not (self._writing_paused or self._closing)
+        return bool(self._sendable) and self._send_window > 0 and can_write
 
     def _send_data(self, stream: Stream) -> int:
         """Send one DATA frame, and return its size."""
@@ -592,9 +648,8 @@ class Http2Connection(asyncio.Protocol):
         self._send(DATA, 0, stream.id, piece[start : start + size])
         self._idle_frames = 0
         self._send_window -= size
-        self.port.unsent_bytes -= size
         stream.send_window -= size
-        stream.queued_bytes -= size
+        stream.count_output(-size)
         stream.progress_s = self.port.now_s
         stream.sent_bytes += size
         if stream.sent_bytes == len(piece):
@@ -617,10 +672,11 @@ class Http2Connection(asyncio.Protocol):
     def _close_stream(self, stream: Stream) -> None:
         del self._streams[stream.id]
         self._sendable.pop(stream, None)
+        self.port.stream_count -= 1
+        stream.count_input(-stream.buffered_bytes)
+        stream.count_output(-stream.queued_bytes)
         stream.is_open = False
         stream.queue.clear()
-        self.port.unsent_bytes -= stream.queued_bytes
-        self.port.buffered_bytes -= stream.buffered_bytes
         handler, stream.handler = stream.handler, None
         if handler is not None:
             handler.reset()
@@ -662,8 +718,7 @@ class Http2Connection(asyncio.Protocol):
         self._closing = True
         self._input = b""
         self._output.clear()
-        for stream in list(self._streams.values()):
-            self._close_stream(stream)
+        self._in_slices(iter(list(self._streams.values())), self._close_stream, 0)
 
 
 def _without_padding(flags: int, payload: bytes, skip: int) -> bytes:

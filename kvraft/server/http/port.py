@@ -26,11 +26,12 @@ from kvraft.lib.clock import http_date
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD, ConnectionSlots
 from kvraft.server.http.connection import HttpConnection
-from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS, MAX_UNSENT_BYTES
 from kvraft.server.http.paused import PausedConnection
 from kvraft.server.http.scheduling import LoopBudget, Outbox
 
 LAST_REQUEST_S: Final = 0.05  # grace period in which busy clients send a last request
+LAST_CALLS_S: Final = 4.0  # further wait for unary gRPC calls, which clients do not retry
 
 log = logging.getLogger("kvraft.etcdhttp")
 
@@ -79,6 +80,7 @@ class Port(ConnectionSlots[PortConnection]):
         self.outbox = Outbox(loop)
         self.buffered_bytes = 0  # of requests that are still incomplete, or wait
         self.unsent_bytes = 0  # of responses to clients that do not keep up
+        self.stream_count = 0  # of HTTP/2
         self.draining = False
         self._all_closed = asyncio.Event()  # set when a draining port has lost its last connection
         self._paused_connections: list[PausedConnection] | None = None  # while paused
@@ -120,6 +122,7 @@ class Port(ConnectionSlots[PortConnection]):
             super()._is_under_pressure()
             or self.buffered_bytes > PRESSURE_THRESHOLD * MAX_BUFFERED_BODY_BYTES
             or self.unsent_bytes > PRESSURE_THRESHOLD * MAX_UNSENT_BYTES
+            or self.stream_count > PRESSURE_THRESHOLD * MAX_PORT_STREAMS
         )
 
     def _describe_load(self) -> str:
@@ -127,6 +130,7 @@ class Port(ConnectionSlots[PortConnection]):
         return (
             f"{super()._describe_load()}, {requests} MiB of unfinished requests and "
             f"{responses} MiB of unsent responses"
+            + (f" on {self.stream_count} streams" if self.stream_count else "")
         )
 
     # --- paused ------------------------------------------------------------------------
@@ -168,6 +172,8 @@ class Port(ConnectionSlots[PortConnection]):
         for connection in list(self.connections):
             connection.drain()
         await self._wait_all_closed(timeout_s)
+        if self.stream_count:
+            await self._wait_all_closed(LAST_CALLS_S)
         for connection in list(self.connections):
             connection.abort()
         self.stop()

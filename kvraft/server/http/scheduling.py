@@ -11,7 +11,7 @@ of each connection is sent in the order in which it was given.
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop
+from asyncio import AbstractEventLoop, Semaphore
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -20,17 +20,20 @@ if TYPE_CHECKING:
     from kvraft.server.http.exchange import Exchange
 
 TURN_BYTES: Final = 2 << 20  # budget of one loop iteration: about 10 ms of large values
+SHARE_TURNS: Final = 16  # calls of a connection in the budget's queue: about one iteration's work
+SHARE_LONG_JOBS: Final = 4  # of a connection: half of those that a member runs at once
 MAX_OUTBOX: Final = 64  # responses sent together: a millisecond of requests
 
 
 class LoopBudget:
     """The budget of the current iteration of one event loop."""
 
-    __slots__ = ("_jobs", "_loop", "_scheduled", "_spent", "full")
+    __slots__ = ("_jobs", "_loop", "_retries", "_scheduled", "_spent", "full")
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
         self._jobs: deque[Callable[[], None]] = deque()
+        self._retries: deque[Callable[[], None]] = deque()
         self._spent = 0
         self._scheduled = False
         self.full = False  # read before any work begins
@@ -47,6 +50,14 @@ class LoopBudget:
         self._jobs.append(job)
         self._schedule()
 
+    def retry(self, job: Callable[[], None]) -> None:
+        """As `later`, but ahead of the queue: others have used up the job's last turn."""
+        self._retries.append(job)
+        self._schedule()
+
+    def is_contended(self) -> bool:
+        return bool(self._jobs or self._retries)
+
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
@@ -56,14 +67,22 @@ class LoopBudget:
         self._scheduled = False
         self._spent = 0
         self.full = False
-        jobs = self._jobs
+        jobs, retries = self._jobs, self._retries
         try:
             # The other half is for new requests, which may be cheap.
-            while jobs and self._spent <= TURN_BYTES // 2:
-                jobs.popleft()()
+            while (retries or jobs) and self._spent <= TURN_BYTES // 2:
+                (retries or jobs).popleft()()
         finally:
-            if jobs:
+            if retries or jobs:
                 self._schedule()
+
+
+class Share:
+    """Queues the calls of one connection, so that thousands of them delay only each other."""
+
+    def __init__(self) -> None:
+        self.turns = Semaphore(SHARE_TURNS)
+        self.long_jobs = Semaphore(SHARE_LONG_JOBS)
 
 
 class Outbox:

@@ -32,7 +32,7 @@ from kvraft.core.mvcc.slices import Steps
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import MemberInfo, Unavailable
 from kvraft.lib import protobuf
-from kvraft.server.http.scheduling import TURN_BYTES
+from kvraft.server.http.scheduling import TURN_BYTES, Share
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
@@ -268,13 +268,13 @@ class Backend:
 
     # --- long work -------------------------------------------------------------------------
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run(self, steps: Steps[T], share: Share | None = None) -> T:
         """Run the slices of a job, pausing whenever the iteration's budget is spent."""
-        is_long = False
+        slots: list[asyncio.Semaphore] = []  # that it holds, since it is a long job
         try:
             while True:
                 if self.port.budget.full:
-                    await self.wait_for_turn()
+                    await self.wait_for_turn(None if slots else share)
                 began_s = perf_counter()
                 try:
                     next(steps)
@@ -283,23 +283,32 @@ class Backend:
                     return result
                 finally:
                     self.charge(began_s)
-                if not is_long:
-                    await self._long_jobs.acquire()
-                    is_long = True
+                if not slots:
+                    for slot in (share.long_jobs, self._long_jobs) if share else (self._long_jobs,):
+                        await slot.acquire()
+                        slots.append(slot)
         finally:
-            if is_long:
-                self._long_jobs.release()
+            for slot in slots:
+                slot.release()
             steps.close()
+
+    def would_queue_long_job(self, share: Share | None) -> bool:
+        return self._long_jobs.locked() or (share is not None and share.long_jobs.locked())
 
     def charge(self, began_s: float) -> None:
         """Count the time since this reading of `perf_counter` against the iteration's budget."""
         self.port.budget.spend(int((perf_counter() - began_s) * TURN_BYTES / ITERATION_S))
 
-    async def wait_for_turn(self) -> None:
+    async def wait_for_turn(self, share: Share | None = None) -> None:
+        if share is not None and self.port.budget.full:
+            async with share.turns:
+                await self.wait_for_turn()
+        enqueue = self.port.budget.later
         while self.port.budget.full:
             turn: asyncio.Future[Any] = self.port.loop.create_future()
-            self.port.budget.later(partial(self._give_turn, turn))
+            enqueue(partial(self._give_turn, turn))
             await turn
+            enqueue = self.port.budget.retry
 
     def _give_turn(self, turn: asyncio.Future[Any]) -> None:
         self.port.budget.spend(WAKEUP_COST_BYTES)

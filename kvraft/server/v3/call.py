@@ -14,16 +14,26 @@ from typing import Any, Final, NamedTuple
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
-from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command
+from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command, WatchResponse
 from kvraft.core.mvcc.slices import Steps, finish, release
+from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.logs import logger
-from kvraft.lib.protobuf import DecodeError, TooManyFields, new_message
-from kvraft.server.http.limits import MAX_UNSENT_BYTES
+from kvraft.lib.protobuf import DecodeError, TooManyFields, may_be_large, new_message
+from kvraft.server.http.limits import HEAVY_BYTES, MAX_UNSENT_BYTES
+from kvraft.server.http.scheduling import Share
 from kvraft.server.v3.backend import Backend, response_of
 from kvraft.server.v3.messages import HealthResponse
 from kvraft.server.v3.metrics import CANCELED, MethodMetrics
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
+MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
+UNCOUNTED_REQUEST_BYTES: Final = 256  # a smaller request is a part of those 5 KB
+DECODED_FACTOR: Final = 16  # lists of small messages take so many times their encoded size,
+MAX_DECODED_BYTES: Final = 256 << 10  # until the limit of fields stops them
+EVENT_BYTES: Final = 80  # of a response that waits to be encoded; its records are the store's
+UNCOUNTED_EVENTS: Final = 50  # 4 KB
+SHORT_RESPONSE_SLICES: Final = 3  # such a response does not queue behind long jobs: at most 6 ms,
+SHORT_RESPONSE_BYTES: Final = 128 << 10  # and larger than nearly all single values
 LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
 OPEN_CALL_TOKEN_SHARE: Final = 0.3  # of its TTL, when an idle stream renews its token: rarely
 LEADERLESS_ELECTIONS: Final = 3  # election timeouts until a call that requires a leader fails
@@ -54,6 +64,8 @@ class Method(NamedTuple):
 class Call:
     """The base class of the transports, which implement the methods that raise here."""
 
+    share: Share | None = None  # of its connection, if that has concurrent calls
+
     def __init__(
         self,
         backend: Backend,
@@ -76,6 +88,7 @@ class Call:
         self._timed_from_s = perf_counter()  # the loop's clock may count whole milliseconds
         self._leader_seen_s = backend.port.now_s
         self._is_counted = False
+        self._encoding_bytes = 0  # its part of `port.unsent_bytes`, until the transport takes over
         self._awaits_command = False  # it has no task, and its request has not arrived yet
         self._task: asyncio.Task[None] | None = None
         self._waiter: asyncio.Future[None] | None = None
@@ -95,7 +108,12 @@ class Call:
         """Return the next complete request, or None. Raises RpcError or DecodeError."""
         raise NotImplementedError
 
+    def _is_heavy(self) -> bool:
+        """True if its connection must leave the port's reserve to others."""
+        return False
+
     def _encode(self, response: Any) -> Steps[list[bytes]]:
+        """Passes the size of each slice to `_count_encoding`."""
         raise NotImplementedError
 
     def _write(self, pieces: list[bytes]) -> None:
@@ -264,18 +282,55 @@ class Call:
 
     async def send(self, response: Any) -> None:
         """Send a response of a stream, and wait until the client can take another."""
+        if type(response) is WatchResponse and len(response.events) > UNCOUNTED_EVENTS:
+            self._count_encoding(EVENT_BYTES * len(response.events))
         await self._send(response)
         while self._is_blocked():
             await self.wait()
 
     async def _send(self, result: Any) -> None:
-        if type(result) is list:  # at an observer: a member has encoded it
-            pieces: list[bytes] = result
-        else:
-            pieces = await self.backend.run(self._compute_and_encode(result))
-        if len(pieces) > 1 and self.backend.port.unsent_bytes > MAX_UNSENT_BYTES:
-            raise RpcError(*errors.UNREAD_RESPONSES)
-        self._write(pieces)
+        try:
+            if type(result) is not list:
+                result = await self.backend.run(self._compute_and_encode(result), self.share)
+            elif len(result) > 1:  # at an observer: a member has encoded it
+                self._count_encoding(sum(map(len, result)))
+        finally:
+            self._release_encoding()
+        self._write(result)
+
+    def _count_encoding(self, size: int) -> None:
+        """Count a part of a large response, or raise RpcError if there is no room for it."""
+        port, own = self.backend.port, self._encoding_bytes + size
+        others = port.unsent_bytes - self._encoding_bytes
+        is_heavy = own > HEAVY_BYTES or self._is_heavy()
+        if others > MAX_UNSENT_BYTES * (PRESSURE_THRESHOLD if is_heavy else 1):
+            code, message = errors.UNREAD_RESPONSES
+            # Clients resume a stream only after this code.
+            raise RpcError(Code.UNAVAILABLE if self.method.is_streaming else code, message)
+        # One response may hold all data, also as JSON. But a Txn can ask for it many times.
+        data_bytes = 2 * self.backend.store.keyspace.size_bytes
+        if own > min(MAX_RESPONSE_BYTES, max(MAX_UNSENT_BYTES, data_bytes)):
+            raise RpcError(*errors.RESPONSE_TOO_LARGE)
+        port.unsent_bytes += size
+        self._encoding_bytes = own
+
+    def _release_encoding(self, keep: int = 0) -> None:
+        self.backend.port.unsent_bytes -= self._encoding_bytes - keep
+        self._encoding_bytes = keep
+
+    def _encode_if_short(self, response: Any) -> list[bytes]:
+        """Return nothing for a large response: it waits for its turn without holding a slice."""
+        steps, counted = self._encode(response), self._encoding_bytes
+        try:
+            for _ in range(SHORT_RESPONSE_SLICES):
+                next(steps)
+                if self._encoding_bytes - counted > SHORT_RESPONSE_BYTES:
+                    break
+        except StopIteration as done:
+            pieces: list[bytes] = done.value
+            return pieces
+        self._release_encoding(keep=counted)
+        return []
 
     def _compute_and_encode(self, result: Any) -> Steps[list[bytes]]:
         """One job, so that a large result does not wait in memory for its turn to be encoded."""
@@ -283,8 +338,20 @@ class Call:
         if type(response) is not HealthResponse:
             header = self.backend.header(response[0].revision)
             response = new_message(type(response), (header, *response[1:]))
-        pieces = yield from self._encode(response)
+        must_queue = self.backend.would_queue_long_job(self.share)
+        pieces = self._encode_if_short(response) if must_queue else []
+        if not pieces:
+            if must_queue:
+                yield
+            pieces = yield from self._encode(response)
         self.method.metrics.sent_bytes += sum(map(len, pieces))
         if len(pieces) > LARGE_RESPONSE_PIECES:
             yield from release(response)
         return pieces
+
+
+def memory_of(request: Any, size: int) -> int:
+    """Estimate what a decoded request of this size takes while its call is in progress."""
+    if size <= UNCOUNTED_REQUEST_BYTES:
+        return 0
+    return size + (min(DECODED_FACTOR * size, MAX_DECODED_BYTES) if may_be_large(request) else 0)

@@ -16,7 +16,7 @@ from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.server.api.access import client_address
 from kvraft.server.http.response import JSON
-from kvraft.server.v3.call import Call, Method
+from kvraft.server.v3.call import Call, Method, memory_of
 from kvraft.server.v3.grpc import encode_message, message_too_large
 
 if TYPE_CHECKING:
@@ -64,6 +64,7 @@ class GatewayCall(Call):
         self._exchange = exchange
         self._calls = calls
         self._requests: deque[Any] | None = None
+        self._request_bytes = 0  # its part of `port.buffered_bytes`
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._has_sent_headers = False
@@ -99,12 +100,14 @@ class GatewayCall(Call):
             else:
                 requests = protobuf_json.decode_all(request, body, 2 * self.backend.max_fields)
             self._requests = deque(requests or [request()])
+            self._request_bytes = memory_of(self._requests[0], len(body))
+            exchange.port.buffered_bytes += self._request_bytes
         return self._requests.popleft() if self._requests else None
 
     def _encode(self, response: Any) -> Steps[list[bytes]]:
         if self.is_binary:
-            return (yield from encode_message(response))
-        pieces = yield from protobuf_json.encode_in_slices(response)
+            return (yield from encode_message(response, self._count_encoding))
+        pieces = yield from protobuf_json.encode_in_slices(response, self._count_encoding)
         if self.method.is_streaming:
             pieces[0] = b'{"result":' + pieces[0]
             pieces[-1] += b"}\n"
@@ -170,6 +173,8 @@ class GatewayCall(Call):
 
     def _release(self) -> None:
         self._calls.discard(self)
+        self.backend.port.buffered_bytes -= self._request_bytes
+        self._request_bytes = 0
         self._queue.clear()
         self._count_queued(-self._queued_bytes)
 

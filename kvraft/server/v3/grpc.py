@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
@@ -10,7 +10,7 @@ from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf
 from kvraft.server.api.access import client_address
 from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
-from kvraft.server.v3.call import Call, Method
+from kvraft.server.v3.call import Call, Method, memory_of
 
 if TYPE_CHECKING:
     from kvraft.server.v3.backend import Backend
@@ -45,8 +45,8 @@ def message_too_large(size: int, limit: int) -> RpcError:
     return RpcError(Code.RESOURCE_EXHAUSTED, message)
 
 
-def encode_message(response: Any) -> Steps[list[bytes]]:
-    pieces = yield from protobuf.encode_in_slices(response)
+def encode_message(response: Any, on_slice: Callable[[int], None]) -> Steps[list[bytes]]:
+    pieces = yield from protobuf.encode_in_slices(response, on_slice)
     pieces[0] = b"\0" + sum(map(len, pieces)).to_bytes(4, "big") + pieces[0]
     return pieces
 
@@ -59,7 +59,9 @@ class GrpcCall(Call):
         token = headers.get(b"token") or headers.get(b"authorization", b"")
         has_leader, timeout = headers.get(b"hasleader"), headers.get(b"grpc-timeout")
         super().__init__(backend, method, token, has_leader, timeout)
+        self.share = stream.connection.share
         self._stream = stream
+        self._request_bytes = 0  # of the decoded request, until the method asks for the next
         self._input = bytearray()
         self._last_input_s = backend.port.now_s
         self._has_request = False
@@ -96,6 +98,9 @@ class GrpcCall(Call):
 
     def _take_request(self) -> Any:
         buffer = self._input
+        if self._request_bytes:
+            self._stream.count_input(-self._request_bytes)
+            self._request_bytes = 0
         if len(buffer) >= _PREFIX_BYTES:
             size = int.from_bytes(buffer[1:_PREFIX_BYTES], "big")
             if buffer[0]:
@@ -110,13 +115,20 @@ class GrpcCall(Call):
                 self.method.metrics.received_bytes += end
                 self._has_request = True
                 self._last_input_s = self.backend.port.now_s
-                return protobuf.decode(self.method.request, data, self.backend.max_fields)
+                request = protobuf.decode(self.method.request, data, self.backend.max_fields)
+                if memory := memory_of(request, size):
+                    self._request_bytes = memory
+                    self._stream.count_input(memory)
+                return request
         if buffer and self.input_ended:
             raise RpcError(Code.INTERNAL, "grpc: the last message is truncated")
         return None
 
+    def _is_heavy(self) -> bool:
+        return self._stream.connection.is_heavy()
+
     def _encode(self, response: Any) -> Steps[list[bytes]]:
-        return encode_message(response)
+        return encode_message(response, self._count_encoding)
 
     def _write(self, pieces: list[bytes]) -> None:
         if not self._has_sent_headers:

@@ -33,7 +33,7 @@ class WatchService:
         self._notification_round = 0
 
     def on_change(self) -> None:
-        """Called after the replica has applied entries or a snapshot."""
+        """Called after the replica has applied entries or a snapshot, or a session has closed."""
         if self._hub is not None and self._hub.needs_dispatch():
             self._changed.set()
 
@@ -71,6 +71,7 @@ class WatchService:
         finally:
             self._sessions.remove(session)
             session.close()
+            self.on_change()
 
     async def watch(self, call: Call) -> None:
         """Serve one stream. Requests and events take turns, so that neither starves the other."""
@@ -78,11 +79,11 @@ class WatchService:
         auth_revision = backend.store.auth.revision  # that its watchers have been checked against
         with self._session(call.wake) as session:
             while True:
-                await backend.wait_for_turn()
+                await backend.wait_for_turn(call.share)
                 request = call.poll()
                 responses = [] if request is None else await self._handle(call, session, request)
                 if session.has_work():
-                    responses += await backend.run(session.next_responses())
+                    responses += await backend.run(session.next_responses(), call.share)
                 elif notified != self._notification_round:
                     notified = self._notification_round
                     responses += session.progress_notifications()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import combinations, product
 from typing import Any
 
 import pytest
@@ -9,7 +10,14 @@ import pytest
 from kvraft.core.mvcc import messages as m
 from kvraft.core.mvcc.slices import finish
 from kvraft.core.mvcc.store import MvccStore
-from kvraft.core.mvcc.watch import MAX_WATCH_KEY_BYTES, NO_WATCH, WatchHub, WatchSession
+from kvraft.core.mvcc.watch import (
+    FEW_WATCHERS,
+    MAX_WATCH_KEY_BYTES,
+    MAX_WATCHERS,
+    NO_WATCH,
+    WatchHub,
+    WatchSession,
+)
 from tests.core.mvcc.drive import command
 
 
@@ -39,7 +47,7 @@ def test_automatic_ids_skip_those_in_use_and_rejections_take_none(watched: Watch
     for response, reason in [
         (watched.create(b"a", b"a"), "range is empty"),
         (watched.create(b"a", watch_id=2), "duplicate watch ID"),
-        (watched.create(b"a", b"b" * MAX_WATCH_KEY_BYTES), "too many watchers"),
+        (watched.create(b"a", b"b" * (MAX_WATCH_KEY_BYTES * 5 // 4)), "too many watchers"),
     ]:
         assert (response.watch_id, response.created, response.canceled) == (NO_WATCH, True, True)
         assert reason in response.cancel_reason
@@ -93,3 +101,41 @@ def test_a_watcher_created_during_a_dispatch_gets_the_revisions_already_passed(w
     finish(dispatch)
     events = [event for response in watched.responses() for event in response.events]
     assert [event.kv.mod_revision for event in events] == list(range(2, 2002))
+
+
+def test_each_interval_gets_exactly_its_keys(watched: Watched) -> None:
+    keys = sorted(bytes(key) for n in (1, 2) for key in product(b"\1ab\xff", repeat=n))
+    intervals = [*combinations(keys, 2), *((key, b"\0") for key in keys)]
+    for interval in intervals:
+        watched.create(*interval)
+    for key in keys:
+        command(watched.store, put=m.PutRequest(key))
+        finish(watched.hub.dispatch())
+        covering = [n for n, (a, b) in enumerate(intervals) if a <= key and (key < b or b == b"\0")]
+        assert sorted(response.watch_id for response in watched.responses()) == covering
+
+
+def test_watchers_of_distinct_ranges_do_not_read_the_changes_of_others(watched: Watched) -> None:
+    for number in range(500):
+        watched.create(b"%03d/a" % number, b"%03d/z" % number)
+        command(watched.store, put=m.PutRequest(b"%03d/k" % number))
+    assert len(list(watched.hub.dispatch())) < 3  # slices
+    assert not any(list(watched.session.next_responses()) for _ in range(499))
+    assert len(watched.responses()) == 1
+
+
+def test_the_watchers_of_a_closed_stream_are_removed_in_slices(watched: Watched) -> None:
+    for number in range(2000):
+        watched.create(b"%d" % number, b"z")
+    watched.session.close()
+    assert watched.hub.watcher_count == 2000 - FEW_WATCHERS
+    command(watched.store, put=m.PutRequest(b"a"))
+    while watched.hub.needs_dispatch():
+        assert list(watched.hub.dispatch())
+    assert (watched.hub.watcher_count, watched.responses()) == (0, [])
+
+
+def test_a_full_member_still_serves_streams_with_few_watchers(watched: Watched) -> None:
+    watched.hub.watcher_count += MAX_WATCHERS
+    rejected = [watched.create(b"a").canceled for _ in range(FEW_WATCHERS + 1)]
+    assert rejected == [False] * FEW_WATCHERS + [True]

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from kvraft.lib.http.guards import Guards
 from kvraft.server.http import http2 as h2
 from kvraft.server.http.header_blocks import MAX_HEADER_BYTES
-from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS, MAX_UNSENT_BYTES
 from kvraft.server.http.port import Port
 from tests.server.api.wire import FakeLoop
 from tests.server.http.frames import (
@@ -74,7 +74,7 @@ def connected(*opening):
     yield client
     client.hang_up()
     loop.run()
-    assert (port.buffered_bytes, port.unsent_bytes, port.connections) == (0, 0, set())
+    assert not any((port.buffered_bytes, port.unsent_bytes, port.stream_count, port.connections))
     assert not any(call.stream.is_open or call.stream.handler for call in calls.values())
 
 
@@ -163,7 +163,7 @@ CONNECTION_ERRORS = {
             [frame] * (h2.MAX_IDLE_FRAMES + 1)
             for frame in (PING, SETTINGS, Frame(99), Frame(h2.DATA, 0, 1))
         ),
-        [reset(1)] * (h2.MAX_RESETS_PER_S + 1),
+        [reset(1)] * (h2.MAX_RESETS + 1),
         [UNFINISHED, *[Frame(h2.CONTINUATION, 0, 3)] * h2.MAX_CONTINUATIONS],
         [UNFINISHED, Frame(h2.CONTINUATION, 0, 3, bytes(MAX_HEADER_BYTES))],
     ],
@@ -316,10 +316,49 @@ def test_a_stalled_stream_is_reset(client, others_bytes, stall_s):
     client.port.unsent_bytes -= others_bytes
 
 
-def test_input_beyond_the_limit_of_the_port_is_rejected(client):
-    client.port.buffered_bytes += MAX_BUFFERED_BODY_BYTES
-    assert client.send(*data(1, b"x") * 2) == [reset(1, h2.ENHANCE_YOUR_CALM)]
-    client.port.buffered_bytes -= MAX_BUFFERED_BODY_BYTES
+@pytest.mark.parametrize(
+    ("percent", "streams", "has_room"),
+    [(79, h2.HEAVY_STREAMS, True), (81, h2.HEAVY_STREAMS, False), (99, 1, True), (100, 1, False)],
+)
+def test_the_last_fifth_of_the_limits_of_the_port_is_reserved(client, percent, streams, has_room):
+    client.send(*(headers(3 + 2 * n) for n in range(streams)))
+    port, others = client.port, MAX_PORT_STREAMS * percent // 100
+    port.stream_count += others
+    port.buffered_bytes += MAX_BUFFERED_BODY_BYTES * percent // 100
+    rejections = [reset(999, h2.REFUSED_STREAM), reset(1, h2.ENHANCE_YOUR_CALM)]
+    received = client.send(*data(3, b"small"), headers(999), *data(1, bytes(3000)))
+    assert (received, client.calls[3].input) == ([] if has_room else rejections, b"small")
+    port.stream_count -= others
+    port.buffered_bytes -= MAX_BUFFERED_BODY_BYTES * percent // 100
+
+
+@pytest.mark.parametrize("action", ["sweep", "close"])
+def test_many_streams_are_closed_in_slices(client, action):
+    client.send(initial_window(0), *map(headers, range(3, 1000, 2)))
+    for call in client.calls.values():
+        call.stream.write([b"x"])
+    if action == "close":
+        client.protocol.abort()
+    else:
+        client.protocol.check_deadline(client.port.now_s + 1000)
+    assert 0 < client.port.stream_count < 500
+    client.send()
+    assert [call.events for call in client.calls.values()] == [["reset"]] * 500
+
+
+def test_a_flood_takes_short_turns(client):
+    seen = []
+    client.port.budget.later(lambda: seen.append(client.port.stream_count))
+    client.send(*map(headers, range(3, 200, 2)))
+    assert (seen, client.port.stream_count) == ([1 + h2.TURN_FRAMES], 100)
+
+
+def test_floods_are_noticed_even_if_the_member_is_slow(client):
+    assert client.send(*[reset(1)] * h2.MAX_RESETS) == wait(client, 1) == []
+    assert client.send(*[reset(1)] * h2.RESETS_PER_S) == []
+    assert error_of(client, client.send(reset(1))) == h2.ENHANCE_YOUR_CALM
+    with connected(h2.PREFACE, SETTINGS, *map(headers, range(1, 200, 2))) as other:
+        assert error_of(other, other.send(*[SETTINGS] * 600)) == h2.ENHANCE_YOUR_CALM
 
 
 def test_excess_streams_are_refused(client):

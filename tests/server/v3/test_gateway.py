@@ -199,3 +199,9 @@ async def test_open_ended_calls_are_not_slow_requests(server, caplog):
     client.protocol.drain()
     slow = [line.split()[3] for line in caplog.messages if line.startswith("slow request")]
     assert slow == ["/v3/kv/range"]
+
+
+async def test_a_request_counts_while_its_call_waits(server):
+    body = b'{"name":"%b"}' % b64encode(bytes(10_000))
+    server.connect(Client).protocol.data_received(post(b"election/observe", body))
+    await until(lambda: server.backend.call_count and server.port.buffered_bytes == len(body))

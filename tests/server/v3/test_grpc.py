@@ -11,9 +11,11 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
 from kvraft.server.http import http2 as h2
 from kvraft.server.http.limits import MAX_UNSENT_BYTES
+from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_BYTES, Share
+from kvraft.server.v3 import call
 from kvraft.server.v3.backend import MAX_LONG_JOBS
 from kvraft.server.v3.call import MAX_CALLS
-from kvraft.server.v3.messages import CampaignRequest
+from kvraft.server.v3.messages import CampaignRequest, LeaderRequest
 from tests.server.http import frames
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
@@ -185,8 +187,72 @@ async def test_limits_of_the_member(server):
     server.backend.call_count -= MAX_CALLS
     server.port.unsent_bytes += MAX_UNSENT_BYTES + 1
     assert await client.status(client.open(RANGE, GET)) == errors.UNREAD_RESPONSES
-    await client.put(b"small")
-    server.port.unsent_bytes -= MAX_UNSENT_BYTES + 1
+    history = framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(b"k", start_revision=1)))
+    assert await client.status(client.open(WATCH, history)) == (14, errors.UNREAD_RESPONSES[1])
+    assert await client.status(client.open(PUT, framed(mvcc.PutRequest(b"small")))) == OK
+    server.port.unsent_bytes -= 1 << 20
+    heavy = server.connect(Client)
+    for _ in range(h2.HEAVY_STREAMS):
+        heavy.open(RANGE, b"", 0)
+    assert await heavy.status(heavy.open(RANGE, GET)) == errors.UNREAD_RESPONSES
+    assert await client.status(client.open(RANGE, GET)) == OK
+    server.port.unsent_bytes -= MAX_UNSENT_BYTES + 1 - (1 << 20)
+
+
+async def test_a_response_cannot_multiply_the_data(server, monkeypatch):
+    client = server.connect(Client)
+    await client.put(bytes(50_000))
+    monkeypatch.setattr(call, "MAX_UNSENT_BYTES", 1000)
+    assert await client.status(client.open(RANGE, GET)) == OK
+    thrice = mvcc.TxnRequest(success=[mvcc.RequestOp(mvcc.RangeRequest(b"k"))] * 3)
+    assert await client.status(client.open(TXN, framed(thrice))) == errors.RESPONSE_TOO_LARGE
+
+
+async def test_a_request_counts_while_its_call_waits(server):
+    client = server.connect(Client)
+    client.open("/v3electionpb.Election/Observe", framed(LeaderRequest(bytes(10_000))))
+    client.open(WATCH, framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(bytes(5000)))))
+    await until(lambda: client.payloads(3, h2.DATA))
+    await until(lambda: server.port.buffered_bytes == 10_003)
+
+
+async def test_queued_large_responses_hold_no_memory_and_delay_no_other_connection(server):
+    flood, other = server.connect(Client), server.connect(Client)
+    await other.put(bytes(200_000))
+    slots = flood.protocol.share.long_jobs
+    for _ in range(SHARE_LONG_JOBS):
+        await slots.acquire()
+    streams = [flood.open(RANGE, GET) for _ in range(2 * MAX_LONG_JOBS)]
+    await until(lambda: len(slots._waiters or ()) == len(streams))
+    assert server.port.unsent_bytes == 0
+    assert await other.status(other.open(RANGE, GET)) == OK
+    slots.release()
+    assert [await flood.status(stream) for stream in streams] == [OK] * len(streams)
+
+
+async def test_a_call_does_not_wait_for_the_turns_of_all_calls_of_another_connection(server):
+    backend, busy, order = server.backend, Share(), []
+
+    async def work(share):
+        await backend.wait_for_turn(share)
+        backend.port.budget.spend(TURN_BYTES + 1)
+        order.append(share)
+
+    await asyncio.gather(*map(work, [*[busy] * 200, Share()]))
+    assert all(share is busy for share in order[-100:])
+
+
+async def test_long_jobs_take_turns(server):
+    order = []
+
+    def job(number):
+        for _ in range(20):
+            server.port.budget.spend(TURN_BYTES + 1)
+            order.append(number)
+            yield
+
+    await asyncio.gather(*(server.backend.run(job(number)) for number in range(5)))
+    assert set(order[:20]) == set(order[-20:]) == set(range(5))
 
 
 async def test_a_call_can_require_a_leader(server):
@@ -194,6 +260,7 @@ async def test_a_call_can_require_a_leader(server):
     tolerant, strict = client.open(WATCH, CREATE), client.open(WATCH, CREATE, hasleader="true")
     await until(lambda: client.payloads(tolerant, h2.DATA) and client.payloads(strict, h2.DATA))
     now_s = server.port.now_s
+    server.port.budget._start_iteration()  # the next checks must not be deferred
     client.protocol.check_deadline(now_s)
     leader, core.leader = core.leader, 0
     client.protocol.check_deadline(now_s + 2 * server.backend.election_s)
@@ -215,3 +282,16 @@ async def test_draining_completes_unary_calls_and_ends_streams(server):
     client.send_only(*frames.data(unary, GET[-1:], h2.END_STREAM))
     assert await client.status(unary) == OK
     await until(lambda: client.eof_sent)
+
+
+async def test_a_stopping_port_waits_longer_for_a_unary_call(server, monkeypatch):
+    client = server.connect(Client)
+    unary = client.open(RANGE, GET[:-1], 0)
+    await until(lambda: server.backend.call_count)
+    monkeypatch.setattr("kvraft.server.http.port.LAST_CALLS_S", 600)
+    draining = asyncio.create_task(server.port.drain(0))
+    await until(lambda: len(client.payloads(0, h2.GOAWAY)) == 2)
+    client.send_only(*frames.data(unary, GET[-1:], h2.END_STREAM))
+    assert await client.status(unary) == OK
+    client.hang_up()
+    await draining
