@@ -2,8 +2,8 @@
 
 Three members feed a tree of observers in which each process feeds at most four. CPU time is that of
 one member per write, with all observers up to date. An event is timed at the observer that started
-last, from the moment its change was sent to the leader. Then watchers at four observers are
-measured, and an observer that starts with many keys. Needs a quiet machine.
+last, from the moment its change was sent to the leader. Then v2 and v3 watchers at four
+observers are measured, and an observer that starts with many keys. Needs a quiet machine.
 """
 
 from __future__ import annotations
@@ -44,6 +44,8 @@ PACE_S: Final = 0.3  # between changes; 10,000 watchers need most of it on two c
 MAX_OBSERVERS: Final = 4  # observers at each process
 EVENTS: Final = 50
 READERS: Final = 32
+V3_WATCH: Final = '{"create_request": {"key": "aw=="}}'
+V3_PUT: Final = b'{"key": "aw==", "value": "dg=="}'
 
 
 OPTIONS: Final = {
@@ -80,7 +82,7 @@ def start_observer(cluster: Cluster, number: int) -> Observer:
     directory = member.data_dir.parent
     observer = Observer(member.command, f"observer{number}", directory, (client_port, peer_port))
     observer.initial_cluster = member.initial_cluster
-    observer.extra_flags = (f"--max-observers={MAX_OBSERVERS}",)
+    observer.extra_flags = member.extra_flags
     observer.start()
     observer.wait_ready()
     return observer
@@ -123,21 +125,31 @@ def spent_ms(cluster: Cluster, before: Sequence[float], changes: int) -> list[fl
     return [1000 * (s - b) / changes for s, b in zip(cpu_s(cluster), before, strict=True)]
 
 
-async def busy_percent(cluster: Cluster, frontends: Sequence[Member], watchers: int) -> float:
+async def busy_percent(
+    cluster: Cluster, frontends: Sequence[Member], watchers: int, api: str
+) -> float:
     """CPU usage of the busiest member while so many watchers receive each change."""
     leader = cluster.leader()
     addresses = [(frontend.host, frontend.ports[0]) for frontend in frontends]
+    request = watch(leader.host, "/watched")
+    if api == "v3":
+        headers = f"Host: {leader.host}\r\nContent-Length: {len(V3_WATCH)}"
+        request = f"POST /v3/watch HTTP/1.1\r\n{headers}\r\n\r\n{V3_WATCH}".encode()
     async with (
-        ConnectionGroup(addresses, watchers, watch(leader.host, "/watched")) as group,
+        ConnectionGroup(addresses, watchers, request) as group,
         Writer(leader.host, leader.ports[0]) as writer,
     ):
         began_s, before = time.monotonic(), cpu_s(cluster)
         for number in range(1, CHANGES + 1):
             group.expect(1)
-            await writer.change("/watched")
+            await (asyncio.to_thread(put_v3, leader) if api == "v3" else writer.change("/watched"))
             await group.arrived()
             await asyncio.sleep(began_s + number * PACE_S - time.monotonic())
-        return max(spent_ms(cluster, before, CHANGES)) / PACE_S / 10
+        return max(spent_ms(cluster, before, 1)) / (time.monotonic() - began_s) / 10
+
+
+def put_v3(member: Member) -> None:
+    urllib.request.urlopen(f"{member.client_url}/v3/kv/put", V3_PUT, timeout=60).close()
 
 
 def start_s(servers: Servers, keys: int) -> float:
@@ -160,16 +172,16 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     ]
     text = table(header, rows)
     figures: dict[str, object] = {"samples": [sample._asdict() for sample in samples]}
-    if options.watchers:
-        progress(f"{options.watchers} watchers")
+    for api, flags in (("v2", ()), ("v3", ("--enable-v3",))) if options.watchers else ():
+        progress(f"{options.watchers} {api} watchers")
         raise_file_limit()
         counts = MAX_OBSERVERS, options.watchers
-        with started(servers, MAX_OBSERVERS) as (cluster, observers):
-            few, many = (uvloop.run(busy_percent(cluster, observers, count)) for count in counts)
-        figures["busy_percent"] = few, many
+        with started(servers, MAX_OBSERVERS, *flags) as (cluster, observers):
+            few, many = (uvloop.run(busy_percent(cluster, observers, n, api)) for n in counts)
+        figures["busy_percent" if api == "v2" else "busy_percent_v3"] = few, many
         text += (
-            f"\n\n{MAX_OBSERVERS} observers with {MAX_OBSERVERS} watchers in total, "
-            f"{1 / PACE_S:.1f} changes per second: the busiest member uses {few:.1f}% of a core; "
+            f"\n\n{MAX_OBSERVERS} observers with {MAX_OBSERVERS} {api} watchers in total, "
+            f"up to {1 / PACE_S:.1f} changes/s: the busiest member uses {few:.1f}% of a core; "
             f"with {options.watchers} watchers: {many:.1f}%"
         )
     if options.keys:
