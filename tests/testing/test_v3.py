@@ -11,7 +11,7 @@ import pytest
 
 import kvraft
 from jepsen_like.cluster.members import call
-from kvraft.core.mvcc.messages import LeaseGrantRequest, PutRequest
+from kvraft.core.mvcc.messages import ANONYMOUS, LeaseGrantRequest, PutRequest
 from kvraft.core.mvcc.store import EXPIRE_LEASES
 from kvraft.embedded.settings import memory_peer_url
 from kvraft.testing import AsyncCluster, Cluster
@@ -44,7 +44,8 @@ async def put_leased(node: kvraft.Node, ttls_s: list[int]) -> None:
         [{"grant": LeaseGrantRequest(ttl_s, lease)} for lease, ttl_s in leases],
         [{"put": PutRequest(b"%d" % lease, lease=lease)} for lease, _ in leases],
     ):
-        await asyncio.gather(*(backend.propose(backend.command()._replace(**r)) for r in requests))
+        command = backend.command(ANONYMOUS)
+        await asyncio.gather(*(backend.propose(command._replace(**r)) for r in requests))
 
 
 def leased(nodes: Any) -> list[int]:
