@@ -123,7 +123,7 @@ def encode(message: tuple[Any, ...]) -> bytes:
 
 
 def encode_in_slices(
-    message: tuple[Any, ...], on_slice: Callable[[int], object] = lambda size: None
+    message: tuple[Any, ...], on_slice: Callable[[int], None] | None = None
 ) -> Generator[None, None, list[bytes]]:
     """Encode a message of any size. Yields after each slice of work; returns the pieces.
 
@@ -150,7 +150,8 @@ def encode_in_slices(
                     pieces += [bytes(out), *inner]
                     out = bytearray()
             if len(out) >= SLICE_BYTES:
-                on_slice(len(out))
+                if on_slice is not None:
+                    on_slice(len(out))
                 pieces.append(bytes(out))
                 out = bytearray()
                 yield

@@ -24,7 +24,7 @@ _DECODER: Final = json.JSONDecoder()
 
 
 def encode_in_slices(
-    message: tuple[Any, ...], on_slice: Callable[[int], object] = lambda size: None
+    message: tuple[Any, ...], on_slice: Callable[[int], None] | None = None
 ) -> Generator[None, None, list[bytes]]:
     """See `protobuf.encode_in_slices`."""
     pieces: list[bytes] = []
@@ -35,7 +35,10 @@ def encode_in_slices(
 
 
 def _put_message(
-    message: tuple[Any, ...], out: bytearray, pieces: list[bytes], on_slice: Callable[[int], object]
+    message: tuple[Any, ...],
+    out: bytearray,
+    pieces: list[bytes],
+    on_slice: Callable[[int], None] | None,
 ) -> Generator[None, None, None]:
     out += b"{"
     comma = b""
@@ -53,7 +56,8 @@ def _put_message(
             else:
                 out += _encode_scalar(field, item)
             if len(out) >= protobuf.SLICE_BYTES:
-                on_slice(len(out))
+                if on_slice is not None:
+                    on_slice(len(out))
                 pieces.append(bytes(out))
                 out.clear()
                 yield
