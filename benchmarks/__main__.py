@@ -22,6 +22,7 @@ USAGE_ERROR: Final = 2
 BENCHMARKS: Final = {
     "compare": "throughput, latency and memory (the default)",
     "v3": "throughput of the v3 API, and pauses with a million keys",
+    "overload": "floods and slow readers of the v3 API, and its growth at ten times the size",
     "plots": "charts of throughput and p99 by connections, members and keys",
     "watchers": "delivery of one change to 10,000 watchers",
     "starting": "time to start, and to restart with a million keys",

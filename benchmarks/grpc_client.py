@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from itertools import count
-from typing import Final, cast
+from typing import Final, Self, cast
 from urllib.parse import urlsplit
 
 from hpack import Encoder
@@ -18,13 +18,17 @@ _WINDOW: Final = 1 << 30
 _TIMEOUTS: Final = 1000  # different values, encoded in advance
 
 
-def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     header = (len(payload) << 8 | kind).to_bytes(4, "big") + bytes([flags])
     return header + stream.to_bytes(4, "big") + payload
 
 
+def prefixed(message: bytes) -> bytes:
+    return b"\0" + len(message).to_bytes(4, "big") + message
+
+
 class Channel(asyncio.Protocol):
-    """One connection. It ignores the server's windows, so a request must fit into one frame."""
+    """One connection. It ignores the server's windows, so a request must fit into a stream's."""
 
     def __init__(self, authority: str) -> None:
         self._authority = authority
@@ -40,7 +44,7 @@ class Channel(asyncio.Protocol):
         self._table_size: asyncio.Future[int] = self._loop.create_future()
 
     @classmethod
-    async def open(cls, url: str) -> Channel:
+    async def open(cls, url: str) -> Self:
         target = urlsplit(url)
         _, channel = await asyncio.get_running_loop().create_connection(
             lambda: cls(target.netloc), target.hostname or "", target.port or 0
@@ -55,8 +59,8 @@ class Channel(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         window = _WINDOW.to_bytes(4, "big")
-        self._send(http2.PREFACE + _frame(http2.SETTINGS, 0, 0, b"\0\4" + window))
-        self._send(_frame(http2.WINDOW_UPDATE, 0, 0, window))
+        self._send(http2.PREFACE + frame(http2.SETTINGS, 0, 0, b"\0\4" + window))
+        self._send(frame(http2.WINDOW_UPDATE, 0, 0, window))
 
     def connection_lost(self, exc: Exception | None) -> None:
         for response, _ in self._calls.values():
@@ -65,6 +69,14 @@ class Channel(asyncio.Protocol):
 
     def call(self, path: str, request: bytes) -> asyncio.Future[bytes]:
         """Return the encoded response; a failed call raises ConnectionError."""
+        stream, frames = self.request(path, prefixed(request), http2.END_STREAM)
+        self._send(frames)
+        response: asyncio.Future[bytes] = self._loop.create_future()
+        self._calls[stream] = response, []
+        return response
+
+    def request(self, path: str, body: bytes, flags: int = 0) -> tuple[int, bytes]:
+        """Return the id and the frames of a new stream; the last frame has the flags."""
         stream = next(self._ids)
         block = self._blocks.get(path)
         if block is None:
@@ -77,12 +89,11 @@ class Channel(asyncio.Protocol):
             block = self._encoder.encode(fields)
             self._blocks[path] = self._encoder.encode(fields)
         block += self._timeouts[stream // 2 % _TIMEOUTS]
-        message = b"\0" + len(request).to_bytes(4, "big") + request
-        self._send(_frame(http2.HEADERS, http2.END_HEADERS, stream, block))
-        self._send(_frame(http2.DATA, http2.END_STREAM, stream, message))
-        response: asyncio.Future[bytes] = self._loop.create_future()
-        self._calls[stream] = response, []
-        return response
+        frames = [frame(http2.HEADERS, http2.END_HEADERS, stream, block)]
+        for at in range(0, len(body), http2.MAX_FRAME_BYTES):
+            end = at + http2.MAX_FRAME_BYTES
+            frames.append(frame(http2.DATA, flags * (end >= len(body)), stream, body[at:end]))
+        return stream, b"".join(frames)
 
     def _send(self, data: bytes) -> None:
         if not self._output:
@@ -97,7 +108,7 @@ class Channel(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._received += len(data)
         if self._received > _WINDOW // 2:
-            self._send(_frame(http2.WINDOW_UPDATE, 0, 0, (_WINDOW // 2).to_bytes(4, "big")))
+            self._send(frame(http2.WINDOW_UPDATE, 0, 0, (_WINDOW // 2).to_bytes(4, "big")))
             self._received -= _WINDOW // 2
         data, at = self._input + data, 0
         while (end := at + 9 + int.from_bytes(data[at : at + 3], "big")) <= len(data):
@@ -117,9 +128,9 @@ class Channel(asyncio.Protocol):
                 else:
                     response.set_exception(ConnectionError(f"the call failed: {payload!r}"))
         elif kind == http2.PING and not flags & http2.ACK:
-            self._send(_frame(http2.PING, http2.ACK, 0, payload))
+            self._send(frame(http2.PING, http2.ACK, 0, payload))
         elif kind == http2.SETTINGS and not flags & http2.ACK:
-            self._send(_frame(http2.SETTINGS, http2.ACK, 0))
+            self._send(frame(http2.SETTINGS, http2.ACK, 0))
             settings = {
                 payload[at + 1]: payload[at + 2 : at + 6] for at in range(0, len(payload), 6)
             }

@@ -15,6 +15,7 @@ from benchmarks.runner import in_rounds, medians, percentile
 SHORT_RUNS = (
     "--quick --only put,1 --sizes 1 --connections 1 --keys 2000",
     "v3 --rounds 1 --seconds 0.1 --sizes 1 --keys 1000",
+    "overload --seconds 0.1 --only ping --size 100",
     "watchers --watchers 10 --seconds 0.1",
     "starting --runs 1 --keys 100 --restarts 1",
     "capacity --connections 10 --watchers 10 --keys 2000 --seconds 0.1",
