@@ -12,7 +12,6 @@ from kvraft.lib import protobuf
 from kvraft.server.http import http2 as h2
 from kvraft.server.http.limits import MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_BYTES, Share
-from kvraft.server.v3 import call
 from kvraft.server.v3.backend import MAX_LONG_JOBS
 from kvraft.server.v3.call import MAX_CALLS
 from kvraft.server.v3.messages import CampaignRequest, LeaderRequest
@@ -199,13 +198,18 @@ async def test_limits_of_the_member(server):
     server.port.unsent_bytes -= MAX_UNSENT_BYTES + 1 - (1 << 20)
 
 
-async def test_a_response_cannot_multiply_the_data(server, monkeypatch):
+@pytest.mark.parametrize(
+    ("data_bytes", "status"), [(0, errors.RESPONSE_TOO_LARGE), (MAX_UNSENT_BYTES, OK)]
+)
+async def test_a_response_cannot_multiply_the_data(server, data_bytes, status):
     client = server.connect(Client)
     await client.put(bytes(50_000))
-    monkeypatch.setattr(call, "MAX_UNSENT_BYTES", 1000)
-    assert await client.status(client.open(RANGE, GET)) == OK
-    thrice = mvcc.TxnRequest(success=[mvcc.RequestOp(mvcc.RangeRequest(b"k"))] * 3)
-    assert await client.status(client.open(TXN, framed(thrice))) == errors.RESPONSE_TOO_LARGE
+    server.backend.store.keyspace._written_bytes += data_bytes
+    stream = client.open(RANGE, b"", 0)
+    await until(lambda: server.backend.call_count)
+    client.protocol._streams[stream].handler._count_encoding(MAX_UNSENT_BYTES)
+    client.send_only(*frames.data(stream, GET, h2.END_STREAM))
+    assert await client.status(stream) == status
 
 
 async def test_a_request_counts_while_its_call_waits(server):
