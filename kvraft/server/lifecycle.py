@@ -32,6 +32,7 @@ from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.disk_queue import AdaptiveQueue, ThreadQueue
+from kvraft.server.monitoring_port import MonitoringPort
 from kvraft.server.running_member import MemberConfig, RunningMember
 
 if TYPE_CHECKING:
@@ -87,13 +88,19 @@ class MemberServer(Server):
     """A `RunningMember` as a daemon, with certificate reloading and garbage collection."""
 
     def __init__(
-        self, running: RunningMember, certificates: Certificates, *, owns_process: bool
+        self,
+        running: RunningMember,
+        certificates: Certificates,
+        monitoring: MonitoringPort,
+        *,
+        owns_process: bool,
     ) -> None:
         """Wrap a member that has not been started yet. `owns_process`: see `start_member`."""
         self.member = running.member
         self.certificates = certificates
         self.follow_up: asyncio.Task[None] | None = None
         self._running = running
+        self._monitoring = monitoring
         self._collector = GarbageCollector(self.member.metrics.gc_pauses) if owns_process else None
 
     async def start(self) -> None:
@@ -102,6 +109,7 @@ class MemberServer(Server):
         shown = "to_be_decided" if version is None else version.rpartition(".")[0]
         _log.info("starting server... [version: %s, cluster version: %s]", SERVER_VERSION, shown)
         await self._running.start()
+        self._monitoring.serve = self._running.client_port.serve
         if self._collector is not None:
             self._collector.start()
         self.certificates.start()
@@ -132,6 +140,7 @@ class MemberServer(Server):
         if self.follow_up is not None:
             self.follow_up.cancel()
             await asyncio.wait((self.follow_up,))
+        await self._monitoring.stop()
         await self._running.stop()
         await self.certificates.stop()
         if self._collector is not None:
@@ -157,19 +166,25 @@ async def start_member(
     lock = process_kind.find_held_lock(PosixFiles(), settings.data_dir, settings.wal_dir)
     if lock:  # checked first, or the error would be about its addresses
         raise process_kind.in_use_error(f"{lock}: another process uses this data directory")
-    bound = await _bind_addresses(settings)
+    config = _member_config(settings, certificates)
+    monitoring = MonitoringPort(config.guards)
+    *bound, metrics = await _bind_addresses(settings)
     try:
+        try:
+            await monitoring.start(metrics, certificates.client)
+        except OSError as error:
+            raise start_refused(str(error.strerror or error)) from error
         opened = await open_member(settings, certificates.peer.client_context)
-        config = _member_config(settings, certificates)
         running = RunningMember(config, opened, *bound, on_fatal=on_fatal, on_removed=on_removed)
-        server = MemberServer(running, certificates, owns_process=owns_process)
+        server = MemberServer(running, certificates, monitoring, owns_process=owns_process)
         try:
             await server.start()
         except OSError as error:
             await server.stop()
             raise start_refused(str(error.strerror or error)) from error
     except BaseException:
-        addresses.close(*bound)
+        await monitoring.stop()
+        addresses.close(*bound, metrics)
         raise
     running.campaign()
     if opened.follow_up is not None:
@@ -178,7 +193,7 @@ async def start_member(
 
 
 async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
-    """Bind the peer and client addresses.
+    """Bind the peer, client and metrics addresses.
 
     Clients that connect from now on are served once the member is ready. Peers are refused until
     then, so that they do not wait in vain.
@@ -190,10 +205,11 @@ async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
         bound = await addresses.bind_all(
             ListenGroup(settings.listen_peer_urls),
             ListenGroup(settings.listen_client_urls, backlog),
+            ListenGroup(settings.listen_metrics_urls),
         )
     except OSError as error:
         raise start_refused(str(error.strerror or error)) from error
-    for purpose, urls in zip(("peers", "client requests"), bound, strict=True):
+    for purpose, urls in zip(("peers", "client requests"), bound[:2], strict=True):
         for url in urls:
             _main_log.info("listening for %s on %s", purpose, url)
     return bound

@@ -363,7 +363,10 @@ class Member:
         """Report whether this member accepts writes and completes a linearizable read in time."""
         if self.write_rejection_reason:
             done(False)
-            return
+        else:
+            self.confirm_quorum(done)
+
+    def confirm_quorum(self, done: Callable[[bool], None]) -> None:
         pending_callbacks = [done]
 
         def finish(healthy: bool) -> None:
@@ -378,10 +381,12 @@ class Member:
     @property
     def write_rejection_reason(self) -> str:
         """The reason for rejecting all writes, or all v3 puts; empty if they are accepted."""
+        if self._replica.disk_full:  # first, since /readyz ignores NOSPACE
+            return DISK_FULL
         v3 = self._replica.store.v3
         if v3 is not None and v3.alarms and self._replica.settings.enable_v3:
             return V3_NO_SPACE
-        return DISK_FULL if self._replica.disk_full else ""
+        return ""
 
     def self_stats(self) -> dict[str, object]:
         """Return the document of `/v2/stats/self`."""

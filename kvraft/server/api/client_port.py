@@ -7,7 +7,7 @@ are optional, add theirs to `router` afterwards.
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import connection_cap
@@ -86,12 +86,12 @@ class ClientPort(Port):
         router.add(b"/metrics", (), self._show_metrics)
         add_backup_route(router, service, loop)
 
-    def _serve_or_forward(self, exchange: MemberConnection) -> None:
+    def _serve_or_forward(self, exchange: Any) -> None:  # also a monitoring port's exchange
         assert self._upstream is not None
         if not self._upstream.try_forward(exchange):
             self.router.serve(exchange)
 
-    def _show_metrics(self, exchange: MemberConnection) -> None:
+    def _show_metrics(self, exchange: Exchange) -> None:
         metrics = self.metrics
         metrics.connections = len(self.connections)
         metrics.recursive_reads = self.keys.recursive_reads

@@ -65,7 +65,7 @@ _GET_PREFIX: Final = b"GET "
 _PUT_PREFIX: Final = b"PUT "
 _TARGET_BYTES: Final = bytes(range(0x21, 0x7F))  # the bytes allowed in a target
 _MAX_PLAIN_PATH_BYTES: Final = 256  # a longer path may be too deep, and takes the general path
-HEALTH: Final = b"/health"  # apart from keys, the only read that involves other members
+_QUORUM_PROBES: Final = (b"/health", b"/readyz")  # the only other reads that involve other members
 # Sent to clients that request it: unlike etcd's, our streams have all events from waitIndex on, and
 # end when they cannot continue (etcd-2.3.8.md, section 15).
 COMPLETE_STREAM: Final = b"X-Kvraft-Stream: complete\r\n"
@@ -468,7 +468,7 @@ class MemberConnection(ForwardingConnection):
         kind = self._kind
         if kind != WATCH:
             method = self.method.decode() if kind == OTHER else METHOD_LABELS[kind]
-            reads = kind == OTHER and self.method == b"GET" and self.path != HEALTH
+            reads = kind == OTHER and self.method == b"GET" and self.path not in _QUORUM_PROBES
             local = reads or kind in (GET, HEAD)
             self.member.metrics.slow += 1
             self.member.slow.note(method, self.path, self._began_s, took_s, client_s, local)

@@ -125,12 +125,15 @@ class Service(Protocol):
     def leader(self) -> MemberInfo | None:
         """The current leader as far as it is known."""
 
-    def health(self, done: Callable[[bool], None]) -> None:
-        """Report to `done` whether the cluster makes progress and this member accepts writes."""
+    def confirm_quorum(self, done: Callable[[bool], None]) -> None:
+        """Report to `done` whether this member is in contact with a quorum, and current."""
 
     @property
     def write_rejection_reason(self) -> str:
-        """Why this member currently rejects writes; empty if it does not."""
+        """Why this member currently rejects writes; empty if it does not.
+
+        It contains "NOSPACE" only if the quota is the sole cause, which `/readyz` ignores.
+        """
 
     def self_stats(self) -> dict[str, object]:
         """The document of `/v2/stats/self`."""

@@ -1,4 +1,4 @@
-"""Version, health, statistics, variables and the log level. (etcd-2.3.8.md, 13, 17 and 20.)"""
+"""Version, statistics, variables and the log level. (etcd-2.3.8.md, 13, 17 and 20.)"""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from typing import Final
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
-from kvraft.server.api.member_connection import HEALTH, MemberConnection
+from kvraft.server.api.member_connection import MemberConnection
+from kvraft.server.api.probes import add_probe_routes
 from kvraft.server.api.service import Service
 from kvraft.server.http.response import JSON, NO_GRPC, PLAIN_ERROR, V3_PREFIXES
-from kvraft.server.http.router import NOT_FOUND, Router, respond_plain_text
+from kvraft.server.http.router import NOT_FOUND, Router
 
 _GET: Final = (b"GET",)
 _JSON_UTF8: Final = b"Content-Type: application/json; charset=utf-8\r\n"
@@ -43,18 +44,6 @@ class StatusRoutes:
             return
         document = {"error": NO_GRPC, "message": NO_GRPC, "code": 12}
         exchange.respond(404, JSON, go_json(document))
-
-    def health(self, exchange: MemberConnection) -> None:
-
-        def on_health(healthy: bool) -> None:
-            if healthy:
-                respond_plain_text(exchange, b'{"health": "true"}')
-                return
-            rejection = self._service.write_rejection_reason
-            reason = b', "reason": %b' % go_json(rejection) if rejection else b""
-            exchange.respond(503, PLAIN_ERROR, b'{"health": "false"%b}\n' % reason)
-
-        self._service.health(on_health)
 
     def self_stats(self, exchange: MemberConnection) -> None:
         """Serve `/v2/stats/self`."""
@@ -119,7 +108,7 @@ def add_status_routes(router: Router[MemberConnection], service: Service) -> Non
     router.add(b"/version", _GET, routes.version)
     for prefix in V3_PREFIXES:
         router.add(prefix, (), routes.v3_is_off)
-    router.add(HEALTH, _GET, routes.health)
+    add_probe_routes(router, service)
     router.add(b"/v2/stats/self", _GET, routes.self_stats)
     router.add(b"/v2/stats/leader", _GET, routes.leader)
     router.add(b"/v2/stats/observers", _GET, routes.observers)

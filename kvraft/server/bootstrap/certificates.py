@@ -29,7 +29,7 @@ class Certificates:
     def __init__(self, settings: ServerSettings) -> None:
         sides = (
             ("peerTLS", settings.peer_tls, settings.listen_peer_urls, True),
-            ("clientTLS", settings.client_tls, settings.listen_client_urls, False),
+            ("clientTLS", settings.client_tls, settings.client_side_urls, False),
         )
         loaded = []
         for title, files, urls, peer in sides:

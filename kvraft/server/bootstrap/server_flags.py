@@ -122,6 +122,11 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _urls("listen-peer-urls", DEFAULT_PEER_URLS, "URLs to listen on for other members"),
             _urls("listen-client-urls", DEFAULT_CLIENT_URLS, "URLs to listen on for clients"),
+            _urls(
+                "listen-metrics-urls",
+                (),
+                "Additional URLs that serve only /metrics, /health, /livez and /readyz",
+            ),
             _number("max-snapshots", 5, "Snapshot files to keep; 0 keeps all"),
             _number("max-wals", 5, "WAL files to keep; 0 keeps all"),
             _number(

@@ -89,6 +89,7 @@ class ServerSettings(NamedTuple):
     election_ms: int
     listen_peer_urls: tuple[str, ...]
     listen_client_urls: tuple[str, ...]
+    listen_metrics_urls: tuple[str, ...]
     initial_advertise_peer_urls: tuple[str, ...]
     advertise_client_urls: tuple[str, ...]
     initial_cluster: Mapping[str, tuple[str, ...]]
@@ -138,6 +139,12 @@ class ServerSettings(NamedTuple):
     def request_timeout_ms(self) -> int:
         """The timeout of a proposal: two elections plus 5 s for the disk."""
         return 5000 + 2 * self.election_ms
+
+    @property
+    def client_side_urls(self) -> tuple[str, ...]:
+        """The listen URLs to which `client_tls` should apply; plain metrics URLs are intended."""
+        secure = (url for url in self.listen_metrics_urls if url.startswith("https:"))
+        return (*self.listen_client_urls, *secure)
 
     @property
     def log_level(self) -> int:

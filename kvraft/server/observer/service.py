@@ -115,7 +115,7 @@ class ObserverService:
     def accepting(self) -> bool:
         return self._state.accepting()
 
-    def health(self, done: Callable[[bool], None]) -> None:
+    def confirm_quorum(self, done: Callable[[bool], None]) -> None:
         done(self._state.is_healthy())
 
     # --- operations that need a member ---------------------------------------------------

@@ -31,6 +31,7 @@ REPORTED_STALENESS_S: Final = 1  # responses from a staler copy report their age
 
 _KEYS_PATH: Final = b"/v2/keys"
 _LOCAL_PATHS: Final = frozenset((b"/health", b"/metrics"))
+_PROBE_PREFIXES: Final = (b"/livez", b"/readyz")
 _find_quorum_param: Final = re.compile(rb"(?:^|&)quorum=(?!false)").search
 _find_raft_index: Final = re.compile(rb"X-Raft-Index: (\d+)\r\n").search
 _find_etcd_index: Final = re.compile(rb"X-Etcd-Index: (\d+)\r\n").search
@@ -51,7 +52,7 @@ class ObserverUpstream:
     ) -> None:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
         self._state = state
-        self._local_prefixes = V3_PREFIXES if enable_v3 else ()
+        self._local_prefixes = _PROBE_PREFIXES + (V3_PREFIXES if enable_v3 else ())
         self._max_behind_s = max_behind_s or math.inf
         self._proxy = ReverseProxy(
             context,

@@ -38,6 +38,7 @@ from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.http.port import Port
+from kvraft.server.monitoring_port import MonitoringPort
 from kvraft.server.proxy.director import Director, own_address_predicate
 from kvraft.server.proxy.forwarder import ProxyContext
 from kvraft.server.proxy.health import HealthChecker
@@ -107,7 +108,8 @@ class ProxyServer(Server):
         self._upstream: Pool | None = None
         self._health: HealthChecker | None = None
         self._port: Port | None = None
-        self._sockets_by_url: SocketsByUrl = {}
+        self._monitoring: MonitoringPort | None = None
+        self._bound: Sequence[SocketsByUrl] = ()
         self._listeners: list[Listener] = []
         self._refresh_task: asyncio.Task[None] | None = None
 
@@ -157,7 +159,9 @@ class ProxyServer(Server):
         """Drain requests briefly, abort the remaining ones, and close all sockets."""
         for listener in self._listeners:
             listener.close()
-        addresses.close(self._sockets_by_url)
+        if self._monitoring is not None:
+            await self._monitoring.stop()
+        addresses.close(*self._bound)
         if self._refresh_task is not None:
             self._refresh_task.cancel()
             await asyncio.wait([self._refresh_task])
@@ -196,8 +200,13 @@ class ProxyServer(Server):
         )
         port.start()
         loop = asyncio.get_running_loop()
-        (self._sockets_by_url,) = await addresses.bind_all(ListenGroup(settings.listen_client_urls))
-        for url, sockets in self._sockets_by_url.items():
+        self._bound = clients, metrics = await addresses.bind_all(
+            ListenGroup(settings.listen_client_urls), ListenGroup(settings.listen_metrics_urls)
+        )
+        self._monitoring = MonitoringPort(port.guards)
+        self._monitoring.serve = port.serve
+        await self._monitoring.start(metrics, self.certificates.client)
+        for url, sockets in clients.items():
             context = self.certificates.client.listener(url)
             self._listeners.append(await listen(loop, port.connection, sockets, context))
             _main_log.info("proxy: listening for client requests on %s", url)

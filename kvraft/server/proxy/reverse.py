@@ -11,6 +11,7 @@ from typing import Final
 
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program import logs
+from kvraft.server.api.probes import add_liveness_routes
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import Router, respond_plain_text
@@ -44,6 +45,7 @@ class ReverseProxy:
         self._router: Router[Exchange] = Router()
         self._router.add(CONFIG_PATH, (b"GET",), self._show_endpoints)
         self._router.add(METRICS_PATH, (), self._show_metrics)
+        add_liveness_routes(self._router)
         self._router.add(b"/", (), self.forward)
 
     def serve(self, exchange: Exchange) -> None:

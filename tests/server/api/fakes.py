@@ -157,7 +157,7 @@ class FakeService:
     def leader(self) -> MemberInfo | None:
         return MEMBER if self.leads else None
 
-    def health(self, done: Callable[[bool], None]) -> None:
+    def confirm_quorum(self, done: Callable[[bool], None]) -> None:
         done(self.healthy)
 
     def self_stats(self) -> dict[str, object]:

@@ -121,6 +121,40 @@ def test_health(wire, client):
     assert ill.headers[b"X-Content-Type-Options"] == b"nosniff"
 
 
+@pytest.mark.parametrize(
+    ("has_quorum", "rejection", "failing"),
+    [
+        (True, "", ""),
+        (False, "", "/health /health?exclude=NOSPACE /readyz /readyz/linearizable_read"),
+        (True, "alarm NOSPACE", "/health /health?serializable=true"),
+        (
+            True,
+            "disk full",
+            (
+                "/health /health?exclude=NOSPACE /health?serializable=true /readyz "
+                "/readyz?exclude=x&exclude=linearizable_read"
+            ),
+        ),
+    ],
+)
+def test_probes(wire, client, has_quorum, rejection, failing):
+    wire.service.healthy, wire.service.write_rejection_reason = has_quorum, rejection
+    for target in (
+        "/health /health?exclude=NOSPACE /health?serializable=true /livez /livez/serializable_read "
+        "/readyz /readyz/linearizable_read /readyz?exclude=x&exclude=linearizable_read"
+    ).split():
+        expected = 503 if target in failing.split() else 200
+        assert client.request(get(target.encode())).status == expected, target
+
+
+def test_probes_list_their_checks_on_request_or_failure(wire, client):
+    assert client.request(get(b"/livez")).body == b"ok\n"
+    assert client.request(get(b"/livez?verbose")).body == b"[+]serializable_read ok\nok\n"
+    assert client.request(get(b"/livez/linearizable_read")).status == 404
+    wire.service.write_rejection_reason = "disk full"
+    assert b"_read ok\n[-]writable failed: disk full\n" in client.request(get(b"/readyz")).body
+
+
 def test_statistics(wire, client):
     own = client.request(get(b"/v2/stats/self"))
     assert own.body == b'{"name":"default","id":"7924593a81a969fd","state":"StateLeader"}'
