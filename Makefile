@@ -71,7 +71,7 @@ ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 .DEFAULT_GOAL := help
 .PHONY: help venv run test docs fmt check touched lint types layering unit test-slow examples story \
         pythons lowest core on-core library compiled cover cover-core nightly sim sim-v3 sim-layers fuzz \
-        mutants jepsen v3-clients bench dist wheel deb installed release upgrade clean $(ALIASES)
+        mutants jepsen v3-clients image bench dist wheel deb installed release upgrade clean $(ALIASES)
 
 help:
 	@echo "Every target installs what it needs into $(VENV). ARGS are passed on:"
@@ -233,7 +233,13 @@ cover-core: $(READY)
 # A failure in one part does not keep the others from running.
 nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 2 hours on two cores
 	@$(MAKE) --no-print-directory -k test-slow cover-core compiled pythons mutants fuzz sim \
-	    sim-v3 sim-layers v3-clients jepsen
+	    sim-v3 sim-layers v3-clients image jepsen
+
+# Builds the container image on a local Debian, and runs it; 5 minutes. Without root, buildah or
+# debootstrap, pytest reports that it did not run.
+image: $(READY)
+	@echo "--- pytest on the container image"
+	@BUILD_IMAGE=1 $(BIN)/pytest -q tests/system/packaging/test_image.py $(ARGS)
 
 # Kubernetes, Patroni, Traefik, CoreDNS and client libraries on the v3 API; installs 900 MB. Without
 # micromamba, npm, PostgreSQL or etcdctl, pytest reports which tests did not run.

@@ -143,6 +143,8 @@ def reasons_to_leave_out(config: pytest.Config) -> dict[str, str]:
         reasons |= dict.fromkeys(AT_NIGHT, "run them with --slow or `make test-slow`")
     if "V3_CLIENTS" not in os.environ:
         reasons["v3clients"] = "run them with `make v3-clients`"
+    if "BUILD_IMAGE" not in os.environ:
+        reasons["image"] = "run them with `make image`"
     if reason := released.missing():
         reasons["released"] = reason
     return reasons

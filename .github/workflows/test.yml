@@ -28,7 +28,9 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run --strict
       - if: github.event_name == 'schedule'
-        run: make nightly
+        run: |
+          apt-get install -qq -y buildah debootstrap
+          make nightly
 
   # Debian 12 has only Python 3.11.
   pythons:

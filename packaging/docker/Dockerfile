@@ -1,4 +1,4 @@
-# An image of kvraft: member, proxy and discovery service.
+# An image of kvraft: member, proxy or observer.
 #
 #   docker build -f packaging/docker/Dockerfile -t kvraft .
 #   docker run --rm -p 127.0.0.1:2379:2379 -v kvraft:/var/lib/kvraft kvraft
@@ -6,23 +6,26 @@
 # Without settings it runs a single-member cluster. Configure it with variables (-e ETCD_NAME=...)
 # or with flags after the image name. compose.yml in this directory starts three members.
 
-FROM python:3.12-slim AS build
+# Any Debian or Ubuntu image whose python3 is 3.11 or newer, and has its headers and venv.
+ARG BASE_IMAGE=docker.io/library/python:3.12-slim
+
+FROM $BASE_IMAGE AS build
 # Only this stage has the compiler, for the compiled build, which takes a minute.
 RUN apt-get update -qq && apt-get install -qq -y --no-install-recommends gcc libc6-dev
 WORKDIR /src
-RUN python -m venv /opt/kvraft
-COPY constraints.txt ./
-COPY pyproject.toml setup.cfg setup.py README.md LICENSE ./
+RUN python3 -m venv /opt/kvraft
+COPY constraints.txt pyproject.toml setup.cfg setup.py README.md LICENSE ./
 COPY kvraft ./kvraft
 COPY kvraft_cli ./kvraft_cli
 # The versions that the tests ran with.
 RUN KVRAFT_COMPILED=1 PIP_CONSTRAINT=/src/constraints.txt PIP_BUILD_CONSTRAINT=/src/constraints.txt \
     /opt/kvraft/bin/pip install --no-cache-dir .
 
-FROM python:3.12-slim
-# The same UID on all machines, so that files on a shared volume keep their owner.
-RUN useradd --system --uid 2379 --home-dir /var/lib/kvraft --create-home kvraft \
-    && chmod 700 /var/lib/kvraft
+FROM $BASE_IMAGE
+# The same IDs on all machines, so that files on a shared volume keep their owner.
+RUN groupadd --gid 2379 kvraft \
+    && useradd --uid 2379 --gid 2379 --home-dir /var/lib/kvraft --no-create-home kvraft \
+    && install -d -o kvraft -g kvraft -m 700 /var/lib/kvraft
 COPY --from=build /opt/kvraft /opt/kvraft
 COPY packaging/docker/healthcheck.py /opt/kvraft/healthcheck.py
 ENV PATH=/opt/kvraft/bin:$PATH \
@@ -30,12 +33,15 @@ ENV PATH=/opt/kvraft/bin:$PATH \
     ETCD_DATA_DIR=/var/lib/kvraft \
     ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
     ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379
-USER kvraft
+# Numeric, because Kubernetes cannot verify runAsNonRoot for a name.
+USER 2379:2379
+# A relative data directory, such as the default of a configuration file, is on the volume too.
+WORKDIR /var/lib/kvraft
 VOLUME /var/lib/kvraft
 EXPOSE 2379 2380
 # Graceful shutdown, also as PID 1: transfer leadership, finish the requests in flight, and exit.
 STOPSIGNAL SIGTERM
 # /health requires a quorum, so it also reflects the state of the cluster.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
-    CMD ["python", "/opt/kvraft/healthcheck.py"]
+    CMD ["python3", "/opt/kvraft/healthcheck.py"]
 ENTRYPOINT ["kvraft"]

@@ -1,8 +1,8 @@
 """Health check for the member in this container: exits with status 0 if it is healthy.
 
-Uses the first URL in `ETCD_LISTEN_CLIENT_URLS`, or `HEALTHCHECK_URL` if that is set; for https
-`HEALTHCHECK_CA`, `HEALTHCHECK_CERT` and `HEALTHCHECK_KEY` name files. A proxy forwards the
-request. The script uses only the standard library, because kvraft itself may be broken.
+The URL and the TLS files come from the member's flags and `ETCD_*` variables, unless
+`HEALTHCHECK_URL`, `HEALTHCHECK_CA`, `HEALTHCHECK_CERT` and `HEALTHCHECK_KEY` override them. A proxy
+forwards the request. The script uses only the standard library, because kvraft may be broken.
 """
 
 from __future__ import annotations
@@ -12,31 +12,50 @@ import os
 import ssl
 import sys
 import urllib.request
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 TIMEOUT_S: Final = 4.0
+# The container's first process is the member, or an init process with the same arguments.
+COMMAND_LINE: Final = Path("/proc/1/cmdline")
 _WILDCARDS: Final = ("://0.0.0.0:", "://[::]:", "://:")
+
+
+def variables_of(arguments: Sequence[str]) -> dict[str, str]:
+    """Return the `ETCD_*` variables that are equivalent to the flags in a command line."""
+    variables = {}
+    for argument, following in zip(arguments, [*arguments[1:], ""], strict=True):
+        if argument.startswith("-"):
+            name, equals, value = argument.lstrip("-").partition("=")
+            variables["ETCD_" + name.upper().replace("-", "_")] = value if equals else following
+    return variables
 
 
 def url_of(environ: Mapping[str, str]) -> str:
     """Return the URL of the health endpoint."""
     url = environ.get("HEALTHCHECK_URL", "")
     if not url:
-        url = environ.get("ETCD_LISTEN_CLIENT_URLS", "http://localhost:2379").split(",")[0].strip()
+        urls = environ.get("ETCD_LISTEN_METRICS_URLS") or environ.get("ETCD_LISTEN_CLIENT_URLS")
+        url = (urls or "http://localhost:2379").split(",")[0].strip()
         for wildcard in _WILDCARDS:
             url = url.replace(wildcard, "://127.0.0.1:", 1)
     return url.rstrip("/") + "/health"
 
 
 def context_of(environ: Mapping[str, str]) -> ssl.SSLContext:
-    """Return a TLS context with the configured CA and client certificate."""
-    context = ssl.create_default_context(cafile=environ.get("HEALTHCHECK_CA"))
+    """Return a TLS context; by default it trusts and presents the member's own certificate."""
+    ca, own = environ.get("HEALTHCHECK_CA"), environ.get("ETCD_CERT_FILE")
+    context = ssl.create_default_context(cafile=ca or own)
+    # The certificate itself identifies the member, and it rarely names the loopback address.
+    context.check_hostname = bool(ca or not own)
     # As in etcd: a CA needs no keyUsage, and the server's own certificate can be the trust anchor.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if certificate := environ.get("HEALTHCHECK_CERT"):
         context.load_cert_chain(certificate, environ.get("HEALTHCHECK_KEY"))
+    elif own:
+        context.load_cert_chain(own, environ.get("ETCD_KEY_FILE"))
     return context
 
 
@@ -55,7 +74,8 @@ def is_healthy(environ: Mapping[str, str]) -> bool:
 def main() -> int:
     """Return the exit status, and print any error for `docker inspect`."""
     try:
-        if is_healthy(os.environ):
+        arguments = os.fsdecode(COMMAND_LINE.read_bytes()).split("\0")
+        if is_healthy(os.environ | variables_of(arguments)):
             return 0
         print("unhealthy")
     except (OSError, ValueError, LookupError, TypeError) as error:

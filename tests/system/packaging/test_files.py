@@ -172,14 +172,14 @@ def instructions() -> list[tuple[str, str]]:
 
 
 def test_dockerfile() -> None:
-    known = "FROM WORKDIR RUN COPY ENV USER VOLUME EXPOSE STOPSIGNAL HEALTHCHECK ENTRYPOINT"
+    known = "ARG FROM WORKDIR RUN COPY ENV USER VOLUME EXPOSE STOPSIGNAL HEALTHCHECK ENTRYPOINT"
     steps = instructions()
     assert {name for name, _ in steps} <= set(known.split())
     users = [number for number, (name, _) in enumerate(steps) if name == "USER"]
     entry = next(number for number, (name, _) in enumerate(steps) if name == "ENTRYPOINT")
     assert users
     assert users[-1] < entry
-    assert steps[users[-1]][1] != "root"
+    assert re.fullmatch(r"[1-9]\d*:\d+", steps[users[-1]][1]), "runAsNonRoot needs a number"
     allowed = set(re.findall(r"^!(\S+)", DOCKERFILE.with_suffix(".dockerignore").read_text(), re.M))
     for name, value in steps:
         if name == "COPY" and not value.startswith("--from"):
@@ -234,6 +234,7 @@ def healthcheck() -> ModuleType:
     assert spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
+    module.COMMAND_LINE = Path("/dev/null")
     return module
 
 
@@ -244,6 +245,10 @@ def healthcheck() -> ModuleType:
         ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379"}, "http://127.0.0.1:2379/health"),
         ({"ETCD_LISTEN_CLIENT_URLS": "https://[::]:1,http://b:2"}, "https://127.0.0.1:1/health"),
         ({"ETCD_LISTEN_CLIENT_URLS": "http://:1"}, "http://127.0.0.1:1/health"),
+        (
+            {"ETCD_LISTEN_CLIENT_URLS": "x", "ETCD_LISTEN_METRICS_URLS": "http://a:1"},
+            "http://a:1/health",
+        ),
         ({"ETCD_LISTEN_CLIENT_URLS": "x", "HEALTHCHECK_URL": "http://a:1/"}, "http://a:1/health"),
     ],
 )
@@ -251,6 +256,11 @@ def test_the_url_of_the_health_check(
     healthcheck: ModuleType, environ: dict[str, str], url: str
 ) -> None:
     assert healthcheck.url_of(environ) == url
+
+
+@pytest.mark.parametrize("flags", ["--key-file a=b", "-key-file=a=b", "--debug --key-file a=b -v"])
+def test_the_health_check_reads_flags(healthcheck: ModuleType, flags: str) -> None:
+    assert healthcheck.variables_of(f"init -- kvraft {flags}".split())["ETCD_KEY_FILE"] == "a=b"
 
 
 def test_health_check_trusts_what_other_clients_trust(

@@ -1,0 +1,85 @@
+"""The container image, run with its own entry point, user, environment and health check."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from jepsen_like.cluster.members import wait_until
+from tests.server.transport.authority import Authority
+from tests.system.packaging import image as images
+from tests.system.packaging.image import BASE, Container, Image
+
+pytestmark = [
+    pytest.mark.image,
+    pytest.mark.timeout(1800),  # the first test also builds the image
+    pytest.mark.skipif(bool(images.missing()), reason=f"not run: {images.missing()}"),
+]
+
+CTL: Final = ("kvraftctl", "--endpoints=http://127.0.0.1:2379")
+
+
+@pytest.fixture(scope="module")
+def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Image]:
+    work = tmp_path_factory.mktemp("image")
+    try:
+        yield images.build(work)
+    finally:
+        shutil.rmtree(work)  # more than a gigabyte
+
+
+def test_contents(image: Image, tmp_path: Path) -> None:
+    with Container(image, tmp_path / "volume") as member:
+        assert "(compiled build)" in member.output("kvraft", "--version")
+        assert member.output("id") == "uid=2379(kvraft) gid=2379(kvraft) groups=2379(kvraft)"
+        assert "Read-only file system" in member.exec("touch", "/tmp/file").stderr
+    assert not any((image.root / "var/lib/kvraft").iterdir())
+    assert not (image.root / "usr/bin/gcc").exists()
+    assert not list(image.root.glob(f"{images.PIP_SETTINGS}/*"))
+    for name in (images.APT_SOURCES, "etc/hosts", "etc/hostname", "etc/resolv.conf"):
+        assert (image.root / name).read_text() == (BASE / name).read_text()
+
+
+def test_data_survives_a_restart_and_a_restore(image: Image, tmp_path: Path) -> None:
+    old, new = tmp_path / "old", tmp_path / "new"
+    with Container(image, old) as member:
+        member.wait_until_healthy()
+        assert member.output(*CTL, "set", "/greeting", "hello") == "hello"
+        assert member.stop() == 0
+    with Container(image, old) as member:
+        member.wait_until_healthy()
+        assert member.output(*CTL, "get", "/greeting") == "hello"
+        member.output("kvraft", "backup", CTL[1], "--out=backup")
+    images.create_volume(image, new)
+    (old / "backup").rename(new / "backup")
+    with Container(image, new, "restore", "--data-dir=/var/lib/kvraft", "backup") as restore:
+        assert restore.wait() == 0
+    with Container(image, new) as member:
+        member.wait_until_healthy()
+        assert member.output(*CTL, "get", "/greeting") == "hello"
+
+
+def test_unhealthy_without_a_quorum(image: Image, tmp_path: Path) -> None:
+    cluster = "--initial-cluster=default=http://127.0.0.1:2380,absent=http://127.0.0.1:2381"
+    peer = "--initial-advertise-peer-urls=http://127.0.0.1:2380"
+    with Container(image, tmp_path / "volume", cluster, peer) as member:
+        wait_until("the member responds", lambda: "503" in member.check_health().stdout)
+        assert member.check_health().returncode == 1
+        assert member.stop() == 0
+
+
+def test_health_check_follows_flags_and_mutual_tls(image: Image, tmp_path: Path) -> None:
+    volume = tmp_path / "volume"
+    images.create_volume(image, volume)
+    Authority(volume).issue("member", "member.example.com")
+    (volume / "member.key.pem").chmod(0o644)
+    flags = """--listen-client-urls https://0.0.0.0:4001 -cert-file=member.cert.pem
+        --client-cert-auth --key-file member.key.pem --trusted-ca-file=ca.pem
+        --advertise-client-urls=https://member.example.com:4001"""
+    with Container(image, volume, *flags.split()) as member:
+        member.wait_until_healthy()
+        assert "mismatch" in member.check_health("HEALTHCHECK_CA=ca.pem").stdout
