@@ -63,19 +63,25 @@ async def admit(settings: ServerSettings, context: ContextSource) -> JoinedClust
     why = "no response"
     try:
         async with asyncio.timeout(ADMISSION_TIMEOUT_S):
-            while True:
-                try:
-                    async with _connect(settings, context) as client:
-                        return await _add_member(client, settings, context)
-                except _TRANSIENT_ERRORS as error:
-                    if str(error) != why:
-                        why = str(error)
-                        _log.info("waiting to be added to the cluster: %s", why)
+            while isinstance(outcome := await try_admit(settings, context), str):
+                if outcome != why:
+                    why = outcome
+                    _log.info("waiting to be added to the cluster: %s", why)
                 await asyncio.sleep(limits.ADMISSION_PAUSE_S)
+            return outcome
     except TimeoutError:
         raise _join_error(
             settings, f"cannot join the cluster within {ADMISSION_TIMEOUT_S} s: {why}"
         ) from None
+
+
+async def try_admit(settings: ServerSettings, context: ContextSource) -> JoinedCluster | str:
+    """Make one attempt of `admit`; returns what to wait for if it fails. Raises JoinError."""
+    try:
+        async with _connect(settings, context) as client:
+            return await _add_member(client, settings, context)
+    except _TRANSIENT_ERRORS as error:
+        return str(error)
     except KvraftError as error:
         raise _join_error(settings, error) from error
 

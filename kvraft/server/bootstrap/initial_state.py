@@ -23,6 +23,7 @@ from kvraft.core.storage.datadir import next_start
 from kvraft.core.store.errors import CorruptSnapshot
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, Locked, StorageError
+from kvraft.lib.files import disk_errors
 from kvraft.lib.program import logs
 from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.server.bootstrap import limits, process_kind, replica_builder
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry, HardState
     from kvraft.core.storage import Files, Identity
     from kvraft.server.api.service import Service
+    from kvraft.server.bootstrap.rendezvous import PeerSockets
     from kvraft.server.bootstrap.settings import ServerSettings
     from kvraft.server.transport.tls import ContextSource
 
@@ -77,21 +79,28 @@ class _OpenedStorage(NamedTuple):
 
 
 async def open_member(
-    settings: ServerSettings, context: ContextSource, files: Files | None = None
+    settings: ServerSettings,
+    context: ContextSource,
+    files: Files | None = None,
+    peer_sockets: PeerSockets = (),
 ) -> OpenedMember:
     """Open or create the data directory; `context` is for requests to other members.
 
     Raises StartRefused, or ClusterFull if other members have filled the discovered cluster.
     """
     try:
-        return await _open(PosixFiles() if files is None else files, settings, context)
+        return await _open(
+            PosixFiles() if files is None else files, settings, context, peer_sockets
+        )
     except Locked as error:
         raise process_kind.in_use_error(str(error)) from error
     except StorageError as error:
         raise start_refused(str(error), "etcdserver") from error
 
 
-async def _open(files: Files, settings: ServerSettings, context: ContextSource) -> OpenedMember:
+async def _open(
+    files: Files, settings: ServerSettings, context: ContextSource, peer_sockets: PeerSockets
+) -> OpenedMember:
     exists = Storage.exists(files, settings.data_dir, settings.wal_dir)
     for given in (settings.data_dir, settings.wal_dir or ""):
         if reason := process_kind.name_warning(given):
@@ -106,11 +115,12 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
     elif settings.initial_cluster_state == "new" and not settings.join:
         found = await _create_cluster(files, settings, context)
     else:
-        found = await _join(files, settings, context)
+        found = await _join(files, settings, context, peer_sockets)
     storage, recovered, initial_member_ids, known_members, follow_up = found
     for remark in storage.remarks:
         _log.warning("%s", remark)
     try:
+        _delete_seed(files, settings.data_dir)
         store = restore(storage, recovered)
         if settings.force_new_cluster:
             recovered = await _force_new_cluster(settings, storage, recovered, store, context)
@@ -144,6 +154,15 @@ async def _open(files: Files, settings: ServerSettings, context: ContextSource) 
     return OpenedMember(
         storage, recovered, store, start, initial_member_ids, known_members, follow_up
     )
+
+
+def _delete_seed(files: Files, data_dir: str) -> None:
+    """Ensure that a member that loses its log cannot propose the same ID again."""
+    path = posixpath.join(data_dir, process_kind.SEED_FILE)
+    with disk_errors(path):
+        if files.exists(path):
+            files.remove(path)
+            files.sync_dir(data_dir)
 
 
 # --- a restarting member --------------------------------------------------------------------
@@ -243,6 +262,8 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
     named = {"initial-cluster", "initial-cluster-token"} & settings.given
     if not named or settings.initial_cluster_state != "new" or not settings.initial_cluster:
         return ""
+    if settings.join:  # the IDs are random
+        return ""
     own_id = recovered.identity.member_id
     if membership.was_changed(replica_builder.stored_records(recovered, store), own_id):
         return ""
@@ -279,23 +300,38 @@ async def _create_cluster(
 
         if seen := await running_cluster.already_bootstrapped(own_id, others, probe_s, context):
             raise start_refused(str(seen.data_lost(own_id)))
+    return _bootstrap(files, settings, cluster)
+
+
+def _bootstrap(
+    files: Files, settings: ServerSettings, cluster: replica_builder.NewCluster
+) -> _OpenedStorage:
     entries, hard_state = replica_builder.initial_entries(cluster.members)
     storage = _create_storage(files, settings, cluster.identity, entries, hard_state)
     recovered = Recovered(cluster.identity, hard_state, None, entries, [])
     return _OpenedStorage(storage, recovered, tuple(member.id for member in cluster.members))
 
 
-async def _join(files: Files, settings: ServerSettings, context: ContextSource) -> _OpenedStorage:
-    """Join a running cluster with an empty log, which the leader fills."""
+async def _join(
+    files: Files, settings: ServerSettings, context: ContextSource, peer_sockets: PeerSockets
+) -> _OpenedStorage:
+    """Join a running cluster with an empty log, which the leader fills; or see `rendezvous.py`."""
     from kvraft.server.bootstrap import running_cluster
 
     follow_up = None
     try:
         if settings.join:
-            from kvraft.server.bootstrap.admission import admit, release_name  # loads a client
+            from kvraft.server.bootstrap import admission, rendezvous  # loads a client
 
-            joined = await admit(settings, context)
-            follow_up = partial(release_name, settings, joined.identity.member_id)
+            if may_bootstrap(settings):
+                await asyncio.to_thread(server_settings.check_new_cluster, settings)
+                met = await rendezvous.meet(files, settings, context, peer_sockets)
+                if isinstance(met, replica_builder.NewCluster):
+                    return _bootstrap(files, settings, met)
+                joined = met
+            else:
+                joined = await admission.admit(settings, context)
+            follow_up = partial(admission.release_name, settings, joined.identity.member_id)
         else:
             settings = await _joining_settings(settings)
             joined = await running_cluster.join(settings.initial_cluster, settings.name, context)
@@ -307,6 +343,11 @@ async def _join(files: Files, settings: ServerSettings, context: ContextSource) 
     storage = _create_storage(files, settings, joined.identity, [], NO_STATE)
     recovered = Recovered(joined.identity, NO_STATE, None, [], [])
     return _OpenedStorage(storage, recovered, known_members=joined.members, follow_up=follow_up)
+
+
+def may_bootstrap(settings: ServerSettings) -> bool:
+    """Whether a member with `--join` creates the cluster if there is none."""
+    return bool(settings.initial_cluster) and settings.initial_cluster_state == "new"
 
 
 async def _joining_settings(settings: ServerSettings) -> ServerSettings:

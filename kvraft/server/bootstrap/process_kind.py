@@ -21,9 +21,10 @@ from kvraft.lib.program.process import StartRefused, start_refused
 if TYPE_CHECKING:
     from kvraft.core.storage import Files
 
+SEED_FILE: Final = "bootstrap-seed"  # see `rendezvous.py`
 _PROBE_FILE: Final = ".touch"
 # Other names that a data directory may contain: created by mkfs, or by kvraft.
-_EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE_FILE, INCOMPLETE))
+_EXPECTED_NAMES: Final = frozenset(("lost+found", _PROBE_FILE, INCOMPLETE, SEED_FILE))
 
 
 class ProcessKind(Enum):

@@ -51,12 +51,15 @@ class NewCluster(NamedTuple):
 
 
 def new_cluster(
-    initial_cluster: Mapping[str, Sequence[str]], token: str, own_name: str
+    initial_cluster: Mapping[str, Sequence[str]],
+    token: str,
+    own_name: str,
+    chosen_ids: Mapping[str, int] | None = None,
 ) -> NewCluster:
-    """Compute the ids of a new cluster from its flags."""
+    """Compute the ids of a new cluster from its flags, unless the members have chosen them."""
+    by_name = chosen_ids or {n: ids.member_id(urls, token) for n, urls in initial_cluster.items()}
     members = sorted(
-        MemberInfo(ids.member_id(urls, token), name, tuple(urls), ())
-        for name, urls in initial_cluster.items()
+        MemberInfo(by_name[name], name, tuple(urls), ()) for name, urls in initial_cluster.items()
     )
     own_id = next(member.id for member in members if member.name == own_name)
     cluster_id = ids.cluster_id(member.id for member in members)

@@ -38,6 +38,7 @@ from kvraft.server.bootstrap import (
     initial_members,
     process_kind,
     proxy_state,
+    rendezvous,
     replica_builder,
     running_cluster,
 )
@@ -50,6 +51,7 @@ from kvraft.server.bootstrap.certificates import (
     peer_port_warnings,
     proxy_peer_urls,
 )
+from kvraft.server.bootstrap.initial_state import may_bootstrap
 from kvraft.server.bootstrap.process_kind import ProcessKind, find_held_lock, name_warning
 from kvraft.server.bootstrap.running_cluster import JoinError
 from kvraft.server.transport import limits as transport_limits
@@ -302,7 +304,8 @@ def _check_tls(
 def _check_new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterator[Finding]:
     if settings.join:
         if peer_tls is not None:  # otherwise the error has been reported
-            yield _check_admission(settings, peer_tls)
+            check = _check_rendezvous if may_bootstrap(settings) else _check_admission
+            yield check(settings, peer_tls)
         return
     if settings.initial_cluster_state == "existing":
         yield from _check_join_existing(settings, peer_tls)
@@ -337,7 +340,20 @@ def _check_new_member(settings: ServerSettings, peer_tls: Tls | None) -> Iterato
         yield error(f"The cluster is already running, and {seen.data_lost(own_id)}.")
 
 
-def _check_admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
+def _check_rendezvous(settings: ServerSettings, peer_tls: Tls) -> Finding:
+    try:
+        server_settings.check_new_cluster(settings)
+    except StartRefused as failure:
+        return error(_failure_text(failure))
+    own, context = rendezvous.proposal(settings, b""), peer_tls.client_context
+    responses = asyncio.run(rendezvous.poll(settings, own, context))
+    if not (reasons := rendezvous.obstacles(settings, responses)):
+        return ok("No initial member has data; they will bootstrap a cluster.")
+    waiting = f"The member will wait until it can join or bootstrap: {'; '.join(reasons)}."
+    return _check_admission(settings, peer_tls, waiting)
+
+
+def _check_admission(settings: ServerSettings, peer_tls: Tls, waiting: str = "") -> Finding:
     try:
         obstacle = asyncio.run(admission.check_admission(settings, peer_tls.client_context))
     except JoinError as problem:
@@ -345,9 +361,9 @@ def _check_admission(settings: ServerSettings, peer_tls: Tls) -> Finding:
     urls = " ".join(settings.join)
     if obstacle:
         return warning(
-            f"The cluster at {urls} cannot add this member now ({obstacle}); the member will retry "
-            "for "
-            f"{ADMISSION_TIMEOUT_S} s."
+            waiting
+            or f"The cluster at {urls} cannot add this member now ({obstacle}); the member will "
+            f"retry for {ADMISSION_TIMEOUT_S} s."
         )
     return ok(f"The cluster at {urls} will add this member when it starts.")
 
