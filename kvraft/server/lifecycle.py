@@ -174,7 +174,8 @@ async def start_member(
             await monitoring.start(metrics, certificates.client)
         except OSError as error:
             raise start_refused(str(error.strerror or error)) from error
-        opened = await open_member(settings, certificates.peer.client_context)
+        peers = [(sockets, certificates.peer.listener(url)) for url, sockets in bound[0].items()]
+        opened = await open_member(settings, certificates.peer.client_context, peer_sockets=peers)
         running = RunningMember(config, opened, *bound, on_fatal=on_fatal, on_removed=on_removed)
         server = MemberServer(running, certificates, monitoring, owns_process=owns_process)
         try:

@@ -224,7 +224,7 @@ def describe(settings: ServerSettings, bootstrapping: bool) -> list[LogLine]:
     texts.append(f"advertise client URLs = {','.join(settings.advertise_client_urls)}")
     if bootstrapping:
         cluster: Mapping[str, Iterable[str]] = settings.initial_cluster
-        if settings.discovery or settings.join:  # the others were not known at the start
+        if settings.discovery or not cluster:  # the others were not known at the start
             cluster = {settings.name: settings.initial_advertise_peer_urls}
         texts += (
             f"initial advertise peer URLs = {','.join(settings.initial_advertise_peer_urls)}",
@@ -334,7 +334,7 @@ def _check_bootstrap_flags(flags: FlagSet) -> None:
             'Choose one of "initial-cluster", "discovery" or "discovery-srv".'
         )
     if flags.items("join"):
-        for name in ("initial-cluster", "discovery", "discovery-srv", "proxy"):
+        for name in ("discovery", "discovery-srv", "proxy"):
             if name in flags.given and flags.text(name) != "off":
                 raise _flag_error(f"cannot use --join together with --{name}; remove one of them.")
         if not flags.given & {"initial-advertise-peer-urls", "peer-addr"}:
@@ -412,10 +412,10 @@ def _timing(flags: FlagSet) -> tuple[int, int]:
 
 
 def _initial_cluster(flags: FlagSet, name: str) -> dict[str, tuple[str, ...]]:
-    if flags.text("discovery") or flags.text("discovery-srv") or flags.items("join"):
+    if flags.text("discovery") or flags.text("discovery-srv"):
         return {}
     if "initial-cluster" not in flags.given:
-        return {name: server_flags.DEFAULT_PEER_URLS}
+        return {} if flags.items("join") else {name: server_flags.DEFAULT_PEER_URLS}
     try:
         return parse_cluster(flags.text("initial-cluster"))
     except UrlError as error:

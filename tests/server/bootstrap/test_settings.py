@@ -150,8 +150,8 @@ def test_values_that_cannot_be_read(flag, value, reason):
         ("--initial-cluster a=b --discovery x", MULTIPLE),
         ("--discovery-srv a --discovery x", MULTIPLE),
         (
-            "--join http://a:1 --initial-cluster a=http://a:1",
-            f"{LEAVE_OUT} --initial-cluster; remove one of them.",
+            "--join http://a:1 --discovery-srv a.test",
+            f"{LEAVE_OUT} --discovery-srv; remove one of them.",
         ),
         ("--join http://a:1 --proxy on", f"{LEAVE_OUT} --proxy; remove one of them."),
         (
