@@ -549,13 +549,11 @@ class KillableReplica:
         member.may_be_killed_here()
 
     def _is_prolonged(self) -> bool:
-        """A leader is spared, since it would delay expiries beyond what the checkers allow."""
         member = self._member
         return (
             member.within_command
             and member.world.now_ns < self._prolonged_ns
             and not member.cluster.frozen
-            and self._replica.core.leader != member.number
         )
 
     def persisted(self, persist: Persist) -> Sequence[Frame]:

@@ -90,7 +90,7 @@ class StateComparison:
             if replica.applied_index < batch[-1].index:
                 return  # within a v3 command, which is delivered again
             if v3 is not None:
-                v3.applied(self._number, replica.applied_index, replica.store.v3)
+                v3.applied(self._number, replica)
 
     def _apply_some(self, replica: Replica, committed: list[Entry], tally: Tally | None) -> None:
         agreed, before = self._agreed, replica.store.index
@@ -108,7 +108,7 @@ class StateComparison:
     def compare_batch(self, before: int, applied: int, store: Store, tally: Tally | None) -> None:
         """Compare the events since store index `before`, and the resulting state."""
         events = self._reference.events
-        latest = list(islice(reversed(store._history.slots), store.index - before))
+        latest = list(islice(reversed(store.history.slots), store.index - before))
         for index, event in enumerate(reversed(latest), store.index - len(latest) + 1):
             if event is None:
                 continue

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.world import World
     from kvraft.core.mvcc.keyspace import KeySpace
     from kvraft.core.mvcc.store import MvccStore
+    from kvraft.core.replica.replica import Replica
 
 EMPTY_BYTES, RECORD_BYTES, LEASE_BYTES = 4096, 256, 512  # what counts towards the quota
 MAX_STEP_NS: Final = 100 * MILLISECOND_NS  # a longer pause between two commits is an outage
@@ -59,10 +60,12 @@ class V3Audit:
         self._alarms: list[AlarmMember] = []
         self._renewals: dict[int, tuple[int, int]] = {}  # by lease: the term, and `_led_ns`
         self._led_ns = 0  # the time in which leaders have been committing
+        self._leader_index = 0  # the last entry that a leader has applied
         self._last: Applied | None = None
 
-    def applied(self, number: int, index: int, store: MvccStore | None) -> None:
-        """Check a store that has applied `index` entries, and no part of the next one."""
+    def applied(self, number: int, replica: Replica) -> None:
+        """Check a replica that has applied no part of its next entry."""
+        index, store = replica.applied_index, replica.store.v3
         is_first = index > self.index
         self.index = max(index, self.index)
         if store is None:
@@ -70,6 +73,8 @@ class V3Audit:
         keyspace = store.keyspace
         if is_first:
             self._record(self._agreed.entries[index - 1], store)
+        if replica.core.leader == number:
+            self._leader_index = index
         summary = (
             keyspace.revision, keyspace.compacted, store.size_bytes, [*store.alarms],
             store.auth.revision, store.leases.clock, [*store.leases.by_id.values()],
@@ -148,10 +153,12 @@ class V3Audit:
         """A lease expires while leaders commit, however often they change.
 
         Elections may add one TTL and a second. The leader stamps the time at doubling intervals, so
-        half of a short term may not count.
+        half of a short term may not count. A leader that commits, but cannot apply because its own
+        disk stalls, does not know which leases are due.
         """
         term, last, self._last = applied.entry.term, self._last, applied
-        if last is not None and last.entry.term == applied.term:
+        lag_ns = applied.at_ns - self._agreed.entries[self._leader_index].at_ns
+        if last is not None and last.entry.term == applied.term and lag_ns <= MAX_STEP_NS:
             self._led_ns += min(applied.at_ns - last.at_ns, MAX_STEP_NS)
         if command.keep_alive is not None:
             self._renewals.pop(command.keep_alive.id, None)
