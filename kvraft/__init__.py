@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from kvraft.client.errors import NotADirectory as NotADirectory
     from kvraft.client.errors import NotAFile as NotAFile
     from kvraft.client.errors import OutcomeUnknown as OutcomeUnknown
+    from kvraft.client.errors import QuotaExceeded as QuotaExceeded
     from kvraft.client.errors import ReadFailed as ReadFailed
     from kvraft.client.errors import RootReadOnly as RootReadOnly
     from kvraft.client.errors import Unauthorized as Unauthorized
@@ -74,6 +75,7 @@ _LAZY = {
     "NotADirectory": "kvraft.client.errors",
     "NotAFile": "kvraft.client.errors",
     "OutcomeUnknown": "kvraft.client.errors",
+    "QuotaExceeded": "kvraft.client.errors",
     "ReadFailed": "kvraft.client.errors",
     "Result": "kvraft.client.model",
     "Resync": "kvraft.client.model",

@@ -34,6 +34,7 @@ _HINTS_BY_ERROR_CODE = {
     102: "for a directory, use ls, setdir, updatedir, rmdir, rm --recursive",
     105: f"`{PROGRAM} set KEY VALUE` overwrites an existing key",
     108: f"`{PROGRAM} rm --recursive KEY` removes the directory and its contents",
+    111: f"nothing was written; `{PROGRAM} rm --recursive KEY` frees space",
     401: "the history has only the last 1,000 events; read the key again and watch from its index",
 }
 # The names that other programs give to our commands.

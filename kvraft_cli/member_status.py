@@ -124,7 +124,7 @@ def build_rows(now: Sequence[MemberSample], before: Mapping[str, MemberSample]) 
 
 def _build_row(sample: MemberSample, before: MemberSample | None) -> MemberRow:
     numbers = parse_metrics(sample.metrics) if sample.metrics else {}
-    row = MemberRow(sample.name, sample.url, _state(sample, bool(numbers.get("kvraft_disk_full"))))
+    row = MemberRow(sample.name, sample.url, _state(sample, numbers))
     headers = sample.headers or {}
     row.term = _first_metric(numbers, ("kvraft_term",), headers.get("x-raft-term"))
     row.applied = _first_metric(numbers, APPLIED_METRICS, headers.get("x-raft-index"))
@@ -171,12 +171,15 @@ def _call_rate(sample: MemberSample, before: MemberSample | None) -> float | Non
     return max(0.0, (now - then) / (sample.taken_s - before.taken_s))
 
 
-def _state(sample: MemberSample, disk_full: bool) -> str:
+def _state(sample: MemberSample, numbers: Mapping[str, float]) -> str:
     if sample.self_stats is None:
         return "unreachable"
     state = str(sample.self_stats.get("state", "")).removeprefix("State").lower() or "unknown"
-    if disk_full:
+    if numbers.get("kvraft_disk_full"):
         return f"{state}, disk full: takes no writes"
+    if quota_bytes := numbers.get("kvraft_db_quota_bytes"):
+        percent = int(100 * numbers.get("kvraft_db_size_bytes", 0) // quota_bytes)
+        state += f", quota {'exceeded: ' if percent >= 100 else ''}{percent}%"
     return f"{state}, unhealthy" if sample.healthy is False else state
 
 

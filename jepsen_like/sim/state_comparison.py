@@ -122,7 +122,8 @@ class StateComparison:
                     f"at store index {index} members {who} and {self._number} saw different "
                     f"events: {reference!r} and {body!r}"
                 )
-        summary: Summary = (store.index, store.now_ns, _counters(store.stats))
+        sizes = store.keys_bytes, store.history.size_bytes
+        summary: Summary = (store.index, store.now_ns, _counters(store.stats), sizes)
         if tally is None:
             who, other = self._reference.summaries.get(applied, (self._number, summary))
             other = other[: len(summary)]

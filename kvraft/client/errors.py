@@ -8,6 +8,7 @@
     |   +-- AuthError           the auth API rejected it; a message, no code
     |   +-- MembershipError     the members API rejected it; a message, no code
     +-- DidNotHappen          no server accepted the request; it may be retried
+    |   +-- QuotaExceeded       111, also an EtcdError; retry once keys have been deleted
     +-- OutcomeUnknown        a change was sent, and no response reported its outcome
     +-- ReadFailed            a read got no response in time; it has no effect
     |   +-- MappingTimeout      a mapping could not be loaded in time
@@ -110,6 +111,10 @@ class DidNotHappen(ClientError):
     """The request was certainly not applied, so it is safe to retry."""
 
 
+class QuotaExceeded(EtcdError, DidNotHappen):
+    """111: the keys fill the cluster's quota, and this write would have added to them."""
+
+
 class OutcomeUnknown(ClientError):
     """A change may have been applied, or may still be: read with `quorum=True` to find out."""
 
@@ -147,6 +152,7 @@ _BY_CODE: Final[dict[int, type[EtcdError]]] = {
     107: RootReadOnly,
     108: DirectoryNotEmpty,
     110: Unauthorized,
+    111: QuotaExceeded,
     200: ValueRequired,
     201: ValueRequired,
     400: WatcherCleared,

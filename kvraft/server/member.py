@@ -19,7 +19,7 @@ from kvraft.core.ids import format_id
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
-from kvraft.core.replica import membership
+from kvraft.core.replica import membership, quota
 from kvraft.core.replica.outcomes import (
     Authorizer,
     ChangeDone,
@@ -74,6 +74,7 @@ if TYPE_CHECKING:
 
 HEALTH_TIMEOUT_MS: Final = 1000  # /health fails if a quorum read takes longer
 V3_NO_SPACE: Final = "alarm NOSPACE: v3 puts are rejected until `etcdctl alarm disarm`"
+V2_NO_SPACE: Final = f"NOSPACE: {quota.EXCEEDED}"
 
 
 _log = logger("etcdserver")
@@ -380,12 +381,14 @@ class Member:
 
     @property
     def write_rejection_reason(self) -> str:
-        """The reason for rejecting all writes, or all v3 puts; empty if they are accepted."""
+        """The reason for rejecting all writes, or those that need space; otherwise empty."""
         if self._replica.disk_full:  # first, since /readyz ignores NOSPACE
             return DISK_FULL
         v3 = self._replica.store.v3
         if v3 is not None and v3.alarms and self._replica.settings.enable_v3:
             return V3_NO_SPACE
+        if quota.is_exceeded(self._replica.store, self._replica.settings.quota_bytes):
+            return V2_NO_SPACE
         return ""
 
     def self_stats(self) -> dict[str, object]:

@@ -34,6 +34,8 @@ from kvraft.core.raft import message
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
+from kvraft.core.replica.quota import keys_limit_bytes
+from kvraft.lib.program.memory import nearest_limit
 from kvraft.lib.versions import BUILD
 from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.status import status_of
@@ -124,7 +126,12 @@ def format_families(families: Iterable[Metric]) -> bytes:
     """Format the body of `/metrics`; takes some milliseconds and reads system files."""
     about = {"version": __version__, "build": BUILD}
     own = InfoMetricFamily("kvraft", "Version and build type of this server.", about)
-    written = generate_latest(_Families([*families, own, *process_collectors().collect()]))
+    memory = _gauge(
+        "kvraft_memory_limit_ratio",
+        "Share in use of the nearest cgroup or resource limit on memory; 0 without one.",
+        nearest_limit().ratio,
+    )
+    written = generate_latest(_Families([*families, own, memory, *process_collectors().collect()]))
     # The library writes every number as a float; etcd's are whole where they can be.
     return _ZERO_FRACTION.sub(b"\n", written)
 
@@ -553,6 +560,13 @@ def _process_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
         "Keys and directories in memory, including deleted ones that are not yet freed.",
         store.count_nodes(),
     )
+    yield _gauge("kvraft_db_size_bytes", "Size of the v2 keys and values.", store.keys_bytes)
+    yield _gauge(
+        "kvraft_db_quota_bytes",
+        "The part of the quota that v2 keys and values may fill; 0 without a quota.",
+        keys_limit_bytes(parts.replica.settings.quota_bytes),
+    )
+    yield _gauge("kvraft_history_size_bytes", "Size of the v2 history.", store.history.size_bytes)
     yield _histogram(
         "kvraft_ttl_error_seconds",
         "Delay of key expiry in seconds of log time.",

@@ -40,6 +40,7 @@ top shows one row per member. It queries each member at its advertised client UR
 endpoint if the member is reachable only there. lag: committed entries that the member has not yet
 applied. writes/s: changes applied to the store, including expirations. A dash marks a value that
 etcd does not report. Observers are indented below the member or observer that they follow.
+The state includes the share of the v2 quota in use, if there is one.
 A second table shows the v3 key space of the members that serve it; quota is the share in use.
 
 With --once, or without a terminal, top prints one table after one interval, because a rate needs

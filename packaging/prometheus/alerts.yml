@@ -48,6 +48,26 @@ groups:
         annotations:
           summary: "v3 data on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of the quota"
 
+      - alert: KvraftV2QuotaExceeded
+        expr: kvraft_db_size_bytes / (kvraft_db_quota_bytes > 0) >= 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} rejects writes that add v2 data: the quota is exceeded"
+
+      - alert: KvraftV2QuotaNearlyFull
+        expr: kvraft_db_size_bytes / (kvraft_db_quota_bytes > 0) > 0.8
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "v2 keys on {{ $labels.instance }} use {{ $value | humanizePercentage }} of their quota"
+
+      - alert: KvraftMemoryRunsOut
+        expr: kvraft_memory_limit_ratio > 0.8
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit"
+
       - alert: KvraftDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(etcd_wal_fsync_durations_seconds_bucket[5m]))) > 0.1
         for: 5m

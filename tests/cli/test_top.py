@@ -4,6 +4,8 @@ import json
 import os
 import signal
 
+import pytest
+
 from kvraft_cli.main import run
 from kvraft_cli.member_status import (
     COLUMNS,
@@ -112,6 +114,15 @@ def test_a_full_disk_is_told():
     full.healthy = False
     full.metrics = METRICS + "# TYPE kvraft_disk_full gauge\nkvraft_disk_full 1.0\n"
     assert build_rows([full], {})[0].state == "follower, disk full: takes no writes"
+
+
+@pytest.mark.parametrize(
+    ("quota", "shown"), [(0, ""), (1001, ", quota 99%"), (1000, ", quota exceeded: 100%")]
+)
+def test_the_state_has_the_share_of_the_v2_quota(quota, shown):
+    sample = ours("a")
+    sample.metrics += f"kvraft_db_size_bytes 1000\nkvraft_db_quota_bytes {quota}\n"
+    assert build_rows([sample], {})[0].state == f"follower{shown}"
 
 
 def test_a_member_with_an_unknown_name_is_found_at_the_given_endpoint():

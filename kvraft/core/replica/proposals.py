@@ -68,7 +68,16 @@ NOT_SENT = 0
 
 
 class PendingWrite(AuthorizedChange):
-    __slots__ = ("completed", "created_ns", "done", "payload", "term", "timed", "writes_record")
+    __slots__ = (
+        "completed",
+        "created_ns",
+        "done",
+        "growth_bytes",
+        "payload",
+        "term",
+        "timed",
+        "writes_record",
+    )
 
     def __init__(
         self,
@@ -85,6 +94,7 @@ class PendingWrite(AuthorizedChange):
         self.created_ns = created_ns
         self.term = NOT_SENT
         self.completed = False
+        self.growth_bytes = 0  # what it adds to the v2 keys, if they have a quota
         self.writes_record = writes_record  # and so may outdate other authorizations
         self.authorizer = None
         self.auth_index, self.auth_records = NO_AUTHORIZATION
@@ -108,6 +118,7 @@ class ProposalTable:
     def __init__(self) -> None:
         self._pending: dict[int, PendingWrite] = {}
         self._bytes = 0
+        self.growth_bytes = 0  # of all pending writes
         self.queue: deque[PendingWrite] = deque()
         self.batching = BatchDelay()
         self.durations = Histogram(DURATION_BOUNDS_S)  # latencies of applied writes
@@ -132,6 +143,7 @@ class ProposalTable:
         pending.completed = False
         self._pending[request_id] = pending
         self._bytes += len(pending.payload)
+        self.growth_bytes += pending.growth_bytes
         self.queue.append(pending)
 
     def take_batch(self, max_entries: int, max_bytes: int) -> tuple[list[PendingWrite], bool]:
@@ -167,6 +179,7 @@ class ProposalTable:
         del self._pending[request_id]
         pending.completed = True
         self._bytes -= len(pending.payload)
+        self.growth_bytes -= pending.growth_bytes
         return request_id, request
 
     def begin_completing(self, now_ns: int) -> None:
@@ -185,6 +198,7 @@ class ProposalTable:
             del self._pending[request_id]
             pending.completed = True
             self._bytes -= len(pending.payload)
+            self.growth_bytes -= pending.growth_bytes
             if type(outcome) is Unavailable:
                 self.failed += 1
             else:

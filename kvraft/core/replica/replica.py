@@ -40,7 +40,7 @@ from kvraft.core.raft.message import (
     VoteReply,
 )
 from kvraft.core.raft.ready import Persist
-from kvraft.core.replica import changes, limits, membership
+from kvraft.core.replica import changes, limits, membership, quota
 from kvraft.core.replica.authorization import RECORD_OPS, AuthChanges, Authorization
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CHECK_FRAMES, CheckFrame, CheckListener
@@ -115,6 +115,7 @@ class ReplicaSettings(NamedTuple):
     cluster_version: str
     strict_reconfig: bool = True
     enable_v3: bool = False
+    quota_bytes: int = 0  # of the v2 keys and their history; 0: none
 
 
 class Work(NamedTuple):
@@ -139,6 +140,7 @@ class Replica:
     _snapshot_view: SnapshotView | None = None  # its view, once that is open
     _format_changed = False  # no snapshot has v3 yet, so an earlier release would start on the log
     _v3_duty_index = 0  # as leader: the last entry that `_maintain_v3` has appended
+    _filler_index = 0  # as leader: the last entry that `_shrink_history` has appended
 
     def __init__(
         self,
@@ -321,6 +323,8 @@ class Replica:
         )
         if authorizer is not None:
             pending.set_authorizer(authorizer, self.applied_index)
+        if self.settings.quota_bytes:
+            pending.growth_bytes = quota.growth_bytes(self.store, request)
         self._enqueue(request_id, pending)
 
     def _enqueue(self, request_id: int, pending: PendingWrite) -> None:
@@ -329,6 +333,11 @@ class Replica:
             cause = STOPPED if self._retired else DISK_FULL
         elif self.proposals.is_full():
             cause = OVERLOADED
+        elif pending.growth_bytes and quota.is_exceeded(
+            self.store, self.settings.quota_bytes, self.proposals.growth_bytes
+        ):
+            pending.done(quota.rejection(self.store))
+            return
         else:
             self.proposals.add(request_id, pending)
             return
@@ -526,6 +535,8 @@ class Replica:
         if self._reauthorizer.waiting:
             self._reauthorizer.release()
         self._wake_watchers()
+        if self.settings.quota_bytes:
+            self._shrink_history()
 
     # --- snapshots ----------------------------------------------------------------------
 
@@ -698,6 +709,13 @@ class Replica:
         overdue = now_ns - self._last_sync_ns >= limits.SYNC_INTERVAL_MS * _NANOS_PER_MS
         if overdue or self.store.expiry_due():
             self._append([self._make_sync_payload(now_ns)], timed=False)
+
+    def _shrink_history(self) -> None:
+        """As the leader, keep the v2 history within the quota, one round at a time."""
+        if self.core.role is Role.LEADER and self.applied_index >= self._filler_index:
+            fillers = quota.history_fillers(self.store, self.settings.quota_bytes)
+            if fillers and self._append(fillers, timed=False):
+                self._filler_index = self.core.log.last
 
     # --- v3 -------------------------------------------------------------------------------
 
@@ -919,7 +937,7 @@ class Replica:
         if core.role is Role.LEADER and self.store.get_record(membership.VERSION_RECORD) is None:
             # Ignore the outcome: the next leader tries again if this is still needed.
             self.propose(membership.version_record(self.settings.cluster_version), _ignore)
-        self._v3_duty_index = 0
+        self._v3_duty_index = self._filler_index = 0
         self._maintain_v3()
 
     def _publish(self) -> None:

@@ -31,6 +31,7 @@ class ErrorKind(Enum):
     DIRECTORY_NOT_EMPTY = auto()
     HISTORY_CLEARED = auto()
     PATH_TOO_DEEP = auto()
+    QUOTA_EXCEEDED = auto()
 
 
 class StoreError(CallerError):

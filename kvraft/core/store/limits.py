@@ -10,6 +10,11 @@ MAX_PATH_DEPTH: Final = 128  # components of a key: ample; depth slows down look
 WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
 GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms of loop time
 
+# --- the memory of objects without their names and values, as the quota counts it --------
+FILE_BYTES: Final = 250
+DIRECTORY_BYTES: Final = 400
+EVENT_BYTES: Final = 500  # with its cached document
+
 # --- peers -------------------------------------------------------------------------------
 SNAPSHOT_CHUNK_NODES: Final = 1000  # nodes per snapshot chunk: about 1 ms of encoding
 

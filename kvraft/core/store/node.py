@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from typing import ClassVar, TypeAlias, final
 
+from kvraft.core.store.limits import DIRECTORY_BYTES, FILE_BYTES
+
 
 @final
 class File:
@@ -38,7 +40,7 @@ class File:
 class Directory:
     """Names and the nodes under them, in the order in which they were added."""
 
-    __slots__ = ("children", "created", "epoch", "expiration_ns", "modified", "name")
+    __slots__ = ("below_bytes", "children", "created", "epoch", "expiration_ns", "modified", "name")
 
     def __init__(
         self, name: bytes, modified: int, created: int, expiration_ns: int, epoch: int
@@ -49,6 +51,7 @@ class Directory:
         self.created = created
         self.expiration_ns = expiration_ns
         self.epoch = epoch  # of the last view that needs no copy before a change
+        self.below_bytes = 0  # the `size_of` its children, so that a delete need not visit them
 
 
 @final
@@ -65,3 +68,10 @@ class DirectoryInfo:
 
 Node: TypeAlias = File | Directory
 EventNode: TypeAlias = File | DirectoryInfo
+
+
+def size_of(node: Node) -> int:
+    """Return about the memory of a node and all below it; the same on every member."""
+    if isinstance(node, File):
+        return FILE_BYTES + len(node.name) + len(node.value)
+    return DIRECTORY_BYTES + len(node.name) + node.below_bytes

@@ -154,6 +154,8 @@ def decode_request(data: bytes) -> tuple[int, Request]:
         request_id, op, path, value, flags, prev_value, prev_index, ttl_seconds, time_ns = unpackb(
             data
         )
+    except MemoryError:
+        raise  # says nothing about the entry
     except Exception as error:  # the codec raises many types, which differ between versions
         raise MalformedRequest(f"not a request: {error!r}") from error
     if not _are_valid(

@@ -37,7 +37,7 @@ from kvraft.core.store.limits import (
     SNAPSHOT_CHUNK_BYTES,
     SNAPSHOT_CHUNK_NODES,
 )
-from kvraft.core.store.node import Directory, DirectoryInfo, EventNode, File, Node
+from kvraft.core.store.node import Directory, DirectoryInfo, EventNode, File, Node, size_of
 from kvraft.core.store.stats import LOGGED_COUNTERS, Stats
 from kvraft.core.store.ttl import Expirations
 from kvraft.core.store.view import FrozenTree, OpenViews
@@ -194,6 +194,8 @@ def with_records(
             kind, *parts = unpackb(chunk)
             if kind == RECORDS_CHUNK:
                 records.update(parts[0])
+        except MemoryError:
+            raise
         except Exception as error:  # as in Restorer.feed
             raise CorruptSnapshot(f"malformed chunk: {error!r}") from error
         if kind == RECORDS_CHUNK:
@@ -331,7 +333,7 @@ class Restorer:
                 self._read_app_state,
                 self._read_v3,
             )[kind](*parts)
-        except CorruptSnapshot:
+        except (CorruptSnapshot, MemoryError):
             raise
         except Exception as error:  # untrusted bytes: corruption may raise anything
             raise CorruptSnapshot(f"malformed chunk: {error!r}") from error
@@ -364,7 +366,8 @@ class Restorer:
         expirations = self._state.expirations
         for row in rows:
             if row is None:
-                stack.pop()
+                ended = stack.pop()
+                stack[-1].below_bytes += size_of(ended)
                 self._path.pop()
                 children = stack[-1].children
                 continue
@@ -394,6 +397,8 @@ class Restorer:
                 stack.append(node)
                 self._path.append(name)
                 children = node.children
+            else:
+                stack[-1].below_bytes += size_of(node)
 
     def _read_app_state(self, part: Any) -> None:
         parts = self._state.app_state_parts

@@ -7,7 +7,7 @@ and 13; section 15 lists the deliberate differences.
 Reads no clock: log time arrives in SYNC requests. Invariants: a rejected operation changes nothing
 but a counter; the index grows by one with every successful change, and each index has its slot in
 the history; open views preserve a directory before it changes; the nodes with an expiration are
-those in `Expirations`.
+those in `Expirations`; each directory knows the size of all nodes below it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from kvraft.core.store.limits import (
     SNAPSHOT_CHUNK_NODES,
 )
 from kvraft.core.store.machine import Applied, Machine, MachineFailed, MachineMissing, state_of
-from kvraft.core.store.node import Directory, DirectoryInfo, File, Node
+from kvraft.core.store.node import Directory, DirectoryInfo, File, Node, size_of
 from kvraft.core.store.path import clean, depth
 from kvraft.core.store.records import RecordListener, ServerRecords
 from kvraft.core.store.request import Op, Request
@@ -62,11 +62,10 @@ class Store:
         "_above_root",
         "_expirations",
         "_handlers",
-        "_history",
         "_views",
         "_reclaimer",
         "_records",
-        "_root",
+        "history",
         "hub",
         "index",
         "expiry_delays",
@@ -74,6 +73,7 @@ class Store:
         "app_state_parts",
         "node_count",
         "now_ns",
+        "root",
         "stats",
         "v3",
     )
@@ -93,15 +93,15 @@ class Store:
         self.app_state_parts = (
             state.app_state_parts
         )  # from a snapshot, until `attach` restores them
-        self._root = state.root
+        self.root = state.root
         self._records = ServerRecords(state.records, state.stats)
-        self._history = state.history
+        self.history = state.history
         self._expirations = state.expirations
         self._views = OpenViews()
         self._reclaimer = Reclaimer(self._views, self._expirations)
         # A clean path splits into an empty name and its components, so a walk can start here.
         self._above_root = Directory(b"", 0, 0, 0, 0)
-        self._above_root.children[b""] = self._root
+        self._above_root.children[b""] = self.root
         self._handlers: dict[int, Callable[[Request], Event | None]] = {
             Op.SET: self._set,
             Op.CREATE: self._create,
@@ -156,6 +156,8 @@ class Store:
             raise MachineMissing(f"entry {index} of the log")
         try:
             return Applied(machine.apply(command, index), None, index)
+        except MemoryError:
+            raise  # on this member only, and the command may be half-applied
         except Exception as error:  # an outcome: the same on every member
             return Applied(None, error, index)
 
@@ -181,7 +183,7 @@ class Store:
 
     def get(self, path: bytes) -> Node:
         """Find the node at a path; raises StoreError. Counts nothing."""
-        node: Node = self._root
+        node: Node = self.root
         if path == b"/":
             return node
         try:
@@ -279,8 +281,8 @@ class Store:
         path = self._clean_and_check_depth(path)
         watcher = Watcher(path, recursive, stream, since_index or self.index + 1, self.index)
         if 0 < since_index <= self.index:
-            oldest = self._history.oldest(self.index)
-            if since_index < oldest and self._history.slots:
+            oldest = self.history.oldest(self.index)
+            if since_index < oldest and self.history.slots:
                 cause = b"the requested history has been cleared [%d/%d]" % (oldest, since_index)
                 raise StoreError(ErrorKind.HISTORY_CLEARED, cause, self.index)
             self._replay_history(watcher, since_index)
@@ -303,8 +305,8 @@ class Store:
 
     def contradicts(self, old: Store) -> bool:
         """True if the histories of the two stores have different events for the same index."""
-        first = max(store._history.oldest(store.index) for store in (self, old))
-        own, others = (store._history.since(first, store.index) for store in (self, old))
+        first = max(store.history.oldest(store.index) for store in (self, old))
+        own, others = (store.history.since(first, store.index) for store in (self, old))
         return any(a.identity() != b.identity() for a, b in zip(own, others, strict=False))
 
     def take_over(self, old: Store) -> None:
@@ -318,7 +320,7 @@ class Store:
         self._records.notify(None)
         if self.v3 is not None and old.v3 is not None:
             self.v3.take_over(old.v3)
-        oldest = self._history.oldest(self.index)
+        oldest = self.history.oldest(self.index)
         for watcher in old.hub.watchers():
             old.hub.remove(watcher)
             watcher.closed = False
@@ -336,10 +338,10 @@ class Store:
         self.expiry_delays = old.expiry_delays
         if not old._views.any_open():
             self.node_count += old.count_nodes()
-            self._reclaimer.add(b"", old._root)
+            self._reclaimer.add(b"", old.root)
 
     def _replay_history(self, watcher: Watcher, since_index: int) -> None:
-        for event in self._history.since(since_index, self.index):
+        for event in self.history.since(since_index, self.index):
             if watcher.matches_history(event):
                 watcher.events.append(event)
                 if not watcher.stream:
@@ -358,14 +360,14 @@ class Store:
         state = StoreState()
         state.index = self.index
         state.now_ns = self.now_ns
-        state.root = self._root
+        state.root = self.root
         state.v3 = self.v3
         return SnapshotView(
             self._views,
             state,
             self.stats.logged_counters(),
             list(self._records.values.items()),
-            list(self._history.slots),
+            list(self.history.slots),
             None if machine is None else state_of(machine),
             b"" if comparable else PAUSE_CHUNK,
         )
@@ -380,6 +382,11 @@ class Store:
     def count_nodes(self) -> int:
         """Count keys and directories, including removed ones that are not yet freed."""
         return self.node_count - self._reclaimer.freed
+
+    @property
+    def keys_bytes(self) -> int:
+        """About the memory of the keys and directories; the same on every member."""
+        return self.root.below_bytes
 
     def reclaim(self, budget: int) -> bool:
         """Free at most `budget` removed nodes; True if there are more that can be freed."""
@@ -453,7 +460,7 @@ class Store:
         if parent.epoch != views.epoch:
             views.preserve(parent, path)
         if missing:
-            parent = self._make_directories(parent, missing, index)
+            parent = self._make_directories(parent, path, missing, index)
         node: Node
         event_node: File | DirectoryInfo
         if request.directory:
@@ -462,6 +469,10 @@ class Store:
         else:
             node = event_node = File(name, value, index, index, expiration_ns)
         parent.children[name] = node
+        if old is None:
+            self._resize(path, size_of(node))
+        elif request.directory or type(old) is not File or len(value) != len(old.value):
+            self._resize(path, size_of(node) - size_of(old))
         if expiration_ns:
             self._expirations.add(path, node)
         if old is None:
@@ -483,7 +494,7 @@ class Store:
             raise self._root_read_only_error()
         names = path[1:].split(b"/")
         last = names.pop()
-        parent = self._root
+        parent = self.root
         for position, name in enumerate(names):
             child = parent.children.get(name)
             if child is None:
@@ -494,10 +505,18 @@ class Store:
             parent = child
         return parent, path, last, []
 
-    def _make_directories(self, parent: Directory, names: list[bytes], index: int) -> Directory:
-        for name in names:
-            child = Directory(name, index, index, 0, self._views.epoch)
-            parent.children[name] = child
+    def _make_directories(
+        self, parent: Directory, path: bytes, names: list[bytes], index: int
+    ) -> Directory:
+        """Create the last directories above the key at `path`."""
+        made = [Directory(name, index, index, 0, self._views.epoch) for name in names]
+        size = 0
+        for child in reversed(made):
+            child.below_bytes = size
+            size = size_of(child)
+        self._resize(path.rsplit(b"/", len(names))[0], size)
+        for child in made:
+            parent.children[child.name] = child
             parent = child
         self.node_count += len(names)
         return parent
@@ -585,6 +604,8 @@ class Store:
             self._views.preserve(parent, path)
         new = File(old.name, value, index, old.created, expiration_ns)
         parent.children[name] = new
+        if len(value) != len(old.value):
+            self._resize(path, len(value) - len(old.value))
         if old.expiration_ns:
             self._expirations.cancel(path, old)
         if expiration_ns:
@@ -635,6 +656,7 @@ class Store:
         if parent.epoch != self._views.epoch:
             self._views.preserve(parent, path)
         del parent.children[name]
+        self._resize(path, -size_of(node))
         self.node_count -= 1
         if node.expiration_ns:
             self._expirations.cancel(path, node)
@@ -684,15 +706,24 @@ class Store:
     def _commit_record(self, event: Event, changed: bytes | None) -> Event:
         """A record change takes an index and a history slot, but watchers get no event."""
         self.index = event.index
-        self._history.append(None)
+        self.history.append(None)
         self._records.notify(changed)
         return event
 
     # --- common parts --------------------------------------------------------------------
 
+    def _resize(self, path: bytes, added_bytes: int) -> None:
+        """Count a change in the size of the node at a clean path in all directories above it."""
+        directory = self._above_root
+        for name in path.split(b"/")[:-1]:
+            child = directory.children[name]
+            assert type(child) is Directory
+            child.below_bytes += added_bytes
+            directory = child
+
     def _commit_event(self, event: Event, removed: Node | None) -> Event:
         self.index = event.index
-        self._history.append(event)
+        self.history.append(event)
         if self.hub.count and not event.refresh:
             self.hub.publish(event, removed)
         return event
@@ -731,7 +762,7 @@ class Store:
         """Build the error that names the first missing or non-directory component of a path."""
         if depth(path) > MAX_PATH_DEPTH:
             return StoreError(ErrorKind.PATH_TOO_DEEP, _TOO_DEEP, self.index)
-        node: Node = self._root
+        node: Node = self.root
         end = 0
         for name in path[1:].split(b"/"):
             if type(node) is File:

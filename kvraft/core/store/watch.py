@@ -11,14 +11,15 @@ registration are queued.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice
 from typing import Protocol
 
 from kvraft.core.store.event import Event
-from kvraft.core.store.limits import HISTORY_EVENTS, WATCH_QUEUE
-from kvraft.core.store.node import Node
+from kvraft.core.store.limits import EVENT_BYTES, HISTORY_EVENTS, WATCH_QUEUE
+from kvraft.core.store.node import File, Node
 from kvraft.core.store.path import is_below, is_in_hidden_child
 
 
@@ -183,11 +184,35 @@ class History:
     too, though watchers never get them, so an event's index follows from its position.
     """
 
-    __slots__ = ("append", "slots")
+    __slots__ = ("_totals", "slots")
 
     def __init__(self) -> None:
         self.slots: deque[Event | None] = deque(maxlen=HISTORY_EVENTS)
-        self.append = self.slots.append  # looked up once: it is called for every write
+        # The bytes ever appended: before each slot, and after the last one.
+        self._totals: deque[int] = deque((0,), maxlen=HISTORY_EVENTS + 1)
+
+    def append(self, event: Event | None) -> None:
+        total = self._totals[-1]
+        if event is not None:
+            # The cached document repeats the values, and has the path twice.
+            node, prev = event.node, event.prev
+            total += EVENT_BYTES + 3 * len(event.path)
+            if type(node) is File:
+                total += 2 * len(node.value)
+            if type(prev) is File:
+                total += 2 * len(prev.value)
+        self._totals.append(total)
+        self.slots.append(event)
+
+    @property
+    def size_bytes(self) -> int:
+        """About the memory of the events; the same on every member."""
+        return self._totals[-1] - self._totals[0]
+
+    def appends_to_shrink(self, size_bytes: int) -> int:
+        """Return how many empty slots must be appended to shrink the history to this size."""
+        evicted = bisect_left(self._totals, self._totals[-1] - size_bytes)
+        return HISTORY_EVENTS - len(self.slots) + evicted
 
     def oldest(self, last_index: int) -> int:
         """The index of the first slot; one beyond the last index if there is none."""

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from kvraft.errors import StorageError
 from kvraft.lib.files import has_terminal
-from kvraft.lib.program import logs, process
+from kvraft.lib.program import logs, memory, process
 from kvraft.lib.program.notify import Notifier
 from kvraft.lib.program.process import ExitStatus, StartRefused, count_descriptors
 
@@ -35,8 +35,9 @@ _EXTENSION_S: Final = 120.0
 """The extra time for a startup that reads a large log or waits for other members."""
 _EXTEND_EVERY_S: Final = 30.0
 _DESCRIPTOR_CHECK_S: Final = 5.0
-_DESCRIPTOR_WARNING_S: Final = 60.0
+_REPEAT_WARNING_S: Final = 60.0
 """Once a minute is enough for a warning that stays true."""
+_MEMORY_WARNING_RATIO: Final = 0.8
 
 _log = logs.logger("etcdserver")
 _os_log = logs.logger("osutil")
@@ -84,6 +85,7 @@ class Shutdown:
 
     def fatal(self, error: BaseException) -> None:
         """Log an error that ends the process, and stop, acknowledging nothing more."""
+        memory.exit_if_exhausted(error)
         _log.critical("%s", error, exc_info=None if isinstance(error, StorageError) else error)
         logging.shutdown()
         if isinstance(error, StorageError):
@@ -99,6 +101,7 @@ Start = Callable[[Shutdown], Coroutine[Any, Any, Server]]
 async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS) -> ExitStatus:
     """Run a server until one of the signals or a failure ends it."""
     loop = asyncio.get_running_loop()
+    memory.exit_on_exhaustion(loop)
     shutdown = Shutdown()
     for number in signals:
         loop.add_signal_handler(number, shutdown.begin, number)
@@ -118,6 +121,7 @@ async def run(start: Start, signals: Sequence[signal.Signals] = SHUTDOWN_SIGNALS
         await asyncio.wait((starting,))
     if starting.cancelled():
         return _log_shutdown(await shutdown.future)
+    memory.exit_if_exhausted(starting.exception())
     try:
         server = starting.result()
     except StartRefused as refusal:
@@ -191,7 +195,7 @@ class Hangup:
 
 
 class StatusReporter:
-    """Reports a server's status to systemd, flushes merged log lines, and counts open files.
+    """Reports a server's status to systemd, flushes merged log lines, and warns about limits.
 
     One timer does this every second, and more often until readiness has been reported.
     """
@@ -203,6 +207,7 @@ class StatusReporter:
         self._timer: asyncio.TimerHandle | None = None
         self._descriptor_check: asyncio.Task[None] | None = None
         self._next_extension_s = self._next_descriptor_check_s = self._next_warning_s = 0.0
+        self._next_memory_check_s = 0.0
 
     def start(self) -> None:
         self._notifier.start_watchdog()
@@ -222,6 +227,8 @@ class StatusReporter:
         if now_s >= self._next_descriptor_check_s:
             self._next_descriptor_check_s = now_s + _DESCRIPTOR_CHECK_S
             self._descriptor_check = loop.create_task(self._check_descriptors(), name="descriptors")
+        if now_s >= self._next_memory_check_s:
+            self._next_memory_check_s = now_s + (_REPEAT_WARNING_S if _warn_of_memory() else 0)
         logs.flush_repeats()
         self._timer = loop.call_later(
             _WAITING_TICK_S if self._awaiting_ready else _TICK_S, self._tick
@@ -245,7 +252,21 @@ class StatusReporter:
         used = await asyncio.to_thread(count_descriptors)
         now_s = asyncio.get_running_loop().time()
         if used >= limit // 5 * 4 and now_s >= self._next_warning_s:
-            self._next_warning_s = now_s + _DESCRIPTOR_WARNING_S
+            self._next_warning_s = now_s + _REPEAT_WARNING_S
             _log.warning(
                 "80%% of the file descriptor limit is used [used = %d, limit = %d]", used, limit
             )
+
+
+def _warn_of_memory() -> bool:
+    """Warn if a memory limit is near; returns whether one is."""
+    usage = memory.nearest_limit()
+    if usage.ratio < _MEMORY_WARNING_RATIO:
+        return False
+    _log.warning(
+        "%d%% of the %s is used [used = %d, limit = %d]: %s",
+        100 * usage.ratio,
+        *usage,
+        memory.ADVICE,
+    )
+    return True

@@ -35,6 +35,8 @@ KEY_EXISTS: Final = _row(105, 412, "Key already exists")
 ROOT_READ_ONLY: Final = _row(107, 400, "Root is read only")
 DIRECTORY_NOT_EMPTY: Final = _row(108, 403, "Directory not empty")
 UNAUTHORIZED: Final = _row(110, 401, "The request requires user authentication")
+# Not in etcd. After a status of 500 or more, its clients would hide the cause.
+QUOTA_EXCEEDED: Final = _row(111, 403, "Quota exceeded")
 PREV_VALUE_REQUIRED: Final = _row(201, 400, "PrevValue is Required in POST form")
 TTL_NOT_A_NUMBER: Final = _row(202, 400, "The given TTL in POST form is not a number")
 INDEX_NOT_A_NUMBER: Final = _row(203, 400, "The given index in POST form is not a number")
@@ -57,6 +59,7 @@ STORE_ERRORS: Final = {
     ErrorKind.DIRECTORY_NOT_EMPTY: DIRECTORY_NOT_EMPTY,
     ErrorKind.HISTORY_CLEARED: EVENT_INDEX_CLEARED,
     ErrorKind.PATH_TOO_DEEP: INVALID_FIELD,
+    ErrorKind.QUOTA_EXCEEDED: QUOTA_EXCEEDED,
 }
 
 

@@ -23,6 +23,7 @@ from kvraft.core.store.errors import StoreError
 from kvraft.core.store.event import Event
 from kvraft.core.store.path import looks_clean
 from kvraft.core.store.view import DirectoryView, NameListing
+from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.errors import RAFT_INTERNAL, STORE_ERRORS, ErrorCode, error_body
 from kvraft.server.api.keys import put_request
@@ -202,7 +203,8 @@ class MemberConnection(ForwardingConnection):
         )
         try:
             return not target.translate(None, _TARGET_BYTES) and self._try_plain(method[:3], target)
-        except Exception:
+        except Exception as error:
+            report_exhaustion(error)
             log.exception("unexpected error while serving a request")
             self.abort()
             return True

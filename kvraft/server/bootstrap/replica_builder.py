@@ -102,6 +102,7 @@ def replica_settings(settings: ServerSettings) -> ReplicaSettings:
         cluster_version=CLUSTER_VERSION,
         strict_reconfig=settings.strict_reconfig_check,
         enable_v3=settings.enable_v3,
+        quota_bytes=settings.quota_bytes,
     )
 
 

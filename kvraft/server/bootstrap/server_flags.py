@@ -224,8 +224,9 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _number(
                 "quota-backend-bytes",
-                2 << 30,
-                "Memory for v3 keys and their history, beyond which the NOSPACE alarm is raised",
+                0,
+                "Memory for v2 keys and their history, and as much again for v3; 0 means no quota "
+                "for v2, and 2 GiB for v3",
             ),
             _choice(
                 "auto-compaction-mode",

@@ -128,6 +128,7 @@ class ServerSettings(NamedTuple):
     given: frozenset[str]
     lines: tuple[LogLine, ...]
     enable_v3: bool = False
+    quota_bytes: int = 0  # of the v2 keys; 0: none
     v3: V3Config = V3Config()
 
     @property
@@ -288,6 +289,7 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
         max_behind_s=flags.number("max-behind"),
         log_package_levels=_package_levels(flags),
         corrupt_check_interval_s=flags.number("corrupt-check-interval"),
+        quota_bytes=flags.number("quota-backend-bytes"),
         v3=_v3_config(flags),
         given=frozenset(flags.given),
     )
@@ -299,8 +301,8 @@ def _v3_config(flags: FlagSet) -> V3Config:
     default = V3Config()
     if not flags.boolean("enable-v3"):
         # Only a warning: variables that are meant for an etcd 3 must not prevent the start.
-        for name in sorted(flags.given & {"auto-compaction-retention", "quota-backend-bytes"}):
-            text = f"--{name} has no effect without --enable-v3"
+        if "auto-compaction-retention" in flags.given:
+            text = "--auto-compaction-retention has no effect without --enable-v3"
             flags.lines.append(LogLine(logging.WARNING, "etcdmain", text))
         return default
     config = V3Config(

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from kvraft.lib.http.guards import UNSAFE_METHODS, WEB_UI_READ_ONLY_TEXT
+from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.http.exchange import Exchange, Stage
 from kvraft.server.http.limits import (
     LINGER_TIMEOUT_S,
@@ -361,6 +362,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             except HttpParserUpgrade as upgrade:
                 data = self._headers_without_upgrade() + data[upgrade.args[0] :]
             except HttpParserCallbackError as error:
+                report_exhaustion(error)
                 log.error(
                     "unexpected error while serving a request", exc_info=error.__context__ or error
                 )
@@ -677,7 +679,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 request = waiting.popleft()
                 self._count_waiting(-_queued_size(request))
                 self._serve(request)
-        except Exception:
+        except Exception as error:
+            report_exhaustion(error)
             # A failure of the next request must not reach the code that completed the previous one.
             log.exception("unexpected error while serving a request")
             self.abort()

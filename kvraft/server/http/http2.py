@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 from urllib.parse import quote
 
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
+from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.http.header_blocks import (
     EMPTY_TABLE,
     MAX_HEADER_BYTES,
@@ -345,7 +346,8 @@ class Http2Connection(asyncio.Protocol):
         except _ConnectionError as error:
             self._fail(error.code, str(error))
             is_done = True
-        except Exception:
+        except Exception as error:
+            report_exhaustion(error)
             log.exception("cannot serve an HTTP/2 connection")
             self._fail(INTERNAL_ERROR, "")
             is_done = True

@@ -18,6 +18,7 @@ from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command, WatchResponse
 from kvraft.core.mvcc.slices import Steps, finish, release
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.logs import logger
+from kvraft.lib.program.memory import report_exhaustion
 from kvraft.lib.protobuf import DecodeError, TooManyFields, may_be_large, new_message
 from kvraft.server.http.limits import HEAVY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import Share
@@ -243,7 +244,8 @@ class Call:
                     await self._send(await self.method.handler(await self.receive(), self))
         except RpcError as failure:
             error = RpcError(failure.code, failure.message)
-        except Exception:
+        except Exception as failure:
+            report_exhaustion(failure)
             _log.exception("cannot serve a v3 call")
             error = RpcError(Code.INTERNAL, "kvraft: internal error; see the member's log")
         self._task = None

@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from jepsen_like.check.committed_log import execute
 from jepsen_like.check.model import Change, Model, Node, Rejection
 from kvraft.core.store.errors import StoreError
+from kvraft.core.store.limits import DIRECTORY_BYTES, FILE_BYTES
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from tests.core.store.drive import NOW, NS, at, chunks_of, copy_of, shown
@@ -171,6 +172,12 @@ class Comparison(RuleBasedStateMachine):
             got = shown(self.store, path, recursive=True, sorted_=True, now_ns=self.model.now_ns)
             assert without_times(got) == tree(self.model, path)
         assert self.store.has_ttls() >= any(node.expiration_ns for node in nodes.values())
+        assert self.store.keys_bytes == sum(
+            len(path.rpartition(b"/")[2])
+            + (DIRECTORY_BYTES if node.value is None else FILE_BYTES + len(node.value))
+            for path, node in nodes.items()
+            if path != b"/"
+        )
 
 
 TestComparison = Comparison.TestCase

@@ -349,7 +349,7 @@ class Value(bytes):
 def fill(store: Store, count: int) -> None:
     for number in range(count):
         put(store, b"/d/%d/%d" % (number % 10, number), Value(b"v"))
-    store._history.slots.clear()
+    store.history.slots.clear()
 
 
 def steps(store: Store, budget: int) -> int:

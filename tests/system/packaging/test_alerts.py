@@ -32,6 +32,20 @@ CASES: Final = {
     "KvraftNoLeader": {"kvraft_has_leader": (ZERO, ONE)},
     "KvraftManyLeaderChanges": {"kvraft_leader_changes_total": (GROWING, "1x5 2x14")},
     "KvraftDiskFull": {"kvraft_disk_full": (ONE, ZERO)},
+    "KvraftQuotaExceeded": {"kvraft_nospace_alarm": (ONE, ZERO)},
+    "KvraftQuotaNearlyFull": {
+        "etcd_mvcc_db_total_size_in_bytes": ("9x20", "7x20"),
+        "etcd_server_quota_backend_bytes": ("10x20", "10x20"),
+    },
+    "KvraftV2QuotaExceeded": {
+        "kvraft_db_size_bytes": (ONE, ONE),
+        "kvraft_db_quota_bytes": (ONE, ZERO),
+    },
+    "KvraftV2QuotaNearlyFull": {
+        "kvraft_db_size_bytes": ("9x20", "7x20"),
+        "kvraft_db_quota_bytes": ("10x20", "10x20"),
+    },
+    "KvraftMemoryRunsOut": {"kvraft_memory_limit_ratio": ("0.9x20", "0.7x20")},
     "KvraftDiskSlow": histogram("etcd_wal_fsync_durations_seconds"),
     "KvraftDataDiffer": {"kvraft_corrupt_check_failures_total": ("0x5 1x14", ZERO)},
     "KvraftProposalsFail": {"etcd_server_proposal_failed_total": (GROWING, ONE)},

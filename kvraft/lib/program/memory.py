@@ -1,0 +1,130 @@
+"""The memory limits of this process: how near they are, and the exit when one is reached.
+
+A cgroup's limit ends in SIGKILL, and a resource limit in a MemoryError at any allocation. Nobody
+can tell what that has left half-changed, so a daemon exits at once, as after SIGKILL. Code that
+catches all exceptions passes them to `report_exhaustion`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import resource
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from kvraft.lib.program import logs
+
+ADVICE: Final = "raise the limit, or store less; --quota-backend-bytes limits a member's keys"
+
+# With the field of /proc/self/statm that counts against each.
+_RESOURCES: Final = (
+    ("address space limit (RLIMIT_AS)", resource.RLIMIT_AS, 0),
+    ("data size limit (RLIMIT_DATA)", resource.RLIMIT_DATA, 5),
+)
+# By the controllers in /proc/self/cgroup: the mount point, the file with the limit, and the fields
+# of memory.stat that count. The page cache does not, since the kernel frees it when necessary.
+_CGROUPS: Final = {
+    "": ("sys/fs/cgroup", "memory.max", ("anon", "shmem")),
+    "memory": ("sys/fs/cgroup/memory", "memory.limit_in_bytes", ("total_rss", "total_shmem")),
+}
+_UNLIMITED_BYTES: Final = 1 << 62  # cgroup v1 shows no limit as a number above this
+
+_log = logs.logger("etcdserver")
+
+
+class Usage(NamedTuple):
+    """The use of one memory limit."""
+
+    name: str
+    used_bytes: int
+    limit_bytes: int
+
+    @property
+    def ratio(self) -> float:
+        return self.used_bytes / max(1, self.limit_bytes)
+
+
+def nearest_limit(root: Path = Path("/")) -> Usage:
+    """Return the limit with the highest ratio; that is 0 if the system reports no limit."""
+    usages = (Usage("", 0, 0), *_resource_usages(root), *_cgroup_usages(root))
+    return max(usages, key=lambda usage: usage.ratio)
+
+
+def _resource_usages(root: Path) -> Iterator[Usage]:
+    for name, kind, field in _RESOURCES:
+        limit = resource.getrlimit(kind)[0]
+        if limit != resource.RLIM_INFINITY and (pages := _read(root / "proc/self/statm").split()):
+            yield Usage(name, int(pages[field]) * resource.getpagesize(), limit)
+
+
+def _cgroup_usages(root: Path) -> Iterator[Usage]:
+    """Yield the limits of this process's cgroup and of its ancestors.
+
+    A container may be told the host's path, while its own cgroup is at the mount point.
+    """
+    for line in _read(root / "proc/self/cgroup").split("\n"):
+        controllers, _, path = line.partition(":")[2].partition(":/")
+        if not line or controllers not in _CGROUPS:
+            continue
+        mount, limit_file, fields = _CGROUPS[controllers]
+        for group in (Path(path), *Path(path).parents):
+            limit = _read(root / mount / group / limit_file).strip()
+            if limit.isdecimal() and int(limit) < _UNLIMITED_BYTES:
+                rows = map(str.split, _read(root / mount / group / "memory.stat").splitlines())
+                used = sum(int(row[1]) for row in rows if row and row[0] in fields)
+                yield Usage("cgroup memory limit", used, int(limit))
+
+
+def _read(path: Path) -> str:
+    with suppress(OSError):
+        return os.fsdecode(path.read_bytes())
+    return ""
+
+
+def is_exhaustion(error: BaseException | None) -> bool:
+    """True if an allocation has failed, also if another exception has replaced that error."""
+    while error is not None:
+        if (
+            isinstance(error, MemoryError)
+            or (isinstance(error, OSError) and error.errno == errno.ENOMEM)
+            or (isinstance(error, RuntimeError) and "can't start new thread" in str(error))
+        ):
+            return True
+        error = error.__context__
+    return False
+
+
+def report_exhaustion(error: BaseException) -> None:
+    """Pass a failed allocation to the event loop, whose owner decides whether to exit."""
+    if is_exhaustion(error):
+        context = {"message": "out of memory", "exception": error}
+        asyncio.get_running_loop().call_exception_handler(context)
+
+
+def exit_if_exhausted(error: BaseException | None) -> None:
+    if is_exhaustion(error):
+        try:
+            _log.critical("out of memory (%r), exiting: %s", error, ADVICE)
+        finally:
+            os._exit(1)
+
+
+def exit_on_exhaustion(loop: asyncio.AbstractEventLoop) -> None:
+    """Exit after a failed allocation in any callback, task or thread."""
+    loop_handler, thread_hook = loop.get_exception_handler(), threading.excepthook
+
+    def on_loop_error(failed: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        exit_if_exhausted(context.get("exception"))
+        (loop_handler or type(failed).default_exception_handler)(failed, context)
+
+    def on_thread_error(failure: threading.ExceptHookArgs) -> None:
+        exit_if_exhausted(failure.exc_value)
+        thread_hook(failure)
+
+    loop.set_exception_handler(on_loop_error)
+    threading.excepthook = on_thread_error

@@ -1,0 +1,87 @@
+"""The v2 quota: what it rejects, and that deletes end that."""
+
+import pytest
+
+from kvraft.core.store.errors import ErrorKind
+from kvraft.core.store.event import Event
+from kvraft.core.store.request import Op, Request
+from kvraft.core.store.store import Store
+from tests.core.replica.replicas import Cluster, Completion
+
+QUOTA = 80_000
+LIMIT = 70_000
+VALUE = b"x" * 5000
+
+
+def outcome_of(cluster, request, number=2):
+    cluster[number].propose(request, done := Completion())
+    cluster.settle()
+    return done.outcome
+
+
+@pytest.fixture
+def full():
+    """A cluster that member 3, which has no quota, has filled to twice the quota of the others."""
+    cluster = Cluster(3, quota_bytes=QUOTA)
+    cluster[3].settings = cluster[3].settings._replace(quota_bytes=0)
+    cluster.elect(1)
+    cluster.put(3, b"/leader", b"me", ttl=30)
+    for number in range(32):
+        cluster.put(3, b"/d/%d" % number, VALUE)
+    cluster.settle()
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("request_", "error"),
+    [
+        (Request(Op.SET, b"/new"), ErrorKind.QUOTA_EXCEEDED),
+        (Request(Op.CREATE, b"/new", directory=True), ErrorKind.QUOTA_EXCEEDED),
+        (Request(Op.SET, b"/leader", directory=True), ErrorKind.QUOTA_EXCEEDED),
+        (Request(Op.CREATE_IN_ORDER, b"/d"), ErrorKind.QUOTA_EXCEEDED),
+        (Request(Op.CREATE_IN_ORDER, b"/"), ErrorKind.QUOTA_EXCEEDED),
+        (Request(Op.UPDATE, b"/leader", b"you"), ErrorKind.QUOTA_EXCEEDED),
+        (Request(Op.COMPARE_AND_SWAP, b"/leader", b"me", prev_value=b"me", ttl_seconds=30), None),
+        (Request(Op.UPDATE, b"/leader", refresh=True, ttl_seconds=30), None),
+        (Request(Op.UPDATE, b"/d", ttl_seconds=30), None),
+        (Request(Op.SET, b"/d/0", b"shorter"), None),
+        (Request(Op.DELETE, b"/d/0"), None),
+        (Request.put_record(b"/2/users/a", b"{}"), None),
+        (Request(Op.CREATE, b"/leader", b"us"), ErrorKind.KEY_EXISTS),
+        (Request(Op.UPDATE, b"/new", b"v"), ErrorKind.KEY_NOT_FOUND),
+    ],
+)
+def test_only_growth_is_rejected_and_it_never_reaches_the_log(full, request_, error):
+    last = full[1].core.log.last
+    assert getattr(outcome_of(full, request_), "kind", None) is error
+    assert (full[1].core.log.last == last) == (error is ErrorKind.QUOTA_EXCEEDED)
+
+
+def test_deletes_end_the_rejections_and_free_the_history_on_all_members(full):
+    for number in range(19):
+        assert outcome_of(full, Request(Op.SET, b"/new")).kind is ErrorKind.QUOTA_EXCEEDED
+        outcome_of(full, Request(Op.DELETE, b"/d/%d" % number))
+    assert type(outcome_of(full, Request(Op.SET, b"/new"))) is Event
+    stores = [full[number].store for number in (1, 2, 3)]
+    stores.append(Store.restore(stores[0].snapshot().chunks(7)))
+    ((_, *sizes),) = {(s.digest(), s.keys_bytes, s.history.size_bytes) for s in stores}
+    assert sum(sizes) <= QUOTA
+
+
+def test_a_burst_exceeds_the_limit_by_at_most_one_write():
+    cluster = Cluster(3, quota_bytes=QUOTA)
+    store = cluster.elect(1).store
+    for number in range(100):
+        cluster.put(2, b"/%d" % number, VALUE)
+    cluster.settle()
+    assert LIMIT <= store.keys_bytes < LIMIT + len(VALUE)
+    assert cluster[2].proposals.growth_bytes == 0
+
+
+def test_overwrites_evict_only_old_events():
+    cluster = Cluster(1, quota_bytes=QUOTA)
+    store = cluster.elect(1).store
+    for _ in range(12):
+        event = outcome_of(cluster, Request(Op.SET, b"/k", VALUE), 1)
+        assert store.keys_bytes + store.history.size_bytes <= QUOTA
+        assert list(store.watch(b"/k", False, False, event.index).events) == [event]

@@ -1,0 +1,69 @@
+"""Memory limits as Linux reports them, and the errors that mean that one is reached."""
+
+import errno
+import resource
+
+import pytest
+
+from kvraft.lib.program import memory
+
+V2_STAT = "anon 70\nfile 900\nshmem 10\n"
+V1_STAT = "rss 1\ntotal_cache 900\ntotal_rss 80\n"
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "ratio"),
+    [
+        ("0::/", {"memory.max": "100", "memory.stat": V2_STAT}, 0.8),
+        (
+            "0::/a/b",
+            {"a/b/memory.max": "max", "a/memory.max": "100", "a/memory.stat": V2_STAT},
+            0.8,
+        ),
+        (
+            "4:memory:/docker/only-on-the-host\n1:cpu:/\n0::/",
+            {"memory/memory.limit_in_bytes": "100", "memory/memory.stat": V1_STAT},
+            0.8,
+        ),
+        (
+            "4:memory:/",
+            {"memory/memory.limit_in_bytes": str(2**63 - 4096), "memory/memory.stat": V1_STAT},
+            0,
+        ),
+        ("", {}, 0),
+    ],
+)
+def test_cgroup_limits_are_compared_with_memory_that_cannot_be_freed(
+    tmp_path, groups, files, ratio
+):
+    paths = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    for name, text in {**paths, "proc/self/cgroup": groups}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    assert memory.nearest_limit(tmp_path).ratio == ratio
+
+
+@pytest.mark.parametrize(
+    ("kind", "ratio"), [(resource.RLIMIT_AS, 0.9), (resource.RLIMIT_DATA, 0.5)]
+)
+def test_resource_limits(tmp_path, monkeypatch, kind, ratio):
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/self/statm").write_text("90 1 1 1 0 50 0\n")
+    limits = {kind: 100 * resource.getpagesize()}
+    monkeypatch.setattr(resource, "getrlimit", lambda k: (limits.get(k, resource.RLIM_INFINITY), 0))
+    assert memory.nearest_limit(tmp_path).ratio == ratio
+
+
+@pytest.mark.parametrize(
+    ("cause", "expected"),
+    [
+        (MemoryError(), True),
+        (OSError(errno.ENOMEM, ""), True),
+        (RuntimeError("can't start new thread"), True),
+        (OSError(errno.EIO, ""), False),
+    ],
+)
+def test_a_failed_allocation_is_recognized_behind_another_error(cause, expected):
+    error = ValueError()
+    error.__context__ = cause
+    assert memory.is_exhaustion(error) is expected

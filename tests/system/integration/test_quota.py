@@ -1,0 +1,88 @@
+"""Member processes with --quota-backend-bytes, and with a limit on their memory."""
+
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+from kvraft import DidNotHappen, SyncClient
+from tests.system.integration.support import (
+    kvraftctl,
+    log_of,
+    put,
+    start,
+    value_of,
+    wait_exit,
+    wait_for_log,
+)
+
+MB = 1_000_000
+needs_prlimit = pytest.mark.skipif(not shutil.which("prlimit"), reason="no prlimit here")
+
+
+def test_a_member_with_more_than_its_new_quota_starts_and_recovers_by_a_delete(one):
+    put(start(one), "big", "x" * 20_000)
+    one.terminate()
+    start(one, "--quota-backend-bytes", "10000")
+    health = one.call("GET", "/health")
+    assert (health.status, "--quota-backend-bytes" in str(health.body)) == (503, True)
+    assert one.call("GET", "/readyz").status == 200
+    done = kvraftctl("--endpoints", one.client_url, "set", "/new", "v")
+    assert "111: Quota exceeded" in done.stderr
+    with SyncClient(one.client_url) as client:
+        with pytest.raises(DidNotHappen, match="delete keys"):
+            client.set("/new", "v")
+        assert (value_of(one, "new"), len(value_of(one, "big"))) == (None, 20_000)
+        client.delete("/big")
+        client.set("/new", "v")
+    assert one.call("GET", "/health").status == 200
+
+
+@pytest.mark.slow
+@needs_prlimit
+@pytest.mark.parametrize("size", [20_000, MB])
+def test_with_a_quota_a_member_survives_floods_under_a_memory_limit(one, size):
+    one.prefix = ("prlimit", f"--as={700 * MB}")
+    start(one, "--quota-backend-bytes", str(64 * MB))
+    form = {"value": "x" * size}
+
+    def flood(keys):
+        def write(number):
+            return one.call("PUT", f"/v2/keys/d/{number % keys}", form).status
+
+        with ThreadPoolExecutor(8) as pool:
+            return set(pool.map(write, range(400 * MB // size)))
+
+    assert flood(keys=MB) == {201, 403}
+    assert one.call("GET", "/health").status == 503
+    assert flood(keys=8) == {200}  # only the history grows
+    assert one.call("DELETE", "/v2/keys/d?recursive=true").status == 200
+    assert one.call("GET", "/health").status == 200
+    assert flood(keys=MB) == {201, 403}
+
+
+@pytest.mark.slow
+@needs_prlimit
+@pytest.mark.parametrize("limit", ["as", "data"])
+def test_without_a_quota_a_member_warns_and_exits_at_its_memory_limit(one, limit):
+    one.prefix = ("prlimit", f"--{limit}={500 * MB}")
+    start(one)
+    written = 0
+
+    def write():
+        nonlocal written
+        put(one, str(written), "x" * (MB // 10))
+        written += 1
+
+    while b"\nkvraft_memory_limit_ratio 0.8" not in one.call("GET", "/metrics").body:
+        for _ in range(20):
+            write()
+    wait_for_log(one, f"(RLIMIT_{limit.upper()}) is used")
+    with suppress(OSError):
+        while True:
+            write()
+    assert wait_exit(one) == 1
+    assert "out of memory" in log_of(one)
+    one.prefix = ()
+    assert value_of(start(one), str(written - 1))
