@@ -56,11 +56,6 @@ from kvraft.lib.files import (
 _LENGTH_BYTES: Final = 8
 _CHECKSUM_RECORD: Final = b"\x08\x04"
 _PADDING_FLAG: Final = 0x80
-MIGRATION_ADVICE: Final = (
-    "kvraft cannot read etcd's format and has changed nothing. To migrate, start kvraft with an"
-    " empty --data-dir and copy the keys with kvraftctl sync while etcd is running (see"
-    " docs/operations/moving-from-etcd.md)"
-)
 
 
 def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list[str]) -> None:
@@ -71,17 +66,19 @@ def reject_etcd_files(files: Files, data_dir: str, snap_dir: str, segments: list
     with an 8-byte length (little endian, with the padding of 3.x in the top byte) and a protobuf
     record of type 4, its running checksum.
     """
+    migration = (
+        f"nothing was changed. To convert its v2 data, run kvraft restore {data_dir} --data-dir"
+        " NEW-DIR, and start kvraft with that --data-dir (see docs/operations/moving-from-etcd.md)"
+    )
     with disk_errors(snap_dir):
         if files.exists(f"{snap_dir}/db"):
-            raise ForeignData(
-                f"{data_dir} was written by etcd 3 ({snap_dir}/db); {MIGRATION_ADVICE}"
-            )
+            raise ForeignData(f"{data_dir} was written by etcd 3 ({snap_dir}/db); {migration}")
     for path in segments[:1]:
         with disk_errors(path):
             start = snapshots.read_prefix(files, path, _LENGTH_BYTES + len(_CHECKSUM_RECORD))
         if not start.startswith(MAGIC) and start.endswith(_CHECKSUM_RECORD):
             version = "etcd 3" if start[_LENGTH_BYTES - 1] & _PADDING_FLAG else "etcd 2"
-            raise ForeignData(f"{data_dir} was written by {version} ({path}); {MIGRATION_ADVICE}")
+            raise ForeignData(f"{data_dir} was written by {version} ({path}); {migration}")
 
 
 INCOMPLETE: Final = "incomplete"
@@ -202,8 +199,13 @@ class Storage:
         paths = Paths.of(data_dir, wal_dir)
         names = _list_dir(files, paths.wal)
         segments = wal.segment_names(names)
+        log_dir, found = paths.wal, segments
+        if not segments:
+            log_dir = f"{paths.data}/wal"  # etcd 2.0.0 and 2.0.1 have no member/
+            with suppress(StorageError):  # anything else of this name is not ours to read
+                found = wal.segment_names(_list_dir(files, log_dir))
         reject_etcd_files(
-            files, paths.data, paths.snap, [f"{paths.wal}/{name.file_name()}" for name in segments]
+            files, paths.data, paths.snap, [f"{log_dir}/{name.file_name()}" for name in found]
         )
         if segments:
             return True

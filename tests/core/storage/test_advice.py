@@ -202,7 +202,7 @@ def test_a_directory_of_etcd_is_rejected_with_the_migration(
             PosixFiles(), str(tmp_path), IDENTITY, list(model.entries), model.state
         ),
     ):
-        with pytest.raises(ForeignData, match=rf"written by {version}.*empty --data-dir and copy"):
+        with pytest.raises(ForeignData, match=rf"by {version}.*kvraft restore {tmp_path} "):
             attempt()
     assert sorted(tmp_path.rglob("*")) == before
 
