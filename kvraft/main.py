@@ -70,7 +70,14 @@ def _serve(words: list[str]) -> NoReturn:
         except BrokenPipeError:  # as in `| head`; the flush at exit must not fail again
             del sys.stdout
             sys.exit(1)
-    logs.configure(outcome.log_level, outcome.log_package_levels, formatter=formatter)
+    outputs = None
+    if outcome.log_outputs != ("stderr",):
+        formatter = logs.formatter_for(outcome.log_format, to_journal=False)
+        try:
+            outputs = logs.Outputs(outcome.log_outputs)
+        except OSError as error:
+            sys.exit(f"kvraft: cannot open --log-outputs {error.filename}: {error.strerror}")
+    logs.configure(outcome.log_level, outcome.log_package_levels, outputs, formatter)
     logs.emit(outcome.lines)
     log = logs.logger("etcdmain")
     for line in version_text().splitlines():

@@ -56,7 +56,8 @@ class HelpRequested(Exception):
 class Flag(NamedTuple):
     """One flag: the parser of its text, and its default value.
 
-    An `action`, such as `-version`, is not a setting, and so has no environment variable.
+    An `action`, such as `-version`, is not a setting, and so has no environment variable. The
+    variable of a `quiet` flag is not logged. `alias_of` names the flag that receives the value.
     """
 
     name: str
@@ -66,6 +67,8 @@ class Flag(NamedTuple):
     ignored: bool = False
     action: bool = False
     help: str = ""
+    quiet: bool = False
+    alias_of: str = ""
 
 
 class FlagSet(Flags):
@@ -79,6 +82,9 @@ class FlagSet(Flags):
 
     def names(self) -> list[str]:
         return sorted(self._flags)
+
+    def is_boolean(self, name: str) -> bool:
+        return self._flags[name].boolean
 
     def parse(self, argv: Sequence[str]) -> list[str]:
         """Parse the flags of a command line, and return the words after them."""
@@ -98,6 +104,7 @@ class FlagSet(Flags):
 
     def set(self, name: str, text: str) -> None:
         """Give a flag its value; raises `FlagValueError`."""
+        name = self._resolve(name)
         flag = self._flags[name]
         if flag.ignored:
             notice = f'flag "-{name}" is no longer supported - ignoring.'
@@ -117,7 +124,7 @@ class FlagSet(Flags):
         Raises `FlagValueError` for the first invalid value, after all have been read.
         """
         settings = [name for name, flag in sorted(self._flags.items()) if not flag.action]
-        by_variable = {self._variable(prefix, name): name for name in settings}
+        by_variable = {self.variable(prefix, name): self._resolve(name) for name in settings}
         shadowed = {variable for variable, name in by_variable.items() if name in self.given}
         used: set[str] = set()
         first_error: FlagValueError | None = None
@@ -126,7 +133,8 @@ class FlagSet(Flags):
             if not text or variable in shadowed:
                 continue
             used.add(variable)
-            self._add_log_line(f"recognized and used environment variable {variable}={text}")
+            if not self._flags[name].quiet:
+                self._add_log_line(f"recognized and used environment variable {variable}={text}")
             try:
                 self.set(name, text)
             except FlagValueError as error:
@@ -144,11 +152,14 @@ class FlagSet(Flags):
         if first_error:
             raise first_error
 
+    def _resolve(self, name: str) -> str:
+        return self._flags[name].alias_of or name
+
     def _add_log_line(self, text: str, level: int = logging.INFO) -> None:
         self.lines.append(LogLine(level, "flags", text))
 
     @staticmethod
-    def _variable(prefix: str, name: str) -> str:
+    def variable(prefix: str, name: str) -> str:
         return f"{prefix}_{name.upper().replace('-', '_')}"
 
 

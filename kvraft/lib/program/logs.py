@@ -17,7 +17,8 @@ import json
 import logging
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, TextIO
 
 from kvraft.lib.quoting import one_line, without_credentials
@@ -103,10 +104,27 @@ def level_name(level: int) -> str:
     return next(name for name, number in _NAMED_LEVELS.items() if number == level)
 
 
+class Outputs:
+    """Writes to each of `stdout`, `stderr` and files that it is given. Raises OSError."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        standard = {"stdout": sys.stdout, "stderr": sys.stderr}
+        self._streams = [
+            standard[name] if name in standard else open(name, "a", errors="backslashreplace")  # noqa: SIM115
+            for name in names
+        ]
+
+    def write(self, text: str) -> None:
+        for stream in filter(None, self._streams):  # a closed standard stream is None
+            with suppress(OSError):  # a full disk must not silence the other outputs
+                stream.write(text)
+                stream.flush()
+
+
 def configure(
     level: int = logging.INFO,
     package_levels: Iterable[tuple[str, int]] = (),
-    stream: TextIO | None = None,
+    stream: TextIO | Outputs | None = None,
     formatter: LineFormatter | None = None,
 ) -> None:
     """Log to `stream` (by default standard error), replacing any earlier configuration.

@@ -1,22 +1,33 @@
 """The server's flags: names, defaults and help, from which docs/flags.md is generated too.
 
-The names and defaults are etcd 2.3's, so that its unit files, scripts and manuals keep working.
+The names and defaults are etcd 2.3's, so that its unit files, scripts and manuals keep working;
+`etcd3_flags.py` has those of etcd 3 that are ignored or rejected.
 `settings.py` validates and combines the values.
 """
 
 from __future__ import annotations
 
+import logging
 import textwrap
 from functools import partial
 from typing import Final
 
 from kvraft.lib.program import flags
-from kvraft.lib.program.flags import Flag, FlagSet
+from kvraft.lib.program.flags import Flag, FlagSet, FlagValueError
+from kvraft.server.bootstrap import etcd3_flags
 
 DEFAULT_NAME: Final = "default"
 DEFAULT_PEER_URLS: Final = ("http://localhost:2380", "http://localhost:7001")
 DEFAULT_CLIENT_URLS: Final = ("http://localhost:2379", "http://localhost:4001")
 DEFAULT_SNAPSHOT_COUNT: Final = 10000
+LOG_LEVELS: Final = {
+    "debug": logging.DEBUG,
+    "info": logging.INFO,
+    "warn": logging.WARNING,
+    "error": logging.ERROR,
+    "panic": logging.CRITICAL,
+    "fatal": logging.CRITICAL,
+}
 
 _HELP_WIDTH: Final = 92
 _HELP_INDENT: Final = " " * 6
@@ -82,6 +93,24 @@ def _choice(name: str, *choices: str, help_: str) -> Flag:
     return Flag(name, flags.read_choice(*choices), choices[0], help=help_)
 
 
+def _keyword(name: str, default: str, *others: str, help_: str) -> Flag:
+    """Define a flag whose choices are read in any case; an empty value selects the default."""
+    choices = {choice.lower(): choice for choice in (default, *others)}
+
+    def read(text: str) -> str:
+        if text and text.lower() not in choices:
+            raise FlagValueError(f"expected one of {', '.join(choices.values())}")
+        return choices.get(text.lower(), default)
+
+    return Flag(name, read, default, help=help_)
+
+
+def _read_quota(text: str) -> int:
+    """Parse a size; as in etcd, a negative one means no limit."""
+    size = flags.read_unsigned(text.removeprefix("-"))
+    return (1 << 63) - 1 if size and text.startswith("-") else size
+
+
 def _tls(prefix: str, callers: str) -> tuple[Flag, ...]:
     """Define the five TLS flags of one port; `callers` is "clients" or "peers"."""
     return (
@@ -100,6 +129,11 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
     (
         "member",
         (
+            _text(
+                "config-file",
+                "YAML configuration file in etcd's format; other flags and variables are then "
+                "ignored, except --check and --enable-v3",
+            ),
             _text("name", "Member name, unique in the cluster", DEFAULT_NAME),
             _text("data-dir", "Data directory"),
             _text(
@@ -222,11 +256,12 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
                 "Also serve etcd's v3 API, once all members have this flag; earlier releases "
                 "cannot open the data after that",
             ),
-            _number(
+            Flag(
                 "quota-backend-bytes",
+                _read_quota,
                 0,
-                "Memory for v2 keys and their history, and as much again for v3; 0 means no quota "
-                "for v2, and 2 GiB for v3",
+                help="Memory for v2 keys and their history, and as much again for v3; 0 means no "
+                "quota for v2, and 2 GiB for v3",
             ),
             _choice(
                 "auto-compaction-mode",
@@ -244,7 +279,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _number("max-txn-ops", 128, "Maximum number of operations in a transaction"),
             _number("auth-token-ttl", 300, "Seconds until an unused v3 auth token expires"),
             _time(
-                "experimental-watch-progress-notify-interval",
+                "watch-progress-notify-interval",
                 600_000,
                 "ms",
                 "Milliseconds between progress notifications to idle watchers",
@@ -301,17 +336,44 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
         ),
     ),
-    ("security", (*_tls("", "clients"), *_tls("peer-", "peers"))),
+    (
+        "security",
+        (
+            *_tls("", "clients"),
+            *_tls("peer-", "peers"),
+            _keyword("tls-min-version", "TLS1.2", "TLS1.3", help_="TLS1.2 or TLS1.3"),
+            _keyword("tls-max-version", "TLS1.3", "TLS1.2", help_="TLS1.2 or TLS1.3"),
+            Flag(
+                "cipher-suites",
+                etcd3_flags.read_cipher_suites,
+                (),
+                help="Comma-separated cipher suites for TLS 1.2, by their names in Go",
+            ),
+        ),
+    ),
     (
         "logging and diagnostics",
         (
-            _boolean("debug", "Enable debug logging"),
+            _keyword(
+                "log-level", "info", *LOG_LEVELS, help_="debug, info, warn, error, panic or fatal"
+            ),
+            _boolean("debug", "Same as --log-level debug"),
+            Flag(
+                "log-outputs",
+                flags.read_words,
+                ("stderr",),
+                help="Comma-separated log destinations: stdout, stderr or files; default and "
+                "systemd/journal mean stderr",
+            ),
             _text(
                 "log-package-levels",
                 "Log levels by package, such as etcdserver=WARNING,raft=DEBUG; * means all "
                 "packages",
             ),
-            _choice("log-format", "text", "json", help_="Log format: text or json"),
+            _keyword(
+                "log-format", "text", "json", "console", help_="text (also called console) or json"
+            ),
+            _keyword("logger", "capnslog", "zap", help_="zap makes json the default log format"),
             _time(
                 "slow-request-ms",
                 500,
@@ -349,7 +411,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _boolean("version", "Print the version and exit", action=True),
             _boolean(
-                "enable-v2", "Accepted for compatibility with etcd 3; the v2 API is always enabled"
+                "enable-v2", "Accepted for compatibility with etcd 3; the v2 API is always served"
             ),
         ),
     ),
@@ -384,6 +446,9 @@ _IGNORED_FLAGS: Final = (
 _DERIVED_DEFAULTS: Final = {"data-dir": "NAME.etcd"}
 
 _OBSOLETE_HELP: Final = (
+    ("other names of flags above", tuple(etcd3_flags.RENAMED)),
+    ("flags of etcd 3 that are ignored, also with the prefix experimental-", etcd3_flags.IGNORED),
+    ("flags of etcd 3 that are rejected, except with their default", etcd3_flags.REJECTED),
     ("deprecated address flags of etcd 0.4", _OLD_ADDRESS_FLAGS),
     ("flags of etcd 0.4 that are ignored with a warning", _IGNORED_FLAGS),
     ("flags of etcd 0.4 that are rejected", _REMOVED_FLAGS),
@@ -393,7 +458,10 @@ _OBSOLETE_HELP: Final = (
 
 def new_flag_set() -> FlagSet:
     known = [flag for _title, group in _GROUPS for flag in group]
-    known += _EXPERIMENTAL_FLAGS
+    known += (*_EXPERIMENTAL_FLAGS, *etcd3_flags.compatibility_flags())
+    known += (
+        Flag(old, flags.read_text, "", alias_of=new) for old, new in etcd3_flags.RENAMED.items()
+    )
     known += (Flag(name, flags.read_ip_port, "") for name in _OLD_ADDRESS_FLAGS)
     known += (Flag(name, flags.reject_removed(name), "") for name in _REMOVED_FLAGS)
     known += (

@@ -1,8 +1,8 @@
 """Parses a command line and an environment into the settings of a member or proxy, or an `Exit`.
 
-`parse` is pure: it prints nothing, reads no file and starts nothing, so every user error is easy to
-test. It returns complete `ServerSettings`, or an `Exit` with the status and all output. The checks
-that apply only to a new member, and must not fail a restart, are `check_new_cluster` and
+`parse` prints nothing, starts nothing and reads only `--config-file`, so every user error is easy
+to test. It returns complete `ServerSettings`, or an `Exit` with the status and all output. The
+checks that apply only to a new member, and must not fail a restart, are `check_new_cluster` and
 `check_joining`.
 
 The messages and exit codes are etcd 2.3's: 2 for a syntax error, 1 for invalid settings.
@@ -36,7 +36,7 @@ from kvraft.lib.program.logs import LineFormatter, LogLine, parse_level
 from kvraft.lib.program.process import StartRefused, start_refused
 from kvraft.lib.quoting import quote, without_credentials
 from kvraft.lib.versions import version_text
-from kvraft.server.bootstrap import server_flags
+from kvraft.server.bootstrap import etcd3_flags, server_flags
 
 if TYPE_CHECKING:
     from kvraft.server.transport.tls import TlsFiles
@@ -119,6 +119,8 @@ class ServerSettings(NamedTuple):
     force_new_cluster: bool
     enable_pprof: bool
     debug: bool
+    log_level: int  # of all packages that are not in `log_package_levels`
+    log_outputs: tuple[str, ...]
     log_format: str
     log_package_levels: tuple[tuple[str, int], ...]
     slow_request_ms: int
@@ -147,11 +149,6 @@ class ServerSettings(NamedTuple):
         secure = (url for url in self.listen_metrics_urls if url.startswith("https:"))
         return (*self.listen_client_urls, *secure)
 
-    @property
-    def log_level(self) -> int:
-        """The level of all packages that are not in `log_package_levels`."""
-        return logging.DEBUG if self.debug else logging.INFO
-
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | Exit:
     """Parse the arguments after the program name, and the environment."""
@@ -168,13 +165,16 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
         if flags.boolean("version"):
             return Exit(0, stdout=version_text(), lines=tuple(flags.lines))
         try:
-            flags.read_environment(environ, "ETCD")
+            if path := flags.text("config-file") or environ.get("ETCD_CONFIG_FILE"):
+                flags = _read_config_file(path, flags, environ)
+            else:
+                flags.read_environment(environ, "ETCD")
         except FlagValueError as error:
             raise start_refused(str(error)) from None
         return _build_settings(flags)
     except StartRefused as error:
         lines = (*flags.lines, *error.lines)
-        return Exit(1, lines=lines, log_format=flags.text("log-format"))
+        return Exit(1, lines=lines, log_format=_log_format(flags))
 
 
 def report(
@@ -251,7 +251,30 @@ def format_cluster(cluster: Mapping[str, Iterable[str]]) -> str:
 # --- from flags to settings ------------------------------------------------------------
 
 
+def _read_config_file(path: str, command_line: FlagSet, environ: Mapping[str, str]) -> FlagSet:
+    """Return the flags of the file; as in etcd, it replaces the command line and the variables.
+
+    `--enable-v3` is kept, so that a file of etcd can be used as it is.
+    """
+    from kvraft.server.bootstrap import config_file  # it loads the YAML parser
+
+    flags = server_flags.new_flag_set()
+    flags.set("config-file", path)
+    flags.read_environment({"ETCD_ENABLE_V3": environ.get("ETCD_ENABLE_V3", "")}, "ETCD")
+    for name in command_line.given & {"check", "enable-v3"}:
+        flags.set(name, str(command_line.boolean(name)))
+    ignored = [f"--{name}" for name in sorted(command_line.given - flags.given)]
+    variables = (flags.variable("ETCD", name) for name in flags.names() if name not in flags.given)
+    ignored += filter(environ.get, variables)
+    text = f"reading the configuration from {path}"
+    text += f", and ignoring {', '.join(ignored)}" if ignored else ""
+    flags.lines = [LogLine(logging.WARNING if ignored else logging.INFO, "etcdmain", text)]
+    config_file.load(path, flags)
+    return flags
+
+
 def _build_settings(flags: FlagSet) -> ServerSettings:
+    etcd3_flags.check(flags)
     _check_bootstrap_flags(flags)
     peer_tls, client_tls = _has_tls(flags, "peer-"), _has_tls(flags, "")
     listen_peer = _urls(flags, "listen-peer-urls", "peer-bind-addr", peer_tls)
@@ -267,6 +290,7 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
     for url in (*listen_peer, *listen_client):
         if parse_address(url).port > MAX_PORT:
             raise start_refused(f"listen tcp: address {parse_address(url).port}: invalid port")
+    level = "debug" if flags.boolean("debug") else flags.text("log-level")
     fields = flags.fields(
         ServerSettings._fields,
         data_dir=_data_dir(flags, name),
@@ -287,6 +311,9 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
         proxy_write_timeout_ms=flags.number("proxy-write-timeout"),
         proxy_read_timeout_ms=flags.number("proxy-read-timeout"),
         max_behind_s=flags.number("max-behind"),
+        log_level=server_flags.LOG_LEVELS[level],
+        log_outputs=_log_outputs(flags),
+        log_format=_log_format(flags),
         log_package_levels=_package_levels(flags),
         corrupt_check_interval_s=flags.number("corrupt-check-interval"),
         quota_bytes=flags.number("quota-backend-bytes"),
@@ -309,7 +336,7 @@ def _v3_config(flags: FlagSet) -> V3Config:
         quota_bytes=min(flags.number("quota-backend-bytes"), (1 << 63) - 1) or default.quota_bytes,
         max_request_bytes=flags.number("max-request-bytes") or default.max_request_bytes,
         max_txn_ops=flags.number("max-txn-ops") or default.max_txn_ops,
-        progress_notify_s=flags.number("experimental-watch-progress-notify-interval") / 1000
+        progress_notify_s=flags.number("watch-progress-notify-interval") / 1000
         or default.progress_notify_s,
         token_ttl_s=min(flags.number("auth-token-ttl"), MAX_TOKEN_TTL_S) or default.token_ttl_s,
         trusts_common_name=flags.boolean("client-cert-auth"),
@@ -360,13 +387,27 @@ def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
     old, trusted = flags.text(f"{prefix}ca-file"), flags.text(f"{prefix}trusted-ca-file")
     if old and trusted and old != trusted:
         raise _flag_error(f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file.")
-    from kvraft.server.transport.tls import TlsFiles  # `kvraft --version` need not load ssl
+    from ssl import TLSVersion  # `kvraft --help` need not load ssl
 
+    from kvraft.server.transport.tls import TlsFiles
+
+    versions = {"TLS1.2": TLSVersion.TLSv1_2, "TLS1.3": TLSVersion.TLSv1_3}
+    lowest, highest = (versions[flags.text(f"tls-{end}-version")] for end in ("min", "max"))
+    if lowest > highest:
+        raise _flag_error("--tls-min-version must not exceed --tls-max-version.")
+    suites = flags.items("cipher-suites")
+    if suites and not any(suites):
+        if highest == TLSVersion.TLSv1_2:
+            raise _flag_error("--cipher-suites needs a suite of TLS 1.2 other than RC4 and 3DES.")
+        lowest = highest
     return TlsFiles(
         flags.text(f"{prefix}cert-file"),
         flags.text(f"{prefix}key-file"),
         flags.boolean(f"{prefix}client-cert-auth") or bool(old),
         trusted or old,
+        ":".join(filter(None, suites)),
+        lowest,
+        highest,
     )
 
 
@@ -382,7 +423,7 @@ def _urls(flags: FlagSet, name: str, old_name: str, tls: bool) -> tuple[str, ...
 def _check_advertised(flags: FlagSet) -> None:
     """Require advertised client URLs with explicit listen URLs, or clients cannot find us."""
     may_fall_back = "discovery" in flags.given and flags.text("discovery-fallback") == "proxy"
-    if flags.text("proxy") != "off" or may_fall_back:
+    if flags.text("proxy") != "off" or may_fall_back or flags.text("config-file"):  # as in etcd
         return
     if "listen-client-urls" in flags.given and "advertise-client-urls" not in flags.given:
         hint = (
@@ -417,7 +458,10 @@ def _initial_cluster(flags: FlagSet, name: str) -> dict[str, tuple[str, ...]]:
     if flags.text("discovery") or flags.text("discovery-srv"):
         return {}
     if "initial-cluster" not in flags.given:
-        return {} if flags.items("join") else {name: server_flags.DEFAULT_PEER_URLS}
+        urls: tuple[str, ...] = server_flags.DEFAULT_PEER_URLS
+        if flags.text("config-file"):  # as in etcd 3, whose sample file relies on it
+            urls = flags.items("initial-advertise-peer-urls")
+        return {} if flags.items("join") else {name: urls}
     try:
         return parse_cluster(flags.text("initial-cluster"))
     except UrlError as error:
@@ -440,6 +484,19 @@ def _snapshot_count(flags: FlagSet) -> int:
         text = f"set snapshot count to default {count}"
         flags.lines.append(LogLine(logging.INFO, "etcdserver", text))
     return count
+
+
+def _log_format(flags: FlagSet) -> str:
+    if "log-format" in flags.given:
+        return "json" if flags.text("log-format") == "json" else "text"
+    return "json" if flags.text("logger") == "zap" else "text"
+
+
+def _log_outputs(flags: FlagSet) -> tuple[str, ...]:
+    """Return each destination once. Under systemd, standard error leads to the journal."""
+    names = flags.items("log-outputs") or ("default",)
+    aliases = ("default", "systemd/journal")
+    return tuple(dict.fromkeys("stderr" if name in aliases else name for name in names))
 
 
 def _package_levels(flags: FlagSet) -> tuple[tuple[str, int], ...]:

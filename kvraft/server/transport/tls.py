@@ -49,13 +49,17 @@ class TlsFiles(NamedTuple):
     """Paths as given by the flags of one side; an empty one means: not given.
 
     `client_cert_auth`: a caller has to show a certificate that chains to `trusted_ca_file`, or to
-    the system's roots if that is empty.
+    the system's roots if that is empty. `ciphers` is an OpenSSL cipher list for TLS 1.2; empty
+    selects Python's.
     """
 
     cert_file: str = ""
     key_file: str = ""
     client_cert_auth: bool = False
     trusted_ca_file: str = ""
+    ciphers: str = ""
+    min_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
+    max_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -324,6 +328,8 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
                 f"the certificate in {files.cert_file} is not usable: {openssl_error_text(error)}"
                 + ("; a peer certificate must allow both server and client authentication" * peer)
             )
+    for context in filter(None, (server, client)):
+        _restrict(context, files)
     load_trusted_cas(client, files.trusted_ca_file)
     if server is not None and files.client_cert_auth:
         server.verify_mode = ssl.CERT_REQUIRED
@@ -332,6 +338,15 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
         for authority in client.get_ca_certs():
             dates += _parse_validity(f"a certificate in {files.trusted_ca_file}", authority)
     return _LoadedContexts(server, client, tuple(dates), tuple(remarks))
+
+
+def _restrict(context: ssl.SSLContext, files: TlsFiles) -> None:
+    context.minimum_version, context.maximum_version = files.min_version, files.max_version
+    if files.ciphers:
+        try:
+            context.set_ciphers(files.ciphers)
+        except ssl.SSLError as error:
+            raise TlsError("this system's OpenSSL has none of the --cipher-suites") from error
 
 
 def _server_context() -> ssl.SSLContext:

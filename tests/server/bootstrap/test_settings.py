@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from kvraft.server.bootstrap import server_flags, settings
+from kvraft.server.bootstrap import etcd3_flags, server_flags, settings
 from kvraft.server.bootstrap.server_flags import DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS
 from kvraft.server.bootstrap.settings import Exit
 from kvraft.server.transport.tls import TlsFiles
@@ -111,7 +111,7 @@ def test_everything_given():
     ("word", "line"),
     [
         ("--nope", "flag provided but not defined: -nope"),
-        ("--backend-batch-limit=1", "flag provided but not defined: -backend-batch-limit"),
+        ("--backend-batch-size=1", "flag provided but not defined: -backend-batch-size"),
         ("--debug=maybe", 'invalid boolean value "maybe" for -debug: parse error'),
     ],
 )
@@ -299,11 +299,15 @@ def test_every_flag_has_its_variable():
         variable = "ETCD_" + flag.upper().replace("-", "_")
         outcome = settings.parse([], {variable: "0"})
         texts = [line.text for line in outcome.lines]
-        assert f"recognized and used environment variable {variable}=0" in texts
+        if flag.removeprefix("experimental-") in etcd3_flags.IGNORED:
+            assert texts[0].endswith(f"only apply to etcd: --{flag}")
+        elif flag not in (*etcd3_flags.REJECTED, "config-file"):  # see test_etcd3_flags.py
+            assert f"recognized and used environment variable {variable}=0" in texts
 
 
 def test_every_flag_is_in_the_help():
     words = set(re.findall(r"(?<!\S)--([\w-]*\w)\b", server_flags.help_text()))
+    words |= {f"experimental-{name}" for name in etcd3_flags.IGNORED}
     assert set(server_flags.new_flag_set().names()) <= words
 
 

@@ -1,0 +1,190 @@
+"""The flags of etcd 3.4 to 3.6 that kvraft ignores or rejects, and the names of its cipher suites.
+
+A flag may be ignored only if that weakens no protection and changes no address. Any other flag
+without an implementation is rejected, unless its value asks for nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from typing import Final
+
+from kvraft.lib.program.flags import (
+    Flag,
+    FlagSet,
+    FlagValueError,
+    read_boolean,
+    read_text,
+    read_unsigned,
+    read_words,
+)
+from kvraft.lib.program.logs import LogLine
+from kvraft.lib.program.process import start_refused
+
+_IGNORED_BOOLEANS: Final = """
+    compact-hash-check-enabled discovery-insecure-skip-tls-verify discovery-insecure-transport
+    enable-distributed-tracing enable-grpc-gateway enable-lease-checkpoint
+    enable-lease-checkpoint-persist enable-log-rotation initial-corrupt-check
+    initial-election-tick-advance memory-mlock next-cluster-version-compatible
+    peer-skip-client-san-verification pre-vote set-member-localaddr socket-reuse-address
+    socket-reuse-port stop-grpc-service-on-defrag txn-mode-write-with-shared-buffer unsafe-no-fsync
+""".split()
+_IGNORED_VALUES: Final = """
+    backend-batch-interval backend-batch-limit backend-bbolt-freelist-type
+    bootstrap-defrag-threshold-megabytes compact-hash-check-time compaction-batch-limit
+    compaction-sleep-interval discovery-dial-timeout discovery-keepalive-time
+    discovery-keepalive-timeout discovery-request-timeout distributed-tracing-address
+    distributed-tracing-instance-id distributed-tracing-sampling-rate
+    distributed-tracing-service-name downgrade-check-time feature-gates grpc-keepalive-interval
+    grpc-keepalive-min-time grpc-keepalive-timeout log-rotation-config-json max-concurrent-streams
+    max-learners metrics raft-read-timeout raft-write-timeout self-signed-cert-validity
+    snapshot-catchup-entries v2-deprecation wait-cluster-ready-timeout warning-apply-duration
+    warning-unary-request-duration
+""".split()
+IGNORED: Final = tuple(sorted(_IGNORED_BOOLEANS + _IGNORED_VALUES))
+"""Each also exists with the prefix `experimental-`, which etcd 3.6 dropped from many."""
+
+RENAMED: Final = {
+    "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
+    "experimental-corrupt-check-time": "corrupt-check-interval",
+    "corrupt-check-time": "corrupt-check-interval",
+    "log-output": "log-outputs",
+}
+
+_BCRYPT_COST: Final = 10  # that of `api/password.py`, which is slow to import
+
+# Names, the most that they may ask for, and the cause with the alternative.
+_UNSUPPORTED: Final[tuple[tuple[str, str | int, str], ...]] = (
+    (
+        "auto-tls peer-auto-tls",
+        False,
+        "kvraft generates no certificates; create them, and set the cert-file and key-file flags",
+    ),
+    (
+        "client-crl-file peer-crl-file",
+        "",
+        "revoked certificates would be accepted; replace the CA, or use short-lived certificates",
+    ),
+    (
+        (
+            "client-cert-allowed-cn client-cert-allowed-hostname peer-cert-allowed-cn "
+            "peer-cert-allowed-hostname"
+        ),
+        "",
+        "every certificate of the trusted CA would be accepted; use a CA that signs no others",
+    ),
+    (
+        "client-cert-file client-key-file peer-client-cert-file peer-client-key-file",
+        "",
+        "a member has one certificate per port; issue it for both server and client authentication",
+    ),
+    ("auth-token", "simple", "only simple tokens exist, and all members accept them; use simple"),
+    ("bcrypt-cost", _BCRYPT_COST, f"passwords are hashed with cost {_BCRYPT_COST}; use that"),
+    ("listen-client-http-urls", "", "each port serves HTTP and gRPC; use --listen-client-urls"),
+    ("discovery-srv-name", "", "SRV names have no suffix; use a subdomain in --discovery-srv"),
+    (
+        (
+            "discovery-token discovery-endpoints discovery-cert discovery-key discovery-cacert "
+            "discovery-user discovery-password"
+        ),
+        "",
+        "there is no v3 discovery; use --discovery or --initial-cluster",
+    ),
+    ("experimental-enable-v2v3", "", "v2 and v3 keys are separate; remove it, and copy the keys"),
+)
+REJECTED: Final = tuple(name for names, _, _ in _UNSUPPORTED for name in names.split())
+
+# Flags that kvraft implements, and that etcd 2.3 lacks.
+_ADOPTED: Final = """
+    auth-token-ttl auto-compaction-mode cipher-suites config-file listen-metrics-urls log-level
+    log-outputs logger max-request-bytes max-txn-ops tls-max-version tls-min-version
+    watch-progress-notify-interval
+""".split()
+
+
+def compatibility_flags() -> Iterator[Flag]:
+    for name in IGNORED:
+        is_boolean = name in _IGNORED_BOOLEANS
+        for prefix in ("", "experimental-"):
+            yield Flag(prefix + name, read_text, "", is_boolean, quiet=True)
+    for names, limit, _ in _UNSUPPORTED:
+        is_boolean = isinstance(limit, bool)
+        read = read_text if isinstance(limit, str) else read_unsigned
+        for name in names.split():
+            yield Flag(name, read_boolean if is_boolean else read, limit, is_boolean, quiet=True)
+
+
+def check(flags: FlagSet) -> None:
+    """Raise StartRefused for unsupported flags, and log what differs from etcd 3."""
+    problems = [
+        f"--{name} is not supported: {advice}"
+        for names, limit, advice in _UNSUPPORTED
+        for name in names.split()
+        if (
+            flags.text(name) not in ("", limit)
+            if isinstance(limit, str)
+            else flags.number(name) > limit
+        )
+    ]
+    if problems:
+        raise start_refused(". ".join(problems))
+
+    def log(level: int, text: str) -> None:
+        flags.lines.append(LogLine(level, "flags", text))
+
+    ignored = sorted(name for name in flags.given if name.removeprefix("experimental-") in IGNORED)
+    if ignored:
+        log(logging.INFO, f"ignoring flags that only apply to etcd: --{', --'.join(ignored)}")
+    wants_no_v2 = "enable-v2" in flags.given and not flags.boolean("enable-v2")
+    if wants_no_v2:
+        log(
+            logging.WARNING,
+            "--enable-v2=false has no effect: the v2 API is always served, with its own keys and "
+            "users; to restrict it, run `kvraftctl auth enable` and revoke the guest role's access",
+        )
+    if not (ignored or wants_no_v2 or flags.given.intersection(REJECTED + tuple(_ADOPTED))):
+        return
+    if "enable-v3" not in flags.given:
+        log(
+            logging.WARNING,
+            "these are settings of etcd 3, but v3 clients such as Kubernetes need --enable-v3; "
+            "--enable-v3=false hides this hint",
+        )
+    requires_certificate = flags.boolean("client-cert-auth") or flags.text("ca-file")
+    if flags.text("trusted-ca-file") and not requires_certificate:
+        log(
+            logging.WARNING,
+            "unlike in etcd 3, --trusted-ca-file alone admits clients without a certificate; "
+            "add --client-cert-auth",
+        )
+
+
+def read_cipher_suites(text: str) -> tuple[str, ...]:
+    """Translate Go's names to OpenSSL's; "" stands for a suite that TLS 1.2 will not offer.
+
+    Those are RC4 and 3DES, which are broken, and the suites of TLS 1.3, which Go always offers too.
+    """
+    known = dict.fromkeys(
+        ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"), ""
+    )
+    ciphers = {
+        "AES_128_GCM_SHA256": "AES128-GCM-SHA256",
+        "AES_256_GCM_SHA384": "AES256-GCM-SHA384",
+        "AES_128_CBC_SHA256": "AES128-SHA256",
+        "AES_128_CBC_SHA": "AES128-SHA",
+        "AES_256_CBC_SHA": "AES256-SHA",
+        "RC4_128_SHA": "",
+        "3DES_EDE_CBC_SHA": "",
+    }
+    known |= {f"TLS_RSA_WITH_{go}": openssl for go, openssl in ciphers.items()}
+    for suffix in ("", "_SHA256"):
+        ciphers[f"CHACHA20_POLY1305{suffix}"] = "CHACHA20-POLY1305"
+    for key in ("RSA", "ECDSA"):
+        for go, openssl in ciphers.items():
+            known[f"TLS_ECDHE_{key}_WITH_{go}"] = openssl and f"ECDHE-{key}-{openssl}"
+    try:
+        return tuple(known[name] for name in read_words(text))
+    except KeyError as error:
+        example = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+        raise FlagValueError(f"unknown cipher suite {error}; use names like {example}") from None
