@@ -29,6 +29,7 @@ from jepsen_like.cluster.members import (
     wait_until,
 )
 from tests.system.integration.conftest import StartCluster
+from tests.system.packaging.test_kubernetes import manifests, pod_specs
 from tests.system.v3_clients.support import TIMEOUT_S, StartProgram, gateway, installed
 
 pytestmark = [pytest.mark.v3clients, pytest.mark.timeout(1200)]
@@ -278,3 +279,29 @@ def test_kube_apiserver(
         found = gateway(member, "kv/range", key=b"any", revision=version_of(page))
         assert found["message"].endswith("required revision has been compacted")
     assert [server.get(path)["items"] for path in paths] == before
+
+
+def test_our_manifests_are_valid_and_restricted(
+    start_cluster: StartCluster, start_program: StartProgram, tmp_path: Path
+) -> None:
+    server = ApiServer(start_cluster(1), start_program, tmp_path)
+    server.start()
+    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+    server.create("/api/v1/namespaces", "", metadata={"name": "store", "labels": labels})
+    server.create("/api/v1/namespaces/store/serviceaccounts", "default")
+
+    def post(found: Object, status: int) -> Object:
+        group = "api" if found["apiVersion"] == "v1" else "apis"
+        path = f"/{group}/{found['apiVersion']}/namespaces/store/{found['kind'].lower()}s"
+        return server.retry("POST", f"{path}?fieldValidation=Strict&dryRun=All", found, status)
+
+    for found in manifests():
+        post(found, 201)
+        assert "unknown field" in post({**found, "spec": {"typo": 1}}, 400)["message"]
+    # Pod Security is enforced on pods, not on their templates. The StatefulSet adds the volume.
+    claim = {"name": "data", "persistentVolumeClaim": {"claimName": "data-kvraft-0"}}
+    for spec in pod_specs():
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}}
+        post({**pod, "spec": {"volumes": [claim], **spec}}, 201)
+        unrestricted = {"volumes": [claim], **spec, "securityContext": {}}
+        assert "violates PodSecurity" in post({**pod, "spec": unrestricted}, 403)["message"]

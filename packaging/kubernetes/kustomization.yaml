@@ -1,0 +1,8 @@
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources: [kvraft.yaml, backup.yaml]
+images:
+  # No image is published: build packaging/docker/Dockerfile, push it, and put its name here.
+  - name: kvraft.invalid/kvraft
+    newName: kvraft.invalid/kvraft
+    newTag: latest
