@@ -70,6 +70,7 @@ class Store:
         "index",
         "expiry_delays",
         "machine",
+        "max_depth",
         "app_state_parts",
         "node_count",
         "now_ns",
@@ -89,6 +90,7 @@ class Store:
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time
         self.hub = WatcherHub()
         self.machine: Machine | None = None
+        self.max_depth = MAX_PATH_DEPTH  # raised to replay the log of etcd, which has no limit
         self.v3: MvccStore | None = state.v3  # the separate key space, once the cluster has it
         self.app_state_parts = (
             state.app_state_parts
@@ -754,7 +756,7 @@ class Store:
 
     def _clean_and_check_depth(self, path: bytes) -> bytes:
         path = clean(path)
-        if depth(path) > MAX_PATH_DEPTH:
+        if depth(path) > self.max_depth:
             raise StoreError(ErrorKind.PATH_TOO_DEEP, _TOO_DEEP, self.index)
         return path
 
