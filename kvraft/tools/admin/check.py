@@ -177,6 +177,7 @@ async def _check_listen_urls(settings: ServerSettings) -> list[Finding]:
     flags = {
         "listen-client-urls": settings.listen_client_urls,
         "listen-peer-urls": settings.listen_peer_urls,
+        "listen-metrics-urls": settings.listen_metrics_urls,
     }
     findings: list[Finding] = []
     # Listening, since sockets of two processes may share an address as long as neither does.
@@ -258,7 +259,7 @@ def _check_certificates(
 ) -> Generator[Finding, None, Tls | None]:
     """Check client and peer TLS; return the TLS for connections to peers."""
     client = yield from _check_tls(
-        settings.client_tls, settings.listen_client_urls, settings.advertise_client_urls
+        settings.client_tls, settings.client_side_urls, settings.advertise_client_urls
     )
     peer = yield from _check_tls(
         settings.peer_tls,

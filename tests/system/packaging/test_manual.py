@@ -29,9 +29,8 @@ PAGES: Final = [*sorted((DOCS / "operations").glob("*.md")), DOCS / "members.md"
 FLAG: Final = re.compile(r"(?<![\w-])--([a-z][a-z0-9-]*)")
 KVRAFT: Final = re.compile(r"(?:^|[;&|]\s*|\s)(?:/opt/kvraft/bin/)?kvraft(?=\s|$)")
 TOOLS: Final = tuple(tools.COMMANDS)
-ETCD_3_FLAGS: Final = ("listen-metrics-urls", "config-file", "log-level")  # named as unsupported
 # In running text a flag may also be one of these programs'.
-OTHERS: Final = frozenset(("no-block", "roles", "enable-v2", "embedded", *ETCD_3_FLAGS))
+OTHERS: Final = frozenset(("no-block", "roles", "embedded"))
 
 
 def command_lines(page: Path) -> Iterator[str]:
