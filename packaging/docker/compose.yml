@@ -12,8 +12,8 @@ x-member: &member
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
-# After the bootstrap, a member that loses its volume rejoins automatically if this line replaces
-# ETCD_INITIAL_CLUSTER:  ETCD_JOIN: http://infra0:2379,http://infra1:2379,http://infra2:2379
+# A member that loses its volume rejoins automatically if you add this variable:
+# ETCD_JOIN: http://infra0:2379,http://infra1:2379,http://infra2:2379
 x-cluster: &cluster
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380

@@ -224,8 +224,8 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _urls(
                 "join",
                 (),
-                "Client URLs of a running cluster to join, or to rejoin after a disk loss; a"
-                " member with data only updates its peer URLs",
+                "Client URLs of a running cluster to join, or to rejoin after a disk loss; with"
+                " --initial-cluster, bootstrap if no member has data",
                 allow_path=True,
             ),
             _text(
