@@ -3,8 +3,9 @@
 A forwarded call goes to a member's gateway with a protobuf body, and with the client's token as its
 only credential. The member responds in the client's encoding, so the response is never decoded.
 
-Invariants: a call goes to another member only if it has not been sent. A write succeeds only after
-a read barrier that began after the member's response, so its client reads it here.
+Invariants: a call goes to another member only if it has not been executed, or is safe to repeat. A
+write succeeds only after a read barrier that began after the member's response, so its client reads
+it here.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
 from kvraft.lib.http.message import ConnectError, ConnectionLost, Response
 from kvraft.lib.net.addresses import host_header
+from kvraft.server.http.response import NO_GRPC
 from kvraft.server.proxy.forwarder import record_failure
 from kvraft.server.proxy.main import RESPONSE_SLACK_MS
 from kvraft.server.proxy.metrics import FAILED_GETTING
@@ -49,6 +51,7 @@ MAX_FORWARDED_CALLS: Final = 128  # each has a connection; more wait, and fill n
 MAX_BLOCKED_CALLS: Final = 1024  # of Lock and Campaign, which hold their connections indefinitely
 
 _ABOUT_MEMBERS: Final = ("/Status", "/MemberList")  # reads that need the Raft state of a member
+_REPEATABLE_PATHS: Final = ("lease/keepalive", "maintenance/status", "cluster/member/list")
 _REPLACED: Final = (  # not Unavailable, after which clients would resume in the other history
     Code.FAILED_PRECONDITION,
     "kvraft: the cluster's history was replaced; read all keys again, and start new watches",
@@ -165,7 +168,11 @@ class ObserverV3:
     async def _try_members(
         self, path: str, request: Any, token: bytes, is_binary: bool, timeout_s: float
     ) -> list[bytes]:
-        """Return the encoded response of the first member that accepts a connection."""
+        """Return the encoded response of the first member that executes the call."""
+        is_blocking = timeout_s == math.inf
+        # Without a lease, a repeated Lock would wait behind the key of the first one.
+        is_repeatable = bool(request.lease) if is_blocking else path in _REPEATABLE_PATHS
+        failure = Code.UNAVAILABLE, "kvraft: no member is reachable; nothing was executed"
         context, body = self._context, protobuf.encode(request)
         headers = b"Content-Type: %b\r\nContent-Length: %d\r\n" % (BINARY_REQUEST, len(body))
         if is_binary:
@@ -177,20 +184,30 @@ class ObserverV3:
             pieces: list[bytes] = []
             try:
                 message = b"%b%b\r\n%b" % (start, headers, body)
-                response = await self._exchange(endpoint, message, timeout_s, pieces)
+                fails_over = is_repeatable and not is_blocking
+                response = await self._exchange(endpoint, message, timeout_s, pieces, fails_over)
             except (ConnectError, ConnectionLost) as error:
                 record_failure(context, b"POST", endpoint, error)
                 if isinstance(error, ConnectError):
                     continue
                 context.metrics.record_dropped(b"POST", FAILED_GETTING)
-                raise RpcError(Code.UNAVAILABLE, causes.CONNECTION_LOST) from None
-            if response.status != 200:
-                raise _error_of(response)
-            return pieces
-        raise RpcError(Code.UNAVAILABLE, "kvraft: no member is reachable; nothing was executed")
+                failure = Code.UNAVAILABLE, causes.CONNECTION_LOST
+            else:
+                if response.status == 200:
+                    return pieces
+                failure = _error_of(response)
+                if failure[1] == NO_GRPC:  # a member without --enable-v3
+                    context.health.mark_unresponsive(endpoint)
+                    continue
+                if failure[0] != Code.UNAVAILABLE:
+                    break
+                context.health.mark_unresponsive(endpoint)
+            if not is_repeatable:
+                break
+        raise RpcError(*failure)
 
     async def _exchange(
-        self, endpoint: str, message: bytes, timeout_s: float, pieces: list[bytes]
+        self, endpoint: str, message: bytes, timeout_s: float, pieces: list[bytes], retryable: bool
     ) -> Response:
         """Raises ConnectError or ConnectionLost, also once the member fails its health probes."""
         context, loop = self._context, asyncio.get_running_loop()
@@ -200,7 +217,7 @@ class ObserverV3:
                 pending = context.health.pending.enter(
                     endpoint,
                     partial(deadline.reschedule, 0),
-                    retryable=False,
+                    retryable=retryable,
                     has_headers=timeout_s == math.inf,  # so that it is probed as rarely as a watch
                 )
                 try:
@@ -250,9 +267,9 @@ async def _serve_each(serve: Callable[[Any, Call], Any], call: Call) -> None:
             await call.wait()
 
 
-def _error_of(response: Response) -> RpcError:
+def _error_of(response: Response) -> tuple[Code, str]:
     try:
         document = json.loads(response.body)
-        return RpcError(Code(document["code"]), str(document["message"]))
+        return Code(document["code"]), str(document["message"])
     except (ValueError, KeyError, TypeError):
-        return RpcError(Code.UNAVAILABLE, f"kvraft: a member responded with HTTP {response.status}")
+        return Code.UNAVAILABLE, f"kvraft: a member responded with HTTP {response.status}"

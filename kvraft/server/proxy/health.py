@@ -129,7 +129,7 @@ _log = logs.logger("proxy")
 class HealthChecker:
     """Sends the probes of one proxy.
 
-    `is_alive` probes an endpoint and returns within a second; `on_fatal` receives unexpected
+    `is_alive` probes an endpoint and returns within seconds; `on_fatal` receives unexpected
     errors.
     """
 

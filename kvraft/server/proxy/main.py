@@ -12,6 +12,7 @@ import secrets
 import socket
 import time
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -136,6 +137,8 @@ class ProxyServer(Server):
             response_timeout_ms=settings.request_timeout_ms + RESPONSE_SLACK_MS,
         )
         is_alive = partial(_is_alive, self._upstream)
+        if settings.enable_v3:
+            is_alive = partial(_is_usable_for_v3, self._upstream, self._director)
         self._health = HealthChecker(self._director, is_alive, self._clock, self._on_fatal)
         self._health.start()
         first_refresh = asyncio.Event()
@@ -320,6 +323,30 @@ async def _is_alive(upstream: Pool, endpoint: str) -> bool:
     except (ConnectError, ConnectionLost):
         return False
     return True
+
+
+async def _is_usable_for_v3(upstream: Pool, director: Director, endpoint: str) -> bool:
+    """Like `_is_alive`, but a member without a quorum or without v3 fails if another has both.
+
+    A v3 client cannot choose another member through the proxy, and would lose its leases.
+    """
+    is_ready = await _is_ready_for_v3(upstream, endpoint)
+    if is_ready is not False:
+        return bool(is_ready)
+    others = [url for url in director.available() if url != endpoint]
+    return not any(await asyncio.gather(*(_is_ready_for_v3(upstream, url) for url in others)))
+
+
+async def _is_ready_for_v3(upstream: Pool, endpoint: str) -> bool | None:
+    """Return whether a member serves v3 and reaches a quorum; None if it does not respond."""
+    is_ready = None
+    with suppress(ConnectError, ConnectionLost):
+        version = await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S)
+        is_ready = False
+        if b'"etcdserver":"3.' in version.body:
+            quorum = await get(upstream, endpoint, "/readyz/linearizable_read", PROBE_TIMEOUT_S)
+            is_ready = quorum.status == 200
+    return is_ready
 
 
 async def _fetch_members(upstream: Pool, peer_url: str) -> MemberUrls | None:

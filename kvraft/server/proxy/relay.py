@@ -11,7 +11,7 @@ does another proxy, which rules out loops.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from kvraft.lib.program import logs
 from kvraft.server.http.http2 import PREFACE, READ_ONLY_PREFACE, RELAYED_PREFACE
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from kvraft.server.http.port import Port
     from kvraft.server.proxy.forwarder import ProxyContext
     from kvraft.server.proxy.health import PendingResponse
+
+URGENT_S: Final = 4.0  # after input, the member is probed often: a lease may depend on a response
 
 _log = logs.logger("proxy")
 
@@ -39,7 +41,8 @@ class Relay(asyncio.Protocol):
         self._member: asyncio.Transport | None = None
         self._endpoint = ""
         self._pending: PendingResponse | None = None  # has the member probed while it is in use
-        self._active_s = port.now_s
+        self._active_s = self._input_s = port.now_s
+        self._has_responded = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -47,6 +50,7 @@ class Relay(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._member is not None:
+            self._input_s = self._port.now_s
             if not self._member.is_closing():
                 self._member.write(data)
             return
@@ -105,24 +109,26 @@ class Relay(asyncio.Protocol):
 
     def member_connected(self) -> None:
         if not self.transport.is_closing():
-            self._probe(has_responded=False)
+            self._probe(is_urgent=True)
 
     def member_sent(self, data: bytes) -> None:
         if not self.transport.is_closing():
-            if self._pending is not None and not self._pending.has_headers:
-                self._probe(has_responded=True)
+            if not self._has_responded:
+                self._has_responded = True
+                self._probe(is_urgent=False)
             self.transport.write(data)
 
     def member_lost(self) -> None:
-        if self._pending is not None and not self._pending.has_headers:
+        if self._pending is not None and not self._has_responded:
             self._mark_failed("it closed a gRPC connection at once")
         self._stop_probing()
         self.transport.close()
 
-    def _probe(self, *, has_responded: bool) -> None:
+    def _probe(self, *, is_urgent: bool) -> None:
+        """Have the member probed; if urgent, often, and the first failure closes the relay."""
         self._stop_probing()
         self._pending = self._context.health.pending.enter(
-            self._endpoint, self.abort, retryable=not has_responded, has_headers=has_responded
+            self._endpoint, self.abort, retryable=is_urgent, has_headers=not is_urgent
         )
 
     def _stop_probing(self) -> None:
@@ -134,6 +140,11 @@ class Relay(asyncio.Protocol):
 
     def check_deadline(self, now_s: float) -> None:
         """The member closes idle connections, but cannot close one whose client does not read."""
+        if self._has_responded and self._pending is not None:
+            has_choice = len(self._context.director.available()) > 1
+            is_urgent = has_choice and now_s - self._input_s < URGENT_S
+            if is_urgent == self._pending.has_headers:
+                self._probe(is_urgent=is_urgent)
         timeouts = self._port.timeouts
         if self._member is not None and not self.transport.get_write_buffer_size():
             self._active_s = now_s

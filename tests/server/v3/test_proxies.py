@@ -126,7 +126,7 @@ async def test_an_observer_responds_only_with_what_it_has_applied(tmp_path):
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
-async def test_an_observer_tries_another_member_only_if_nothing_was_sent(is_sent, tmp_path):
+async def test_an_observer_tries_another_member_only_if_that_is_safe(is_sent, tmp_path):
     async def drop(reader, writer):
         await reader.readline()
         writer.close()
@@ -137,7 +137,30 @@ async def test_an_observer_tries_another_member_only_if_nothing_was_sent(is_sent
             if is_sent:
                 code, message = await failure(client.put(b"k"))
                 assert (code, "timed out" in message) == (Code.UNAVAILABLE, True)
+                renewals = await client.open("Lease/LeaseKeepAlive", mvcc.LeaseRef(1))
+                assert (await renewals.receive()).id == 1
                 first.clear()
+            assert (await client.put(b"k")).header.revision == 2
+
+
+@pytest.mark.parametrize("mode", ["on", "observe"])
+async def test_a_member_without_a_quorum_is_avoided_only_if_there_is_a_better_one(mode, tmp_path):
+    async def partitioned(reader, writer):
+        is_version = b"/version" in await reader.readuntil(b"\r\n\r\n")
+        status, body = (200, b'{"etcdserver":"3.5.33"}') if is_version else (503, b"")
+        head = b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+        writer.write(head % (status, len(body)) + body)
+        writer.close()
+
+    async with await asyncio.start_server(partitioned, "127.0.0.1", 0) as fake:
+        url = "http://{}:{}".format(*fake.sockets[0].getsockname())
+        async with through(mode, tmp_path) as (client, direct):
+            director, health = client.member.server._director, client.member.server._health
+            del director.available
+            for urls in ([url], [url, direct.member.url]):
+                director.refresh(urls)
+                await health.probe([url])
+                assert (url in director._unresponsive) == (len(urls) == 2)
             assert (await client.put(b"k")).header.revision == 2
 
 
