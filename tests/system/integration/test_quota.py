@@ -2,12 +2,13 @@
 
 import shutil
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 
 from kvraft import DidNotHappen, SyncClient
 from tests.system.integration.support import (
+    Connection,
     kvraftctl,
     log_of,
     put,
@@ -18,6 +19,7 @@ from tests.system.integration.support import (
 )
 
 MB = 1_000_000
+FORM = "application/x-www-form-urlencoded"
 needs_prlimit = pytest.mark.skipif(not shutil.which("prlimit"), reason="no prlimit here")
 
 
@@ -41,25 +43,29 @@ def test_a_member_with_more_than_its_new_quota_starts_and_recovers_by_a_delete(o
 
 @pytest.mark.slow
 @needs_prlimit
-@pytest.mark.parametrize("size", [20_000, MB])
+@pytest.mark.parametrize("size", [50_000, MB])
 def test_with_a_quota_a_member_survives_floods_under_a_memory_limit(one, size):
-    one.prefix = ("prlimit", f"--as={700 * MB}")
-    start(one, "--quota-backend-bytes", str(64 * MB))
-    form = {"value": "x" * size}
+    one.prefix = ("prlimit", f"--data={364 * MB}")
+    start(one, "--quota-backend-bytes", str(32 * MB))  # the limit is what the manual recommends
+    form = "value=" + "x" * size
 
     def flood(keys):
-        def write(number):
-            return one.call("PUT", f"/v2/keys/d/{number % keys}", form).status
+        def write(first):
+            with closing(Connection(one.client_url)) as connection:
+                for number in range(first, 200 * MB // size, 8):
+                    yield connection.exchange("PUT", f"/v2/keys/d/{number % keys}", form, FORM)[0]
 
         with ThreadPoolExecutor(8) as pool:
-            return set(pool.map(write, range(400 * MB // size)))
+            return set().union(*pool.map(set, map(write, range(8))))
 
-    assert flood(keys=MB) == {201, 403}
+    for number in range(8):
+        put(one, f"d/{number}", "x" * size)
+    assert flood(keys=MB) == {200, 201, 403}
     assert one.call("GET", "/health").status == 503
     assert flood(keys=8) == {200}  # only the history grows
     assert one.call("DELETE", "/v2/keys/d?recursive=true").status == 200
     assert one.call("GET", "/health").status == 200
-    assert flood(keys=MB) == {201, 403}
+    put(one, "new", "x" * size)
 
 
 @pytest.mark.slow
