@@ -200,7 +200,8 @@ async def _bind_addresses(settings: ServerSettings) -> Sequence[SocketsByUrl]:
     then, so that they do not wait in vain.
     """
     # A load balancer may send the requests of a joining member to that member itself.
-    joining = settings.join and not PosixFiles().is_dir(f"{settings.data_dir}/member")
+    kind, _ = process_kind.detect_kind(PosixFiles(), settings.data_dir)
+    joining = settings.join and kind is ProcessKind.EMPTY
     backlog = 0 if joining else listen_backlog()
     try:
         bound = await addresses.bind_all(

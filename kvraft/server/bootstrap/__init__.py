@@ -7,4 +7,6 @@ read `initial_state`, which picks one path:
 * restart from the log (`replica_builder`, `force_new_cluster`; offline tools use `replay`),
 * bootstrap a new cluster (`initial_members`, with `discovery` or `srv`), or
 * join a running cluster (`running_cluster`, and `admission` for `--join`).
+
+`rendezvous` chooses between the last two for `--join` with `--initial-cluster`.
 """
