@@ -37,6 +37,8 @@ class ClusterConfig(NamedTuple):
     """A member may start, and immediately lead, with a skewed clock."""
     released: bool = False
     """Every second member starts on the first release."""
+    joins: bool = False
+    """Members have `--join` as well as `--initial-cluster`."""
     flags: tuple[str, ...] = ()
     """Further flags of the server."""
     observers: int = 0

@@ -105,6 +105,8 @@ class ProcessCluster(Closing):
         for member in self.members:
             member.initial_cluster = initial
             member.initial_cluster_state = "new"
+            if config.joins:
+                member.extra_flags += (f"--join={','.join(self.client_urls())}",)
 
     def close(self) -> None:
         """Kill all processes, and release ports, addresses and file systems."""

@@ -27,7 +27,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         {
             "mutants": "test all mutants, on all cores",
             "mutants --only 'two votes'": "one",
-            "mutants --procs": "test four mutants in real members (30 seconds)",
+            "mutants --procs": "test some mutants in real members (two minutes)",
         },
     )
     parser.add_argument(

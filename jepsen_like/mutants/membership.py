@@ -8,6 +8,7 @@ from jepsen_like.mutants import situations
 from jepsen_like.mutants.mutant import (
     Function,
     Patch,
+    ProcessRun,
     SimRuns,
     define,
     scenario,
@@ -21,6 +22,17 @@ from kvraft.core.raft.quorum import majority
 from kvraft.core.replica.changes import LeaderChanges
 from kvraft.core.replica.membership import Removals
 from kvraft.core.replica.replica import Replica
+from kvraft.server.bootstrap import rendezvous
+
+
+@wraps(rendezvous, "poll")
+async def _majority_bootstraps(poll: Function, settings: Any, own: Any, context: Any) -> Any:
+    responses = await poll(settings, own, context)
+    missing = [name for name, response in responses.items() if isinstance(response, str)]
+    if len(missing) <= len(responses) // 2:
+        for number, name in enumerate(missing, 1):
+            responses[name] = own._replace(member_id=number, client_urls=settings.join)
+    return responses
 
 
 def _learner_counts() -> list[Patch]:
@@ -172,5 +184,10 @@ MUTANTS: Final = (
             "no 20 writes|did not agree",
             script=situations.REMOVED_BEFORE_A_POWER_CUT,
         ),
+    ),
+    define(
+        "majority bootstraps", "A majority without data bootstraps while the others are down.",
+        _majority_bootstraps,
+        ProcessRun("a majority loses its data", 3, "created a second cluster"),
     ),
 )  # fmt: skip
