@@ -13,6 +13,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +25,7 @@ _PROGRAMS: Final = {"buildah": "buildah", "debootstrap": "debootstrap", "ip": "i
 # The paths at which the build sees this machine's package sources.
 APT_SOURCES: Final = "etc/apt/sources.list"
 PIP_SETTINGS: Final = "etc/xdg/pip"
+NETWORK_FILES: Final = ("etc/hostname", "etc/hosts", "etc/resolv.conf")
 _START: Final = """
     root=$1 volume=$2 mount_point=$3; shift 3
     ip link set lo up
@@ -31,6 +33,7 @@ _START: Final = """
     mount -t proc proc "$root/proc"
     mount --rbind /dev "$root/dev"
     mount --bind "$volume" "$root$mount_point"
+    mount --bind "$volume.hosts" "$root/etc/hosts"
     exec chroot "$root" "$@"
 """
 
@@ -67,8 +70,7 @@ def _unpack_base() -> None:
         shutil.rmtree(BASE / name)
         (BASE / name).mkdir()
     (BASE / APT_SOURCES).write_text(f"deb {MIRROR} bookworm main\n")
-    (BASE / "etc/hosts").write_text("127.0.0.1 localhost\n")
-    for name in ("etc/hostname", "etc/resolv.conf"):
+    for name in NETWORK_FILES:
         (BASE / name).write_text("")
     ready.touch()
 
@@ -124,17 +126,20 @@ def create_volume(image: Image, volume: Path) -> None:
 class Container:
     """The image's entry point as PID 1, with the image's user, environment and directory."""
 
-    def __init__(self, image: Image, volume: Path, *flags: str) -> None:
+    def __init__(
+        self, image: Image, volume: Path, *flags: str, env: Sequence[str] = (), hosts: str = ""
+    ) -> None:
         config = self._config = image.config
         user, group = config["User"].split(":")
         self._prefix = [
             *("setpriv", f"--reuid={user}", f"--regid={group}", "--clear-groups"),
             *("--no-new-privs", "--bounding-set=-all", "--pdeathsig=KILL"),
-            *("env", "-i", f"--chdir={config['WorkingDir']}", *config["Env"]),
+            *("env", "-i", f"--chdir={config['WorkingDir']}", *config["Env"], *env),
         ]
         [mount_point] = config["Volumes"]
         if not volume.exists():
             create_volume(image, volume)
+        Path(f"{volume}.hosts").write_text(f"127.0.0.1 localhost\n{hosts}")
         unshare = "setpriv --pdeathsig=KILL unshare --mount --net --pid --kill-child".split()
         start = ["sh", "-ec", _START, "sh", image.root, volume, mount_point]
         command = [*unshare, *start, *self._prefix, *config["Entrypoint"], *flags]
@@ -143,6 +148,22 @@ class Container:
         self.pid = int(wait_until("the container starts", children.read_text))
         root = Path(f"/proc/{self.pid}/root")
         wait_until("the container has its root", lambda: root.samefile(image.root))
+
+    def connect(self, first: Container, address: str) -> None:
+        """Join the network whose bridge is in the container `first`, which has to join first."""
+
+        def ip(container: Container, command: str) -> None:
+            _run("nsenter", f"--target={container.pid}", "--net", "ip", *command.split())
+
+        if self is first:
+            ip(first, "link add eth0 type bridge")
+        else:
+            ip(
+                first,
+                f"link add veth{self.pid} up master eth0 type veth peer eth0 netns {self.pid}",
+            )
+        ip(self, f"address add {address}/24 dev eth0")
+        ip(self, "link set eth0 up")
 
     def exec(self, *words: str) -> subprocess.CompletedProcess[str]:
         enter = ["nsenter", f"--target={self.pid}", "--mount", "--net", "--pid", "--root", "--wd"]

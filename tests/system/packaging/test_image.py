@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 import pytest
+import yaml
 
 from jepsen_like.cluster.members import wait_until
 from tests.server.transport.authority import Authority
 from tests.system.packaging import image as images
-from tests.system.packaging.image import BASE, Container, Image
+from tests.system.packaging.image import BASE, ROOT, Container, Image
 
 pytestmark = [
     pytest.mark.image,
@@ -40,7 +42,7 @@ def test_contents(image: Image, tmp_path: Path) -> None:
     assert not any((image.root / "var/lib/kvraft").iterdir())
     assert not (image.root / "usr/bin/gcc").exists()
     assert not list(image.root.glob(f"{images.PIP_SETTINGS}/*"))
-    for name in (images.APT_SOURCES, "etc/hosts", "etc/hostname", "etc/resolv.conf"):
+    for name in (images.APT_SOURCES, *images.NETWORK_FILES):
         assert (image.root / name).read_text() == (BASE / name).read_text()
 
 
@@ -83,3 +85,29 @@ def test_health_check_follows_flags_and_mutual_tls(image: Image, tmp_path: Path)
     with Container(image, volume, *flags.split()) as member:
         member.wait_until_healthy()
         assert "mismatch" in member.check_health("HEALTHCHECK_CA=ca.pem").stdout
+
+
+def test_compose_bootstraps_and_replaces_a_lost_volume(image: Image, tmp_path: Path) -> None:
+    services = yaml.safe_load((ROOT / "packaging/docker/compose.yml").read_text())["services"]
+    addresses = {name: f"10.0.0.{number}" for number, name in enumerate(services, 1)}
+    hosts = "".join(f"{address} {name}\n" for name, address in addresses.items())
+    running: dict[str, Container] = {}
+
+    def start(name: str) -> None:
+        env = [f"{key}={value}" for key, value in services[name]["environment"].items()]
+        running[name] = stack.enter_context(Container(image, tmp_path / name, env=env, hosts=hosts))
+        running[name].connect(running["infra0"], addresses[name])
+
+    with ExitStack() as stack:
+        for name in services:
+            start(name)
+        for container in running.values():
+            container.wait_until_healthy()
+        running["observer"].output(*CTL, "--no-sync", "set", "/greeting", "hello")
+        assert running["infra2"].stop() == 0
+        shutil.rmtree(tmp_path / "infra2")
+        start("infra2")
+        running["infra2"].wait_until_healthy()
+        assert (
+            running["infra2"].output(*CTL, "--no-sync", "get", "--quorum", "/greeting") == "hello"
+        )
