@@ -4,9 +4,9 @@ The hub reads each new revision once, and marks the watchers that it concerns as
 (one Watch stream) reads their events from the history when its client can take them. A watcher
 whose next revision has been compacted away is canceled.
 
-Invariants: a watcher that is not behind has been given all its events up to `WatchHub.revision`,
-and none has been given a later one; a response never holds part of a revision, unless it is a
-fragment.
+Invariants: unless the hub is marking, a watcher that is not behind has been given all its events up
+to `WatchHub.revision`; none has been given a later one; a response never holds part of a revision,
+unless it is a fragment.
 """
 
 from __future__ import annotations
@@ -69,6 +69,7 @@ class WatchHub:
         """`keyspace` returns the current key space, which a snapshot may replace."""
         self.keyspace = keyspace
         self.revision = keyspace().revision  # the last one that was dispatched
+        self.is_marking = False  # some watchers do not yet know that they are behind
         self.watcher_count = 0
         self._key_bytes = 0
         self._groups: dict[Interval, dict[Watcher, None]] = {}
@@ -146,12 +147,19 @@ class WatchHub:
                 matches = yield from self._match(keyspace, first, last, meter)
         finally:
             self._late = None
-        # No pause until all are marked, or a session could report progress ahead of its events.
-        sessions, self._awaiting_progress = self._awaiting_progress, {}
+        sessions: dict[WatchSession, None] = {}
+        self.revision, self.is_marking = last, True
         _mark_behind(late, first, last, sessions)  # first: `matches` may lack earlier revisions
         for interval, (earliest, latest) in matches.items():
-            _mark_behind(self._groups.get(interval, ()), earliest, latest, sessions)
-        self.revision = last
+            watchers = list(self._groups.get(interval, ()))
+            for start in range(0, len(watchers), BATCH):
+                batch = watchers[start : start + BATCH]
+                _mark_behind(batch, earliest, latest, sessions)
+                if meter.spend(1 + len(batch)):
+                    yield
+        self.is_marking = False
+        sessions.update(self._awaiting_progress)
+        self._awaiting_progress = {}
         for session in sessions:
             session.wake()
             if meter.spend(20):
@@ -289,8 +297,9 @@ class WatchSession:
 
     def has_work(self) -> bool:
         """True if `next_responses` should be called."""
-        if self._progress_revision > self._hub.revision:
-            self._hub.wake_after_dispatch(self)
+        hub = self._hub
+        if self._progress_revision > (0 if hub.is_marking else hub.revision):
+            hub.wake_after_dispatch(self)
             return bool(self._behind)
         return bool(self._behind or self._progress_revision)
 
@@ -298,6 +307,8 @@ class WatchSession:
         """Return the next events of one watcher; if none is behind, the requested progress."""
         hub, keyspace = self._hub, self._hub.keyspace()
         if not self._behind:
+            if hub.is_marking:
+                return []
             self._progress_revision = 0
             if any(map(self._starts_in_future, self._watchers.values())):
                 return []
@@ -358,7 +369,8 @@ class WatchSession:
         """Return a response for each watcher that wants one and was idle since the last call."""
         responses = []
         for watcher in self._watchers.values():
-            caught_up = not (watcher.is_behind or self._starts_in_future(watcher))
+            may_be_behind = watcher.is_behind or self._hub.is_marking
+            caught_up = not (may_be_behind or self._starts_in_future(watcher))
             if watcher.wants_progress and watcher.is_idle and caught_up:
                 responses.append(WatchResponse(header_at(self._hub.revision), watcher.id))
             watcher.is_idle = True

@@ -139,3 +139,20 @@ def test_a_full_member_still_serves_streams_with_few_watchers(watched: Watched) 
     watched.hub.watcher_count += MAX_WATCHERS
     rejected = [watched.create(b"a").canceled for _ in range(FEW_WATCHERS + 1)]
     assert rejected == [False] * FEW_WATCHERS + [True]
+
+
+def test_no_progress_is_reported_while_the_hub_marks_many_watchers(watched: Watched) -> None:
+    other = WatchSession(watched.hub, lambda: None, 1 << 20)
+    for _ in range(2000):
+        other.handle(m.WatchRequest(m.WatchCreateRequest(b"a")))
+    watched.create(b"a", progress_notify=True)
+    watched.session.handle(m.WatchRequest(progress_request=m.EmptyRequest()))
+    command(watched.store, put=m.PutRequest(b"a"))
+    steps = watched.hub.dispatch()
+    next(steps)
+    assert watched.hub.is_marking
+    assert watched.responses() == watched.session.progress_notifications() == []
+    assert finish(watched.session.next_responses()) == []
+    finish(steps)
+    events, progress = watched.responses()
+    assert (len(events.events), progress) == (1, m.WatchResponse(m.header_at(2), NO_WATCH))
