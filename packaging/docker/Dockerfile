@@ -6,7 +6,7 @@
 # Without settings it runs a single-member cluster. Configure it with variables (-e ETCD_NAME=...)
 # or with flags after the image name. compose.yml in this directory starts three members.
 
-# Any Debian or Ubuntu image whose python3 is 3.11 or newer, and has its headers and venv.
+# Any Debian image whose python3 is 3.11 or newer, and has its headers and venv.
 ARG BASE_IMAGE=docker.io/library/python:3.12-slim
 
 FROM $BASE_IMAGE AS build

@@ -12,13 +12,13 @@ x-member: &member
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
-# A member that loses its volume rejoins automatically if you add this variable:
-# ETCD_JOIN: http://infra0:2379,http://infra1:2379,http://infra2:2379
 x-cluster: &cluster
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: infra0=http://infra0:2380,infra1=http://infra1:2380,infra2=http://infra2:2380
   ETCD_INITIAL_CLUSTER_TOKEN: compose
+  # A member that loses its volume rejoins automatically.
+  ETCD_JOIN: http://infra0:2379,http://infra1:2379,http://infra2:2379
 
 services:
   infra0:

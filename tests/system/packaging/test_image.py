@@ -87,6 +87,15 @@ def test_health_check_follows_flags_and_mutual_tls(image: Image, tmp_path: Path)
         assert "mismatch" in member.check_health("HEALTHCHECK_CA=ca.pem").stdout
 
 
+def test_a_configuration_file_keeps_the_data_on_the_volume(image: Image, tmp_path: Path) -> None:
+    volume = tmp_path / "volume"
+    images.create_volume(image, volume)
+    (volume / "etcd.yml").write_text("name: one\n")
+    with Container(image, volume, "--config-file=etcd.yml") as member:
+        member.wait_until_healthy()
+    assert (volume / "one.etcd" / "member").is_dir()
+
+
 def test_compose_bootstraps_and_replaces_a_lost_volume(image: Image, tmp_path: Path) -> None:
     services = yaml.safe_load((ROOT / "packaging/docker/compose.yml").read_text())["services"]
     addresses = {name: f"10.0.0.{number}" for number, name in enumerate(services, 1)}
