@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 from urllib.parse import urlsplit
 
@@ -26,7 +27,7 @@ from kvraft.core.ids import format_id
 from kvraft.core.storage import PosixFiles, Storage, datadir_status
 from kvraft.core.storage.backups import BackupInfo
 from kvraft.core.store.errors import CorruptSnapshot
-from kvraft.errors import KvraftError
+from kvraft.errors import ForeignData, KvraftError
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.net.tls import command_context
 from kvraft.lib.output_file import OutputError, OutputFile
@@ -53,6 +54,7 @@ from kvraft.tools.admin.download import (
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
+    from kvraft.tools.admin.etcd_import import Imported
 
 _MIB: Final = 1 << 20
 MAX_REVISION_BUMP: Final = 10**15  # revisions have 63 bits: room for thousands of restores
@@ -103,15 +105,18 @@ Nothing is modified, so the member may be running.
 
     kvraft verify /backup/monday.backup
     kvraft verify /var/lib/kvraft --wal-dir /ssd/wal
+    kvraft verify /var/lib/etcd/default
 """
 _RESTORE_HELP: Final = """\
-Create a data directory for a new cluster from a backup. Keys, indices, TTLs, users and roles
-are kept. The cluster and member IDs are new, so members of the old cluster cannot join.
+Create a data directory for a new cluster from a backup, or from the v2 data of etcd 2.0 to 3.5.
+Keys, indices, TTLs, users and roles are kept. The cluster and member IDs are new, so members of
+the old cluster cannot join.
 
-Run it once for each member, with the same file and the same flags except --name,
+Run it once for each member, with the same source and the same flags except --name,
 --initial-advertise-peer-urls and --data-dir; then start the members with these flags.
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft
+    kvraft restore /var/lib/etcd/default --data-dir /var/lib/kvraft
 
     kvraft restore monday.backup --data-dir /var/lib/kvraft --name a \\
         --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \\
@@ -168,7 +173,11 @@ def verify(argv: list[str]) -> int:
 
 def restore(argv: list[str]) -> int:
     parser = _new_parser("restore", _RESTORE_HELP)
-    parser.add_argument("file", metavar="FILE", help="a backup, or a member's snapshot file")
+    parser.add_argument(
+        "source",
+        metavar="FILE|ETCD-DIR",
+        help="a backup, a snapshot file, or etcd's data directory",
+    )
     parser.add_argument("--data-dir", required=True, help="data directory to create")
     parser.add_argument("--wal-dir", help="separate WAL directory to create")
     given = (
@@ -184,6 +193,20 @@ def restore(argv: list[str]) -> int:
     )
     parser.add_argument(
         "--mark-compacted", action="store_true", help="compact the v3 history at the new revision"
+    )
+    etcd = parser.add_argument_group("options for a data directory of etcd")
+    etcd.add_argument("--source-wal-dir", metavar="DIR", help="etcd's WAL directory, if separate")
+    etcd.add_argument(
+        "--committed-only",
+        action="store_true",
+        help="omit the entries beyond the commit index, which may have been acknowledged",
+    )
+    etcd.add_argument(
+        "--ttl",
+        choices=("left", "restart", "drop"),
+        default="left",
+        help="left: keep the expiry time; restart: use the TTL that remained when etcd stopped; "
+        "drop: never expire (default: left)",
     )
     flags = parser.parse_args(argv)
     if not 0 <= flags.bump_revision <= MAX_REVISION_BUMP:
@@ -205,6 +228,7 @@ def restore(argv: list[str]) -> int:
     except StartRefused as error:
         failure = server_settings.Exit(1, lines=error.lines)
         return server_settings.report(failure, sys.stdout, sys.stderr)
+    _check_source_flags(parser, flags, len(settings.initial_cluster))
     return _run_reporting_errors(partial(_restore, flags, settings))
 
 
@@ -365,6 +389,10 @@ def _verify_file(path: str) -> int:
 
 def _verify_directory(path: str, wal_dir: str | None) -> int:
     files = PosixFiles()
+    try:
+        Storage.exists(files, path, wal_dir)
+    except ForeignData:
+        return _verify_etcd(path, wal_dir)
     found = retry_on_corruption(lambda: datadir_status.read_status(files, path, wal_dir))
     state = open_directory(files, path, wal_dir)
     recovered, replica = state.recovered, state.replica
@@ -404,6 +432,43 @@ def _verify_directory(path: str, wal_dir: str | None) -> int:
     )
 
 
+def _verify_etcd(path: str, wal_dir: str | None) -> int:
+    found = _read_etcd(path, wal_dir)
+    _print(f"etcd data directory {path}")
+    _print_table(
+        [
+            ("cluster id", format_id(found.info.cluster_id)),
+            *found.rows,
+            ("etcd index", str(found.store.index)),
+            *_summary_rows(summarize_store(found.store), None),
+        ]
+    )
+    for note in found.notes:
+        _print(f"note: {note}")
+    _print("of several members, restore the one whose last entry has the highest term, then index")
+    if not found.problems:
+        _print("no corruption found")
+        return 0
+    for problem in found.problems:
+        _print_error(f"corrupt: {problem}")
+    return _fail("a snapshot is corrupt, but kvraft restore can read all keys without it")
+
+
+def _read_etcd(
+    path: str, wal_dir: str | None, committed_only: bool = False, ttl: str = "left"
+) -> Imported:
+    from kvraft.tools.admin import etcd_import  # only etcd's data needs it and its CRC library
+
+    def progress(text: str) -> None:
+        if sys.stderr.isatty():
+            print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
+
+    try:
+        return etcd_import.read(path, wal_dir, progress, committed_only, ttl)
+    finally:
+        progress("")
+
+
 def _summary_rows(summary: StoreSummary, v3: MvccStore | None) -> list[tuple[str, str]]:
     return [
         ("keys", str(summary.keys)),
@@ -440,22 +505,49 @@ def _format_member_ids(info: BackupInfo) -> str:
 # --- restore --------------------------------------------------------------------------------
 
 
+def _check_source_flags(
+    parser: argparse.ArgumentParser, flags: argparse.Namespace, members: int
+) -> None:
+    if not os.path.isdir(flags.source):
+        if flags.source_wal_dir or flags.committed_only or flags.ttl != "left":
+            parser.error(
+                "--source-wal-dir, --committed-only and --ttl require a data directory of etcd,"
+                f" and {flags.source} is not a directory"
+            )
+        return
+    for target in filter(None, (flags.data_dir, flags.wal_dir)):
+        for source in filter(None, (flags.source, flags.source_wal_dir)):
+            if Path(os.path.realpath(target)).is_relative_to(os.path.realpath(source)):
+                parser.error(f"cannot write to the source {source}: choose a directory outside it")
+    if flags.ttl == "restart" and members > 1:
+        parser.error(
+            "--ttl restart would give each member other expiry times: restore a single member, save"
+            " it with kvraft backup --data-dir, and restore that file on all members"
+        )
+
+
 def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings) -> int:
     files = PosixFiles()
     if Storage.exists(files, flags.data_dir, flags.wal_dir, restoring=True):
         return _fail(
             f"cannot restore: {flags.data_dir} already contains a member; choose another --data-dir"
         )
+    etcd = None
     with mark_incomplete(files, flags.data_dir):
-        verified = new_cluster.verify_backup(files, flags.file)
+        if files.is_dir(flags.source):
+            etcd = _read_etcd(flags.source, flags.source_wal_dir, flags.committed_only, flags.ttl)
+            verified = new_cluster.backup_of(etcd.store, etcd.info)
+        else:
+            verified = new_cluster.verify_backup(files, flags.source)
         if verified.v3 is not None and flags.bump_revision:
             new_cluster.bump_revision(verified.v3, flags.bump_revision)
         restored = new_cluster.restored_cluster(
             verified, settings.initial_cluster, settings.initial_cluster_token, settings.name
         )
-        remarks = new_cluster.restore(
-            files, flags.file, verified, restored, flags.data_dir, flags.wal_dir
-        )
+        remarks = new_cluster.restore(files, verified, restored, flags.data_dir, flags.wal_dir)
+    if etcd is not None:
+        remarks += [f"skipped the corrupt snapshot {problem}" for problem in etcd.problems]
+        remarks += etcd.notes
     for remark in remarks:
         _print_error(f"note: {remark}")
     member, cluster = (format_id(number) for number in restored.identity)
@@ -465,6 +557,7 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
             ("keys", f"{verified.summary.keys}, etcd index {verified.etcd_index}"),
             *_v3_rows(verified.v3),
             ("source cluster", format_id(verified.info.cluster_id)),
+            *(etcd.rows if etcd else ()),
             *(
                 ("member", f"{format_id(info.id)} {info.name} {','.join(info.peer_urls)}")
                 for info in restored.members
@@ -479,9 +572,8 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         _print_error("note: --bump-revision has no effect, because the backup has no v3 data")
     others = [info.name for info in restored.members if info.name != settings.name]
     if others:
-        _print(
-            f"next, restore the same file with the same --initial-cluster on {', '.join(others)}"
-        )
+        same = "a copy of this same directory" if etcd else "the same file"
+        _print(f"next, restore {same} with the same --initial-cluster on {', '.join(others)}")
     elif "initial-cluster" not in settings.given:
         _print_error(
             "note: this is a single-member cluster; use --initial-cluster for more members"

@@ -11,19 +11,22 @@ and v3 tokens are not. All members begin with the same snapshot and an empty log
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvraft.core.raft.entry import HardState, Membership, SnapshotMeta
 from kvraft.core.replica import membership
 from kvraft.core.storage import Storage
-from kvraft.core.storage.backups import BackupInfo, SavedState, open_state
+from kvraft.core.storage.backups import BackupInfo, open_state
 from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.core.store.snapshot import Restorer, with_records, with_v3
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.server.bootstrap import replica_builder
-from kvraft.server.bootstrap.replay import StoreSummary, summarize
+from kvraft.server.bootstrap.replay import StoreSummary, summarize, summarize_store
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
@@ -38,6 +41,7 @@ class VerifiedBackup(NamedTuple):
     summary: StoreSummary
     etcd_index: int
     v3: MvccStore | None
+    chunks: Callable[[], Generator[bytes, None, None]]  # reads it again
 
 
 def verify_backup(files: Files, path: str) -> VerifiedBackup:
@@ -62,7 +66,21 @@ def verify_backup(files: Files, path: str) -> VerifiedBackup:
         )
     if not (info.meta.index and info.meta.term):
         raise Corrupt(path, 0, "the backup contains no log entry", "start a new cluster instead")
-    return VerifiedBackup(info, found, store.index, store.v3)
+    return VerifiedBackup(info, found, store.index, store.v3, partial(_read_chunks, files, path))
+
+
+def _read_chunks(files: Files, path: str) -> Generator[bytes, None, None]:
+    with closing(open_state(files, path)) as state:
+        yield from state.chunks()
+
+
+def backup_of(store: Store, info: BackupInfo) -> VerifiedBackup:
+    """Present a store in memory as a backup."""
+
+    def chunks() -> Generator[bytes, None, None]:
+        yield from store.snapshot().chunks(SNAPSHOT_CHUNK_NODES)
+
+    return VerifiedBackup(info, summarize_store(store), store.index, store.v3, chunks)
 
 
 def bump_revision(v3: MvccStore, amount: int) -> None:
@@ -83,7 +101,6 @@ def restored_cluster(
 
 def restore(
     files: Files,
-    path: str,
     verified: VerifiedBackup,
     cluster: NewCluster,
     data_dir: str,
@@ -95,9 +112,8 @@ def restore(
     """
     voters = tuple(member.id for member in cluster.members)
     meta = SnapshotMeta(verified.info.meta.index, verified.info.meta.term, Membership(voters, ()))
-    state = open_state(files, path)
-    try:
-        chunks = _replace_members(state, cluster)
+    with closing(verified.chunks()) as source:
+        chunks = _replace_members(source, cluster)
         if verified.v3 is not None:
             verified.v3.auth.tokens.clear()  # they are valid only in the original cluster
             chunks = with_v3(chunks, verified.v3)
@@ -112,18 +128,16 @@ def restore(
             chunks=chunks,
             restoring=True,
         )
-    finally:
-        state.close()
     storage.close()
     return storage.remarks
 
 
-def _replace_members(state: SavedState, cluster: NewCluster) -> Iterator[bytes]:
+def _replace_members(chunks: Iterable[bytes], cluster: NewCluster) -> Iterator[bytes]:
     def edit(records: dict[bytes, bytes]) -> dict[bytes, bytes]:
         kept = {n: v for n, v in records.items() if not membership.is_member_record(n)}
         return {**kept, **_member_records(cluster)}
 
-    return with_records(state.chunks(), edit)
+    return with_records(chunks, edit)
 
 
 def _member_records(cluster: NewCluster) -> dict[bytes, bytes]:

@@ -1,0 +1,353 @@
+"""Computes the v2 data in a data directory of etcd, for `kvraft restore` and `kvraft verify`.
+
+etcd keeps one tree: members below /0, keys below /1, users and roles below /2. Its log also has the
+requests that failed, and both in-order names and comparisons depend on the tree's index. So all
+entries are replayed on one `Store` with that layout, and only then is it split into keys and
+records.
+
+Invariant: the result depends on the files alone, not on the clock, except with `ttl="restart"`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Annotated, Any, Final, NamedTuple
+
+from kvraft.core.auth import model
+from kvraft.core.ids import format_id
+from kvraft.core.raft.entry import Membership, SnapshotMeta
+from kvraft.core.storage.backups import BackupInfo
+from kvraft.core.store.errors import StoreError
+from kvraft.core.store.event import rfc3339
+from kvraft.core.store.limits import MAX_PATH_DEPTH
+from kvraft.core.store.node import Directory, File, Node
+from kvraft.core.store.path import clean
+from kvraft.core.store.request import Op, Request
+from kvraft.core.store.snapshot import StoreState
+from kvraft.core.store.store import Store
+from kvraft.errors import Corrupt, ForeignData
+from kvraft.lib.protobuf import DecodeError, Field
+from kvraft.lib.quoting import one_line
+from kvraft.tools.admin import etcd_files
+from kvraft.tools.admin.etcd_files import Entry, Identity, Log, Progress, Uint64, decode
+
+_NS: Final = 1_000_000_000
+_PROGRESS_ENTRIES: Final = 20_000  # between two updates: a fraction of a second
+_WRITES: Final = (b"PUT", b"POST", b"DELETE")
+_METHODS: Final = (*_WRITES, b"SYNC", b"QGET")
+_VERSION: Final = b"/0/version"
+_REMOVE, _UPDATE = 1, 2  # kinds of member change; the others add a voter or a learner
+_ATTRIBUTES: Final = re.compile(rb"/0/members/([0-9a-f]+)/attributes")
+# A node without its children, which follow it. A JSON parser would recurse, and etcd does not limit
+# the depth. No string can contain either end of this pattern, since its quotes would be escaped.
+_NODE: Final = re.compile(rb'(?s)(\{\s*"Path":\s*".*?),\s*"Children":\s*(.)')
+_INDEX: Final = re.compile(rb'"CurrentIndex":\s*(\d+)')
+_BACKUP_WARNING: Final = (
+    "this directory was made by etcdctl backup. Since etcd 3.3, such a copy can have other values"
+    " and in-order keys than its source; use a member's own data directory if you have one"
+)
+_V3_ADVICE: Final = (
+    "kvraft restore reads only v2 data; copy v3 keys from the running etcd with etcdctl make-mirror"
+    " (see docs/operations/moving-from-etcd.md)"
+)
+
+
+class _V2Request(NamedTuple):
+    id: int = 0
+    method: bytes = b""
+    path: bytes = b""
+    value: bytes = b""
+    directory: bool = False
+    prev_value: bytes = b""
+    prev_index: Uint64 = 0
+    prev_exist: int = -1  # not given
+    expiration_ns: int = 0
+    recursive: Annotated[bool, Field(number=12)] = False
+    time_ns: Annotated[int, Field(number=15)] = 0
+    refresh: Annotated[bool, Field(number=17)] = False
+
+
+class _V3Request(NamedTuple):
+    v2: Annotated[bytes, Field(number=2)] = b""
+    put: Annotated[bytes, Field(number=4)] = b""
+    txn: Annotated[bytes, Field(number=6)] = b""
+
+
+class _MemberChange(NamedTuple):
+    id: int = 0
+    kind: int = 0
+    member_id: Uint64 = 0
+    context: bytes = b""
+
+
+class Imported(NamedTuple):
+    """The v2 data of an etcd member, and what to tell the operator about it."""
+
+    store: Store
+    info: BackupInfo
+    rows: list[tuple[str, str]]
+    notes: list[str]
+    problems: list[str]  # corruption that loses nothing
+
+
+def read(
+    data_dir: str, wal_dir: str | None, progress: Progress, committed_only: bool, ttl: str
+) -> Imported:
+    """Read a data directory; `ttl` is as in `import-json`. Raises Corrupt or ForeignData."""
+    try:
+        member = etcd_files.member_directory(data_dir)
+        log = etcd_files.read_log(member, Path(wal_dir or member / "wal"), progress)
+        modified_ns = log.last_file.stat().st_mtime_ns
+    except OSError as error:
+        advice = "run this command as a user that can read etcd's files"
+        raise ForeignData(f"cannot read {error.filename}: {error.strerror}; {advice}") from None
+    database = member / "snap/db"
+    try:
+        replay = _Replay(log)
+        uncommitted = replay.run(committed_only, progress)
+    except (ValueError, LookupError, StoreError) as error:
+        reason = f"not the data of etcd 2.0 to 3.5: {error!r}"
+        raise Corrupt(str(member), 0, reason, etcd_files.ADVICE) from None
+    notes = [*log.notes, *uncommitted]
+    if log.is_backup:
+        notes.append(_BACKUP_WARNING)
+    if replay.has_v3_writes or (has_v3_keys := etcd_files.has_v3_keys(database)):
+        notes.append(f"this directory has v3 keys, which are left behind: {_V3_ADVICE}")
+    elif has_v3_keys is None:
+        notes.append(f"cannot tell whether {database} has v3 keys: {_V3_ADVICE}")
+    state = StoreState()
+    state.index = replay.store.index
+    state.records = dict(_records(replay.find(model.RECORDS), model.RECORDS))
+    state.root.children = replay.children(b"/1")
+    notes += _adjust_keys(state.root, ttl, replay.synced_ns or modified_ns)
+    store = Store(state)
+    member_id, cluster_id = log.identity or Identity()
+    last = log.entries[-1] if log.entries else log.start
+    users, roles = (len(replay.children(name)) for name in (model.USERS, model.ROLES))
+    auth = "enabled" if store.is_auth_enabled() else "disabled"
+    rows = [
+        ("etcd member", f"{format_id(member_id)}, cluster version {replay.version or '2.0'}"),
+        ("last entry", f"term {last.term}, index {last.raft_index}"),
+        ("committed", f"up to {log.commit}"),
+        ("auth", f"{auth}, {users} users, {roles} roles"),
+    ]
+    # The term is constant because the new cluster's id does not depend on it.
+    meta = SnapshotMeta(last.raft_index, 1, Membership((), ()))
+    info = BackupInfo(cluster_id, member_id, meta, store.index, None, "etcd")
+    return Imported(store, info, rows, notes, log.problems)
+
+
+class _Replay:
+    """Applies the entries of etcd's log as etcd does."""
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self.store = Store(_load_snapshot(log.snapshot))
+        self.store.max_depth = sys.maxsize
+        self.has_v3_writes = False
+        self.synced_ns = 0  # the time of the last SYNC
+        # etcd replays its log at each start, so its last version has named all these in-order keys.
+        node = self.find(_VERSION)
+        self.version = node.value.decode() if isinstance(node, File) else ""
+        for entry in log.entries:
+            if not entry.kind and _VERSION in entry.data:
+                request = self._decode(entry.data)
+                if request.path == _VERSION and request.method == b"PUT":
+                    self.version = request.value.decode()
+        is_padded = self.version and not self.version.startswith(("2.0.", "2.1."))
+        self._in_order = b"%b/%020d" if is_padded else b"%b/%d"
+
+    def run(self, committed_only: bool, progress: Progress) -> list[str]:
+        """Apply the entries. Returns a note on the writes beyond the commit index, if any."""
+        log = self._log
+        writes = []
+        for count, entry in enumerate(log.entries):
+            if not count % _PROGRESS_ENTRIES:
+                progress(f"replaying entry {count + 1} of {len(log.entries)}")
+            request = _V2Request() if entry.kind else self._decode(entry.data)
+            is_committed = entry.raft_index <= log.commit
+            outcome = ""
+            if is_committed or not committed_only:
+                try:
+                    self._change_members(entry) if entry.kind else self._apply(request)
+                except StoreError:
+                    outcome = " (failed, as it would in etcd)"
+            if not is_committed and request.method in _WRITES:
+                what = f"{request.method.decode()} {_display(request.path)}"
+                writes.append(f"  entry {entry.raft_index}: {what}{outcome}")
+        head = (
+            f"writes beyond the commit index {log.commit} may have been acknowledged; these"
+            f" ({len(writes)}) are {'omitted' if committed_only else 'applied'}"
+            f"{'' if committed_only else ', unless you restore with --committed-only'}:"
+        )
+        return ["\n".join([head, *writes])] if writes else []
+
+    def find(self, path: bytes) -> Node | None:
+        with suppress(StoreError):
+            return self.store.get(path)
+        return None
+
+    def children(self, path: bytes) -> dict[bytes, Node]:
+        node = self.find(path)
+        return {} if node is None else node.children
+
+    def _decode(self, data: bytes) -> _V2Request:
+        """Return the v2 request of an entry; it has no method if there is none."""
+        with suppress(DecodeError):
+            if (request := decode(_V2Request, data)).method in _METHODS:
+                return request
+        wrapper = decode(_V3Request, data)
+        self.has_v3_writes |= bool(wrapper.put or wrapper.txn)
+        return decode(_V2Request, wrapper.v2)
+
+    def _apply(self, request: _V2Request) -> None:
+        store, method, path = self.store, request.method, clean(request.path)
+        if method == b"SYNC":
+            store.now_ns = self.synced_ns = request.time_ns  # a new leader's time may be earlier
+            while store.expiry_due():
+                store.apply(Request.sync(request.time_ns))
+        if method not in _WRITES:
+            return
+        compares = request.prev_value or request.prev_index
+        if method == b"POST":
+            op, path = Op.CREATE, self._in_order % (path, store.index + 1)
+        elif path in (b"/0", b"/1"):
+            op, path = Op.SET, b"/"  # read-only, like the root
+        elif method == b"DELETE":
+            op = Op.COMPARE_AND_DELETE if compares else Op.DELETE
+        elif request.prev_exist == 0:
+            op = Op.CREATE
+        elif compares:
+            op = Op.COMPARE_AND_SWAP
+        elif request.prev_exist > 0:
+            op = Op.UPDATE
+        elif (found := _ATTRIBUTES.fullmatch(path)) and self._was_removed(found[1]):
+            return
+        else:
+            op = Op.SET
+        # etcd logs the time of expiry, which equals a TTL of 0 at that time.
+        store.now_ns = request.expiration_ns
+        flags = request.directory, request.recursive, request.refresh
+        conditions = request.prev_value, request.prev_index
+        store.apply(Request(op, path, request.value, *flags, *conditions, ttl_seconds=0))
+
+    def _was_removed(self, member: bytes) -> bool:
+        return member in self.children(b"/0/removed_members")
+
+    def _change_members(self, entry: Entry) -> None:
+        """Write a change below /0, unless etcd rejects it. Only its effect on the index lasts."""
+        _, kind, member_id, context = decode(_MemberChange, entry.data)
+        member = b"%x" % member_id
+        others: dict[bytes, dict[str, Any]] = {
+            name: json.loads(file.value)
+            for name, node in self.children(b"/0/members").items()
+            if isinstance(file := node.children.get(b"raftAttributes"), File)
+        }
+        old = others.pop(member, None)
+        path = b"/0/members/" + member
+        if self._was_removed(member):
+            return
+        if kind == _REMOVE:
+            self.store.apply(Request(Op.DELETE, path, recursive=True))
+            self.store.apply(Request(Op.CREATE, b"/0/removed_members/" + member))
+            return
+        new = json.loads(context)
+        if new.get("isPromote"):
+            if not (old and old.get("isLearner")):
+                return
+            new = {**old, "isLearner": False}
+            kind = _UPDATE
+        urls = set(new.get("peerURLs") or ())
+        for other in others.values():
+            is_second_learner = kind != _UPDATE and new.get("isLearner") and other.get("isLearner")
+            if is_second_learner or urls.intersection(other.get("peerURLs") or ()):
+                return
+        op = Op.UPDATE if kind == _UPDATE else Op.CREATE
+        self.store.apply(Request(op, path + b"/raftAttributes", json.dumps(new).encode()))
+
+
+def _load_snapshot(document: bytes) -> StoreState:
+    state = StoreState()
+    state.root.children.update({name: Directory(name, 0, 0, 0, 0) for name in (b"0", b"1")})
+    if not document:
+        return state
+    state.index = int(_INDEX.findall(document)[0])
+    directories: dict[bytes, Directory] = {}
+    for found in _NODE.finditer(document):
+        fields = json.loads(found[1].decode(errors="replace") + "}")
+        path = fields["Path"].encode()
+        if path == b"/":
+            directories[b""] = state.root
+            continue
+        parent, _, name = path.rpartition(b"/")
+        expiration_ns = _parse_time(fields["ExpireTime"])
+        attributes = fields["ModifiedIndex"], fields["CreatedIndex"], expiration_ns
+        node: Node
+        if found[2] == b"{":
+            node = directories[path] = Directory(name, *attributes, 0)
+        else:
+            node = File(name, fields["Value"].encode(), *attributes)
+        directories[parent].children[name] = node
+        if expiration_ns:
+            state.expirations.add(path, node)
+    if not directories:
+        raise ValueError("the snapshot has no root directory")
+    return state
+
+
+def _parse_time(text: str) -> int:
+    """Convert RFC 3339 to nanoseconds, which `datetime` would truncate; the year 1 means never."""
+    if text.startswith("0001-"):
+        return 0
+    seconds, fraction, zone = re.findall(r"(.{19})\.?(\d*)(.+)", text)[0]
+    whole_s = int(datetime.fromisoformat(seconds + zone).timestamp())
+    return whole_s * _NS + int(fraction.ljust(9, "0"))
+
+
+def _records(node: Node | None, path: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Flatten a subtree; as in `model.FIRST_RECORDS`, a directory becomes an empty record."""
+    waiting = [] if node is None else [(path, node)]
+    for path, node in waiting:
+        yield path, node.value if isinstance(node, File) else b""
+        waiting += [(path + b"/" + name, child) for name, child in node.children.items()]
+
+
+def _adjust_keys(root: Directory, ttl: str, stopped_ns: int) -> list[str]:
+    """Apply the choice of `ttl`, and remove what is too deep for kvraft. Returns notes."""
+    now_ns = time.time_ns()
+    notes = []
+    overdue = 0
+    waiting: list[tuple[bytes, Node, bool]] = [(b"", root, False)]
+    while waiting:
+        path, node, is_overdue = waiting.pop()
+        if node.expiration_ns and ttl != "left":
+            node.expiration_ns = 0 if ttl == "drop" else node.expiration_ns + now_ns - stopped_ns
+        is_overdue |= bool(node.expiration_ns) and node.expiration_ns <= now_ns
+        overdue += is_overdue
+        if node.children and path.count(b"/") == MAX_PATH_DEPTH:
+            node.children.clear()
+            limit = f"a key may have at most {MAX_PATH_DEPTH} components"
+            notes.append(f"left behind everything below {_display(b'/1' + path)}: {limit}")
+        waiting += [
+            (path + b"/" + name, child, is_overdue) for name, child in node.children.items()
+        ]
+    if overdue:
+        stopped = rfc3339(stopped_ns // _NS * _NS).decode()
+        notes.append(
+            f"keys and directories with an overdue TTL ({overdue}) expire when the cluster starts;"
+            f" etcd stopped at about {stopped}. To keep them, restore with --ttl restart or drop"
+        )
+    return notes
+
+
+def _display(path: bytes) -> str:
+    text = one_line(path.decode(errors="surrogateescape"))
+    is_key = f"{text}/".startswith("/1/")
+    return text[2:] or "/" if is_key else f"(etcd's own record {text})"

@@ -1,0 +1,476 @@
+"""`restore` and `verify` on data directories of etcd.
+
+`etcd-samples.tar.xz` has directories of etcd 2.3.8 and 3.4.23, without most of their preallocated
+zeros, and what etcd listed for each. Other directories are built here, or by Debian's etcd.
+"""
+
+import base64
+import contextlib
+import itertools
+import json
+import re
+import shutil
+import subprocess
+import tarfile
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import quote
+
+import google_crc32c
+import pytest
+
+from jepsen_like.cluster.members import ETCD, KVRAFT, Cluster, call, wait_until
+from kvraft.core.store.event import rfc3339
+from kvraft.lib.protobuf import encode
+from kvraft.tools.admin import etcd_files as files
+from kvraft.tools.admin.etcd_import import _MemberChange, _V2Request, _V3Request
+from tests.system.conformance.replay_v3 import KVRAFT_V3
+from tests.system.sidebyside import test_etcdctl_v3 as v3
+from tests.tools.admin.test_commands import THREE, URLS, flipped, run, store_of  # noqa: F401
+
+# ruff: noqa: F811
+SAMPLES = ("2.3-snapshot", "3.4-snapshot", "3.4-log-only")
+YEAR_2001, YEAR_2100 = 10**18, 4102444800 * 10**9
+
+
+@pytest.fixture(scope="module")
+def samples(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("samples")
+    with tarfile.open(Path(__file__).with_name("etcd-samples.tar.xz")) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(directory)
+    return directory
+
+
+def nodes_of(directory):
+    found, waiting = {}, [(b"", store_of(directory).get(b"/"))]
+    for path, node in waiting:
+        waiting += [(path + b"/" + name, child) for name, child in node.children.items()]
+        found[path] = node
+    return {path: node for path, node in found.items() if path}
+
+
+def values_of(directory):
+    return {
+        path: node.value for path, node in nodes_of(directory).items() if hasattr(node, "value")
+    }
+
+
+def contents(directory):
+    return {p: (p.stat().st_mtime_ns, p.is_file() and p.read_bytes()) for p in directory.rglob("*")}
+
+
+def restore_cluster(run, source, cluster, *words):
+    for member in cluster.members:
+        done = run(
+            *("restore", source, "--data-dir", member.data_dir, "--name", member.name, *words),
+            *("--initial-cluster", member.initial_cluster),
+            *("--initial-advertise-peer-urls", member.peer_url),
+        )
+        assert done.code == 0, done.err
+    return done
+
+
+# --- the samples ----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", SAMPLES)
+def test_a_member_serves_what_etcd_listed(run, samples, tmp_path, name):
+    listed, before = json.loads((samples / f"{name}.json").read_text()), contents(samples)
+    with Cluster(KVRAFT, 1, tmp_path) as cluster:
+        done = restore_cluster(run, samples / name, cluster)
+        assert f"etcd index {listed['etcd_index']}\n" in done.out
+        assert contents(samples) == before
+        (member,) = cluster.members
+        nodes = nodes_of(member.data_dir)
+        assert len(nodes) == len(listed["keys"])
+        assert rfc3339(nodes[b"/session"].expiration_ns).decode() in json.dumps(listed)
+        member.start()
+        wait_until("the member serves", lambda: "cluster version to" in member.log_file.read_text())
+
+        def get(path, user="root"):
+            password = next(each["password"] for each in listed["users"] if each["user"] == user)
+            login = base64.b64encode(f"{user}:{password}".encode()).decode()
+            request = urllib.request.Request(
+                f"{member.client_url}/v2{path}", headers={"Authorization": f"Basic {login}"}
+            )
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as got:
+                return json.load(got)
+
+        member.wait_ready()
+        for key in listed["keys"]:
+            if key["key"] == "/session":  # overdue
+                continue
+            node = get("/keys" + quote(key["key"]))["node"]
+            node |= {f"{each}_index": node[f"{each}Index"] for each in ("created", "modified")}
+            if raw := key.pop("value_base64", None):
+                assert nodes[key["key"].encode()].value == base64.b64decode(raw)
+            assert {field: node.get(field) for field in key} == key
+            assert ("ttl" in node) == ("expiration" in key)
+        assert get("/auth/enable") == {"enabled": listed["auth_enabled"]}
+        assert [r for r in get("/auth/roles")["roles"] if r["role"] != "root"] == listed["roles"]
+        for user, shown in zip(listed["users"], get("/auth/users")["users"], strict=True):
+            assert [role["role"] for role in shown["roles"]] == user["roles"]
+            assert get("/keys/last", user["user"])
+        missed = member.call("GET", f"/v2/keys/last?wait=true&waitIndex={listed['etcd_index']}")
+        assert missed.body["errorCode"] == 401
+
+
+def test_all_members_are_restored_alike(run, samples, tmp_path):
+    clusters, digests = set(), set()
+    for name, url in URLS.items():
+        words = "--name", name, "--initial-cluster", THREE, "--initial-advertise-peer-urls", url
+        done = run("restore", samples / "3.4-snapshot", "--data-dir", tmp_path / name, *words)
+        assert "has v3 keys, which are left behind" in done.err
+        clusters.add(re.search(r"new cluster (\w+)", done.out)[1])
+        digests.add(store_of(tmp_path / name).digest())
+    assert len(clusters) == len(digests) == 1
+
+
+@pytest.mark.parametrize("damage", [lambda data: flipped(data, 5000), lambda data: b""])
+def test_the_log_replaces_a_corrupt_snapshot(run, samples, tmp_path, damage):
+    copy = shutil.copytree(samples / "2.3-snapshot", tmp_path / "etcd")
+    intact = run("verify", copy)
+    assert intact.code == 0
+    assert re.search(r"last entry +term \d+, index 719\n", intact.out)
+    (snapshot,) = copy.rglob("*.snap")
+    snapshot.write_bytes(damage(snapshot.read_bytes()))
+    shown = run("verify", copy)
+    assert shown.code == 1
+    assert f"corrupt: {snapshot}: " in shown.err
+    assert re.search("etcd index.*", shown.out)[0] in intact.out
+    assert str(snapshot) in run("restore", copy, "--data-dir", tmp_path / "new").err
+    assert values_of(tmp_path / "new")[b"/last"] == b"the last write"
+
+
+# --- directories that are built here --------------------------------------------------------
+
+
+def write(path, value=b"", method=b"PUT", **fields):
+    # proto3 omits a 0, which prevExist must have
+    absent = b"\x40\x00" if fields.get("prev_exist") == 0 else b""
+    request = encode(_V2Request(1, method, path, value, **fields))
+    return request.replace(b"\x40" + b"\xff" * 9 + b"\x01", b"") + absent
+
+
+def entry(index, data=b"", term=1, kind=0):
+    return 2, encode(files.Entry(kind, term, index, data))
+
+
+def commit(index):
+    return 3, encode(files._State(index))
+
+
+def log_of(*requests):
+    entries = [
+        entry(at, encode(each), kind=1) if isinstance(each, tuple) else entry(at, each)
+        for at, each in enumerate(requests, 1)
+    ]
+    return [*entries, commit(1), commit(len(entries))]
+
+
+def change(kind, member, url="", **more):
+    return _MemberChange(
+        1, kind, member, json.dumps({"peerURLs": [url or member], **more}).encode()
+    )
+
+
+def build(directory, *segments, layout="member/wal"):
+    """Write one log file for each list of (type, data), and return their paths."""
+    (directory / layout).mkdir(parents=True)
+    checksum, paths = 0, []
+    for number, records in enumerate(segments):
+        content = b""
+        for kind, data in [(4, b""), (1, encode(files.Identity(7, 8))), *records]:
+            checksum = google_crc32c.extend(checksum, data)
+            record = encode(files._Record(kind, checksum, data))
+            padding = -len(record) % 8
+            word = len(record) | (0x80 | padding) << 56 if padding else len(record)
+            content += word.to_bytes(8, "little") + record + bytes(padding)
+        paths.append(directory / layout / f"{number:016x}-{number * 10:016x}.wal")
+        paths[-1].write_bytes(content)
+    return paths
+
+
+def save_snapshot(directory, index, term, path, expires="0001-01-01T00:00:00Z"):
+    """Write a snapshot with one key and the etcd index 50, and return its record for the log."""
+    fields = '{"Path":"%s","CreatedIndex":2,"ModifiedIndex":3,"ExpireTime":"%s","Value":"%s"'
+    names = path.split("/")
+    text = ""
+    for depth, name in enumerate(names[1:], 1):
+        parent = "/".join(names[:depth]) or "/"
+        text += fields % (parent, "0001-01-01T00:00:00Z", "") + f',"Children":{{"{name}":'
+    text += fields % (path, expires, "old") + ',"Children":null}' + "}}" * (len(names) - 1)
+    document = f'{{"Root":{text},"CurrentIndex":50}}'.encode()
+    data = encode(files._Snapshot(document, files._SnapshotMeta(index, term)))
+    (directory / "member/snap").mkdir(parents=True, exist_ok=True)
+    file = directory / f"member/snap/{term:016x}-{index:016x}.snap"
+    file.write_bytes(encode(files._SnapshotFile(google_crc32c.value(data), data)))
+    return 5, encode(files.Mark(index, term))
+
+
+@pytest.fixture
+def restore(run, tmp_path):
+    """Restores `tmp_path/etcd` as `tmp_path/new`; the result has the `values`."""
+
+    def restorer(*words):
+        done = run("restore", tmp_path / "etcd", "--data-dir", tmp_path / "new", *words)
+        assert (tmp_path / "new").exists() == (done.code == 0)
+        done.values = done.code or values_of(tmp_path / "new")
+        return done
+
+    return restorer
+
+
+POST, DEEP = write(b"/1/q", b"v", b"POST"), b"/1" + b"/d" * 200
+SET, SOON = write(b"/1/a", b"1"), write(b"/1/a", b"1", expiration_ns=YEAR_2001 + 5)
+
+
+def sync(time_ns):
+    return write(b"", method=b"SYNC", time_ns=YEAR_2001 + time_ns)
+
+
+def version(text):
+    return write(b"/0/version", text)
+
+
+@pytest.mark.parametrize(
+    ("requests", "index", "key"),
+    [
+        ([POST], 1, b"/q/1"),
+        ([version(b"2.1.0"), POST], 2, b"/q/2"),
+        ([version(b"2.1.0"), POST, version(b"2.2.0")], 3, b"/q/%020d" % 2),
+        ([b"", write(b"/1/a", method=b"QGET"), encode(_V3Request(v2=SET))], 1, b"/a"),
+        ([write(b"/1//x/../\xff/", b"1")], 1, b"/\xff"),
+        ([SET, write(b"/1", method=b"DELETE", recursive=True), write(b"/0")], 1, b"/a"),
+        ([write(b"/1/a", prev_exist=0, prev_index=9), write(b"/1/b", prev_exist=1)], 1, b"/a"),
+        ([write(DEEP), write(b"/1/d", method=b"DELETE", recursive=True), POST], 3, b"/q/3"),
+        ([sync(9), SOON, sync(4), write(b"/1/a", prev_value=b"1")], 2, b"/a"),
+        ([SOON, sync(5), POST], 3, b"/q/3"),
+        (
+            [change(0, 1), change(0, 1, "u"), change(0, 2, 1), change(2, 1), change(2, 3), SET],
+            3,
+            b"/a",
+        ),
+        (
+            [
+                change(0, 1),
+                change(1, 1),
+                change(1, 2),
+                change(0, 1),
+                write(b"/0/members/1/attributes"),
+                SET,
+            ],
+            4,
+            b"/a",
+        ),
+        (
+            [
+                *(change(3, n, isLearner=True) for n in (1, 2)),
+                *[change(0, 1, isPromote=True)] * 2,
+                SET,
+            ],
+            3,
+            b"/a",
+        ),
+    ],
+    ids=itertools.count(),
+)
+def test_entries_are_applied_as_in_etcd(restore, tmp_path, requests, index, key):
+    build(tmp_path / "etcd", log_of(*requests))
+    assert list(restore().values) == [key]
+    assert store_of(tmp_path / "new").index == index
+
+
+@pytest.mark.parametrize(
+    ("words", "verb", "keys"),
+    [((), "applied", [b"/a", b"/c\n"]), (("--committed-only",), "omitted", [b"/a"])],
+)
+def test_replaced_and_uncommitted_entries(restore, tmp_path, words, verb, keys):
+    first = [entry(1, SET), commit(1), entry(2, write(b"/1/x")), entry(3, write(b"/1/y"))]
+    build(tmp_path / "etcd", first, [commit(1), entry(2, write(b"/1/c\n"), term=2)])
+    done = restore(*words)
+    assert list(done.values) == keys
+    assert re.search(rf"commit index 1 .* \(1\) are {verb}.*\n  entry 2: PUT /c\\n\n", done.err)
+
+
+def test_only_an_adopted_snapshot_counts(restore, tmp_path):
+    etcd = tmp_path / "etcd"
+    received = save_snapshot(etcd, 12, 2, "/1/b", "2100-01-01T05:30:00.00000001+05:30")
+    save_snapshot(etcd, 13, 2, "/1/unmarked")
+    uncommitted = save_snapshot(etcd, 14, 2, "/1/uncommitted")
+    later = [entry(13, SET, term=1), received, commit(12), uncommitted]
+    unneeded, _ = build(etcd, log_of(SET), later)
+    unneeded.write_bytes(b"")
+    assert restore().values == {b"/b": b"old"}
+    assert nodes_of(tmp_path / "new")[b"/b"].expiration_ns == YEAR_2100 + 10
+
+
+def test_a_backup_with_a_deep_tree(restore, tmp_path):
+    mark = save_snapshot(tmp_path / "etcd", 5, 1, "/1" + "/d" * 1200)
+    deepest = b"/e" * 128
+    build(tmp_path / "etcd", [entry(6, write(b"/1" + deepest)), commit(6), mark])
+    done = restore()
+    assert list(done.values) == [deepest]
+    assert f"left behind everything below {'/d' * 128}: " in done.err
+    assert "made by etcdctl backup" in done.err
+
+
+BIG = write(b"/1/big", b"x" * 2000)
+
+
+@pytest.mark.parametrize(
+    ("file", "damage", "error"),
+    [
+        (2, lambda data: data[:-1000], None),
+        (2, lambda data: data[:44], None),
+        (2, lambda data: data[:1024] + bytes(4096), None),
+        (2, lambda data: flipped(data, 1000) + bytes(4096), r"14.wal: checksum mism.*byte 40\)"),
+        (2, lambda data: flipped(data, 43), r"14.wal: incomplete record \(at byte 40\)"),
+        (2, lambda data: flipped(data, 41) + bytes(65536), r"14.wal: .* \(at byte 40\)"),
+        (1, lambda data: data[:-1000], r"0a.wal: incomplete record \(at byte 40\)"),
+        (1, lambda data: data[:40], "14.wal: checksum mismatch with the end of the previous"),
+        (1, None, r"log file 0000000000000001-\*.wal is missing"),
+        (0, None, "no intact snapshot reaches"),
+    ],
+)
+def test_a_torn_end_is_dropped_and_corruption_rejected(restore, tmp_path, file, damage, error):
+    last = [entry(3, write(b"/1/last", b"x" * 2000))]
+    path = build(tmp_path / "etcd", log_of(SET), [entry(2, BIG), commit(2)], last)[file]
+    path.write_bytes(damage(path.read_bytes())) if damage else path.unlink()
+    done = restore()
+    assert re.search(error or "$", done.err)
+    assert done.code == 1 if error else list(done.values) == [b"/a", b"/big"]
+
+
+def test_a_zeroed_sector_among_synced_records_is_rejected(run, samples, tmp_path):
+    (path,) = shutil.copytree(samples / "3.4-log-only", tmp_path / "etcd").rglob("*.wal")
+    content = path.read_bytes()
+    path.write_bytes(content[:20480] + bytes(512) + content[20992:])
+    offset = re.search(rf"{path}: .* \(at byte (\d+)\)", run("verify", tmp_path / "etcd").err)[1]
+    path.write_bytes(content[: int(offset)])  # as the manual says
+    assert run("verify", tmp_path / "etcd").code == 0
+
+
+@pytest.mark.parametrize(
+    ("records", "error"),
+    [
+        ([entry(1), entry(3), commit(1)], "log entry 2 is missing"),
+        ([entry(1), commit(2)], "log entry 2 is missing"),
+        ([entry(1), (9, b"x")], "unknown record type 9"),
+        (log_of(b"\xff"), "not the data of etcd"),
+    ],
+)
+def test_an_invalid_log_is_rejected(restore, tmp_path, records, error):
+    build(tmp_path / "etcd", records)
+    assert error in restore().err
+
+
+@pytest.mark.parametrize("ttl", ["left", "restart", "drop"])
+def test_overdue_keys(restore, tmp_path, ttl):
+    hour_ns = 3600 * 10**9
+    directory = write(b"/1/d", directory=True, expiration_ns=YEAR_2001 + hour_ns)
+    build(tmp_path / "etcd", log_of(directory, write(b"/1/d/a"), sync(0)))
+    before_ns = time.time_ns()
+    assert ("overdue TTL (2)" in restore("--ttl", ttl).err) == (ttl == "left")
+    expected = {
+        "left": [YEAR_2001 + hour_ns],
+        "restart": range(before_ns + hour_ns, time.time_ns() + hour_ns),
+        "drop": [0],
+    }
+    assert nodes_of(tmp_path / "new")[b"/d"].expiration_ns in expected[ttl]
+
+
+def test_other_layouts_and_mistakes(run, restore, tmp_path):
+    etcd, wal, new = tmp_path / "etcd", tmp_path / "old/wal", tmp_path / "new"
+    (etcd / "member/snap").mkdir(parents=True)
+    (etcd / "member/snap/db").write_bytes(b"not bbolt")
+    build(wal.parent, log_of(SET), layout="wal")
+    assert "etcd data directory" in run("verify", wal.parent).out  # as in etcd 2.0.0
+    assert run("verify", etcd, "--wal-dir", wal).code == 0
+    assert "--source-wal-dir" in restore().err
+    assert "cannot write to the source" in restore("--wal-dir", etcd / "wal").err
+    words = "--name", "a", "--initial-cluster", THREE, "--initial-advertise-peer-urls", URLS["a"]
+    assert "restore a single member" in restore("--ttl", "restart", *words).err
+    assert "cannot tell whether" in restore("--source-wal-dir", wal).err
+    assert "kvraft backup --data-dir" in run("restore", new, "--data-dir", tmp_path / "x").err
+    assert run("restore", "file", "--data-dir", tmp_path / "x", "--committed-only").code == 2
+
+
+# --- Debian's etcd --------------------------------------------------------------------------
+
+
+@pytest.mark.realetcd
+def test_no_acknowledged_write_is_lost_when_etcd_is_killed_under_load(run, tmp_path_factory):
+    acknowledged = {}
+
+    def load(url):
+        with contextlib.suppress(OSError):
+            for number in itertools.count():
+                response = call(url, "POST", "/v2/keys/queue", {"value": f"{url} {number}"})
+                if response.status == 201:
+                    acknowledged[response.body["node"]["key"]] = response.body["node"]
+
+    def last_entry(member):
+        shown = run("verify", member.data_dir)
+        assert shown.code == 0, shown.err
+        return [*map(int, re.search(r"last entry +term (\d+), index (\d+)", shown.out).groups())]
+
+    with (
+        ThreadPoolExecutor(9) as pool,
+        Cluster((*ETCD, "--snapshot-count", "100"), 3, tmp_path_factory.mktemp("etcd")) as old,
+    ):
+        loads = pool.map(load, [member.client_url for member in old.start().members] * 3)
+        wait_until("etcd has taken writes", lambda: len(acknowledged) > 400, 90)
+        assert "etcd is still running" in run("verify", old.members[0].data_dir).out
+        for member in old.members:
+            member.process.kill()
+        list(loads)
+    with Cluster(KVRAFT, 3, tmp_path_factory.mktemp("kvraft")) as new:
+        restore_cluster(run, max(old.members, key=last_entry).data_dir, new)
+        for member in new.start().members:
+            nodes = member.call("GET", "/v2/keys/queue?quorum=true").body["node"]["nodes"]
+            assert acknowledged == {n["key"]: n for n in nodes if n["key"] in acknowledged}
+        assert member.call("POST", "/v2/keys/queue").body["node"]["key"] > max(acknowledged)
+
+
+@pytest.mark.realetcd
+@pytest.mark.etcdctl
+def test_member_changes_a_backup_and_v3_keys(run, tmp_path, tmp_path_factory):
+    with (
+        Cluster((*ETCD, "--snapshot-count", "5"), 1, tmp_path) as old,
+        Cluster(KVRAFT_V3, 1, tmp_path_factory.mktemp("kvraft")) as new,
+    ):
+        (member,) = old.start().members
+        source, target = member.client_url, new.members[0].client_url
+        assert "v3 keys" not in run("verify", member.data_dir).out
+        v3.run(source, "put only-in-db 1")
+        for _ in range(12):
+            member.call("PUT", "/v2/keys" + "/d" * 200, {"value": "v"})
+        member.terminate()
+        member.command = ETCD  # no more snapshots
+        old.start()
+        _, added = v3.run(source, f"member add b --learner --peer-urls {target}")
+        assert v3.run(source, f"member remove {added.split()[1]}")[0] == 0
+        index = member.call("POST", "/v2/keys/queue").headers["x-etcd-index"]
+        member.terminate()
+
+        done = restore_cluster(run, member.data_dir, new)
+        assert f"etcd index {index}\n" in done.out
+        assert "etcdctl make-mirror" in done.err
+        assert "etcdctl backup" not in done.err
+        backup = "backup", "--data-dir", member.data_dir, "--backup-dir", tmp_path / "copy"
+        subprocess.run([shutil.which("etcdctl"), *backup], env={"ETCDCTL_API": "2"}, check=True)
+        assert "made by etcdctl backup" in run("verify", tmp_path / "copy").out
+
+        # As in the manual: start both, and mirror until they list the same keys.
+        old.start()
+        new.start()
+        with v3.start(source, f"make-mirror {target}") as mirror:
+            try:
+                listed = 0, "only-in-db\n1\n"
+                wait_until("the copy", lambda: v3.run(target, "get '' --prefix") == listed)
+            finally:
+                mirror.kill()
