@@ -24,7 +24,7 @@ import posixpath
 import stat
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Protocol
+from typing import Final, Protocol, TextIO
 
 from kvraft.errors import Corrupt, DiskFailed, DiskFull, StorageError
 
@@ -262,6 +262,17 @@ class PosixFiles:
     def real_path(self, path: str) -> str:
         """The absolute path without symbolic links."""
         return os.path.realpath(path)
+
+
+def read_at_most(path: str, size: int) -> bytes:
+    """Read the start of a file, which may be a pipe."""
+    with open(path, "rb") as file:
+        return file.read(size)
+
+
+def open_log_file(path: str) -> TextIO:
+    """Open a file for appending, which stays correct if logrotate truncates it."""
+    return open(path, "a", encoding="utf-8", errors="backslashreplace")
 
 
 def descriptor_identity(handle: int) -> str:

@@ -34,12 +34,15 @@ class MonitoringPort:
         router: Router[Exchange] = Router()
         add_liveness_routes(router)
         for path in (b"/metrics", b"/health", b"/readyz", b"/readyz/"):
-            router.add(path, (b"GET", b"HEAD"), lambda exchange: self.serve(exchange))  # noqa: PLW0108
+            router.add(path, (b"GET", b"HEAD"), self._pass_on)
         loop = asyncio.get_running_loop()
         self._port = Port(
             loop, guards, router.serve, max_connections=MAX_CONNECTIONS, max_body_bytes=0
         )
         self._listeners: list[Listener] = []
+
+    def _pass_on(self, exchange: Exchange) -> None:
+        self.serve(exchange)
 
     async def start(self, bound: SocketsByUrl, tls: Tls) -> None:
         """Listen, if there are any URLs. Raises OSError; `stop` must be called even then."""

@@ -73,9 +73,9 @@ async def test_a_member_is_alive_but_not_ready_while_it_starts(tmp_path, ports, 
     client, peer, url, _ = (f"http://127.0.0.1:{port}" for port in ports)
     statuses, open_member = [], lifecycle.open_member
 
-    async def probe_and_open(*arguments):
+    async def probe_and_open(*arguments, **keywords):
         statuses.extend([await status(f"{url}/livez"), await status(f"{url}/readyz")])
-        return await open_member(*arguments)
+        return await open_member(*arguments, **keywords)
 
     monkeypatch.setattr(lifecycle, "open_member", probe_and_open)
     member = await start(member_settings(tmp_path, client, peer, f"--listen-metrics-urls={url}"))

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, TextIO
 
+from kvraft.lib.files import open_log_file
 from kvraft.lib.quoting import one_line, without_credentials
 
 MAX_MERGED_LINES: Final = 256  # different lines whose repetitions are counted in one second
@@ -110,8 +111,7 @@ class Outputs:
     def __init__(self, names: Sequence[str]) -> None:
         standard = {"stdout": sys.stdout, "stderr": sys.stderr}
         self._streams = [
-            standard[name] if name in standard else open(name, "a", errors="backslashreplace")  # noqa: SIM115
-            for name in names
+            standard[name] if name in standard else open_log_file(name) for name in names
         ]
 
     def write(self, text: str) -> None:

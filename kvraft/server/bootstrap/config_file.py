@@ -11,6 +11,7 @@ from typing import Final
 
 import yaml  # type: ignore[import-untyped]
 
+from kvraft.lib.files import read_at_most
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Node, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
@@ -42,8 +43,7 @@ _SECTIONS: Final = {
 def load(path: str, flags: FlagSet) -> None:
     """Set the flags that the file names. Raises StartRefused."""
     try:
-        with open(path, "rb") as file:
-            data = file.read(MAX_BYTES + 1)
+        data = read_at_most(path, MAX_BYTES + 1)
         if len(data) > MAX_BYTES:
             raise DocumentError(f"the file is larger than {MAX_BYTES} bytes", 1)
         root, next_line = reader.read(reader.decode(data), yaml, MAX_VALUES)
