@@ -11,8 +11,8 @@ WATCH_QUEUE: Final = 100  # undelivered events per watcher; as etcd 2.3
 GET_INLINE_NODES: Final = 2000  # a larger response is streamed in slices: 3 ms of loop time
 
 # --- the memory of objects without their names and values, as the quota counts it --------
-FILE_BYTES: Final = 250
-DIRECTORY_BYTES: Final = 400
+FILE_BYTES: Final = 250  # with its indices and its entry in the directory
+DIRECTORY_BYTES: Final = 400  # the same, and its own dict
 EVENT_BYTES: Final = 500  # with its cached document
 
 # --- peers -------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ against an independent model in test_model.py.
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -478,3 +479,10 @@ def test_it_is_counted_how_late_keys_expire(store: Store) -> None:
     at(store, due_ns + 300_000_000)
     assert store.expiry_delays.count == 1
     assert store.expiry_delays.total == pytest.approx(0.3)
+
+
+def test_a_failed_allocation_in_a_state_machine_is_not_an_outcome():
+    store = Store()
+    store.attach(SimpleNamespace(apply=lambda *_: bytes(1 << 60)))
+    with pytest.raises(MemoryError):
+        store.command(b"", 1)

@@ -43,7 +43,7 @@ def test_a_member_with_more_than_its_new_quota_starts_and_recovers_by_a_delete(o
 
 @pytest.mark.slow
 @needs_prlimit
-@pytest.mark.parametrize("size", [50_000, MB])
+@pytest.mark.parametrize("size", [MB // 5, MB])
 def test_with_a_quota_a_member_survives_floods_under_a_memory_limit(one, size):
     one.prefix = ("prlimit", f"--data={364 * MB}")
     start(one, "--quota-backend-bytes", str(32 * MB))  # the limit is what the manual recommends
@@ -78,7 +78,9 @@ def test_without_a_quota_a_member_warns_and_exits_at_its_memory_limit(one, limit
 
     def write():
         nonlocal written
-        put(one, str(written), "x" * (MB // 10))
+        with closing(Connection(one.client_url)) as connection:
+            form = "value=" + "x" * (MB // 10)
+            assert connection.exchange("PUT", f"/v2/keys/{written}", form, FORM)[0] == 201
         written += 1
 
     while b"\nkvraft_memory_limit_ratio 0.8" not in one.call("GET", "/metrics").body:
