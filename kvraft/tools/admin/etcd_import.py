@@ -112,7 +112,7 @@ def read(
     try:
         replay = _Replay(log)
         uncommitted = replay.run(committed_only, progress)
-    except (ValueError, LookupError, StoreError) as error:
+    except (ValueError, LookupError, TypeError, AttributeError, StoreError) as error:
         reason = f"not the data of etcd 2.0 to 3.5: {error!r}"
         raise Corrupt(str(member), 0, reason, etcd_files.ADVICE) from None
     notes = [*log.notes, *uncommitted]
