@@ -23,6 +23,7 @@ from kvraft.client.errors import (
     KeyNotFound,
     MembershipError,
     OutcomeUnknown,
+    QuotaExceeded,
     ReadFailed,
     Unauthorized,
 )
@@ -222,7 +223,8 @@ async def _add_member(
 ) -> JoinedCluster:
     """Try once to remove the member that this one replaces, and to add it. Raises KvraftError."""
     await _inspect_cluster(client, settings, context)  # a rejected process must change nothing
-    await _reserve_name(client, settings)
+    with suppress(QuotaExceeded):  # a full cluster must still heal; safety needs no unique names
+        await _reserve_name(client, settings)
     remote, replaced = await _inspect_cluster(
         client, settings, context
     )  # the last holder may have joined

@@ -129,3 +129,16 @@ def test_with_mutual_tls_auth_and_v3(new_cluster: NewCluster, tmp_path: Path) ->
     start(founder)
     wait_until_all_vote(cluster)
     assert value_of(founder, "k") == "kept"
+
+
+@pytest.mark.slow
+def test_a_member_rejoins_a_cluster_that_has_exceeded_its_quota(new_cluster: NewCluster) -> None:
+    first, _, lost = joining(cluster := new_cluster(3, "--quota-backend-bytes=20000"))
+    cluster.start()
+    for member in cluster.members:
+        while member.call("POST", "/v2/keys/full", {"value": ""}).status == 201:
+            pass
+    assert first.call("POST", "/v2/keys/full", {"value": ""}).body["errorCode"] == 111
+    lose_disk(lost)
+    start(lost)
+    wait_until_all_vote(cluster)
