@@ -7,7 +7,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 4Gi} # KEEP + 1 times the quota
+    requests: {storage: 4Gi} # KEEP + 1 times the quotas of v2 and v3
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -91,9 +91,8 @@ spec:
                 http://kvraft-2.$(DOMAIN):2379"
             - {name: ETCD_ENABLE_V3, value: "true"}
             - {name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}
-            # 256 MiB, a quarter of the memory: restoring a snapshot holds the data twice, and the
-            # log and the connections need the rest.
-            - {name: ETCD_QUOTA_BACKEND_BYTES, value: "268435456"}
+            # 128 MiB for v2, and again for v3. Allow twice their sum in memory, plus 300 MB.
+            - {name: ETCD_QUOTA_BACKEND_BYTES, value: "134217728"}
           resources:
             requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 1Gi} # no CPU limit, since throttling causes elections
