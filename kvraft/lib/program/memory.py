@@ -14,9 +14,9 @@ import resource
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from kvraft.lib.files import PosixFiles
 from kvraft.lib.program import logs
 
 ADVICE: Final = "raise the limit, or store less; --quota-backend-bytes limits a member's keys"
@@ -49,40 +49,42 @@ class Usage(NamedTuple):
         return self.used_bytes / max(1, self.limit_bytes)
 
 
-def nearest_limit(root: Path = Path("/")) -> Usage:
+def nearest_limit(root: str = "") -> Usage:
     """Return the limit with the highest ratio; that is 0 if the system reports no limit."""
     usages = (Usage("", 0, 0), *_resource_usages(root), *_cgroup_usages(root))
     return max(usages, key=lambda usage: usage.ratio)
 
 
-def _resource_usages(root: Path) -> Iterator[Usage]:
+def _resource_usages(root: str) -> Iterator[Usage]:
     for name, kind, field in _RESOURCES:
         limit = resource.getrlimit(kind)[0]
-        if limit != resource.RLIM_INFINITY and (pages := _read(root / "proc/self/statm").split()):
+        if limit != resource.RLIM_INFINITY and (pages := _read(f"{root}/proc/self/statm").split()):
             yield Usage(name, int(pages[field]) * resource.getpagesize(), limit)
 
 
-def _cgroup_usages(root: Path) -> Iterator[Usage]:
+def _cgroup_usages(root: str) -> Iterator[Usage]:
     """Yield the limits of this process's cgroup and of its ancestors.
 
     A container may be told the host's path, while its own cgroup is at the mount point.
     """
-    for line in _read(root / "proc/self/cgroup").split("\n"):
+    for line in _read(f"{root}/proc/self/cgroup").split("\n"):
         controllers, _, path = line.partition(":")[2].partition(":/")
         if not line or controllers not in _CGROUPS:
             continue
         mount, limit_file, fields = _CGROUPS[controllers]
-        for group in (Path(path), *Path(path).parents):
-            limit = _read(root / mount / group / limit_file).strip()
+        group = root
+        for name in (mount, *filter(None, path.split("/"))):
+            group += f"/{name}"
+            limit = _read(f"{group}/{limit_file}").strip()
             if limit.isdecimal() and int(limit) < _UNLIMITED_BYTES:
-                rows = map(str.split, _read(root / mount / group / "memory.stat").splitlines())
+                rows = map(str.split, _read(f"{group}/memory.stat").splitlines())
                 used = sum(int(row[1]) for row in rows if row and row[0] in fields)
                 yield Usage("cgroup memory limit", used, int(limit))
 
 
-def _read(path: Path) -> str:
+def _read(path: str) -> str:
     with suppress(OSError):
-        return os.fsdecode(path.read_bytes())
+        return PosixFiles().read(path).decode(errors="surrogateescape")
     return ""
 
 
@@ -109,7 +111,7 @@ def report_exhaustion(error: BaseException) -> None:
 def exit_if_exhausted(error: BaseException | None) -> None:
     if is_exhaustion(error):
         try:
-            _log.critical("out of memory (%r), exiting: %s", error, ADVICE)
+            _log.critical("out of memory, exiting: %s", ADVICE)
         finally:
             os._exit(1)
 

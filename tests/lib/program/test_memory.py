@@ -40,7 +40,7 @@ def test_cgroup_limits_are_compared_with_memory_that_cannot_be_freed(
     for name, text in {**paths, "proc/self/cgroup": groups}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text + "\n")
-    assert memory.nearest_limit(tmp_path).ratio == ratio
+    assert memory.nearest_limit(str(tmp_path)).ratio == ratio
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_resource_limits(tmp_path, monkeypatch, kind, ratio):
     (tmp_path / "proc/self/statm").write_text("90 1 1 1 0 50 0\n")
     limits = {kind: 100 * resource.getpagesize()}
     monkeypatch.setattr(resource, "getrlimit", lambda k: (limits.get(k, resource.RLIM_INFINITY), 0))
-    assert memory.nearest_limit(tmp_path).ratio == ratio
+    assert memory.nearest_limit(str(tmp_path)).ratio == ratio
 
 
 @pytest.mark.parametrize(
