@@ -186,7 +186,7 @@ $(VENV)-%/.ready: $(PINNED)
 # The same tests with the lowest versions that setup.cfg allows.
 lowest:
 	@$(PYTHON) -m venv --clear $(VENV)-lowest
-	@sed -nE 's/^    ([a-z_]+) >= ([0-9.]+).*/\1==\2/p' setup.cfg > $(VENV)-lowest/lowest.txt
+	@sed -nE 's/^    ([a-zA-Z0-9_-]+) >= ([0-9.]+).*/\1==\2/p' setup.cfg > $(VENV)-lowest/lowest.txt
 	@$(VENV)-lowest/bin/python -m pip install --quiet --disable-pip-version-check \
 	    -c $(VENV)-lowest/lowest.txt $(EDITABLE) '.[dev]'
 	@$(VENV)-lowest/bin/pytest -q -n $(JOBS) --dist worksteal $(BY_PYTHON) tests/server/discovery \

@@ -20,11 +20,13 @@ OURS = ("kvraft", "kvraft_cli", "jepsen_like", "benchmarks", "tests")
 
 # Among these, only `lib/files.py` touches the disk, so that tests can substitute a lossy one.
 WITHOUT_DISK = ("kvraft.core", "kvraft.server", "kvraft.lib.program", "kvraft.tools.admin")
-# No member uses these: they read /proc, or belong to the discovery service.
+# None of these touches a member's data: they read /proc or etcd's files, or serve discovery.
 EXEMPT = (
+    "kvraft.lib.program.memory",
     "kvraft.lib.program.process_tree",
     "kvraft.lib.program.supervisor",
     "kvraft.server.discovery",
+    "kvraft.tools.admin.etcd_files",
 )
 DISK_CALL = re.compile(r"open|(os|fcntl|io|mmap|pathlib|shutil|tempfile)(\.\w+)*")
 HARMLESS = re.compile(
@@ -107,7 +109,7 @@ def test_old_paths_are_only_for_users(imported):
 def requirements():
     config = configparser.ConfigParser()
     config.read(ROOT / "setup.cfg")
-    return dict(re.findall(r"^(\w+) >= ([\d.]+)", config["options"]["install_requires"], re.M))
+    return dict(re.findall(r"^([\w-]+) >= ([\d.]+)", config["options"]["install_requires"], re.M))
 
 
 def test_what_is_imported_is_required(imported):

@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import Node, Scalar
 from kvraft.lib.go.goyaml.scalars import Value
-from kvraft.lib.program.optional_deps import import_optional
 
 MAX_VALUES: Final = 100_000  # values and keys in a document; usual ones have a hundred
 
@@ -80,7 +79,8 @@ EMPTY: Final = Item("", 0, MAP)
 
 def parse(text: str) -> Item:
     """Read a document; an empty one is an empty mapping. Raises DocumentError."""
-    yaml = import_optional("yaml", "a cloud-config")
+    import yaml  # slow to import, and not needed for a script
+
     root, second_document_line = reader.read(text, yaml, MAX_VALUES)
     found = _to_item(root, "", root.line)
     return (EMPTY if found.kind == NULL else found)._replace(

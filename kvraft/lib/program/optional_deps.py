@@ -9,7 +9,7 @@ from typing import Final
 
 from kvraft.errors import CallerError
 
-_DISTRIBUTIONS: Final = {"yaml": "pyyaml", "dbus_fast": "dbus-fast"}  # where the names differ
+_DISTRIBUTIONS: Final = {"dbus_fast": "dbus-fast"}  # where the names differ
 
 
 class NotInstalled(CallerError):

@@ -17,7 +17,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 from urllib.parse import urlsplit
 
@@ -508,7 +507,8 @@ def _format_member_ids(info: BackupInfo) -> str:
 def _check_source_flags(
     parser: argparse.ArgumentParser, flags: argparse.Namespace, members: int
 ) -> None:
-    if not os.path.isdir(flags.source):
+    files = PosixFiles()
+    if not files.is_dir(flags.source):
         if flags.source_wal_dir or flags.committed_only or flags.ttl != "left":
             parser.error(
                 "--source-wal-dir, --committed-only and --ttl require a data directory of etcd,"
@@ -517,7 +517,7 @@ def _check_source_flags(
         return
     for target in filter(None, (flags.data_dir, flags.wal_dir)):
         for source in filter(None, (flags.source, flags.source_wal_dir)):
-            if Path(os.path.realpath(target)).is_relative_to(os.path.realpath(source)):
+            if f"{files.real_path(target)}/".startswith(f"{files.real_path(source).rstrip('/')}/"):
                 parser.error(f"cannot write to the source {source}: choose a directory outside it")
     if flags.ttl == "restart" and members > 1:
         parser.error(

@@ -106,8 +106,9 @@ def member_directory(data_dir: str) -> Path:
     return member if (member := Path(data_dir, "member")).is_dir() else Path(data_dir)
 
 
-def read_log(member: Path, wal_dir: Path, progress: Progress) -> Log:
+def read_log(member: Path, separate_wal_dir: str | None, progress: Progress) -> Log:
     """Read the newest usable snapshot and the log after it. Raises Corrupt or ForeignData."""
+    wal_dir = Path(separate_wal_dir or member / "wal")
     segments = _numbered_files(wal_dir, "wal")
     if not segments:
         raise ForeignData(

@@ -17,7 +17,6 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
-from pathlib import Path
 from typing import Annotated, Any, Final, NamedTuple
 
 from kvraft.core.auth import model
@@ -103,7 +102,7 @@ def read(
     """Read a data directory; `ttl` is as in `import-json`. Raises Corrupt or ForeignData."""
     try:
         member = etcd_files.member_directory(data_dir)
-        log = etcd_files.read_log(member, Path(wal_dir or member / "wal"), progress)
+        log = etcd_files.read_log(member, wal_dir, progress)
         modified_ns = log.last_file.stat().st_mtime_ns
     except OSError as error:
         advice = "run this command as a user that can read etcd's files"

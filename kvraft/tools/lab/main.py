@@ -124,8 +124,7 @@ def main(argv: Sequence[str]) -> NoReturn:
 
 def up(args: argparse.Namespace) -> None:
     """Start a lab. Raises CallerError, after removing everything."""
-    for library in ("yaml", "pyroute2"):  # else each host would fail by itself
-        import_optional(library, "a lab")
+    import_optional("pyroute2", "a lab")  # else each host would fail by itself
     documents = [_read_cloud_config(path) for path in (args.document, args.for_workers)]
     namespaces = isolation.supervisor_command()
     network = isolation.Namespaces.network if namespaces else isolation.free_network()

@@ -129,7 +129,7 @@ def test_too_few_descriptors(monkeypatch, limit):
     )
 
 
-@pytest.mark.parametrize("module", ["yaml", "jinja2.sandbox", "pyroute2", "dbus_fast"])
+@pytest.mark.parametrize("module", ["jinja2.sandbox", "pyroute2", "dbus_fast"])
 def test_the_advice_installs_the_library_for_this_interpreter(monkeypatch, module):
     monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(

@@ -28,7 +28,6 @@ from kvraft.lib.files import PosixFiles
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
-from kvraft.lib.program.optional_deps import import_optional
 
 FILE_POLL_S: Final = 1.0  # to notice changed files; mounts of containers send no events
 MAX_FILE_VALUES: Final = 2_000_000  # nodes of a YAML file: a million pairs, aliases included
@@ -52,7 +51,8 @@ def flatten(node: reader.Node, path: str = "/") -> Iterator[tuple[str, str]]:
 
 def parse(path: str, data: bytes) -> dict[str, str]:
     """Parse one file into keys and values. Raises BackendError, which names the line."""
-    yaml = import_optional("yaml", "-backend file")
+    import yaml  # only this backend needs it
+
     try:
         root = reader.read(reader.decode(data), yaml, MAX_FILE_VALUES).root
     except DocumentError as error:
