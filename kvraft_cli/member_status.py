@@ -14,6 +14,7 @@ from typing import Any, Final
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvraft.lib.quoting import one_line
+from kvraft_cli.extra_command import plural
 
 # The store's counters that writes increment.
 WRITE_COUNTERS: Final = (
@@ -250,13 +251,13 @@ def format_summary(rows: Sequence[MemberRow]) -> str:
     leaders = [row.name for row in rows if row.state.startswith("leader")]
     reachable = sum(row.state != "unreachable" for row in rows)
     terms = sorted({row.term for row in rows if row.term is not None})
-    text = f"{len(rows)} members, {reachable} reachable"
+    text = f"{plural(len(rows), 'member')}, {reachable} reachable"
     text += f", leader {leaders[0]}" if len(leaders) == 1 else ""
     text += ", NO LEADER" if not leaders else ""
     text += f", {len(leaders)} LEADERS: {', '.join(leaders)}" if len(leaders) > 1 else ""
     text += f", term {terms[-1]}" if terms else ""
     observers = sum(len(row.observers) + row.more_observers for row in rows)
-    text += f", {observers} observers" if observers else ""
+    text += f", {plural(observers, 'observer')}" if observers else ""
     text += ", ALARM NOSPACE" if any(row.v3 and row.v3.alarm for row in rows) else ""
     return text
 

@@ -391,6 +391,12 @@ class Member:
             return V2_NO_SPACE
         return ""
 
+    @property
+    def is_learner(self) -> bool:
+        """True while this member has no vote yet."""
+        status = status_of(self._replica)
+        return status.member_id in status.learners
+
     def self_stats(self) -> dict[str, object]:
         """Return the document of `/v2/stats/self`."""
         status = status_of(self._replica)

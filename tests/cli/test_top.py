@@ -62,7 +62,7 @@ def test_a_member_of_kvraft_tells_everything():
     assert (row.state, row.term, row.commit, row.applied, row.lag) == ("leader", 7, 120, 118, 2)
     assert (row.writes_per_s, row.watchers, row.memory_bytes) == (10.0, 3, 42_000_000)
     assert row.leader == "ab"
-    assert format_summary([row]) == "1 members, 1 reachable, leader a, term 7"
+    assert format_summary([row]) == "1 member, 1 reachable, leader a, term 7"
 
 
 def test_an_etcd_tells_less_and_a_dead_member_nothing():
@@ -206,7 +206,7 @@ def test_one_table_is_printed_without_a_terminal(start_member):
     ran = member.ctl("top", "--interval", "0.1")
     assert (ran.code, ran.err) == (0, "")
     lines = ran.out.splitlines()
-    assert lines[0].startswith("1 members, 1 reachable, leader n0, term ")
+    assert lines[0].startswith("1 member, 1 reachable, leader n0, term ")
     assert lines[2].split()[:2] == ["n0", "leader"]
     document = json.loads(member.ctl("top", "--json", "--interval", "0.1").out)
     (row,) = document["members"]
@@ -242,7 +242,7 @@ class Watched(Stream):
     pictures = 0
 
     def write(self, text):
-        if "1 members" in text:
+        if "1 member" in text:
             self.pictures += 1
             if self.pictures == 2:
                 os.kill(os.getpid(), signal.SIGINT)

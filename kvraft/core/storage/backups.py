@@ -36,6 +36,7 @@ FORMAT: Final = 1
 SUFFIX: Final = ".backup"
 _ADVICE: Final = "download the backup again, or use an older one"
 _TAG_BYTES: Final = len(MAGIC) + 1
+_BOLT_MAGIC: Final = b"\xed\xda\x0c\xed"  # at byte 16 of etcd's database
 
 
 class BackupFrameKind(IntEnum):
@@ -148,17 +149,23 @@ class _SnapshotState(snapshots.SnapshotReader):
 def open_state(files: FileReader, path: str) -> SavedState:
     """Open a backup or a snapshot file. Raises Corrupt, or ForeignData for anything else."""
     try:
-        tag = snapshots.read_prefix(files, path, _TAG_BYTES)
+        prefix = snapshots.read_prefix(files, path, 20)
     except OSError as error:
         raise unreadable_error(
             path, error, "specify the path of a backup file (not a pipe)"
         ) from error
+    tag = prefix[:_TAG_BYTES]
     if len(tag) == _TAG_BYTES and tag.startswith(MAGIC):
         if tag[-1] == snapshots.SnapshotFrameKind.HEADER:
             return _SnapshotState(files, path)
         return BackupReader(files, path)
     if not tag:
         raise Corrupt(path, 0, "the file is empty", _ADVICE)
+    if prefix[16:] == _BOLT_MAGIC:
+        raise ForeignData(
+            f"{path} is a database or snapshot of etcd 3, which holds only v3 keys; start etcd from"
+            " it, and copy them with etcdctl make-mirror (see docs/operations/moving-from-etcd.md)"
+        )
     raise ForeignData(f"{path} is not a kvraft backup or snapshot")
 
 

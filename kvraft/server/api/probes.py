@@ -39,6 +39,7 @@ def add_probe_routes(router: Router[Any], service: Service) -> None:
         **_LIVENESS,
         _NEEDS_QUORUM: str,
         "writable": partial(_rejection_reason, service, ignore_quota=True),
+        "non_learner": lambda: "this member is a learner" if service.is_learner else "",
     }
     _add_checks(router, b"/readyz", checks, service)
 

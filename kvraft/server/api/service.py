@@ -135,6 +135,10 @@ class Service(Protocol):
         It contains "NOSPACE" only if the quota is the sole cause, which `/readyz` ignores.
         """
 
+    @property
+    def is_learner(self) -> bool:
+        """True while this member has no vote yet."""
+
     def self_stats(self) -> dict[str, object]:
         """The document of `/v2/stats/self`."""
 

@@ -1,4 +1,4 @@
-"""Reads `--config-file`: etcd's YAML, whose keys are the names of flags, apart from two sections.
+"""Reads `--config-file`: etcd's YAML, whose keys are the names of flags, apart from its sections.
 
 etcd ignores unknown keys. Here they are errors, since a misspelled one could leave a port open.
 """
@@ -18,6 +18,7 @@ from kvraft.lib.go.goyaml.scalars import format_scalar
 from kvraft.lib.program.flags import FlagSet, FlagValueError
 from kvraft.lib.program.process import start_refused
 from kvraft.lib.quoting import quote
+from kvraft.server.bootstrap.etcd3_flags import IGNORED
 
 MAX_BYTES: Final = 1 << 20  # etcd's sample has 4 KB
 MAX_VALUES: Final = 10_000  # bounds the expansion of aliases; there are some 200 keys
@@ -37,7 +38,8 @@ _SECTIONS: Final = {
         "skip-client-san-verification": "peer-skip-client-san-verification",
     }
     for side, prefix in (("client", ""), ("peer", "peer-"))
-}
+} | {"socket-options": {key: f"socket-{key}" for key in ("reuse-address", "reuse-port")}}
+_RENAMED: Final = {"experimental-snapshot-catch-up-entries": "snapshot-catchup-entries"}
 
 
 def load(path: str, flags: FlagSet) -> None:
@@ -50,7 +52,10 @@ def load(path: str, flags: FlagSet) -> None:
         if next_line:
             raise DocumentError("found a second document; remove this ---", next_line)
         keys = {name: name for name in (*flags.names(), *_SECTIONS) if name not in _NOT_KEYS}
-        for name, node in _settings(root, keys):
+        seen: dict[str, Scalar] = {}
+        for name, key, node in _settings(root, keys | _RENAMED):
+            if name not in IGNORED:  # both TLS sections have one of those
+                _reject_repeat(seen, name, key)
             _set(flags, name, node)
     except OSError as error:
         raise start_refused(f"cannot read --config-file {path}: {error.strerror}") from None
@@ -58,13 +63,17 @@ def load(path: str, flags: FlagSet) -> None:
         raise start_refused(f"{path}: {error}") from None
 
 
-def _settings(node: Node, keys: Mapping[str, str]) -> Iterator[tuple[str, Node]]:
-    """Yield the flag and the value of each key in a map and its sections."""
+def _settings(node: Node, keys: Mapping[str, str]) -> Iterator[tuple[str, Scalar, Node]]:
+    """Yield the flag, the key and the value of each setting in a map and its sections."""
     if isinstance(node, Scalar) and node.value is None:
         return
     if not isinstance(node, reader.Mapping):
         raise DocumentError("expected YAML lines of the form `key: value`", node.line)
-    for key, value in node.items:
+    seen: dict[str, Scalar] = {}
+    for key, _ in node.items:
+        if key.line >= node.line:  # not merged in by `<<`, whose keys may be overridden
+            _reject_repeat(seen, key.text, key)
+    for key, value in {item[0].text: item for item in node.items}.values():
         if key.text not in keys:
             close = get_close_matches(key.text.lower(), keys, n=1)
             advice = f"did you mean {close[0]}?" if close else "remove it, or fix its indentation"
@@ -72,7 +81,14 @@ def _settings(node: Node, keys: Mapping[str, str]) -> Iterator[tuple[str, Node]]
         if key.text in _SECTIONS:
             yield from _settings(value, _SECTIONS[key.text])
         else:
-            yield keys[key.text], value
+            yield keys[key.text], key, value
+
+
+def _reject_repeat(seen: dict[str, Scalar], name: str, key: Scalar) -> None:
+    if name in seen:
+        reason = f"{name} is already set in line {seen[name].line}; keep only one of them"
+        raise DocumentError(reason, key.line)
+    seen[name] = key
 
 
 def _set(flags: FlagSet, name: str, node: Node) -> None:
@@ -83,8 +99,10 @@ def _set(flags: FlagSet, name: str, node: Node) -> None:
             raise DocumentError(f"{name} takes a value or a list of values", item.line)
         if isinstance(item.value, bool) and flags.is_boolean(name):
             texts.append(format_scalar(item.value))  # also yes and on
-        elif isinstance(item.value, int) and name.endswith(_NANOSECOND_KEYS):
-            texts.append(f"{item.value}ns")
+        elif isinstance(item.value, int | float) and name.endswith(_NANOSECOND_KEYS):
+            texts.append(f"{item.value:.0f}ns")
+        elif isinstance(item.value, float) and "e+" in item.text:  # as Helm writes large integers
+            texts.append(format_scalar(item.value))
         elif item.value is not None:
             texts.append(item.text.strip())
     if text := ",".join(texts):

@@ -7,7 +7,7 @@ without an implementation is rejected, unless its value asks for nothing.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvraft.lib.program.flags import (
@@ -101,6 +101,8 @@ _ADOPTED: Final = """
     log-outputs logger max-request-bytes max-txn-ops tls-max-version tls-min-version
     watch-progress-notify-interval
 """.split()
+# The first also applies to v2, and the second has its own hint at --enable-v3.
+_ADOPTED_WITHOUT_HINT: Final = ("quota-backend-bytes", "auto-compaction-retention")
 
 
 def compatibility_flags() -> Iterator[Flag]:
@@ -115,7 +117,14 @@ def compatibility_flags() -> Iterator[Flag]:
             yield Flag(name, read_boolean if is_boolean else read, limit, is_boolean, quiet=True)
 
 
-def check(flags: FlagSet) -> None:
+def needs_etcd3(argv: Sequence[str]) -> bool:
+    """True if neither etcd 2.3 nor kvraft 0.3 can start with this command line."""
+    names = {word.lstrip("-").partition("=")[0] for word in argv if word.startswith("-")}
+    names |= {name.removeprefix("experimental-") for name in names}.intersection(IGNORED)
+    return not names.isdisjoint((*IGNORED, *REJECTED, *RENAMED, *_ADOPTED, *_ADOPTED_WITHOUT_HINT))
+
+
+def check(flags: FlagSet, is_etcd3: bool) -> None:
     """Raise StartRefused for unsupported flags, and log what differs from etcd 3."""
     problems = [
         f"--{name} is not supported: {advice}"
@@ -127,6 +136,12 @@ def check(flags: FlagSet) -> None:
             else flags.number(name) > limit
         )
     ]
+    wants_no_gateway = flags.text("enable-grpc-gateway").lower() in ("0", "f", "false")
+    if wants_no_gateway and flags.boolean("enable-v3"):
+        problems.append(
+            "--enable-grpc-gateway=false is not supported: the JSON gateway is always served with "
+            "v3; remove the flag, and restrict access with v3 auth or client certificates"
+        )
     if problems:
         raise start_refused(". ".join(problems))
 
@@ -143,7 +158,8 @@ def check(flags: FlagSet) -> None:
             "--enable-v2=false has no effect: the v2 API is always served, with its own keys and "
             "users; to restrict it, run `kvraftctl auth enable` and revoke the guest role's access",
         )
-    if not (ignored or wants_no_v2 or flags.given.intersection(REJECTED + tuple(_ADOPTED))):
+    has_etcd3_flags = ignored or wants_no_v2 or flags.given.intersection((*REJECTED, *_ADOPTED))
+    if not (has_etcd3_flags or flags.boolean("enable-v3")):
         return
     if "enable-v3" not in flags.given:
         log(
@@ -151,7 +167,7 @@ def check(flags: FlagSet) -> None:
             "these are settings of etcd 3, but v3 clients such as Kubernetes need --enable-v3; "
             "--enable-v3=false hides this hint",
         )
-    requires_certificate = flags.boolean("client-cert-auth") or flags.text("ca-file")
+    requires_certificate = is_etcd3 or flags.boolean("client-cert-auth") or flags.text("ca-file")
     if flags.text("trusted-ca-file") and not requires_certificate:
         log(
             logging.WARNING,

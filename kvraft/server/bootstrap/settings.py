@@ -171,7 +171,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
                 flags.read_environment(environ, "ETCD")
         except FlagValueError as error:
             raise start_refused(str(error)) from None
-        return _build_settings(flags)
+        return _build_settings(flags, bool(path) or etcd3_flags.needs_etcd3(argv))
     except StartRefused as error:
         lines = (*flags.lines, *error.lines)
         return Exit(1, lines=lines, log_format=_log_format(flags))
@@ -273,8 +273,8 @@ def _read_config_file(path: str, command_line: FlagSet, environ: Mapping[str, st
     return flags
 
 
-def _build_settings(flags: FlagSet) -> ServerSettings:
-    etcd3_flags.check(flags)
+def _build_settings(flags: FlagSet, is_etcd3: bool) -> ServerSettings:
+    etcd3_flags.check(flags, is_etcd3)
     _check_bootstrap_flags(flags)
     peer_tls, client_tls = _has_tls(flags, "peer-"), _has_tls(flags, "")
     listen_peer = _urls(flags, "listen-peer-urls", "peer-bind-addr", peer_tls)
@@ -303,8 +303,8 @@ def _build_settings(flags: FlagSet) -> ServerSettings:
         initial_advertise_peer_urls=advertise_peer,
         advertise_client_urls=advertise_client,
         initial_cluster=MappingProxyType(cluster),
-        client_tls=_tls_files(flags, ""),
-        peer_tls=_tls_files(flags, "peer-"),
+        client_tls=_tls_files(flags, "", is_etcd3),
+        peer_tls=_tls_files(flags, "peer-", is_etcd3),
         proxy_failure_wait_ms=flags.number("proxy-failure-wait"),
         proxy_refresh_interval_ms=flags.number("proxy-refresh-interval"),
         proxy_dial_timeout_ms=flags.number("proxy-dial-timeout"),
@@ -382,8 +382,11 @@ def _has_tls(flags: FlagSet, prefix: str) -> bool:
     return any(flags.text(prefix + name) for name in names)
 
 
-def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
-    """Return one side's TLS files; the deprecated CA flag also requires client certificates."""
+def _tls_files(flags: FlagSet, prefix: str, is_etcd3: bool) -> TlsFiles:
+    """Return one side's TLS files.
+
+    The deprecated CA flag also requires client certificates; in etcd 3, either CA flag does.
+    """
     old, trusted = flags.text(f"{prefix}ca-file"), flags.text(f"{prefix}trusted-ca-file")
     if old and trusted and old != trusted:
         raise _flag_error(f"Set only one of flags -{prefix}trusted-ca-file and -{prefix}ca-file.")
@@ -399,11 +402,16 @@ def _tls_files(flags: FlagSet, prefix: str) -> TlsFiles:
     if suites and not any(suites):
         if highest == TLSVersion.TLSv1_2:
             raise _flag_error("--cipher-suites needs a suite of TLS 1.2 other than RC4 and 3DES.")
+        if lowest < highest and not prefix:
+            text = "--cipher-suites has no usable suite of TLS 1.2, so only TLS 1.3 is offered"
+            flags.lines.append(LogLine(logging.WARNING, "flags", text))
         lowest = highest
+    certificate = flags.text(f"{prefix}cert-file")
     return TlsFiles(
-        flags.text(f"{prefix}cert-file"),
+        certificate,
         flags.text(f"{prefix}key-file"),
-        flags.boolean(f"{prefix}client-cert-auth") or bool(old),
+        flags.boolean(f"{prefix}client-cert-auth")
+        or bool(old or (is_etcd3 and certificate and trusted)),
         trusted or old,
         ":".join(filter(None, suites)),
         lowest,

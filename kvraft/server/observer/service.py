@@ -121,6 +121,7 @@ class ObserverService:
     # --- operations that need a member ---------------------------------------------------
 
     write_rejection_reason = ""
+    is_learner = False
 
     def propose(
         self, request: Request, done: WriteDone, authorizer: Authorizer | None = None

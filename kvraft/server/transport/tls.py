@@ -330,6 +330,14 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
             )
     for context in filter(None, (server, client)):
         _restrict(context, files)
+    if dates and files.ciphers and files.min_version == ssl.TLSVersion.TLSv1_2:
+        try:
+            _decode_certificate(files, False, only_tls12=True)
+        except ssl.SSLError:
+            text = f"none of the --cipher-suites fits the key type of {files.cert_file}"
+            if files.max_version == files.min_version:
+                raise TlsError(text) from None
+            remarks.append(f"{text}, so only TLS 1.3 clients can connect")
     load_trusted_cas(client, files.trusted_ca_file)
     if server is not None and files.client_cert_auth:
         server.verify_mode = ssl.CERT_REQUIRED
@@ -367,7 +375,9 @@ def _key_file_warnings(path: str) -> list[str]:
 # --- the view of others --------------------------------------------------------------------
 
 
-def _decode_certificate(files: TlsFiles, both_roles: bool, host: str = "") -> dict[str, Any]:
+def _decode_certificate(
+    files: TlsFiles, both_roles: bool, host: str = "", only_tls12: bool = False
+) -> dict[str, Any]:
     """Decode our certificate, as seen by a client that trusts it and ignores its dates.
 
     With a host, the client also verifies that name or address. The standard library decodes
@@ -382,6 +392,8 @@ def _decode_certificate(files: TlsFiles, both_roles: bool, host: str = "") -> di
         load_certificate(context, files.cert_file, files.key_file)
         context.load_verify_locations(files.cert_file)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+        if only_tls12:
+            _restrict(context, files._replace(max_version=ssl.TLSVersion.TLSv1_2))
     if both_roles:
         server.verify_mode = ssl.CERT_REQUIRED
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()

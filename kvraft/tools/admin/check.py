@@ -139,9 +139,23 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
     elif is_new_member(settings):
         yield from _check_new_member(settings, tls)
     yield from check_disk(settings, kind, os.geteuid())
+    yield from _check_log_files(settings.log_outputs)
     yield from _check_clock(time.time())
     if kind is not ProcessKind.PROXY:
         yield from _check_descriptor_limit()
+
+
+def _check_log_files(outputs: Iterable[str]) -> Iterator[Finding]:
+    for path in outputs:
+        if os.path.exists(path):
+            is_usable = not os.path.isdir(path) and os.access(path, os.W_OK)
+        else:
+            is_usable = os.access(f"{os.path.dirname(path) or '.'}/", os.W_OK | os.X_OK)
+        if not is_usable and path not in ("stdout", "stderr"):
+            yield error(
+                f"Cannot write the log file {path}; create its directory, make it writable, or "
+                "correct --log-outputs."
+            )
 
 
 def _pluralize(number: int, word: str) -> str:

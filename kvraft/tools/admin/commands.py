@@ -99,7 +99,7 @@ The ETCDCTL_* variables apply as in kvraftctl.
 Proxy variables such as http_proxy are ignored.
 """
 _VERIFY_HELP: Final = """\
-Check the integrity of a backup, a snapshot file or a data directory, and print a summary.
+Check the integrity of a backup, a .snap file of kvraft or a data directory, and print a summary.
 Nothing is modified, so the member may be running.
 
     kvraft verify /backup/monday.backup
@@ -175,7 +175,7 @@ def restore(argv: list[str]) -> int:
     parser.add_argument(
         "source",
         metavar="FILE|ETCD-DIR",
-        help="a backup, a snapshot file, or etcd's data directory",
+        help="a backup, a .snap file of kvraft, or etcd's data directory",
     )
     parser.add_argument("--data-dir", required=True, help="data directory to create")
     parser.add_argument("--wal-dir", help="separate WAL directory to create")
@@ -326,7 +326,7 @@ def _backup_online(
         return _fail("\n".join([str(error), *hints]))
     report(f"saved {flags.out}: etcd index {info.etcd_index}, raft index {info.meta.index}")
     for omission in left_out:
-        report(f"omitted {omission}; use --user root to include them")
+        report(f"omitted {omission}")
     return 0
 
 
@@ -445,12 +445,14 @@ def _verify_etcd(path: str, wal_dir: str | None) -> int:
     for note in found.notes:
         _print(f"note: {note}")
     _print("of several members, restore the one whose last entry has the highest term, then index")
-    if not found.problems:
+    if not (found.problems or found.gap):
         _print("no corruption found")
         return 0
     for problem in found.problems:
         _print_error(f"corrupt: {problem}")
-    return _fail("a snapshot is corrupt, but kvraft restore can read all keys without it")
+    return _fail(
+        found.gap or "a snapshot is corrupt, but kvraft restore can read all keys without it"
+    )
 
 
 def _read_etcd(
@@ -550,6 +552,8 @@ def _restore(flags: argparse.Namespace, settings: server_settings.ServerSettings
         remarks += etcd.notes
     for remark in remarks:
         _print_error(f"note: {remark}")
+    if etcd is not None and etcd.gap:
+        _print_error(f"WARNING: {etcd.gap}")
     member, cluster = (format_id(number) for number in restored.identity)
     _print(f"restored {flags.data_dir}: member {member} of the new cluster {cluster}")
     _print_table(

@@ -35,8 +35,14 @@ Progress = Callable[[int, float], None]
 """Receives the bytes downloaded so far and the seconds that took."""
 
 _OMISSIONS: Final = (  # response headers, and what they say is missing
-    (b"x-kvraft-left-out", "the users' passwords and the user root"),
-    (b"x-kvraft-left-out-v3", "the v3 users"),
+    (
+        b"x-kvraft-left-out",
+        "the users' passwords and the user root; use --user root to include them",
+    ),
+    (
+        b"x-kvraft-left-out-v3",
+        "the v3 users; use --user root, who needs the same name and password in the v2 and v3 API",
+    ),
 )
 NO_QUORUM: Final = "no quorum"
 

@@ -93,6 +93,8 @@ class Log:
     identity: Identity | None = None
     has_mark: bool = False
     is_backup: bool = False
+    end_offset: int = 0  # of the last valid record in `last_file`
+    gap: str = ""  # a warning, if a snapshot is newer than the end of the log
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)  # corruption that loses nothing
 
@@ -123,16 +125,18 @@ def read_log(member: Path, separate_wal_dir: str | None, progress: Progress) -> 
                 " backup --data-dir DIR --out FILE, and restore that file"
             )
     problems: list[str] = []
-    for start, document in _snapshots(member / "snap", problems):
+    skipped: dict[Path, Mark] = {}
+    for path, start, document in _snapshots(member / "snap", problems):
         reaching = [at for at, (_, index, _) in enumerate(segments) if index <= start.raft_index]
         if not reaching:
             break
         log = Log(start, segments[-1][2], document, problems=problems)
         _read_segments(log, segments[reaching[-1] :], progress)
-        # A crash can leave a snapshot that the member never adopted.
         if not document or (log.has_mark and start.raft_index <= log.commit):
             _check_complete(log)
+            _check_skipped(log, skipped)
             return log
+        skipped[path] = start
     reason = "; ".join([*problems, "no intact snapshot reaches the start of this log file"])
     raise Corrupt(str(segments[0][2]), 0, reason, ADVICE)
 
@@ -143,7 +147,7 @@ def _numbered_files(directory: Path, suffix: str) -> list[tuple[int, int, Path]]
     return [(int(m[1], 16), int(m[2], 16), p) for p in paths if (m := pattern.fullmatch(p.name))]
 
 
-def _snapshots(directory: Path, problems: list[str]) -> Iterator[tuple[Mark, bytes]]:
+def _snapshots(directory: Path, problems: list[str]) -> Iterator[tuple[Path, Mark, bytes]]:
     """Yield the intact snapshots, newest first, and then the empty state at index 0."""
     for _, _, path in reversed(_numbered_files(directory, "snap")):
         try:
@@ -156,8 +160,8 @@ def _snapshots(directory: Path, problems: list[str]) -> Iterator[tuple[Mark, byt
         except DecodeError as error:
             problems.append(f"{path}: {error}")
         else:
-            yield Mark(*meta), document
-    yield Mark(), b""
+            yield path, Mark(*meta), document
+    yield directory, Mark(), b""
 
 
 def _read_segments(log: Log, segments: list[tuple[int, int, Path]], progress: Progress) -> None:
@@ -222,6 +226,7 @@ def _records(log: Log, path: Path, checksum: int | None) -> Iterator[tuple[int, 
             return
         yield offset, record
         offset, checksum = padded, record.checksum
+        log.end_offset = offset
 
 
 def _verified(data: bytes, checksum: int | None) -> _Record:
@@ -272,6 +277,24 @@ def _check_complete(log: Log) -> None:
     if missing <= max(1, log.commit, log.entries[-1].raft_index if log.entries else 0):
         reason = "; ".join([f"log entry {missing} is missing", *log.problems])
         raise Corrupt(str(log.last_file.parent), 0, reason, ADVICE)
+
+
+def _check_skipped(log: Log, skipped: dict[Path, Mark]) -> None:
+    """A crash can leave one snapshot that the member never adopted, but not several."""
+    end = (log.entries[-1] if log.entries else log.start).raft_index
+    if len(skipped) > 1:
+        reason = (
+            f"the log ends at entry {end} without recording the intact snapshots"
+            f" {', '.join(map(str, skipped))}; it is cut off, or belongs to another member"
+        )
+        raise Corrupt(str(log.last_file), log.end_offset, reason, ADVICE)
+    for path, mark in skipped.items():
+        if mark.raft_index > end:
+            log.gap = (
+                f"the log ends at entry {end}, but {path} reaches entry {mark.raft_index}: this"
+                " member is behind, or its log is cut off. The later changes to keys, users and"
+                " auth are missing; use the data directory of another etcd member"
+            )
 
 
 def has_v3_keys(path: Path) -> bool | None:

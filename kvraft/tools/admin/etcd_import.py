@@ -47,6 +47,10 @@ _ATTRIBUTES: Final = re.compile(rb"/0/members/([0-9a-f]+)/attributes")
 # A node without its children, which follow it. A JSON parser would recurse, and etcd does not limit
 # the depth. No string can contain either end of this pattern, since its quotes would be escaped.
 _NODE: Final = re.compile(rb'(?s)(\{\s*"Path":\s*".*?),\s*"Children":\s*(.)')
+# Most entries are a SYNC, with a dozen empty fields between its method and its time.
+_SYNC: Final = re.compile(
+    rb"(?s)\x08[\x80-\xff]*+.(\x12\x04SYNC)(?:[^\x78]\0)*+(\x78[\x80-\xff]*+.)"
+)
 _INDEX: Final = re.compile(rb'"CurrentIndex":\s*(\d+)')
 _BACKUP_WARNING: Final = (
     "this directory was made by etcdctl backup. Since etcd 3.3, such a copy can have other values"
@@ -94,6 +98,7 @@ class Imported(NamedTuple):
     rows: list[tuple[str, str]]
     notes: list[str]
     problems: list[str]  # corruption that loses nothing
+    gap: str  # why the data may be outdated, or ""
 
 
 def read(
@@ -115,7 +120,8 @@ def read(
         reason = f"not the data of etcd 2.0 to 3.5: {error!r}"
         raise Corrupt(str(member), 0, reason, etcd_files.ADVICE) from None
     notes = [*log.notes, *uncommitted]
-    if log.is_backup:
+    # `etcdctl snapshot restore` writes a log of the same form, but no v2 keys.
+    if log.is_backup and replay.children(b"/1"):
         notes.append(_BACKUP_WARNING)
     if replay.has_v3_writes or (has_v3_keys := etcd_files.has_v3_keys(database)):
         notes.append(f"this directory has v3 keys, which are left behind: {_V3_ADVICE}")
@@ -132,7 +138,7 @@ def read(
     users, roles = (len(replay.children(name)) for name in (model.USERS, model.ROLES))
     auth = "enabled" if store.is_auth_enabled() else "disabled"
     rows = [
-        ("etcd member", f"{format_id(member_id)}, cluster version {replay.version or '2.0'}"),
+        ("etcd member", f"{format_id(member_id)}, cluster version {replay.version or 'not set'}"),
         ("last entry", f"term {last.term}, index {last.raft_index}"),
         ("committed", f"up to {log.commit}"),
         ("auth", f"{auth}, {users} users, {roles} roles"),
@@ -140,7 +146,7 @@ def read(
     # The term is constant because the new cluster's id does not depend on it.
     meta = SnapshotMeta(last.raft_index, 1, Membership((), ()))
     info = BackupInfo(cluster_id, member_id, meta, store.index, None, "etcd")
-    return Imported(store, info, rows, notes, log.problems)
+    return Imported(store, info, rows, notes, log.problems, log.gap)
 
 
 class _Replay:
@@ -199,6 +205,8 @@ class _Replay:
 
     def _decode(self, data: bytes) -> _V2Request:
         """Return the v2 request of an entry; it has no method if there is none."""
+        if found := _SYNC.match(data):
+            data = found[1] + found[2]
         with suppress(DecodeError):
             if (request := decode(_V2Request, data)).method in _METHODS:
                 return request

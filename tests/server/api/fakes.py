@@ -77,6 +77,7 @@ class FakeService:
         self.ready = True
         self.healthy = True
         self.write_rejection_reason = ""
+        self.is_learner = False
         self.leads = True
         self.unavailable: Unavailable | None = None
         self.held: list[tuple[Request, WriteDone]] | None = None

@@ -153,6 +153,8 @@ def test_probes_list_their_checks_on_request_or_failure(wire, client):
     assert client.request(get(b"/livez/linearizable_read")).status == 404
     wire.service.write_rejection_reason = "disk full"
     assert b"_read ok\n[-]writable failed: disk full\n" in client.request(get(b"/readyz")).body
+    for wire.service.is_learner, status in ((False, 200), (True, 503)):
+        assert client.request(get(b"/readyz/non_learner")).status == status
 
 
 def test_statistics(wire, client):

@@ -7,11 +7,13 @@ import signal
 import ssl
 import subprocess
 import sys
+import time
 from ssl import TLSVersion
 
 import pytest
 
 from jepsen_like.cluster.members import free_ports, release_ports
+from kvraft.lib.net.tls import TlsError
 from kvraft.server.api.password import BCRYPT_COST
 from kvraft.server.bootstrap import server_flags, settings
 from kvraft.server.transport.tls import Tls
@@ -49,6 +51,9 @@ cipher-suites: [
   TLS_RSA_WITH_AES_256_CBC_SHA
 ]
 tls-min-version: 'TLS1.2'
+socket-options: {{reuse-address: true, reuse-port: true}}
+max-request-bytes: 1.048576e+06
+---
 """
 
 
@@ -75,6 +80,7 @@ def test_the_file_replaces_flags_and_variables(config, encoding, end):
     assert shown(found)[0].endswith("etcd.yml, and ignoring --name, ETCD_FORCE_NEW_CLUSTER")
     assert (found.name, found.force_new_cluster, found.check) == ("one", False, True)
     assert (found.proxy, found.strict_reconfig_check) == ("off", False)
+    assert found.v3.max_request_bytes == 1 << 20
     assert found.v3[3:6] == (3600, 0, 5)
     assert (found.log_level, found.log_format) == (logging.DEBUG, "json")
     assert found.log_outputs == ("stderr", "/log")
@@ -95,6 +101,9 @@ def test_the_file_replaces_flags_and_variables(config, encoding, end):
         ("ETCD_NAME=a", "expected YAML lines"),
         ("name: {a: b}", "name takes a value"),
         ("name: a\n---\nclient-cert-auth: true", "line 2: found a second document"),
+        ("name: a\n---\n---\n]", "line 3: found a second document"),
+        ("socket-options:\nname: a\nsocket-options:", "line 3: .* already set in line 1"),
+        ("peer-transport-security: {key-file: a}\npeer-key-file: b", "line 2: .* set in line 1"),
         ("\nsnapshot-count: many", 'line 2: invalid value "many" for snapshot-count'),
         pytest.param("#" * (2 << 20), "larger than", id="large"),
     ],
@@ -107,6 +116,7 @@ def test_invalid_files(config, text, error):
     ("given", "error"),
     [
         ("auto-tls=true", "generates no certificates"),
+        ("enable-v3=true enable-grpc-gateway=false", "gateway is always served"),
         ("peer-crl-file=/crl", "revoked certificates"),
         ("client-cert-allowed-hostname=a", "use a CA that signs no others"),
         ("auth-token=jwt,sign-method=RS256", "use simple"),
@@ -142,14 +152,34 @@ def test_tuning_flags_share_one_line_and_defaults_are_accepted():
     [
         ("--enable-v2 --trusted-ca-file=/ca", []),
         ("--log-level=WARN --enable-v3=false", []),
+        ("--enable-v3 --trusted-ca-file=/ca", ["add --client-cert-auth"]),
         ("--pre-vote", ["need --enable-v3"]),
         ("--enable-v2=false", ["v2 API is always served", "need --enable-v3"]),
-        ("--logger=zap --enable-v3 --trusted-ca-file=/ca", ["add --client-cert-auth"]),
+        ("--enable-v3 --cipher-suites=TLS_RSA_WITH_RC4_128_SHA", ["only TLS 1.3"]),
     ],
 )
 def test_differences_from_etcd_3_are_logged(words, warnings):
     lines = [line for line in shown(parsed("--data-dir=d", *words.split())) if line[0] == "W"]
     assert all(text in line for text, line in zip(warnings, lines, strict=True))
+
+
+def test_a_ca_alone_requires_certificates_only_in_a_configuration_of_etcd_3(config):
+    words = "--cert-file=/c --trusted-ca-file=/ca --peer-cert-file=/c --peer-trusted-ca-file=/ca"
+    text = """client-transport-security: &tls {cert-file: /c, trusted-ca-file: /ca}
+peer-transport-security: {<<: *tls, cert-file: /p}"""
+    for more in (config(text), "--logger=zap", "--experimental-initial-corrupt-check", "--debug"):
+        found = parsed(*words.split(), more, environ={"ETCD_METRICS": "basic"})
+        is_open = more == "--debug"
+        assert found.client_tls.client_cert_auth == found.peer_tls.client_cert_auth != is_open
+        assert ("add --client-cert-auth" in "".join(shown(found))) == is_open
+    assert not parsed(config(text), "--enable-v3").v3.trusts_common_name
+
+
+def test_cipher_suites_must_fit_the_key(tmp_path):
+    files = Authority(tmp_path).issue("own")._replace(ciphers="ECDHE-RSA-AES128-GCM-SHA256")
+    assert "only TLS 1.3 clients" in "".join(Tls.load(files, peer=True).problems(time.time()))
+    with pytest.raises(TlsError, match="fits the key type"):
+        Tls.load(files._replace(max_version=TLSVersion.TLSv1_2), peer=True)
 
 
 @pytest.mark.realetcd

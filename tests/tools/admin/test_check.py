@@ -96,6 +96,13 @@ def test_all_is_well_and_nothing_is_changed(place):
     assert os.listdir(place.directory) == []
 
 
+def test_log_files_are_checked_but_not_created(place):
+    bad = f"{place.directory}/missing/log", str(place.directory)
+    found = _examine(place, f"--log-outputs=stdout,{place.directory}/log,{','.join(bad)}")
+    assert [text.partition(";")[0].split()[-1] for text in _of(ERROR, found)] == list(bad)
+    assert os.listdir(place.directory) == []
+
+
 def test_the_report(place):
     out = io.StringIO()
     assert check.run(place.settings(), out) == 0

@@ -296,16 +296,24 @@ def test_replaced_and_uncommitted_entries(restore, tmp_path, words, verb, keys):
     assert re.search(rf"commit index 1 .* \(1\) are {verb}.*\n  entry 2: PUT /c\\n\n", done.err)
 
 
-def test_only_an_adopted_snapshot_counts(restore, tmp_path):
+@pytest.mark.parametrize("is_marked", [False, True])
+def test_only_an_adopted_snapshot_counts(run, restore, tmp_path, is_marked):
     etcd = tmp_path / "etcd"
     received = save_snapshot(etcd, 12, 2, "/1/b", "2100-01-01T05:30:00.00000001+05:30")
-    save_snapshot(etcd, 13, 2, "/1/unmarked")
     uncommitted = save_snapshot(etcd, 14, 2, "/1/uncommitted")
-    later = [entry(13, SET, term=1), received, commit(12), uncommitted]
-    unneeded, _ = build(etcd, log_of(SET), later)
+    later = [entry(13, SET, term=1), received, commit(12), *[uncommitted] * is_marked]
+    unneeded, last = build(etcd, log_of(SET), later)
+    shown = run("verify", etcd)
     unneeded.write_bytes(b"")
-    assert restore().values == {b"/b": b"old"}
+    done = restore()
+    assert done.values == {b"/b": b"old"}
     assert nodes_of(tmp_path / "new")[b"/b"].expiration_ns == YEAR_2100 + 10
+    assert re.search("WARNING: the log ends at entry 12, .* reaches entry 14", done.err)
+    assert (shown.code, "its log is cut off" in shown.err) == (1, True)
+
+    save_snapshot(etcd, 13, 2, "/1/unmarked")  # no crash leaves two
+    shutil.rmtree(tmp_path / "new")
+    assert re.search(rf"{last}: the log ends .*byte {last.stat().st_size}\)", restore().err)
 
 
 def test_a_backup_with_a_deep_tree(restore, tmp_path):
@@ -316,6 +324,13 @@ def test_a_backup_with_a_deep_tree(restore, tmp_path):
     assert list(done.values) == [deepest]
     assert f"left behind everything below {'/d' * 128}: " in done.err
     assert "made by etcdctl backup" in done.err
+
+
+def test_a_directory_from_etcdctl_snapshot_restore(run, tmp_path):
+    build(tmp_path / "etcd", [entry(1), commit(1), save_snapshot(tmp_path / "etcd", 1, 1, "/0/m")])
+    shown = run("verify", tmp_path / "etcd").out
+    assert "cluster version not set" in shown
+    assert "etcdctl backup" not in shown
 
 
 BIG = write(b"/1/big", b"x" * 2000)
@@ -396,6 +411,8 @@ def test_other_layouts_and_mistakes(run, restore, tmp_path):
     assert "restore a single member" in restore("--ttl", "restart", *words).err
     assert "cannot tell whether" in restore("--source-wal-dir", wal).err
     assert "kvraft backup --data-dir" in run("restore", new, "--data-dir", tmp_path / "x").err
+    (database := tmp_path / "snapshot.db").write_bytes(bytes(16) + bytes.fromhex("edda0ced02"))
+    assert "etcdctl make-mirror" in run("restore", database, "--data-dir", tmp_path / "x").err
     assert run("restore", "file", "--data-dir", tmp_path / "x", "--committed-only").code == 2
 
 

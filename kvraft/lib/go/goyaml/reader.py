@@ -69,7 +69,7 @@ class Document(NamedTuple):
     """A parsed document; an empty document is a null."""
 
     root: Node
-    next_line: int = 0  # of a second document, which is not read
+    next_line: int = 0  # of a further document with content, which is not read
 
 
 def decode(data: bytes) -> str:
@@ -95,15 +95,19 @@ def read(text: str, yaml: Any, max_values: int) -> Document:
     if text.lstrip()[:1] in ("{", "["):
         text = _SURROGATE_PAIR.sub(_join_surrogates, text)
     builder = _Builder(yaml, max_values)
+    next_line = 0
     try:
         for event in yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
             if builder.root is None:
                 builder.take(event)
             elif isinstance(event, yaml.DocumentStartEvent):
-                return Document(builder.root, event.start_mark.line + 1)
+                next_line = event.start_mark.line + 1
+            elif isinstance(event, yaml.NodeEvent) and getattr(event, "value", None) != "":
+                return Document(builder.root, next_line)
     except yaml.MarkedYAMLError as error:
         if builder.root is None:
             raise _document_error(error, text) from None
+        return Document(builder.root, next_line)
     return Document(builder.root or Scalar(1, "", None))
 
 

@@ -58,11 +58,11 @@ def test_what_go_yaml_reads():
 
 
 def test_lines():
-    document = read("a:\n- 1\n\n- b: 2\n---\n", yaml, MAX)
+    document = read("a:\n- 1\n\n- b: 2\n---\nc", yaml, MAX)
     ((key, value),) = document.root.items
     assert (key.line, [each.line for each in value.items]) == (1, [2, 4])
     assert document.next_line == 5
-    assert read("a: 1\n", yaml, MAX).next_line == 0
+    assert read("a: 1\n---\n", yaml, MAX).next_line == 0
 
 
 def test_wrong_documents():
