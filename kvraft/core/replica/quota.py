@@ -13,13 +13,17 @@ from __future__ import annotations
 from typing import Final
 
 from kvraft.core.store.errors import ErrorKind, StoreError
-from kvraft.core.store.limits import DIRECTORY_BYTES, FILE_BYTES
+from kvraft.core.store.limits import DIRECTORY_BYTES, FILE_BYTES, HISTORY_EVENTS
 from kvraft.core.store.node import File, Node
 from kvraft.core.store.request import Op, Request, encode_request
 from kvraft.core.store.store import Store
 
 RESERVE_DIVISOR: Final = 8  # of 256 MB, the history keeps enough for 1000 changes of 4 KB values
 EXCEEDED: Final = "the v2 keys fill their quota; delete keys, or raise --quota-backend-bytes"
+TOO_LARGE: Final = "the write would exceed the quota; delete keys, or raise --quota-backend-bytes"
+EVICTION_AGE_NS: Final = 5 * 10**9  # watchers have read an event by then; spaces the evictions
+HISTORY_SLACK_BYTES: Final = 16 << 20  # beyond the history's room, memory matters more than age
+CONFLICT_VALUE_BYTES: Final = 64 << 10  # what a race can add unchecked; locks have small values
 
 _CREATING_OPS: Final = frozenset((Op.SET, Op.CREATE, Op.CREATE_IN_ORDER))
 _WRITING_OPS: Final = _CREATING_OPS | {Op.UPDATE, Op.COMPARE_AND_SWAP}
@@ -36,8 +40,15 @@ def is_exceeded(store: Store, quota_bytes: int, pending_bytes: int = 0) -> bool:
     return quota_bytes > 0 and store.keys_bytes + pending_bytes >= keys_limit_bytes(quota_bytes)
 
 
-def rejection(store: Store) -> StoreError:
-    return StoreError(ErrorKind.QUOTA_EXCEEDED, EXCEEDED.encode(), store.index)
+def rejection(store: Store, quota_bytes: int, pending_bytes: int, growth: int) -> StoreError | None:
+    """Return the error for a write that adds `growth` bytes to the keys; None if it may."""
+    if is_exceeded(store, quota_bytes, pending_bytes):
+        cause = EXCEEDED
+    elif store.keys_bytes + pending_bytes + growth > quota_bytes:
+        cause = TOO_LARGE
+    else:
+        return None
+    return StoreError(ErrorKind.QUOTA_EXCEEDED, cause.encode(), store.index)
 
 
 def growth_bytes(store: Store, request: Request) -> int:
@@ -57,17 +68,51 @@ def growth_bytes(store: Store, request: Request) -> int:
     size = DIRECTORY_BYTES if request.directory else FILE_BYTES + len(request.value)
     if missing:
         return size + (missing - 1) * DIRECTORY_BYTES + len(path) if op in _CREATING_OPS else 0
-    return max(0, size - FILE_BYTES - len(node.value)) if type(node) is File else 0
+    if type(node) is not File or (size <= CONFLICT_VALUE_BYTES and _conflicts(node, request)):
+        return 0
+    return max(0, size - FILE_BYTES - len(node.value))
 
 
-def history_fillers(store: Store, quota_bytes: int) -> list[bytes]:
-    """Return the entries that shrink the history to half of its room, if it exceeds that room.
+def _conflicts(node: File, request: Request) -> bool:
+    """True if the write's condition fails here. This member may lag, so the log still decides."""
+    return request.op == Op.CREATE or (
+        request.op == Op.COMPARE_AND_SWAP
+        and (
+            request.prev_value not in (b"", node.value)
+            or request.prev_index not in (0, node.modified)
+        )
+    )
 
-    A change of a record takes a slot of the history, but holds nothing, and wakes no watcher.
-    """
-    room_bytes = quota_bytes - min(store.keys_bytes, keys_limit_bytes(quota_bytes))
-    if store.history.size_bytes <= room_bytes:
-        return []
-    count = store.history.appends_to_shrink(room_bytes // 2)
-    put = encode_request(0, Request.put_record(_FILLER_RECORD, b""))
-    return [put] * max(1, count - 1) + [encode_request(0, Request.delete_record(_FILLER_RECORD))]
+
+class HistoryEvictor:
+    """Decides when the leader shrinks the history. A round costs up to 1000 entries."""
+
+    def __init__(self) -> None:
+        self._excess_index = 0  # the store's index when the history was found too large; 0: none
+        self._excess_ns = 0  # and the time
+
+    def fillers(self, store: Store, quota_bytes: int, now_ns: int, unapplied: int) -> list[bytes]:
+        """Return the entries that evict events now, given the number of entries before them.
+
+        A change of a record takes a slot of the history, but holds nothing, and wakes no watcher.
+        """
+        history = store.history
+        room_bytes = quota_bytes - min(store.keys_bytes, keys_limit_bytes(quota_bytes))
+        if history.size_bytes <= room_bytes:
+            self._excess_index = 0
+            return []
+        if not self._excess_index:
+            self._excess_index, self._excess_ns = store.index, now_ns
+        if history.size_bytes > room_bytes + HISTORY_SLACK_BYTES:
+            count = history.appends_to_shrink((room_bytes + HISTORY_SLACK_BYTES) // 2)
+        elif now_ns - self._excess_ns >= EVICTION_AGE_NS:
+            younger = store.index - self._excess_index + unapplied
+            count = min(history.appends_to_shrink(room_bytes // 2), HISTORY_EVENTS - younger)
+        else:
+            return []
+        self._excess_index = 0
+        if count <= 0:
+            return []
+        put = encode_request(0, Request.put_record(_FILLER_RECORD, b""))
+        delete = encode_request(0, Request.delete_record(_FILLER_RECORD))
+        return [put] * max(1, count - 1) + [delete]

@@ -181,6 +181,7 @@ class Replica:
         # The clock by which keys expire.
         self.log_time = LogTime(time, store.now_ns, _lag_at_last_stamp(core, store, time.wall_ns()))
         self._last_sync_ns = 0  # when this leader last appended a SYNC
+        self._evictor = quota.HistoryEvictor()
 
         self.disk_full = False  # set by the Ready loop; new writes are rejected meanwhile
         self.checks: CheckListener | None = None  # runs digest checks; None: they are ignored
@@ -240,6 +241,8 @@ class Replica:
         if self.core.role is Role.LEADER:
             self._expire_keys(now_ns)
             self._maintain_v3()
+            if self.settings.quota_bytes:
+                self._shrink_history()
 
     def receive(self, frame: Frame) -> None:
         if isinstance(frame, _REPLICA_FRAMES):
@@ -333,10 +336,12 @@ class Replica:
             cause = STOPPED if self._retired else DISK_FULL
         elif self.proposals.is_full():
             cause = OVERLOADED
-        elif pending.growth_bytes and quota.is_exceeded(
-            self.store, self.settings.quota_bytes, self.proposals.growth_bytes
+        elif (growth := pending.growth_bytes) and (
+            rejection := quota.rejection(
+                self.store, self.settings.quota_bytes, self.proposals.growth_bytes, growth
+            )
         ):
-            pending.done(quota.rejection(self.store))
+            pending.done(rejection)
             return
         else:
             self.proposals.add(request_id, pending)
@@ -713,7 +718,8 @@ class Replica:
     def _shrink_history(self) -> None:
         """As the leader, keep the v2 history within the quota, one round at a time."""
         if self.core.role is Role.LEADER and self.applied_index >= self._filler_index:
-            fillers = quota.history_fillers(self.store, self.settings.quota_bytes)
+            now_ns, ahead = self.clock.monotonic_ns(), self.core.log.last - self.applied_index
+            fillers = self._evictor.fillers(self.store, self.settings.quota_bytes, now_ns, ahead)
             if fillers and self._append(fillers, timed=False):
                 self._filler_index = self.core.log.last
 

@@ -2,15 +2,17 @@
 
 import pytest
 
+from kvraft.core.replica import quota
 from kvraft.core.store.errors import ErrorKind
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
-from tests.core.replica.replicas import Cluster, Completion
+from tests.core.replica.replicas import MS, TICK_MS, Cluster, Completion
 
 QUOTA = 80_000
 LIMIT = 70_000
 VALUE = b"x" * 5000
+AGE_TICKS = quota.EVICTION_AGE_NS // (TICK_MS * MS)
 
 
 def outcome_of(cluster, request, number=2):
@@ -47,7 +49,20 @@ def full():
         (Request(Op.SET, b"/d/0", b"shorter"), None),
         (Request(Op.DELETE, b"/d/0"), None),
         (Request.put_record(b"/2/users/a", b"{}"), None),
-        (Request(Op.CREATE, b"/leader", b"us"), ErrorKind.KEY_EXISTS),
+        (Request(Op.CREATE, b"/leader", b"you"), ErrorKind.KEY_EXISTS),
+        (Request(Op.CREATE, b"/leader", VALUE * 20), ErrorKind.QUOTA_EXCEEDED),
+        (
+            Request(Op.COMPARE_AND_SWAP, b"/leader", b"you", prev_value=b"me"),
+            ErrorKind.QUOTA_EXCEEDED,
+        ),
+        (
+            Request(Op.COMPARE_AND_SWAP, b"/leader", b"you", prev_value=b"x"),
+            ErrorKind.COMPARE_FAILED,
+        ),
+        (
+            Request(Op.COMPARE_AND_SWAP, b"/leader", b"you", prev_index=999),
+            ErrorKind.COMPARE_FAILED,
+        ),
         (Request(Op.UPDATE, b"/new", b"v"), ErrorKind.KEY_NOT_FOUND),
     ],
 )
@@ -62,6 +77,7 @@ def test_deletes_end_the_rejections_and_free_the_history_on_all_members(full):
         assert outcome_of(full, Request(Op.SET, b"/new")).kind is ErrorKind.QUOTA_EXCEEDED
         outcome_of(full, Request(Op.DELETE, b"/d/%d" % number))
     assert type(outcome_of(full, Request(Op.SET, b"/new"))) is Event
+    full.tick(2 * AGE_TICKS + 2)
     stores = [full[number].store for number in (1, 2, 3)]
     stores.append(Store.restore(stores[0].snapshot().chunks(7)))
     ((_, *sizes),) = {(s.digest(), s.keys_bytes, s.history.size_bytes) for s in stores}
@@ -78,10 +94,32 @@ def test_a_burst_exceeds_the_limit_by_at_most_one_write():
     assert cluster[2].proposals.growth_bytes == 0
 
 
-def test_overwrites_evict_only_old_events():
+def test_one_write_cannot_exceed_the_quota():
+    cluster = Cluster(1, quota_bytes=QUOTA)
+    cluster.elect(1)
+    assert b"would exceed" in outcome_of(cluster, Request(Op.SET, b"/k", b"x" * QUOTA), 1).cause
+    assert type(outcome_of(cluster, Request(Op.SET, b"/k", b"x" * LIMIT), 1)) is Event
+
+
+def test_only_old_events_are_evicted_and_in_few_rounds():
     cluster = Cluster(1, quota_bytes=QUOTA)
     store = cluster.elect(1).store
-    for _ in range(12):
-        event = outcome_of(cluster, Request(Op.SET, b"/k", VALUE), 1)
-        assert store.keys_bytes + store.history.size_bytes <= QUOTA
+    events = []
+    for _ in range(30):  # for three times the age
+        events.append(outcome_of(cluster, Request(Op.SET, b"/k", VALUE), 1))
+        cluster.tick(AGE_TICKS // 10)
+        recent = events[-4:]
+        assert list(store.history.since(recent[0].index, store.index)) == recent
+    assert 1000 < store.index < 3000
+    cluster.tick(2 * AGE_TICKS + 2)
+    assert store.keys_bytes + store.history.size_bytes <= QUOTA
+
+
+def test_a_burst_cannot_grow_the_history_beyond_its_slack():
+    cluster = Cluster(1, quota_bytes=QUOTA)
+    store = cluster.elect(1).store
+    for _ in range(100):
+        event = outcome_of(cluster, Request(Op.SET, b"/k", VALUE * 12), 1)
+        assert store.history.size_bytes <= QUOTA + quota.HISTORY_SLACK_BYTES
         assert list(store.watch(b"/k", False, False, event.index).events) == [event]
+    assert store.index < 2000
