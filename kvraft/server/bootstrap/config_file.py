@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from typing import Final
 
-import yaml  # type: ignore[import-untyped]
+import yaml
 
 from kvraft.lib.files import read_at_most
 from kvraft.lib.go.goyaml import reader

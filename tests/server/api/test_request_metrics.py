@@ -142,7 +142,7 @@ def test_failures_and_other_routes_are_logged_too(wire, client, time, caplog, mo
     time.now_s += 2
     changes.pop()(None)
     asked = []
-    monkeypatch.setattr(wire.service, "health", asked.append)
+    monkeypatch.setattr(wire.service, "confirm_quorum", asked.append)
     client.send(get(b"/health"))
     time.now_s += 3
     asked.pop()(True)

@@ -1,4 +1,4 @@
-"""Bugs that other projects had in consensus, storage, the v2 store and fleet.
+"""Bugs that other projects had in consensus, storage, the key spaces and fleet.
 
 Each bug names the tests that would fail if we had it too, and the mutants that inject it (or the
 nearest bug that our design allows) and are caught.
@@ -30,6 +30,8 @@ REPLICA: Final = "tests/core/replica/test_replica.py"
 LOG_TIME: Final = "tests/core/replica/test_log_time.py"
 FAULTS: Final = "tests/harness/sim/test_faults.py"
 FLEET: Final = "tests/layers/fleet/test_scheduler.py"
+MVCC: Final = "tests/core/mvcc"
+V3: Final = "tests/core/replica/test_replica_v3.py"
 SCENARIO: Final = "tests/scenarios"
 CRASH: Final = "tests/core/storage/test_crash.py"
 RECOVER: Final = "tests/core/storage/test_recover.py"
@@ -206,6 +208,30 @@ BUGS: Final = (
         (f"{FLEET}::test_machines_that_could_not_be_heard_are_not_silent",),
         ("an outage counts as silence",),
         "an engine that could not renew its own key knows that nobody was heard",
+    ),
+    Bug(
+        "progress requests in etcd 3.4.23",
+        (f"{MVCC}/test_watch.py::test_requested_progress_waits_for_the_events_before_it",),
+        ("v3 progress ahead of events",),
+        "a progress response waits until its watchers have all events",
+    ),
+    Bug(
+        "leases in etcd 3",
+        (f"{V3}::test_frequent_elections_keep_no_lease_alive",),
+        ("v3 elections keep leases alive",),
+        "elections restart a lease only once between renewals",
+    ),
+    Bug(
+        "watches from the compacted revision before etcd 3.5.18",
+        (f"{MVCC}/test_model.py::test_with_tiny_pages_and_slices",),
+        ("v3 compaction drops its deletion",),
+        "compaction keeps the whole compacted revision",
+    ),
+    Bug(
+        "the quota of etcd 3.4",
+        (f"{MVCC}/test_store.py::test_the_write_beyond_the_quota_raises_an_alarm_until_it_is_disarmed",),
+        ("v3 quota error after the write",),
+        "the quota is checked once, before the write",
     ),
 )  # fmt: skip
 
