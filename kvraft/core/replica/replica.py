@@ -176,8 +176,7 @@ class Replica:
         self.applied_term = core.log.term_at(core.applied) if core.applied else 0  # and its term
         # The members by id. Replaced on each change, so that drivers can compare by identity.
         self.members = membership.members_from_records(store.records())
-        # The index of the last MalformedCommand in the log, and what is wrong with it.
-        self.skipped_command: tuple[int, str] | None = None
+        self.skipped_command: tuple[int, str] | None = None  # last MalformedCommand: index, cause
         # The clock by which keys expire.
         self.log_time = LogTime(time, store.now_ns, _lag_at_last_stamp(core, store, time.wall_ns()))
         self._last_sync_ns = 0  # when this leader last appended a SYNC
