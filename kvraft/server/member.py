@@ -393,9 +393,9 @@ class Member:
 
     @property
     def is_learner(self) -> bool:
-        """True while this member has no vote yet."""
-        status = status_of(self._replica)
-        return status.member_id in status.learners
+        """True while this member has no vote yet, even if its log does not list it so far."""
+        core = self._replica.core
+        return core.member_id not in core.membership.voters
 
     def self_stats(self) -> dict[str, object]:
         """Return the document of `/v2/stats/self`."""

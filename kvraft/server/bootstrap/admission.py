@@ -59,11 +59,12 @@ T = TypeVar("T")
 async def admit(settings: ServerSettings, context: ContextSource) -> JoinedCluster:
     """Have the cluster at `settings.join` add this member. Raises JoinError.
 
-    Retries while the cluster is unreachable, has no leader, or is adding other members.
+    Retries while the cluster is unreachable, has no leader, or is adding other members; with
+    `--initial-cluster` without a time limit, like `rendezvous.meet`.
     """
     why = "no response"
     try:
-        async with asyncio.timeout(ADMISSION_TIMEOUT_S):
+        async with asyncio.timeout(None if settings.initial_cluster else ADMISSION_TIMEOUT_S):
             while isinstance(outcome := await try_admit(settings, context), str):
                 if outcome != why:
                     why = outcome

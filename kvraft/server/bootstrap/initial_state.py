@@ -147,6 +147,8 @@ async def _open(
             _log.warning(
                 "%s; ignoring these flags because the cluster is already bootstrapped", ignored
             )
+        if exists and settings.join and settings.initial_cluster:
+            _warn_about_unlisted_members(settings, recovered, store)
         start = next_start(files, settings.data_dir, int(time.time()))
     except BaseException:
         storage.close()
@@ -276,6 +278,26 @@ def cluster_mismatch_warning(settings: ServerSettings, recovered: Recovered, sto
         f"the data directory {settings.data_dir} belongs to member {member} of cluster {cluster},"
         " which does not match --initial-cluster and --initial-cluster-token"
     )
+
+
+def _warn_about_unlisted_members(
+    settings: ServerSettings, recovered: Recovered, store: Store
+) -> None:
+    from kvraft.server.bootstrap.replay import last_index, members_at
+
+    listed = {url for urls in settings.initial_cluster.values() for url in urls}
+    unlisted = [
+        f"{member.name or 'NAME'}={url}"
+        for member in members_at(recovered, store, last_index(recovered)).members.values()
+        if member.name not in settings.initial_cluster and listed.isdisjoint(member.peer_urls)
+        for url in member.peer_urls
+    ]
+    if unlisted:
+        _log.warning(
+            "add %s to --initial-cluster, and the client URLs to --join; otherwise this member may"
+            " not find its cluster after losing its data",
+            ",".join(unlisted),
+        )
 
 
 # --- a new member ---------------------------------------------------------------------------

@@ -16,7 +16,8 @@ sends a Raft message. So lost data means a new ID, which only a quorum can admit
 No second cluster is created. An ID is never proposed again once its owner has data, so between the
 two polls of case 1 no initial member had any. Each `--join` URL must belong to one of them, since
 any other URL may lead to a cluster. The cluster ID follows from the proposed IDs, so a member of an
-earlier cluster that is not listed in the flags cannot exchange messages with the new one.
+earlier cluster that is not listed in the flags cannot exchange messages with the new one. Such a
+member keeps dialing its former peers, which withdraw their proposals while it does.
 
 A crash during the first start changes nothing: the seed is durable before its ID is served, and a
 single founder decides. If a disk is lost then, case 3 applies, or all wait for the operator.
@@ -28,6 +29,7 @@ import asyncio
 import json
 import os
 import posixpath
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -46,7 +48,7 @@ from kvraft.server.bootstrap.settings import format_cluster
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.http.port import Port
 from kvraft.server.http.response import JSON
-from kvraft.server.transport.handshake import HandshakeError
+from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError
 from kvraft.server.transport.limits import MAX_PEER_CONNECTIONS
 
 if TYPE_CHECKING:
@@ -61,6 +63,7 @@ if TYPE_CHECKING:
 
 PROPOSAL_PATH: Final = "/raft/proposal"
 POLL_PAUSE_S: Final = 0.25  # a first start takes three polls; each costs a connection per member
+QUIET_S: Final = 3  # without a Raft connection; a member redials within 1.1 s per peer URL
 
 _ADVICE: Final = (
     "this member has no data; it joins once the cluster has a quorum, or bootstraps once all"
@@ -84,6 +87,29 @@ Responses = Mapping[str, Proposal | RemoteCluster | str]
 """By name, the response of each initial member, or why there is none."""
 
 
+class _Dialer:
+    """The last member of a running cluster that has dialed this process."""
+
+    def __init__(self) -> None:
+        self._reason = ""
+        self._at_s = time.monotonic()  # silence counts only since the port is served
+
+    def record(self, exchange: HttpConnection) -> None:
+        if cluster := exchange.field(b"x-etcd-cluster-id"):
+            self._at_s = time.monotonic()
+            self._reason = (
+                f"a member of the running cluster {cluster[:16].decode('latin-1')!r} connects to"
+                " this peer URL; add the peer URLs of all its members to --initial-cluster and"
+                " their client URLs to --join, or stop them"
+            )
+
+    def is_quiet(self) -> bool:
+        return time.monotonic() - self._at_s >= QUIET_S
+
+    def obstacle(self) -> str:
+        return "" if self.is_quiet() else self._reason
+
+
 async def meet(
     files: Files, settings: ServerSettings, context: ContextSource, sockets: PeerSockets
 ) -> NewCluster | JoinedCluster:
@@ -96,13 +122,16 @@ async def meet(
     founder, token = min(settings.initial_cluster), settings.initial_cluster_token
     log, log_admission = DedupLogger(_log), DedupLogger(_log)
     previous: Responses = {}
-    async with _serving(own, sockets):
+    dialer = _Dialer()
+    async with _serving(own, sockets, dialer):
         while True:
             responses = await poll(settings, own, context)
             if chosen := _chosen_ids(responses, own):
                 break
             if responses == previous:
                 if reasons := obstacles(settings, responses):
+                    if not any(isinstance(one, RemoteCluster) for one in responses.values()):
+                        reasons += filter(None, [dialer.obstacle()])
                     log.update(*(f"not bootstrapping: {reason}" for reason in reasons), _ADVICE)
                     joined = await admission.try_admit(settings, context)
                     if isinstance(joined, JoinedCluster):
@@ -110,13 +139,15 @@ async def meet(
                     if any(isinstance(one, RemoteCluster) for one in responses.values()):
                         log_admission.update(f"waiting to be added to the cluster: {joined}")
                     await asyncio.sleep(limits.ADMISSION_PAUSE_S)
-                elif own.name == founder:
+                elif reason := dialer.obstacle():
+                    log.update(f"not bootstrapping: {reason}")
+                elif own.name != founder:
+                    log.update(f"no initial member has data; waiting for {founder} to bootstrap")
+                elif dialer.is_quiet():
                     chosen = {
                         n: p.member_id for n, p in responses.items() if isinstance(p, Proposal)
                     }
                     break
-                else:
-                    log.update(f"no initial member has data; waiting for {founder} to bootstrap")
             previous = responses
             await asyncio.sleep(POLL_PAUSE_S)
     return replica_builder.new_cluster(settings.initial_cluster, token, own.name, chosen)
@@ -200,11 +231,13 @@ def _chosen_ids(responses: Responses, own: Proposal) -> dict[str, int]:
 
 
 @asynccontextmanager
-async def _serving(own: Proposal, sockets: PeerSockets) -> AsyncIterator[None]:
+async def _serving(own: Proposal, sockets: PeerSockets, dialer: _Dialer) -> AsyncIterator[None]:
     """Serve the proposal on duplicates of the peer sockets, which the member needs afterwards."""
 
     def serve(exchange: HttpConnection) -> None:
-        if exchange.path == PROPOSAL_PATH.encode():
+        if exchange.path == STREAM_PATH.encode():
+            dialer.record(exchange)
+        if exchange.path == PROPOSAL_PATH.encode() and not dialer.obstacle():
             exchange.respond(200, JSON, json.dumps(own._asdict()).encode())
         else:
             exchange.respond_message(503, "the member has no data yet")

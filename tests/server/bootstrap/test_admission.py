@@ -157,6 +157,13 @@ def _one_round(monkeypatch):
     monkeypatch.setattr(admission._log, "info", lambda *_: timers[0].reschedule(0))
 
 
+async def test_with_an_initial_cluster_the_wait_has_no_limit(monkeypatch):
+    monkeypatch.setattr(admission, "ADMISSION_TIMEOUT_S", 0)
+    flags = (f"--initial-cluster=own={OWN_URL}", "--initial-cluster-state=existing")
+    async with FakeCluster() as cluster:
+        assert (await _admit(cluster.url, flags=flags)).identity.cluster_id == CLUSTER
+
+
 @pytest.mark.usefixtures("_one_round")
 async def test_joining_a_cluster_that_adds_no_member_fails():
     async with FakeCluster() as cluster:

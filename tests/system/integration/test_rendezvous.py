@@ -107,6 +107,30 @@ def test_after_a_majority_is_lost_the_advice_works(new_cluster: NewCluster) -> N
 
 
 @pytest.mark.slow
+def test_outdated_lists_create_no_second_cluster(new_cluster: NewCluster) -> None:
+    first, *_ = joining(cluster := new_cluster(3))
+    cluster.start()
+    first.kill()
+    first.extra_flags += (f"--initial-cluster=m1={first.peer_url}", f"--join={first.client_url}")
+    start(first)
+    wait_for_log(first, "to --initial-cluster, and the client URLs to --join")
+    lose_disk(first)
+    first.start()
+    wait_for_log(first, "not bootstrapping: a member of the running cluster")
+    assert not (first.data_dir / "member").exists()
+
+
+@pytest.mark.slow
+def test_a_replaced_member_is_ready_only_as_a_voter(new_cluster: NewCluster) -> None:
+    lost, *_ = joining(cluster := new_cluster(3))
+    cluster.start()
+    lose_disk(lost)
+    start(lost)
+    wait_until("it is ready", lambda: lost.call("GET", "/readyz").status == 200)
+    assert b"\nkvraft_voters 3\n" in lost.call("GET", "/metrics").body
+
+
+@pytest.mark.slow
 def test_with_mutual_tls_auth_and_v3(new_cluster: NewCluster, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     files = authority.issue("peer", "127.0.0.1")
