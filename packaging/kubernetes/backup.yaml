@@ -7,7 +7,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    requests: {storage: 4Gi} # KEEP + 1 times the quotas of v2 and v3
+    requests: {storage: 8Gi} # KEEP + 1 times the quotas of v2 and v3, and as much in reserve
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -259,8 +259,11 @@ def test_all_founders_restore_one_new_cluster(run, tmp_path, saved):
     assert run("verify", tmp_path / "a").code == 0
 
 
-def test_a_cluster_of_one_is_pointed_out(run, tmp_path, saved):
-    done = run("restore", saved, "--data-dir", tmp_path / "alone")
+@pytest.mark.parametrize(
+    "flags", [(), ("--name=a", "--initial-advertise-peer-urls=http://127.0.0.1:1")]
+)
+def test_a_cluster_of_one_is_pointed_out(run, tmp_path, saved, flags):
+    done = run("restore", saved, "--data-dir", tmp_path / "alone", *flags)
     assert done.code == 0
     assert "note: this is a single-member cluster" in done.err
 

@@ -1,0 +1,35 @@
+# A shell on one member's volume, while the StatefulSet is scaled to 0. Not part of the
+# kustomization: see "Recovery" in docs/operations/kubernetes.md.
+
+apiVersion: v1
+kind: Pod
+metadata:
+  name: kvraft-recovery
+spec:
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 1 # sleep ignores SIGTERM as process 1
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 2379
+    runAsGroup: 2379
+    fsGroup: 2379
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: recovery
+      image: kvraft.invalid/kvraft # your image
+      command: [sleep, infinity]
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities: {drop: [ALL]}
+      volumeMounts:
+        - {name: data, mountPath: /var/lib/kvraft}
+        - {name: backups, mountPath: /var/backups}
+  volumes:
+    - name: data
+      persistentVolumeClaim: {claimName: data-kvraft-0} # the member to recover
+    - name: backups
+      persistentVolumeClaim: {claimName: kvraft-backups}
