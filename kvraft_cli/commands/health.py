@@ -81,7 +81,8 @@ def _check_member(context: Context, member: MemberRecord) -> bool:
         word = "healthy" if healthy else "unhealthy"
         write(f"member {member.id} is {word}: got {word} result from {url}\n")
         if reason := "" if healthy else health_reason(response.body):
-            write(f"member {member.id} takes no writes: {one_line(reason)}\n")
+            rejected = "new data" if "NOSPACE" in reason else "writes"
+            write(f"member {member.id} takes no {rejected}: {one_line(reason)}\n")
         return healthy
     if member.client_urls:
         urls = " ".join(member.client_urls)

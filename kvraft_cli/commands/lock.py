@@ -62,8 +62,8 @@ examples:
   ExecStart=kvraftctl lock mailer -- mailer                     (unit on each machine)
   kvraftctl lock --claim tcp://10.0.0.1:8786 /dask/scheduler -- dask scheduler
 
-exit status: that of COMMAND; 0 if --once-per skips it; 2 invalid arguments, or no server is
-reachable; 75 the lock is taken (--try, --wait); 76 the lock was lost
+exit status: that of COMMAND; 0 if --once-per skips it; 2 invalid arguments, no permission, a full
+quota, or no server is reachable; 75 the lock is taken (--try, --wait); 76 the lock was lost
 """
 EXIT_LOCK_HELD: Final = 75
 EXIT_LOCK_LOST: Final = 76

@@ -41,6 +41,11 @@ def test_answers_that_count_as_healthy(body, healthy):
     assert is_healthy(object_of(body)) is healthy
 
 
+def test_a_member_at_its_quota_still_takes_deletes():
+    ran, _ = health('{"health": "false", "reason": "NOSPACE: full"}')
+    assert "member 0 takes no new data: NOSPACE: full" in ran.out
+
+
 def test_a_member_that_takes_no_writes_says_why():
     ran, (full, odd) = health('{"health": "false", "reason": "no\\nspace"}', '{"reason": 1}')
     assert ran.out.splitlines() == [
