@@ -247,6 +247,12 @@ class PosixFiles:
         """Whether this process may create files in a directory."""
         return os.access(path, os.W_OK | os.X_OK, effective_ids=True)
 
+    def may_append(self, path: str) -> bool:
+        """Whether this process may write to a file, or else create it."""
+        if not os.path.exists(path):
+            return self.may_write(f"{os.path.dirname(path) or '.'}/")
+        return not os.path.isdir(path) and os.access(path, os.W_OK, effective_ids=True)
+
     def is_read_only(self, path: str) -> bool:
         """Whether the file system of `path` is mounted read-only."""
         return bool(os.statvfs(path).f_flag & os.ST_RDONLY)

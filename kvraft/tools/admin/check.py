@@ -147,11 +147,7 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
 
 def _check_log_files(outputs: Iterable[str]) -> Iterator[Finding]:
     for path in outputs:
-        if os.path.exists(path):
-            is_usable = not os.path.isdir(path) and os.access(path, os.W_OK)
-        else:
-            is_usable = os.access(f"{os.path.dirname(path) or '.'}/", os.W_OK | os.X_OK)
-        if not is_usable and path not in ("stdout", "stderr"):
+        if path not in ("stdout", "stderr") and not PosixFiles().may_append(path):
             yield error(
                 f"Cannot write the log file {path}; create its directory, make it writable, or "
                 "correct --log-outputs."

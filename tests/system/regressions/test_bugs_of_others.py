@@ -31,6 +31,7 @@ LOG_TIME: Final = "tests/core/replica/test_log_time.py"
 FAULTS: Final = "tests/harness/sim/test_faults.py"
 FLEET: Final = "tests/layers/fleet/test_scheduler.py"
 MVCC: Final = "tests/core/mvcc"
+V3_STORE: Final = f"{MVCC}/test_store.py"
 V3: Final = "tests/core/replica/test_replica_v3.py"
 SCENARIO: Final = "tests/scenarios"
 CRASH: Final = "tests/core/storage/test_crash.py"
@@ -229,7 +230,7 @@ BUGS: Final = (
     ),
     Bug(
         "the quota of etcd 3.4",
-        (f"{MVCC}/test_store.py::test_the_write_beyond_the_quota_raises_an_alarm_until_it_is_disarmed",),
+        (f"{V3_STORE}::test_the_write_beyond_the_quota_raises_an_alarm_until_it_is_disarmed",),
         ("v3 quota error after the write",),
         "the quota is checked once, before the write",
     ),

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import pytest
 import trustme
+import yaml
 
 from jepsen_like.cluster.members import (
     LOCALHOST,
@@ -29,7 +30,7 @@ from jepsen_like.cluster.members import (
     wait_until,
 )
 from tests.system.integration.conftest import StartCluster
-from tests.system.packaging.test_kubernetes import manifests, pod_specs
+from tests.system.packaging.test_kubernetes import DIRECTORY, manifests, pod_specs
 from tests.system.v3_clients.support import TIMEOUT_S, StartProgram, gateway, installed
 
 pytestmark = [pytest.mark.v3clients, pytest.mark.timeout(1200)]
@@ -295,7 +296,7 @@ def test_our_manifests_are_valid_and_restricted(
         path = f"/{group}/{found['apiVersion']}/namespaces/store/{found['kind'].lower()}s"
         return server.retry("POST", f"{path}?fieldValidation=Strict&dryRun=All", found, status)
 
-    for found in manifests():
+    for found in [*manifests(), yaml.safe_load((DIRECTORY / "recovery.yaml").read_text())]:
         post(found, 201)
         assert "unknown field" in post({**found, "spec": {"typo": 1}}, 400)["message"]
     # Pod Security is enforced on pods, not on their templates. The StatefulSet adds the volume.
