@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.proxy.forwarder import ProxyContext
 
-OWN_WRITE_TIMEOUT_S: Final = (
-    3  # a write waits this long to be applied here; clients time out after 5 s
-)
+# A write waits this long to be applied here: a stale source is replaced after 3 s, which takes a
+# moment, and clients time out after 5 s.
+OWN_WRITE_TIMEOUT_S: Final = 3.5
 OWN_WRITE_MIN_TIMEOUT_S: Final = 0.5  # without a source: enough to find one; etcdctl waits for 1 s
 REPORTED_STALENESS_S: Final = 1  # responses from a staler copy report their age
 
