@@ -23,6 +23,7 @@ from kvraft.core.store.event import Event, wrap64
 from kvraft.core.store.limits import (
     EXPIRE_BATCH,
     GET_INLINE_NODES,
+    HISTORY_EVENTS,
     MAX_PATH_DEPTH,
     SNAPSHOT_CHUNK_NODES,
 )
@@ -331,7 +332,12 @@ class Store:
             if missing < oldest and old.index < self.index:
                 watcher.closed = watcher.overflowed = True
             else:
+                room = max(HISTORY_EVENTS, len(watcher.events))
                 self._replay_history(watcher, missing)
+                if len(watcher.events) > HISTORY_EVENTS:  # else it grows with each snapshot
+                    watcher.closed = watcher.overflowed = True
+                    while len(watcher.events) > room:
+                        watcher.events.pop()
             if not watcher.closed:
                 self.hub.add(watcher)
             if watcher.closed or watcher.events:

@@ -284,3 +284,16 @@ def test_watchers_that_missed_too_much_are_closed() -> None:
     assert new.take_woken() == [watcher]
     assert new.hub.count == 0
     new.unwatch(watcher)
+
+
+def test_the_queue_of_an_unread_watcher_does_not_grow_with_each_snapshot() -> None:
+    store = Store()
+    stream = watch(store, b"/k")
+    for _ in range(2):
+        assert not stream.closed
+        old, store = store, copy_of(store)
+        for _ in range(600):
+            put(store, b"/k")
+        store.take_over(old)
+    assert (stream.overflowed, store.hub.count) == (True, 0)
+    assert [index for _, _, index in taken(stream)] == list(range(1, 1001))
