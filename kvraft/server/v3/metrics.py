@@ -10,7 +10,20 @@ from typing import Final, NamedTuple
 
 from kvraft.core.histogram import Histogram
 
-HANDLING_BOUNDS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+# Without this annotation, mypyc leaves the constant unset.
+HANDLING_BOUNDS_S: Final[tuple[float, ...]] = (
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+)
 CANCELED: Final = 1  # the status code of a call whose client has gone
 STATUS_CODES: Final = 17  # gRPC defines 0 to 16
 
