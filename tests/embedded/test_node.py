@@ -33,7 +33,8 @@ async def test_what_was_written_is_there_after_a_start(tmp_path: Path) -> None:
         await node.start()
         await node.set(f"/{ending}", "x")
         await getattr(node, ending)()
-    async with Node(tmp_path / "data", name="alone") as node:
+    # After two election timeouts without a leader, a member serves what it knows to be committed.
+    async with Node(tmp_path / "data", name="alone", election_ticks=500) as node:
         shown = await node.get("/")
         assert [child.key for child in shown.node.nodes] == ["/stop", "/kill"]
         assert node.id == (await node.members())[0].id

@@ -180,10 +180,12 @@ async def test_a_large_response_waits_for_its_reader(server):
     for client in reader, leaver:
         client.is_slow = True
         client.protocol.data_received(GET_ALL)
-    await until(lambda: server.port.unsent_bytes > 2 * MAX_CHUNK_BYTES)
+    calls = server.member.running.v3._gateway_calls
+    await until(lambda: sum(bool(call._paused_since_s) for call in calls) == 2)
+    assert server.port.unsent_bytes > 2 * MAX_CHUNK_BYTES
     leaver.hang_up()
     assert len(reader.sent) < MAX_CHUNK_BYTES
-    (call,) = server.member.running.v3._gateway_calls
+    (call,) = calls
     reader.catch_up()
     (response,) = await reader.responses()
     assert call._client_s > 0  # a slow request is then blamed on the client
