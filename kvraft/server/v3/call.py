@@ -311,7 +311,8 @@ class Call:
             raise RpcError(Code.UNAVAILABLE if self.method.is_streaming else code, message)
         # One response may hold all data, also as JSON. But a Txn can ask for it many times.
         data_bytes = 2 * self.backend.store.keyspace.size_bytes
-        if own > min(MAX_RESPONSE_BYTES, max(MAX_UNSENT_BYTES, data_bytes)):
+        room_bytes = int(MAX_UNSENT_BYTES * PRESSURE_THRESHOLD) - others
+        if own > min(MAX_RESPONSE_BYTES, max(room_bytes, HEAVY_BYTES, data_bytes)):
             raise RpcError(*errors.RESPONSE_TOO_LARGE)
         port.unsent_bytes += size
         self._encoding_bytes = own

@@ -9,6 +9,7 @@ import pytest_asyncio
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
+from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.server.http import http2 as h2
 from kvraft.server.http.limits import MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_BYTES, Share
@@ -207,7 +208,9 @@ async def test_a_response_cannot_multiply_the_data(server, data_bytes, status):
     server.backend.store.keyspace._written_bytes += data_bytes
     stream = client.open(RANGE, b"", 0)
     await until(lambda: server.backend.call_count)
-    client.protocol._streams[stream].handler._count_encoding(MAX_UNSENT_BYTES)
+    client.protocol._streams[stream].handler._count_encoding(
+        int(MAX_UNSENT_BYTES * PRESSURE_THRESHOLD)
+    )
     client.send_only(*frames.data(stream, GET, h2.END_STREAM))
     assert await client.status(stream) == status
 
