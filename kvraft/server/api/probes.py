@@ -24,7 +24,7 @@ _NEEDS_QUORUM: Final = "linearizable_read"
 _Checks = Mapping[str, Callable[[], str]]
 """Functions that return the cause of a failure, or else "", by the name of their check."""
 
-_LIVENESS: Final[_Checks] = {"serializable_read": str}  # whoever responds can read its memory
+_LIVENESS: Final[_Checks] = {"serializable_read": str}  # passes if the process responds
 
 
 def add_liveness_routes(router: Router[Any]) -> None:

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from kvraft.core.ids import format_id
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.auth import Token
-from kvraft.core.mvcc.authorization import Rights
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import (
     ANONYMOUS,
@@ -214,16 +213,13 @@ class Backend:
         """Includes the cluster ID, so that no cluster created from a backup accepts its tokens."""
         return sha256(b"%x %b" % (self.member.cluster_id, token)).digest()[:16]
 
-    async def authorize(self, caller: Caller, require: Callable[[Rights], None]) -> None:
+    async def require_root(self, caller: Caller) -> None:
         """Check a request that needs no quorum; a denial is checked again once up to date."""
         with suppress(RpcError):
-            require(self.store.rights(caller))
+            self.store.rights(caller).require_root()
             return
         await self.catch_up()
-        require(self.store.rights(caller))
-
-    async def require_root(self, caller: Caller) -> None:
-        await self.authorize(caller, Rights.require_root)
+        self.store.rights(caller).require_root()
 
     async def catch_up(self) -> None:
         """Apply what has been committed, unless there is no leader to confirm it."""
