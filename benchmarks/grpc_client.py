@@ -1,7 +1,4 @@
-"""A minimal gRPC client for load: grpcio would use more CPU than either server.
-
-It sends what Go's client sends, including a different `grpc-timeout` with each call.
-"""
+"""A minimal gRPC client for floods and bulk loads; it exposes its frames, and costs little CPU."""
 
 from __future__ import annotations
 
@@ -15,7 +12,6 @@ from hpack import Encoder
 from kvraft.server.http import http2
 
 _WINDOW: Final = 1 << 30
-_TIMEOUTS: Final = 1000  # different values, encoded in advance
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
@@ -34,7 +30,6 @@ class Channel(asyncio.Protocol):
         self._authority = authority
         self._encoder = Encoder()
         self._blocks: dict[str, bytes] = {}
-        self._timeouts: list[bytes] = []
         self._ids = count(1, 2)
         self._calls: dict[int, tuple[asyncio.Future[bytes], list[bytes]]] = {}
         self._input = b""
@@ -50,10 +45,6 @@ class Channel(asyncio.Protocol):
             lambda: cls(target.netloc), target.hostname or "", target.port or 0
         )
         channel._encoder.header_table_size = await channel._table_size
-        literal = Encoder()
-        channel._timeouts = [
-            literal.encode([("grpc-timeout", f"{59_999_999 - n}u", True)]) for n in range(_TIMEOUTS)
-        ]
         return channel
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -83,12 +74,11 @@ class Channel(asyncio.Protocol):
             fields = [
                 *((":method", "POST"), (":scheme", "http"), (":path", path)),
                 *((":authority", self._authority), ("content-type", "application/grpc")),
-                *(("user-agent", "grpc-go/1.59.0"), ("te", "trailers")),
+                *(("user-agent", "grpc-go/1.59.0"), ("te", "trailers"), ("grpc-timeout", "60S")),
             ]
             self._blocks.clear()  # new table entries shift the indices
             block = self._encoder.encode(fields)
             self._blocks[path] = self._encoder.encode(fields)
-        block += self._timeouts[stream // 2 % _TIMEOUTS]
         frames = [frame(http2.HEADERS, http2.END_HEADERS, stream, block)]
         for at in range(0, len(body), http2.MAX_FRAME_BYTES):
             end = at + http2.MAX_FRAME_BYTES

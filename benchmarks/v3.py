@@ -1,9 +1,12 @@
 """The v3 API over gRPC, in kvraft and in a real etcd: throughput, then a large key space.
 
-Throughput: callers on four connections send one request after another, with values of 100 bytes.
-Txn is Kubernetes' update: compare a revision, put, else get. Large key space: while one member
-works, another process sends `GET /version` in a loop; its longest wait shows how long the member
-was unresponsive. Needs a quiet machine.
+Throughput: callers of etcd's Go client send one request after another to the leader, over at most
+four connections, with values of 100 bytes. Range is linearizable. Txn is Kubernetes' update:
+compare a revision, put, else get. Watch counts the events that reach the callers, each on its own
+stream; the next put follows when all have received the last one.
+
+Large key space: while one member works, another process sends `GET /version` in a loop; its longest
+wait shows how long the member was unresponsive. Needs a quiet machine.
 """
 
 from __future__ import annotations
@@ -12,17 +15,21 @@ import argparse
 import asyncio
 import contextlib
 import http.client
+import json
 import multiprocessing
+import subprocess
+import tempfile
 import time
 import urllib.request
 from collections.abc import Awaitable, Callable, Iterator
-from itertools import cycle
 from multiprocessing.connection import Connection
-from typing import Any, Final
+from pathlib import Path
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 import uvloop
 
+from benchmarks import clientv3
 from benchmarks.grpc_client import Channel
 from benchmarks.runner import (
     Option,
@@ -37,10 +44,8 @@ from benchmarks.runner import (
     table,
 )
 from jepsen_like.cluster.members import Cluster, Member
-from kvraft.core.mvcc import messages
 from kvraft.core.mvcc.messages import (
     CompactionRequest,
-    Compare,
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,
@@ -52,15 +57,27 @@ from kvraft.lib.protobuf import decode, encode
 
 OPTIONS: Final = {
     "rounds": Option(3, "number of runs of each case; 0 skips throughput"),
-    "seconds": Option(2.0, "duration of one run in seconds"),
-    "callers": Option(32, "number of concurrent callers"),
+    "seconds": Option(1.0, "duration of one run in seconds"),
+    "only": Option(
+        "",
+        "run only cases whose name (kind:members:callers) contains all of these comma-separated "
+        "parts, such as txn,32; skips the large key space",
+    ),
+    "callers": Option((1, 32, 256), "numbers of concurrent callers"),
     "sizes": Option((1, 3), "numbers of members"),
     "keys": Option(1_000_000, "size of the large key space; 0 skips it"),
 }
 
+# Range is first, because etcd's reads stay slower after a burst of writes.
+KINDS: Final = ("range", "txn", "put", "watch")
+# Target throughput relative to etcd, by kind and callers; 1 for the others. It is only reported.
+GOALS: Final = {("put", 32): 1.5, ("range", 32): 3.0, ("txn", 32): 1.5}
+HEADER: Final = (
+    *("members", "request", "callers", "kvraft/s", "etcd/s", "ratio", "goal"),
+    *("p99 ms", "etcd", "CPU µs", "etcd", "client's µs", "etcd"),
+)
 KV: Final = "/etcdserverpb.KV/"
-CONNECTIONS: Final = 4
-HOT_KEYS: Final = 1000
+LOADERS: Final = 4
 VALUE: Final = b"v" * 100
 TXN_PUTS: Final = 100  # when loading; fits into one frame
 PAGE_KEYS: Final = 500  # as Kubernetes
@@ -72,18 +89,13 @@ def key_of(number: int) -> bytes:
     return b"/key/%015d" % number
 
 
-def update(key: bytes) -> TxnRequest:
-    exists = Compare(messages.GREATER, messages.MOD, key, mod_revision=0)
-    return TxnRequest(
-        [exists], [RequestOp(request_put=PutRequest(key, VALUE))], [RequestOp(RangeRequest(key))]
-    )
+class Case(NamedTuple):
+    kind: str
+    members: int
+    callers: int
 
-
-CASES: Final[dict[str, Callable[[bytes], tuple[Any, ...]]]] = {
-    "Put": lambda key: PutRequest(key, VALUE),
-    "Range": RangeRequest,
-    "Txn": update,
-}
+    def name(self) -> str:
+        return ":".join(map(str, self))
 
 
 @contextlib.contextmanager
@@ -94,28 +106,57 @@ def v3_cluster(servers: Servers, server: str, size: int) -> Iterator[Cluster]:
         yield cluster
 
 
-async def throughput(
-    cluster: Cluster, method: str, callers: int, seconds: float
-) -> dict[str, float]:
+def measure(program: Path, cluster: Cluster, case: Case, seconds: float) -> dict[str, float]:
     url = cluster.leader().client_url
-    channels = [await Channel.open(url) for _ in range(CONNECTIONS)]
-    requests = cycle([encode(CASES[method](key_of(number))) for number in range(HOT_KEYS)])
+    command = [str(program), url, case.kind, str(case.callers), f"{seconds}s"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as client:
+        assert client.stdout is not None
+        client.stdout.readline()
+        cpu_s = cluster.cpu_seconds()
+        line = client.stdout.readline()
+        cpu_s = cluster.cpu_seconds() - cpu_s
+    if client.returncode:
+        raise RuntimeError(f"the client failed in case {case.name()}")
+    figures: dict[str, float] = json.loads(line)
+    return {**figures, "cpu_us": 1e6 * cpu_s / figures["operations"]}
 
-    async def call_until(channel: Channel, end_s: float) -> int:
-        calls = 0
-        while time.monotonic() < end_s:
-            await channel.call(KV + method, next(requests))
-            calls += 1
-        return calls
 
-    await channels[0].call(KV + method, next(requests))
-    cpu_s, began_s = cluster.cpu_seconds(), time.monotonic()
-    loops = (call_until(channels[n % CONNECTIONS], began_s + seconds) for n in range(callers))
-    calls = sum(await asyncio.gather(*loops))
-    rate = calls / (time.monotonic() - began_s)
-    for channel in channels:
-        channel.transport.close()
-    return {"per_s": rate, "cpu_us": 1e6 * (cluster.cpu_seconds() - cpu_s) / calls}
+def throughput(options: argparse.Namespace, servers: Servers) -> Report:
+    parts = set(options.only.split(",")) - {""}
+    every = (Case(k, size, n) for size in options.sizes for k in KINDS for n in options.callers)
+    cases = [case for case in every if parts <= set(case.name().split(":"))]
+    if not cases:
+        raise argparse.ArgumentTypeError(f"no case name contains all parts of {options.only!r}")
+
+    def sample(server: str) -> Iterator[tuple[str, dict[str, float]]]:
+        for size in sorted({case.members for case in cases}):
+            with v3_cluster(servers, server, size) as cluster:
+                for case in cases:
+                    if case.members == size:
+                        yield case.name(), measure(program, cluster, case, options.seconds)
+
+    with tempfile.TemporaryDirectory() as directory:
+        program = clientv3.build(Path(__file__).with_name("v3_load.go"), Path(directory))
+        samples = in_rounds(servers.commands, options.rounds, sample)
+    rows, missed, failures = [], [], []
+    for case in cases:
+        both = [medians(samples[case.name()][server]) for server in ("kvraft", "etcd")]
+        ratio, goal = both[0]["per_s"] / both[1]["per_s"], GOALS.get((case.kind, case.callers), 1)
+        row = [str(case.members), case.kind.title(), str(case.callers)]
+        row += [*(f"{each['per_s']:,.0f}" for each in both), f"{ratio:.2f}", f"{goal:.1f}"]
+        row += [f"{each['p99_ms']:.2f}" for each in both]
+        row += [f"{each[name]:.0f}" for name in ("cpu_us", "client_cpu_us") for each in both]
+        rows.append(row)
+        if ratio < goal:
+            missed.append(f"{case.name()} ({ratio:.2f})")
+        if ratio < 1:
+            failures.append(f"{case.name()}: throughput is lower than etcd's")
+    how = (
+        f"Median of {options.rounds} runs of {options.seconds:g} s. "
+        "CPU time is per operation, and the sum over all members."
+    )
+    verdict = f"Missed goals: {', '.join(missed)}." if missed else "All goals are met."
+    return Report("\n\n".join((how, table(HEADER, rows), verdict)), samples, failures)
 
 
 def probe(url: str, pipe: Connection) -> None:
@@ -156,7 +197,7 @@ class LargeKeySpace:
                 puts = [RequestOp(request_put=PutRequest(key_of(n), VALUE)) for n in numbers]
                 await self._channel.call(KV + "Txn", encode(TxnRequest(success=puts)))
 
-        await asyncio.gather(*(put_batches() for _ in range(CONNECTIONS)))
+        await asyncio.gather(*(put_batches() for _ in range(LOADERS)))
 
     async def count(self) -> None:
         response = await self._range(EVERYTHING._replace(count_only=True))
@@ -231,32 +272,17 @@ async def large_key_space(member: Member, keys: int) -> dict[str, float | tuple[
 def run(options: argparse.Namespace, servers: Servers) -> Report:
     require(servers, "etcd")
 
-    def sample(server: str) -> Iterator[tuple[str, dict[str, float]]]:
-        for size in options.sizes:
-            with v3_cluster(servers, server, size) as cluster:
-                for method in CASES:
-                    load = throughput(cluster, method, options.callers, options.seconds)
-                    yield f"{method}, {size} member{'s' * (size > 1)}", uvloop.run(load)
-
-    samples = in_rounds(servers.commands, options.rounds, sample)
-    rows, failures = [], []
-    for case, by_server in samples.items():
-        ours, theirs = medians(by_server["kvraft"]), medians(by_server["etcd"])
-        rates = f"{ours['per_s']:,.0f}", f"{theirs['per_s']:,.0f}"
-        cpu = f"{ours['cpu_us']:.0f}", f"{theirs['cpu_us']:.0f}"
-        rows.append((case, *rates, f"{ours['per_s'] / theirs['per_s']:.2f}", *cpu))
-        if ours["per_s"] < theirs["per_s"]:
-            failures.append(f"{case}: throughput is lower than etcd's")
-    header = ("request", "kvraft /s", "etcd /s", "ratio", "kvraft CPU µs", "etcd CPU µs")
-    parts = [describe_machine(machine(servers)), table(header, rows, left=1)]
+    rates = throughput(options, servers) if options.rounds else Report("", {})
+    parts = [describe_machine(machine(servers)), rates.text]
     large = {}
-    for server in servers.commands if options.keys else ():
+    for server in servers.commands if options.keys and not options.only else ():
         with v3_cluster(servers, server, 1) as cluster:
             large[server] = uvloop.run(large_key_space(cluster.members[0], options.keys))
     if large:
         cells = [(name, *(_cell(each[name]) for each in large.values())) for name in large["etcd"]]
         parts.append(table((f"{options.keys:,} keys: time, longest wait", *large), cells, left=1))
-    return Report("\n\n".join(parts), {"throughput": samples, "large": large}, failures)
+    figures = {"throughput": rates.figures, "large": large}
+    return Report("\n\n".join(filter(None, parts)), figures, rates.failures)
 
 
 def _cell(figure: float | tuple[float, float]) -> str:

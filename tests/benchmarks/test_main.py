@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
+from benchmarks import clientv3
 from benchmarks.__main__ import BENCHMARKS, main
 from benchmarks.compare import CONNECTIONS, GOALS, Case, all_cases, missed_bars
 from benchmarks.runner import in_rounds, medians, percentile
 
 SHORT_RUNS = (
     "--quick --only put,1 --sizes 1 --connections 1 --keys 2000",
-    "v3 --rounds 1 --seconds 0.1 --sizes 1 --keys 1000",
+    pytest.param(
+        "v3 --rounds 1 --seconds 0.1 --sizes 1 --callers 2 --keys 1000",
+        marks=pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING),
+    ),
     "overload --seconds 0.1 --only ping --size 100",
     "watchers --watchers 10 --seconds 0.1",
     "starting --runs 1 --keys 100 --restarts 1",
@@ -57,6 +62,8 @@ def test_a_missing_program_is_named(
     assert "wrk is missing; on Debian: apt-get install wrk" in capsys.readouterr().err
     assert main(["replicated", "--pysyncobj", "/nonexistent/python"]) == 2
     assert "PySyncObj is missing" in capsys.readouterr().err
+    assert main(["v3", "--etcd", sys.executable]) == 2
+    assert "apt-get install golang-go golang-etcd-server-dev" in capsys.readouterr().err
 
 
 def test_sides_alternate_and_all_failures_count() -> None:

@@ -1,7 +1,5 @@
 """A rolling restart fails no call of a client that knows all endpoints; its streams resume."""
 
-import os
-import shutil
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +8,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from benchmarks import clientv3
 from jepsen_like.cluster.members import KVRAFT, Cluster, call, wait_until
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
@@ -18,7 +17,6 @@ from tests.support.loops import PATIENCE_S
 
 pytestmark = pytest.mark.slow
 
-GOPATH = Path("/usr/share/gocode")
 # Short delays, so that calls also reach a member that has not caught up yet.
 BALANCING = [
     ("grpc.lb_policy_name", "round_robin"),
@@ -92,15 +90,10 @@ def test_grpcio(cluster):
         assert watcher.result(PATIENCE_S) == list(range(1, puts + 1))
 
 
-@pytest.mark.skipif(
-    not (shutil.which("go") and (GOPATH / "src/go.etcd.io/etcd/clientv3").exists()),
-    reason="needs Debian's golang-go and golang-etcd-server-dev",
-)
+@pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING)
 @pytest.mark.timeout(300)
 def test_clientv3(cluster, tmp_path):
-    source, program = Path(__file__).with_name("rolling_client.go"), tmp_path / "client"
-    environment = {**os.environ, "GOPATH": str(GOPATH), "GO111MODULE": "off"}
-    subprocess.run(["go", "build", "-o", program, source], env=environment, check=True)
+    program = clientv3.build(Path(__file__).with_name("rolling_client.go"), tmp_path)
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([program, *cluster.addresses], **pipes) as client:
         restart_all(cluster)
