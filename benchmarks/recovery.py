@@ -1,10 +1,10 @@
 """How long writes stall when the leader is killed, in kvraft and in a real etcd.
 
-Two clusters of three run side by side with the same heartbeat and election settings, and their
-leaders get SIGKILL in turn. A client writes through the two other members, starting a new attempt
+Two clusters run side by side with the same heartbeat and election settings, and their
+leaders get SIGKILL in turn. A client writes through the other members, starting a new attempt
 every few milliseconds without waiting for earlier ones. The time runs from the signal to the first
 acknowledgement of a write sent after it. The member is then restarted, and the next kill waits
-until it follows. Needs a quiet machine. Fails if kvraft's median or p99 is clearly worse.
+until it follows. Needs a quiet machine. Fails if kvraft's median or p99 exceeds a tenth of etcd's.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ from benchmarks.runner import (
 )
 from jepsen_like.cluster.members import Cluster, Member, wait_until
 
-SIZE: Final = 3
 FLAGS: Final = ("--heartbeat-interval=100", "--election-timeout=1000")
 ATTEMPT_EVERY_S: Final = 0.005
 ATTEMPT_TIMEOUT_S: Final = 3.0
 GIVE_UP_S: Final = 30.0
 QUIET_S: Final = (0.3, 1.3)  # between a recovery and the next kill: any phase of the heartbeat
-WORSE: Final = 1.1  # beyond this ratio to etcd the difference is no noise
+GOAL: Final = 0.1  # of etcd's time, for the median and for the p99
 
 
 OPTIONS: Final = {
     "kills": Option(50, "number of times to kill each cluster's leader"),
+    "members": Option(3, "size of each cluster, such as 3 or 5"),
     "seed": Option(
         random.SystemRandom().randrange(1 << 32), "random seed for the pauses between kills"
     ),
@@ -112,15 +112,17 @@ def kill_leader(cluster: Cluster) -> float:
     return took_s
 
 
-def measure(servers: Servers, kills: int, rng: random.Random) -> dict[str, list[float]]:
+def measure(
+    servers: Servers, kills: int, rng: random.Random, size: int = 3
+) -> dict[str, list[float]]:
     """Seconds without a write after each kill, by server."""
     times: dict[str, list[float]] = {"kvraft": [], "etcd": []}
-    with servers.cluster("kvraft", SIZE) as ours, servers.cluster("etcd", SIZE) as theirs:
+    with servers.cluster("kvraft", size) as ours, servers.cluster("etcd", size) as theirs:
         for number in range(kills):
             for name, cluster in (("kvraft", ours), ("etcd", theirs)):
                 time.sleep(rng.uniform(*QUIET_S))
                 times[name].append(kill_leader(cluster))
-            shown = ", ".join(f"{name} {taken[-1]:.3f} s" for name, taken in times.items())
+            shown = ", ".join(f"{name} {taken[-1] * 1000:.0f} ms" for name, taken in times.items())
             progress(f"kill {number + 1}: {shown}")
     return times
 
@@ -143,18 +145,25 @@ def summary(times: dict[str, list[float]]) -> dict[str, dict[str, float]]:
 def run(options: argparse.Namespace, servers: Servers) -> Report:
     require(servers, "etcd")
     progress(f"seed {options.seed}")
-    times = measure(servers._replace(flags=FLAGS), options.kills, random.Random(options.seed))
+    rng = random.Random(options.seed)
+    times = measure(servers._replace(flags=FLAGS), options.kills, rng, options.members)
     found = summary(times)
     rows = [
-        (name, *(f"{value:.2f}" + (" s" if name != "ratio" else "") for value in figures.values()))
-        for name, figures in found.items()
+        (
+            name,
+            *(
+                f"{value:.3f}" if name == "ratio" else f"{value * 1000:.0f} ms"
+                for value in row.values()
+            ),
+        )
+        for name, row in found.items()
     ]
     facts = {"python": platform.python_version(), "kernel": platform.release()}
-    worse = [name for name in ("median", "p99") if found["ratio"][name] > WORSE]
+    missed = [name for name in ("median", "p99") if found["ratio"][name] > GOAL]
     return Report(
         table(("from SIGKILL to the next write", *found["etcd"]), rows),
         {"seed": options.seed, "seconds": times, "summary": found, "machine": facts},
-        [f"the {name} is worse than etcd's" for name in worse],
+        [f"the {name} exceeds {GOAL} of etcd's" for name in missed],
     )
 
 

@@ -65,6 +65,11 @@ class Proxies(Closing):
     def heal(self) -> None:
         """Remove all rules; held frames are delivered immediately."""
         self.set_rules({})
+        self.refuse(())
+
+    def refuse(self, numbers: Iterable[int]) -> None:
+        """Let the ports of exactly these members refuse new connections, as if they were down."""
+        self._request({"do": "refuse", "members": list(numbers)})
 
     def hang_up(self, links: Iterable[Link]) -> int:
         """Break the connections of these links now; how many there were."""

@@ -16,9 +16,11 @@ import contextlib
 import json
 import random
 import signal
+import socket
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -53,7 +55,9 @@ class Proxy:
         self._rules: dict[Link, Rule] = {}
         self._members: dict[int, int] = {}  # advertised port -> member
         self._open: set[ProxiedConnection] = set()
-        self._servers: list[asyncio.Server] = []
+        self._servers: dict[int, asyncio.Server] = {}  # by member
+        self._openers: dict[int, Callable[[], Awaitable[asyncio.Server]]] = {}
+        self._reservations: list[socket.socket] = []  # keep the ports while they refuse
         self._connections = 0
 
     async def listen(self, member: int, target_port: int) -> int:
@@ -69,11 +73,23 @@ class Proxy:
             finally:
                 self._open.discard(connection)
 
-        server = await asyncio.start_server(accept, HOST, 0, limit=_READ_BYTES)
-        port = int(server.sockets[0].getsockname()[1])
+        reservation = socket.socket()
+        self._reservations.append(reservation)
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind((HOST, 0))
+        port = int(reservation.getsockname()[1])
         self._members[port] = member
-        self._servers.append(server)
+        self._openers[member] = partial(asyncio.start_server, accept, HOST, port, limit=_READ_BYTES)
+        self._servers[member] = await self._openers[member]()
         return port
+
+    async def refuse(self, members: set[int]) -> None:
+        """Let the ports of exactly these members refuse new connections."""
+        for member, server in list(self._servers.items()):
+            if member in members:
+                server.close()
+            elif not server.is_serving():
+                self._servers[member] = await self._openers[member]()
 
     def rule(self, sender: int | None, to: int) -> Rule:
         return NOTHING if sender is None else self._rules.get((sender, to), NOTHING)
@@ -100,8 +116,10 @@ class Proxy:
         return None
 
     def close(self) -> None:
-        for server in self._servers:
+        for server in self._servers.values():
             server.close()
+        for reservation in self._reservations:
+            reservation.close()
         for connection in list(self._open):
             connection.abort()
 
@@ -280,6 +298,9 @@ async def run_command(proxy: Proxy, command: dict[str, Any]) -> dict[str, Any]:
             return {}
         case "hang up":
             return {"broken": proxy.hang_up({(one, two) for one, two in command["links"]})}
+        case "refuse":
+            await proxy.refuse(set(command["members"]))
+            return {}
         case "counts":
             return {"counts": dict(proxy.counts)}
         case unknown:

@@ -34,6 +34,7 @@ REFUSED: Final = "closing the stream from member"
 EFFECT_S: Final = 30.0
 HOLD_S: Final = (1.5, 4.0)
 LONG_S: Final = (4.0, 8.0)
+REFUSAL_PAUSE_S: Final = 0.4  # for a redial and a heartbeat, before the next minority is misled
 
 Draw = Callable[[random.Random], Rule]
 
@@ -141,6 +142,29 @@ async def hang_up(context: FaultContext) -> None:
     await steps.wait_for_writes(context)
 
 
+async def refuse(context: FaultContext) -> None:
+    """A healthy leader looks dead to a minority, again and again; it must not be deposed.
+
+    The other followers lose at most their connection to it, and still receive its frames.
+    """
+    proxies, rng = proxies_of(context), context.rng
+    before = await steps.highest_term(context)
+    for _ in range(2 * steps.STORM_TERMS):
+        leading = await steps.a_leader(context)
+        others = [number for number in context.cluster.numbers() if number != leading]
+        misled = rng.sample(others, (context.cluster.size - 1) // 2)
+        links = [(leading, to) for to in misled]
+        links += [(sender, leading) for sender in rng.choice((misled, others))]
+        await asyncio.to_thread(proxies.refuse, [leading])
+        await asyncio.to_thread(proxies.hang_up, links)
+        await asyncio.sleep(rng.uniform(0.05, 0.25))
+        await steps.heal(context)
+        await asyncio.sleep(REFUSAL_PAUSE_S)
+    after = await steps.highest_term(context)
+    context.note(f"connections to the leader refused; {after - before} new terms")
+    steps.check_no_storm(before, after, "refusals that only a minority could take for a crash")
+
+
 async def break_snapshots(context: FaultContext) -> None:
     """A member needs a snapshot, and the first transfers break or are corrupted."""
     proxies, rng = proxies_of(context), context.rng
@@ -240,6 +264,7 @@ FAULTS: Final = (
     _one_way("oversized frames", 17, oversized),
     _one_way("half-open connections", 17, silent),
     Fault("connections break", 17, hang_up, 3, CONFIG),
+    Fault("connections refused", 17, refuse, 3, CONFIG),
     Fault(
         "snapshot transfers break",
         18,

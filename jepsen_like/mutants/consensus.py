@@ -22,7 +22,7 @@ from jepsen_like.mutants.situations import CALM, CUTS, ROUGH
 from kvraft.core.raft import core, election, replication
 from kvraft.core.raft.core import RaftCore
 from kvraft.core.raft.log import RaftLog
-from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, PreVote, PreVoteReply
+from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot, PreVote, PreVoteReply, Vote
 from kvraft.core.raft.quorum import reached_by_majority
 from kvraft.core.raft.ready import ReadState
 from kvraft.core.storage.datadir import Storage
@@ -184,6 +184,19 @@ def _rejection_carries_no_commit() -> list[Patch]:
     return [(election, "_learn_commit", lambda core, message: None)]
 
 
+@replaces(election, "suspect_leader")
+def _one_refusal_suffices(core: RaftCore) -> None:
+    if election.may_campaign(core):
+        election._start_election(core, forced=True)
+
+
+@wraps(RaftCore, "step")
+def _refusal_overrides_log_check(original: Function, core: RaftCore, message: Any) -> None:
+    if core.failover and isinstance(message, PreVote | Vote):
+        message = message._replace(last_index=core.log.last, last_term=core.log.last_term())
+    original(core, message)
+
+
 DEADLOCK: Final = f"{REGRESSIONS}::test_long_log_of_a_low_term_against_short_log_of_a_high_term"
 
 MUTANTS: Final = (
@@ -236,6 +249,27 @@ MUTANTS: Final = (
         _vote_for_shorter_log,
         SimRuns(ROUGH, "applies Entry|committed entry|data was lost|differs from what is"),
         scenario("election_needs_the_better_log", "entries up to 4 differ"),
+    ),
+    define(
+        "one refusal suffices",
+        "A single member whose connection to the leader is refused forces an election.",
+        _one_refusal_suffices,
+        scenario("failover_needs_a_majority", "expect 1 role leader"),
+        OneTest(
+            "tests/harness/sim/test_failover.py::test_a_misled_minority_changes_nothing",
+            "term", (5,),
+        ),
+        ProcessRun("connections refused", 3, "terms because of refusals"),
+    ),
+    define(
+        "refusal overrides the log check",
+        "A member whose leader is reported down votes without comparing logs.",
+        _refusal_overrides_log_check,
+        SimRuns(
+            ROUGH._replace(refusals=True, faults=("kill leader", "slow link", "clog")),
+            "applies Entry|committed entry|data was lost|differs from what is",
+        ),
+        scenario("failover_to_the_longer_log", "lacks a committed entry"),
     ),
     define(
         "promise before sync", "Votes and append replies are sent before they are durable.",

@@ -53,6 +53,8 @@ class SimConfig(NamedTuple):
     v3_quota_bytes: int = 2 << 30
     v3_slice_units: int = 0  # of long work, with small batches and pages; 0: as in production
     v3_auth: bool = False  # the v3 clients enable auth and change permissions
+    refusals: bool = False  # the port of a process that has ended refuses its peers' connections
+    false_refusal_every_ms: int = 0  # between wrong reports that the leader is down; 0: none
 
     @property
     def tick_ns(self) -> int:
@@ -127,6 +129,10 @@ SHORT_TIMEOUT_SHARE = 0.25  # of the runs: requests time out much sooner than in
 SHORT_TIMEOUTS_MS = (200, 1000)  # makes late responses, otherwise rare, frequent
 
 
+REFUSAL_SHARE = 0.7  # of the runs; in the others a proxy or firewall hides that a process has ended
+FALSE_REFUSALS_EVERY_MS = (0, 100, 1000)
+
+
 TIMINGS = ((29, 271), (101, 521), (100, 2000))  # tick and election timeout in ms
 SETTINGS = ((True, True), (True, False), (False, True), (False, False))
 CORRUPTION_FAULTS = ("bit flip", "empty disk")
@@ -143,6 +149,14 @@ def draw_config(rng: random.Random) -> SimConfig:
     if rng.random() < OBSERVER_SHARE:
         config = _with_observers(rng, config)
     return config
+
+
+def with_refusals(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Give members true and false evidence that their leader is down, in most runs."""
+    if rng.random() >= REFUSAL_SHARE:
+        return config
+    every_ms = rng.choice(FALSE_REFUSALS_EVERY_MS)
+    return config._replace(refusals=True, false_refusal_every_ms=every_ms)
 
 
 def with_v3(rng: random.Random, config: SimConfig) -> SimConfig:

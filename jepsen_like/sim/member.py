@@ -13,7 +13,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS, Violation
 from jepsen_like.sim import recovery
@@ -55,6 +55,10 @@ LONG_COMMAND_SHARE = (
 
 class Killed(BaseException):
     """Ends the process at this point; production code must not catch it."""
+
+
+class StreamClosed(NamedTuple):
+    """What the kernel sends to the peers of a process that has ended."""
 
 
 class Member(Process):
@@ -168,7 +172,7 @@ class Member(Process):
         """
         if not self.up:
             return
-        self._ended("power cut")
+        self._ended("power cut", silently=True)
         rng = random.Random(seed)
         if calls:
             self.disk.cut_after_calls = calls
@@ -196,7 +200,7 @@ class Member(Process):
         if self.within_command:
             self.world.faults[f"v3 {what} within a command"] += 1
 
-    def _ended(self, why: str) -> None:
+    def _ended(self, why: str, *, silently: bool = False) -> None:
         self.count_within_command("crash")
         self.up = self.within_command = False
         if self.world.recorder is not None:
@@ -207,6 +211,10 @@ class Member(Process):
         self.feeds.close()
         for owner in self.cluster.owners_at(self):
             owner.member_ended()
+        if self.cluster.config.refusals and not silently:
+            for peer in self.cluster.running():
+                probe = partial(peer.deliver, peer.incarnation, partial(peer.probe, self))
+                self.cluster.network.send(self.number, peer.number, probe, StreamClosed())
 
     def pause(self) -> None:
         super().pause()
@@ -229,7 +237,8 @@ class Member(Process):
             self.world.fault("killed between two steps", self.number)
             self._ended("killed between two steps")
         except PowerCut:
-            self._ended("killed at a disk call" if self.only_killed else "power cut at a disk call")
+            why = "killed at a disk call" if self.only_killed else "power cut at a disk call"
+            self._ended(why, silently=not self.only_killed)
             self._stopped_at_call("at a disk call")
         except DataLost as error:
             if not self.rolled_back:
@@ -301,6 +310,19 @@ class Member(Process):
             if peer.replica.may_report_removal(own):
                 notify = partial(self.replica.removal_reported, number)
                 self.deliver_after(MILLISECOND_NS, notify)
+
+    def probe(self, peer: Member) -> None:
+        """Connect to a peer whose stream has closed; it may have restarted by now."""
+        if not peer.up and self.cluster.network.reachable(self.number, peer.number):
+            self.refused_by(peer.number)
+
+    def refused_by(self, number: int) -> None:
+        core = self.replica.core
+        suspected = core.failover
+        core.report_down(number)
+        if core.failover and not suspected:
+            what = "running" if self.cluster.members[number].up else "dead"
+            self.world.fault(f"{what} leader suspected", self.number)
 
     def receive(self, sender: Member, incarnation: int, sent: bytes | Frame) -> None:
         """Receive a frame over a connection that ends with this incarnation."""

@@ -21,6 +21,7 @@ from jepsen_like.base import MILLISECOND_NS
 from jepsen_like.sim import describe, faults
 from jepsen_like.sim.faults import ACTIONS, DRAWS
 from jepsen_like.sim.faults.chooser import FaultChooser
+from jepsen_like.sim.faults.network import draw_false_refusal
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -88,6 +89,17 @@ class Nemesis:
     def start(self) -> None:
         if self._cluster.config.faults:
             self._schedule()
+        if self._cluster.config.false_refusal_every_ms:
+            rng = self._world.rng("false refusals")
+            self._refuse_falsely(FaultChooser(self._cluster, self._executor.act, rng))
+
+    def _refuse_falsely(self, chooser: FaultChooser) -> None:
+        """Draw false refusals beside the other faults, so that the two often coincide."""
+        if not self._executor.stopped:
+            draw_false_refusal(chooser)
+            mean_ns = self._cluster.config.false_refusal_every_ms * MILLISECOND_NS
+            delay_ns = chooser.rng.randint(mean_ns // 4, 2 * mean_ns)
+            self._world.plan(delay_ns, partial(self._refuse_falsely, chooser))
 
     def _schedule(self) -> None:
         mean_ns = self._cluster.config.fault_every_ms * MILLISECOND_NS

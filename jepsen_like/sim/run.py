@@ -20,7 +20,7 @@ from jepsen_like.check.responses import check_local_reads, check_order, check_re
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.config import SimConfig, draw_config, with_v3
+from jepsen_like.sim.config import SimConfig, draw_config, with_refusals, with_v3
 from jepsen_like.sim.nemesis import Executor, Nemesis
 from jepsen_like.sim.operator import Operator
 from jepsen_like.sim.replacement import Replacements
@@ -66,7 +66,7 @@ class Run:
     ) -> None:
         """`script` replaces the actions that the seed would draw."""
         self.world = World(seed)
-        self.config = config if config is not None else draw_config(self.world.rng("shape"))
+        self.config = config if config is not None else _config_of(self.world)
         self.cluster = Cluster(self.world, self.config)
         self.world.inspect = self._inspect
         self.history = History()
@@ -273,12 +273,17 @@ class Run:
             Replacements(self.cluster).run()
 
 
+def _config_of(world: World, v3: bool = False) -> SimConfig:
+    rng = world.rng("shape")
+    config = with_v3(rng, draw_config(rng)) if v3 else draw_config(rng)
+    return with_refusals(world.rng("refusal shape"), config)
+
+
 def run_seed(seed: int, config: SimConfig | None = None) -> RunResult:
     return Run(seed, config).execute()
 
 
 def prepared_run(seed: int, safety_ms: int | None = None, v3: bool = False) -> Run:
     """An unstarted run with the config that its seed draws, and optionally this length."""
-    rng = World(seed).rng("shape")
-    config = with_v3(rng, draw_config(rng)) if v3 else draw_config(rng)
+    config = _config_of(World(seed), v3)
     return Run(seed, config if safety_ms is None else config._replace(safety_ms=safety_ms))

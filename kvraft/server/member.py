@@ -55,7 +55,12 @@ from kvraft.server.peer_stats import PeerStats
 from kvraft.server.status import status_of
 from kvraft.server.transport.codec import FrameEncoder, MalformedFrame
 from kvraft.server.transport.hub import PeerHub
-from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory
+from kvraft.server.transport.listener import (
+    Document,
+    PeerConnection,
+    has_stream,
+    peer_protocol_factory,
+)
 from kvraft.server.transport.snapshot import acknowledge_snapshot, read_snapshot_parts
 
 if TYPE_CHECKING:
@@ -161,7 +166,10 @@ class Member:
     def _create_links(self, identity: Identity, network: MemoryNetwork | None) -> PeerLinks:
         if network is not None:
             return network.join(
-                self, on_unreachable=self._on_peer_unreachable, on_removed=self._on_removal_notice
+                self,
+                on_unreachable=self._on_peer_unreachable,
+                on_removed=self._on_removal_notice,
+                on_refused=self._on_peer_refused,
             )
         hub = PeerHub(
             identity.cluster_id,
@@ -170,6 +178,7 @@ class Member:
             on_unreachable=self._on_peer_unreachable,
             on_state=self._on_peer_state,
             on_removed=self._on_removal_notice,
+            on_refused=self._on_peer_refused,
             context=None if self._tls is None else self._tls.client_context,
         )
         self._clock_probe = ClockProbe(hub, self.metrics, self._other_members)
@@ -187,7 +196,9 @@ class Member:
     async def listen(self, bound: SocketsByUrl) -> None:
         """Serve peers at these sockets. Raises OSError."""
         loop = asyncio.get_running_loop()
-        factory = peer_protocol_factory(self, frame_from_wire, self._peer_connections)
+        factory = peer_protocol_factory(
+            self, frame_from_wire, self._peer_connections, self._hub.probe
+        )
         for url, sockets in bound.items():
             context = None if self._tls is None else self._tls.listener(url)
             self._peer_servers.append(await listen(loop, factory, sockets, context))
@@ -569,6 +580,12 @@ class Member:
     def _on_peer_unreachable(self, member: int) -> None:
         self._stats.record_failure(member)
         self._replica.core.report_unreachable(member)
+
+    def _on_peer_refused(self, member: int) -> None:
+        """A member that refuses connections is down, unless its own stream is still open."""
+        if self._driver.is_running and not has_stream(self._peer_connections, member):
+            self._replica.core.report_down(member)
+            self._driver.wake()
 
     def _on_peer_state(self, member: int, connected: bool, reason: str) -> None:
         if connected:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
@@ -69,6 +70,14 @@ def let_clients_in(cluster: Cluster, *, members: list[int]) -> None:
     cluster.without_clients.difference_update(members)
 
 
+def false_refusal(cluster: Cluster, *, members: list[int]) -> None:
+    """These members lose their connections to the leader, and a firewall rejects the redial."""
+    for member in cluster.running():
+        if member.number in members:
+            leader = member.replica.core.leader
+            member.deliver(member.incarnation, partial(member.refused_by, leader))
+
+
 CUTS = ("partition", "isolate leader", "one way", "bridge", "long absence")
 
 
@@ -106,6 +115,7 @@ ACTIONS: dict[str, Callable[..., None]] = {
     "cut off clients": cut_off_clients,
     "heal cut off clients": let_clients_in,
     "stranger": stranger,
+    "false refusal": false_refusal,
 }
 
 # --- random draws --------------------------------------------------------------------------
@@ -217,6 +227,13 @@ def _draw_stranger(chooser: FaultChooser) -> None:
     for number in chooser.numbers():
         if number != sender:
             chooser.act("stranger", member=number, sender=sender, foreign=foreign, terms=1000)
+
+
+def draw_false_refusal(chooser: FaultChooser) -> None:
+    """Usually at one member; at a majority it deposes a healthy leader."""
+    alone = chooser.rng.random() < 0.9
+    members = [chooser.rng.choice(chooser.numbers())] if alone else chooser.majority()
+    chooser.act("false refusal", members=members)
 
 
 DRAWS: dict[str, Callable[[FaultChooser], None]] = {

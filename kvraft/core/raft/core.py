@@ -15,7 +15,8 @@ Rules of the machine
    With pre-vote it first polls whether a majority would vote, which changes no term anywhere
    (Thesis 9.6). With check-quorum a leader steps down after an election timeout without contact
    to a majority, and members with leader contact within that time ignore candidates, unless the
-   leader itself requested the election (Thesis 4.2.3, 6.2, 3.10).
+   leader itself requested the election (Thesis 4.2.3, 6.2, 3.10). A follower whose leader is
+   reported down polls at once, and stops ignoring candidates; the rules for votes are the same.
 3. A message of a lower term changes nothing but gets a reply with the current term, so that an
    old leader, or a member that ran ahead, never stays stuck.
 4. A leader never changes its own log; followers make theirs equal (Paper 5.3). Appends are sent
@@ -128,6 +129,7 @@ class RaftCore:
         "context",
         "delivered",
         "elapsed",
+        "failover",
         "forwarded",
         "heartbeat_elapsed",
         "install_pending",
@@ -195,7 +197,9 @@ class RaftCore:
 
         self.role: Role = FOLLOWER  # in `term`
         self.leader = 0  # the leader of `term`; 0: unknown
-        self.votes: dict[int, bool] = {}  # candidate: the replies of this election, by voter
+        self.votes: dict[int, bool] = {}  # the replies of this election or poll, by voter
+        # Follower: its leader was reported down. Candidate: it retries at once after a split vote.
+        self.failover = False
         self.ticks = 0  # since the start; the core's only clock
         self.elapsed = 0  # ticks since the election timer was restarted
         self.timeout = 0  # the randomized election timeout, in ticks
@@ -244,7 +248,10 @@ class RaftCore:
         self.elapsed += 1
         if self.elapsed >= self.timeout:
             election.timed_out(self)
-        elif self.forwarded.sent and self.ticks % self.settings.heartbeat_ticks == 0:
+            return
+        if self.failover and self.role is FOLLOWER:
+            election.poll(self)
+        if self.forwarded.sent and self.ticks % self.settings.heartbeat_ticks == 0:
             for number in self.forwarded.sent:
                 self._send_read_request(number)
 
@@ -268,6 +275,11 @@ class RaftCore:
         progress = self.progress.get(member)
         if progress is not None and progress.state is REPLICATE:
             progress.probe(progress.match + 1)
+
+    def report_down(self, member: int) -> None:
+        """Record evidence that a member's process has ended. The evidence may be wrong."""
+        if self.role is FOLLOWER and self.leader and member == self.leader:
+            election.suspect_leader(self)
 
     def report_snapshot(self, member: int, ok: bool) -> None:
         """Record the outcome of a snapshot transfer to this member."""

@@ -1,4 +1,4 @@
-"""Elections: pre-vote, votes, stickiness, and the transitions between roles.
+"""Elections: pre-vote, votes, stickiness, fast failover, and the transitions between roles.
 
 Plain functions over the state of a RaftCore, which owns the state and calls them. They touch
 replication only to initialize a new leader, and never touch storage: a candidate's own vote is
@@ -71,6 +71,7 @@ def _enter_role(core: RaftCore, term: int, role: Role, leader: int) -> None:
     core.role = role
     core.state_changed = True
     core.votes = {}
+    core.failover = False
     core.transferee = 0
     core.send_pending = False
     core.acknowledged_round = 0
@@ -90,6 +91,8 @@ def note_leader_contact(core: RaftCore, leader: int) -> None:
     """Restart the election timer on a message from this term's leader, and follow it."""
     if core.leader == leader and core.role is FOLLOWER:
         core.elapsed = 0
+        if core.failover:
+            _end_failover(core)
         return
     assert core.role is not LEADER, "two leaders in one term"
     assert core.leader in (0, leader), "two leaders in one term"
@@ -139,6 +142,7 @@ def timed_out(core: RaftCore) -> None:
     if may_campaign(core):
         campaign(core)
     else:
+        _end_failover(core)
         set_leader(core, 0)
 
 
@@ -149,13 +153,17 @@ def campaign(core: RaftCore) -> None:
         return
     _enter_role(core, core.term, PRE_CANDIDATE, 0)
     core.votes[core.member_id] = True
+    _send_pre_votes(core, core.membership.voters)
+    _count_votes(core)
+
+
+def _send_pre_votes(core: RaftCore, voters: tuple[int, ...]) -> None:
     log = core.log
     me, term, last, last_term = core.member_id, core.term + 1, log.last, log.last_term()
     commit, commit_term = core.commit, log.term_at(core.commit)
-    for voter in core.membership.voters:
+    for voter in voters:
         if voter != me:
             core.messages.append(PreVote(voter, me, term, last, last_term, commit, commit_term))
-    _count_votes(core)
 
 
 def _start_election(core: RaftCore, *, forced: bool) -> None:
@@ -186,6 +194,55 @@ def _count_votes(core: RaftCore) -> None:
             _become_leader(core)
     elif result is VoteResult.LOST:
         become_follower(core, core.term, 0)
+    elif core.failover and _is_split(core):
+        campaign(core)
+
+
+# --- fast failover ---------------------------------------------------------------------
+#
+# A follower that suspects its leader stops being sticky and polls the voters at once. It remains a
+# follower of that leader until it has a majority, so a false suspicion costs its clients nothing.
+# Suspecting followers grant a pre-vote only to a member that outranks them. So among two survivors
+# only one can win it. Among more, two can; if they split the vote, the higher-ranked one retries.
+
+
+def suspect_leader(core: RaftCore) -> None:
+    """Begin a failover. Without pre-vote and stickiness one member could depose the leader."""
+    if not core.failover and core.settings.pre_vote and core.settings.check_quorum:
+        core.failover = True
+        poll(core)
+
+
+def poll(core: RaftCore) -> None:
+    """Request pre-votes as a suspecting follower; repeated on each tick."""
+    if may_campaign(core):
+        core.votes = {core.member_id: True}
+        _send_pre_votes(core, core.membership.voters)
+
+
+def _end_failover(core: RaftCore) -> None:
+    core.failover = False
+    core.votes = {}
+
+
+def _outranks(core: RaftCore, rival: PreVote | Vote) -> bool:
+    """True if this member's log is more up to date than the rival's, or equal and its id lower."""
+    own = (core.log.last_term(), core.log.last, rival.sender)
+    return own > (rival.last_term, rival.last_index, core.member_id)
+
+
+def _count_poll(core: RaftCore, supporter: int) -> None:
+    core.votes[supporter] = True
+    if vote_result(core.membership.voters, core.votes) is VoteResult.WON and may_campaign(core):
+        _start_election(core, forced=False)
+        core.failover = True
+
+
+def _is_split(core: RaftCore) -> bool:
+    """True if an undecided election lacks only one vote, presumably that of the dead leader."""
+    votes = core.votes
+    missing = [voter for voter in core.membership.voters if voter not in votes]
+    return len(missing) == 1 and not all(votes.values())
 
 
 # --- messages --------------------------------------------------------------------------
@@ -197,7 +254,7 @@ def _is_sticky(core: RaftCore) -> bool:
     Only with check-quorum: otherwise a leader that can send but not receive would keep its
     followers from ever electing another.
     """
-    if not core.settings.check_quorum or not core.leader:
+    if not core.settings.check_quorum or not core.leader or core.failover:
         return False
     return core.role is LEADER or core.elapsed < core.settings.election_ticks
 
@@ -264,8 +321,17 @@ def _may_vote_for(core: RaftCore, candidate: int) -> bool:
 
 
 def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
-    """Reply whether this member would grant the vote; neither vote nor timer changes."""
+    """Reply whether this member would grant the vote; neither vote nor timer changes.
+
+    In a failover, a sender that this member outranks gets this member's own poll instead.
+    """
     _learn_commit(core, message)
+    if core.failover and core.role is FOLLOWER and message.term > core.term:
+        if _outranks(core, message) and may_campaign(core):
+            if core.votes:  # the sender may have ignored the first poll while it was sticky
+                _send_pre_votes(core, (message.sender,))
+            return
+        core.votes = {}  # yield until the next tick
     granted = (
         message.term > core.term or _may_vote_for(core, message.sender)
     ) and core.log.is_up_to_date(message.last_index, message.last_term)
@@ -276,12 +342,13 @@ def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
 def handle_pre_vote_reply(core: RaftCore, message: PreVoteReply) -> None:
     """Count a pre-vote, unless it was granted for another term."""
     _learn_commit(core, message)
-    if core.role is not PRE_CANDIDATE:
-        return
     if message.granted and message.term != core.term + 1:
         return
-    core.votes.setdefault(message.sender, message.granted)
-    _count_votes(core)
+    if core.role is PRE_CANDIDATE:
+        core.votes.setdefault(message.sender, message.granted)
+        _count_votes(core)
+    elif core.role is FOLLOWER and core.votes and message.granted:
+        _count_poll(core, message.sender)
 
 
 def handle_vote(core: RaftCore, message: Vote) -> None:
@@ -293,6 +360,8 @@ def handle_vote(core: RaftCore, message: Vote) -> None:
         core.elapsed = 0
         core.send_after_persist(_vote_reply(core, to, granted=True))
     else:
+        if core.role is CANDIDATE and not _outranks(core, message):
+            core.failover = False  # after a split vote, the rival retries
         core.reply(_vote_reply(core, to, granted=False))
 
 

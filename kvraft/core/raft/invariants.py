@@ -97,6 +97,10 @@ def _check_non_leader(core: RaftCore) -> None:
     if core.leader == me:
         raise _violation(me, "follows itself")
     if core.role is Role.FOLLOWER:
+        if core.failover and not core.leader:
+            raise _violation(me, "a failover without a suspected leader")
+        if core.votes and not core.failover:
+            raise _violation(me, "a follower polls without a suspicion")
         return
     if core.role is Role.CANDIDATE and core.vote != me:
         raise _violation(me, "a candidate that votes for another")

@@ -40,6 +40,7 @@ class ReadQueue:
         self._round_ctx = 0
         self._next_ctx = 1
         self._wait_for_tick = False
+        self._had_leader = False
         self._confirmed: deque[tuple[int, _Waiting]] = deque()
 
     def add(self, now_ns: int, done: Barrier) -> None:
@@ -69,11 +70,17 @@ class ReadQueue:
             self._round = []
 
     def failed(self, ctx: int) -> None:
-        """Requeue the reads of a round that lost its leader; they are retried after a tick."""
+        """Requeue the reads of a round that lost its leader, until a tick or a new leader."""
         if ctx == self._round_ctx and self._round:
             self.waiting[:0] = self._round
             self._round = []
             self._wait_for_tick = True
+
+    def leader_elected(self) -> None:
+        """After a change of leader, retry the requeued reads without waiting for a tick."""
+        if self._had_leader:
+            self._wait_for_tick = False
+        self._had_leader = True
 
     def release(self, applied: int) -> None:
         """Complete the reads whose index has been applied."""

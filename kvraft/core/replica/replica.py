@@ -475,6 +475,8 @@ class Replica:
             self._reads.confirmed(state.ctx, state.index)
         for ctx in ready.reads_failed:
             self._reads.failed(ctx)
+        if ready.leader_changed and self.core.leader:
+            self._reads.leader_elected()
         if ready.reads:
             self._reads.release(self.applied_index)
         send: list[Frame] = [*self._send, *ready.messages] if self._send else list(ready.messages)

@@ -38,6 +38,9 @@ class PeerLinks(Protocol):
         Raises OSError, TimeoutError or HandshakeError if the transfer fails.
         """
 
+    def probe(self, member_id: int) -> None:
+        """Find out now whether this member refuses connections; its stream has closed."""
+
     def connected(self) -> set[int]:
         """The members that frames can be sent to now."""
 
@@ -60,6 +63,7 @@ class PeerHub:
         on_unreachable: Callable[[int], None],
         on_state: Callable[[int, bool, str], None],
         on_removed: Callable[[int], None],
+        on_refused: Callable[[int], None] = lambda _: None,
         context: ContextSource | None = None,
     ) -> None:
         """`context`: makes the TLS context of each new connection to an https URL."""
@@ -70,6 +74,7 @@ class PeerHub:
         self._on_unreachable = on_unreachable
         self._on_state = on_state
         self._on_removed = on_removed
+        self._on_refused = on_refused
         self._own_urls: tuple[str, ...] = ()
         self._peers: dict[int, Peer] = {}
         self._closing: set[asyncio.Task[None]] = set()
@@ -95,6 +100,7 @@ class PeerHub:
                     on_state=self._on_state,
                     context=self.context,
                     on_removed=self._on_removed,
+                    on_refused=self._on_refused,
                 )
 
     def hello(self, member_id: int) -> Hello:
@@ -109,6 +115,12 @@ class PeerHub:
         """Return the number of bytes sent to this member at its current addresses."""
         peer = self._peers.get(member_id)
         return peer.sent_bytes if peer is not None else 0
+
+    def probe(self, member_id: int) -> None:
+        """See `PeerLinks.probe`."""
+        peer = self._peers.get(member_id)
+        if peer is not None:
+            peer.probe()
 
     def connected(self) -> set[int]:
         """The members that frames can be sent to now."""

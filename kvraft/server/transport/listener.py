@@ -109,9 +109,14 @@ class PeerConnection(asyncio.Protocol):
     """One accepted connection on the peer port."""
 
     def __init__(
-        self, port: PeerPort, from_wire: FromWire, connections: set[PeerConnection]
+        self,
+        port: PeerPort,
+        from_wire: FromWire,
+        connections: set[PeerConnection],
+        on_stream_closed: Callable[[int], None] = lambda _: None,
     ) -> None:
         self._port = port
+        self._on_stream_closed = on_stream_closed
         self._from_wire = from_wire
         self._connections = connections
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
@@ -121,6 +126,7 @@ class PeerConnection(asyncio.Protocol):
         self._headers: dict[bytes, bytes] = {}
         self._header_bytes = 0
         self.sender = 0  # once the stream is accepted
+        self.is_current_stream = False  # the sender's newest; an older one may be half-open
         self._task: asyncio.Task[None] | None = None
         self._timeout: asyncio.TimerHandle | None = None
         self._waiting_since_s = 0.0
@@ -148,6 +154,8 @@ class PeerConnection(asyncio.Protocol):
         self._connections.discard(self)
         self._parser = None
         self._cancel_timeout()
+        if self.is_current_stream:
+            self._on_stream_closed(self.sender)
 
     def abort(self) -> None:
         """Close the connection immediately."""
@@ -248,6 +256,9 @@ class PeerConnection(asyncio.Protocol):
         self._transport.write(UPGRADE_RESPONSE)
         self._port.on_peer_connected(hello)
         if path == STREAM_PATH:
+            for connection in self._connections:
+                if connection.sender == self.sender:
+                    connection.is_current_stream = connection is self
             self._decoder = FrameDecoder(self._from_wire)
             if rest:
                 self._receive(rest)
@@ -348,7 +359,18 @@ class PeerConnection(asyncio.Protocol):
 
 
 def peer_protocol_factory(
-    port: PeerPort, from_wire: FromWire, connections: set[PeerConnection]
+    port: PeerPort,
+    from_wire: FromWire,
+    connections: set[PeerConnection],
+    on_stream_closed: Callable[[int], None] = lambda _: None,
 ) -> Callable[[], PeerConnection]:
-    """Return the factory that creates the protocol of each accepted connection."""
-    return lambda: PeerConnection(port, from_wire, connections)
+    """Return the factory that creates the protocol of each accepted connection.
+
+    `on_stream_closed` gets a member's ID after the last frame of its current stream.
+    """
+    return lambda: PeerConnection(port, from_wire, connections, on_stream_closed)
+
+
+def has_stream(connections: set[PeerConnection], member_id: int) -> bool:
+    """Whether the current stream from this member is open."""
+    return any(each.is_current_stream and each.sender == member_id for each in connections)

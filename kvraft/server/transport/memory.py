@@ -2,7 +2,8 @@
 
 Frames sent in one event loop iteration arrive in the next, in order. As on a network, frames to a
 stopped, backlogged or partitioned member are lost, and the loss is reported to the sender. A
-removed member learns of its removal when it sends, or by `notify_removed`. Frames are immutable, so
+removed member learns of its removal when it sends, or by `notify_removed`. When a member stops,
+those with working links to it are notified, as by a refused connection. Frames are immutable, so
 they are not copied.
 
 Blocking links in one or both directions makes a partition. Invariant: between two members no frame
@@ -49,6 +50,7 @@ class MemoryNetwork:
     def __init__(self) -> None:
         self._ports: dict[int, MemoryPort] = {}
         self._on_removed: dict[int, Callable[[int], None]] = {}
+        self._on_refused: dict[int, Callable[[int], None]] = {}
         self._blocked: set[tuple[int, int]] = set()
 
     def join(
@@ -57,22 +59,29 @@ class MemoryNetwork:
         *,
         on_unreachable: Callable[[int], None],
         on_removed: Callable[[int], None],
+        on_refused: Callable[[int], None] = lambda _: None,
     ) -> MemoryLinks:
         """Make a member reachable until its links are closed.
 
         Each callback gets another member's ID: `on_unreachable` if frames to that member are lost,
-        `on_removed` if that member reports that the sender has been removed.
+        `on_removed` if that member reports that the sender has been removed, `on_refused` if that
+        member has stopped.
         """
         assert port.member_id not in self._ports, "duplicate member ID"
         self._ports[port.member_id] = port
         self._on_removed[port.member_id] = on_removed
+        self._on_refused[port.member_id] = on_refused
         loop = asyncio.get_running_loop()
         return MemoryLinks(self, loop, port, on_unreachable, on_removed)
 
     def leave(self, port: MemoryPort) -> None:
         """Make a member unreachable; idempotent."""
-        if self._ports.get(port.member_id) is port:
-            del self._ports[port.member_id], self._on_removed[port.member_id]
+        left = port.member_id
+        if self._ports.get(left) is port:
+            del self._ports[left], self._on_removed[left], self._on_refused[left]
+            for member_id in self.reachable(left):
+                if (member_id, left) not in self._blocked:
+                    asyncio.get_running_loop().call_soon(self._on_refused[member_id], left)
 
     def notify_removed(self, by: int, removed: Iterable[int]) -> None:
         """Notify members of their removal. On a network they learn of it when they reconnect."""
@@ -183,6 +192,9 @@ class MemoryLinks:
             if self._closed or self._network.reachable_port(self._own_id, message.to) is not port:
                 raise ConnectionError("the snapshot transfer was interrupted")
             yield chunk
+
+    def probe(self, member_id: int) -> None:
+        """Do nothing: the network reports a member that leaves it."""
 
     def connected(self) -> set[int]:
         return self._network.reachable(self._own_id)

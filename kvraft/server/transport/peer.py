@@ -2,7 +2,8 @@
 
 Each member dials every other member and writes its frames there; replies arrive on the connection
 that the other member has dialled. Frames to a disconnected or backlogged peer are dropped and
-reported: the consensus core expects loss and retransmits.
+reported: the consensus core expects loss and retransmits. A refused connection is reported too,
+as evidence that the member's process has ended.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from kvraft.lib.net.addresses import server_address
+from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
-from kvraft.lib.net.sockets import connect
+from kvraft.lib.net.sockets import connect, connect_streams
 from kvraft.lib.net.tls import remote_alert
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import (
@@ -90,9 +91,12 @@ class Peer:
         on_unreachable: Callable[[int], None],
         on_state: Callable[[int, bool, str], None],
         on_removed: Callable[[int], None],
+        on_refused: Callable[[int], None] = lambda _: None,
         context: ContextSource | None = None,
     ) -> None:
-        """`on_removed` gets the peer's ID if the peer reports that this member has been removed."""
+        """`on_removed` gets the peer's ID if the peer reports that this member has been removed,
+        `on_refused` whenever its port refuses a connection.
+        """
         self.member_id = hello.to
         self.urls = tuple(urls)
         self.hello = hello  # may be replaced: the next connection begins with it
@@ -103,6 +107,9 @@ class Peer:
         self._on_unreachable = on_unreachable
         self._on_state = on_state
         self._on_removed = on_removed
+        self._on_refused = on_refused
+        self._last_address: ServerAddress | None = None  # IP address and port that last worked
+        self._probe_task: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport | None = None
         self._whole_frames = False
         self._context = context
@@ -127,10 +134,31 @@ class Peer:
         self.sent_bytes += len(data)
         transport.write(data)
 
+    def probe(self) -> None:
+        """Find out now whether the member's port refuses connections."""
+        address, running = self._last_address, self._probe_task
+        if address is not None and (running is None or running.done()):
+            self._probe_task = asyncio.create_task(self._probe(address))
+
     async def close(self) -> None:
         """Stop reconnecting, and close the connection once all frames are sent."""
-        self._task.cancel()
-        await asyncio.gather(self._task, return_exceptions=True)
+        tasks = [task for task in (self._task, self._probe_task) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _probe(self, address: ServerAddress) -> None:
+        """Use plain TCP and the last address: DNS is slow, and other addresses may never work."""
+        for _ in range(limits.PEER_PROBE_ATTEMPTS):
+            try:
+                await _wait_until_closed(address)
+            except ConnectionRefusedError:
+                self._on_refused(self.member_id)
+                return
+            except TimeoutError:
+                return
+            except OSError:
+                continue
 
     async def _keep_connected(self) -> None:
         attempt = 0
@@ -141,6 +169,8 @@ class Peer:
                 await self._stay_connected(url)
             except (OSError, TimeoutError, HandshakeError) as error:
                 self._report_failure(f"{url}: {describe_failure(error)}")
+                if isinstance(error, ConnectionRefusedError) and self.last_working_url in ("", url):
+                    self._on_refused(self.member_id)
                 if isinstance(error, HandshakeError):
                     # The cached address may belong to another machine by now.
                     DNS_CACHE.mark_stale(server_address(url).host)
@@ -157,6 +187,8 @@ class Peer:
             self._transport = protocol.transport
             self._whole_frames = protocol.reads_whole_frames
             self.last_working_url = url
+            remote = protocol.transport.get_extra_info("peername")
+            self._last_address = ServerAddress(remote[0], remote[1]) if remote else None
             self._reported_failures.clear()
             self._on_state(self.member_id, True, url)
             await protocol.closed
@@ -177,6 +209,16 @@ class Peer:
         ):
             self._reported_failures.add(reason)
             self._on_state(self.member_id, False, reason)
+
+
+async def _wait_until_closed(address: ServerAddress) -> None:
+    """Connect and send nothing. Raises OSError; TimeoutError if the connection stays open."""
+    reader, writer = await connect_streams(address, limits.PEER_CONNECT_TIMEOUT_MS / 1000)
+    try:
+        async with asyncio.timeout(limits.PEER_PROBE_MS / 1000):
+            await reader.read(1)
+    finally:
+        writer.close()
 
 
 def context_for(url: str, source: ContextSource | None) -> ssl.SSLContext | None:

@@ -9,6 +9,7 @@ Commands (members are numbers, `#` starts a comment):
   drop KIND                           messages of this kind are lost until healed
   propose M words...                  change M KIND MEMBER / read M CTX / transfer M [TO]
   snapshot M [KEEP]                   join M: an empty member comes up
+  down A M...                         these members get evidence that A's process has ended
   count                               start counting messages anew
   expect M QUANTITY [value...]        see `_quantity`; `any` in place of M: the leader
   expect refused REASON               the last propose, change or transfer was refused so
@@ -80,6 +81,10 @@ class Runner:
     def do_crash(self, *members: str) -> None:
         for member in members:
             self.cluster.crash(int(member))
+
+    def do_down(self, subject: str, *members: str) -> None:
+        for member in members:
+            self.cluster.core(int(member)).report_down(int(subject))
 
     def do_restart(self, *members: str) -> None:
         for member in members:
