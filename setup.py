@@ -48,7 +48,7 @@ COMPILED: Final = f"""
     kvraft/server/api/streams
     kvraft/lib/protobuf kvraft/core/mvcc/* kvraft/server/http/header_blocks kvraft/server/http/http2
     kvraft/server/v3/backend kvraft/server/v3/call kvraft/server/v3/gateway kvraft/server/v3/grpc
-    kvraft/server/v3/metrics kvraft/server/v3/kv
+    kvraft/server/v3/metrics kvraft/server/v3/kv kvraft/server/v3/watch
 """.split()
 PLAIN: Final = {
     "kvraft/core/store/machine.py",  # applications subclass its exceptions; compiled classes cannot

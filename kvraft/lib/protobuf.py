@@ -27,15 +27,23 @@ from typing import (
 
 MAX_DEPTH: Final = 100  # of nested messages, as in Google's parsers: each level is a stack frame
 SLICE_BYTES: Final = 16 << 10  # encoded between two pauses: at most 700 small messages, 2 ms
+LIST_ITEM_BYTES: Final = 256  # assumed for each item, to give up on a long list before encoding it
 
-INT64, UINT64, BOOL, ENUM, BYTES, STRING, MESSAGE = range(7)
+INT64: Final = 0
+UINT64: Final = 1
+BOOL: Final = 2
+ENUM: Final = 3
+BYTES: Final = 4
+STRING: Final = 5
+MESSAGE: Final = 6
 _KINDS: Final[dict[object, int]] = {int: INT64, bool: BOOL, bytes: BYTES, str: STRING}
 _VARINT: Final = 0
 _FIXED64: Final = 1
 _LENGTH_DELIMITED: Final = 2
 _FIXED32: Final = 5
 _UINT64_MASK: Final = (1 << 64) - 1
-_INT64_MAX: Final = (1 << 63) - 1
+_SHORT: Final = 1 << 56  # compiled code needs no object for a smaller integer
+_BYTE: Final = [bytes([number]) for number in range(256)]
 
 M = TypeVar("M", bound=tuple[Any, ...])
 
@@ -81,9 +89,7 @@ class FieldSchema:
             ENUM if self.enum else UINT64 if options.unsigned else _KINDS.get(annotation, MESSAGE)
         )
         self.is_varint = self.kind <= ENUM
-        tag = bytearray()
-        _put_varint(tag, self.number << 3 | (_VARINT if self.is_varint else _LENGTH_DELIMITED))
-        self.tag = bytes(tag)
+        self.tag = _varint(self.number << 3 | (_VARINT if self.is_varint else _LENGTH_DELIMITED))
 
 
 class Schema:
@@ -111,15 +117,15 @@ def schema_of(message: type) -> Schema:
 
 
 def encode(message: tuple[Any, ...]) -> bytes:
-    out = bytearray()
-    for field in schema_of(type(message)).fields:
-        value = message[field.position]
-        if field.repeated:
-            for item in value:
-                _put_field(out, field, item)
-        elif value or (value is not None and field.kind == MESSAGE):
-            _put_field(out, field, value)
-    return bytes(out)
+    out: list[bytes] = []
+    _put_message(out, message, _SHORT, 0)
+    return b"".join(out)
+
+
+def encode_if_small(message: tuple[Any, ...], first: int = 0) -> bytes | None:
+    """Encode the fields from this position on; None if that may take a whole slice."""
+    out: list[bytes] = []
+    return b"".join(out) if _put_message(out, message, SLICE_BYTES, first) < SLICE_BYTES else None
 
 
 def encode_in_slices(
@@ -130,7 +136,8 @@ def encode_in_slices(
     `on_slice` gets the size of each slice, and may raise to limit the memory.
     """
     pieces: list[bytes] = []
-    out = bytearray()
+    out: list[bytes] = []
+    size = 0
     for field in schema_of(type(message)).fields:
         value = message[field.position]
         if not field.repeated:
@@ -139,23 +146,22 @@ def encode_in_slices(
             value = (value,)
         for item in value:
             if field.kind != MESSAGE or not may_be_large(item):
-                _put_field(out, field, item)
+                size += _put_field(out, field, item, _SHORT)
             else:
                 inner = yield from encode_in_slices(item, on_slice)
-                out += field.tag
-                _put_varint(out, sum(map(len, inner)))
-                if len(inner) == 1:
-                    out += inner[0]
-                else:
-                    pieces += [bytes(out), *inner]
-                    out = bytearray()
-            if len(out) >= SLICE_BYTES:
+                start = field.tag + _varint(sum(map(len, inner)))
+                out += [start, inner[0]] if len(inner) == 1 else [start]
+                size += len(start) + len(inner[0])
+                if len(inner) > 1:
+                    pieces += [b"".join(out), *inner]
+                    out, size = [], 0
+            if size >= SLICE_BYTES:
                 if on_slice is not None:
-                    on_slice(len(out))
-                pieces.append(bytes(out))
-                out = bytearray()
+                    on_slice(size)
+                pieces.append(b"".join(out))
+                out, size = [], 0
                 yield
-    pieces.append(bytes(out))
+    pieces.append(b"".join(out))
     return pieces
 
 
@@ -172,33 +178,58 @@ def may_be_large(message: tuple[Any, ...]) -> bool:
     return False
 
 
-def _put_field(out: bytearray, field: FieldSchema, value: Any) -> None:
-    out += field.tag
-    if field.is_varint:
-        number: int = int(value)
-        if 0 <= number < 1 << 56:
-            _put_varint(out, number)
-        else:
-            out += _long_varint(number)
-        return
-    kind = field.kind
-    data: bytes = value if kind == BYTES else encode(value) if kind == MESSAGE else value.encode()
-    _put_varint(out, len(data))
-    out += data
+def _put_message(out: list[bytes], message: tuple[Any, ...], room: int, first: int) -> int:
+    """Append the encoding and return its size, or give up and return at least `room`."""
+    size = 0
+    for field in schema_of(type(message)).fields:
+        value = message[field.position]
+        if value is None or field.position < first:
+            continue
+        if field.repeated:
+            if LIST_ITEM_BYTES * len(value) > room:
+                return room
+            for item in value:
+                size += _put_field(out, field, item, room - size)
+                if size >= room:
+                    return size
+        elif value or field.kind == MESSAGE:
+            size += _put_field(out, field, value, room - size)
+    return size
+
+
+def _put_field(out: list[bytes], field: FieldSchema, value: Any, room: int) -> int:
+    tag, kind = field.tag, field.kind
+    out.append(tag)
+    if kind == MESSAGE:
+        at = len(out)
+        out.append(b"")
+        size = _put_message(out, value, room, 0)
+        out[at] = length = _BYTE[size] if size < 0x80 else _varint(size)
+        return len(tag) + len(length) + size
+    if kind <= ENUM:
+        number: int = value
+        data = _varint(number) if 0 <= number < _SHORT else _long_varint(value)
+        out.append(data)
+        return len(tag) + len(data)
+    data = value if kind == BYTES else value.encode()
+    size = len(data)
+    length = _BYTE[size] if size < 0x80 else _varint(size)
+    out.append(length)
+    out.append(data)
+    return len(tag) + len(length) + size
 
 
 @lru_cache(maxsize=256)  # the same member and cluster ids are in every response
 def _long_varint(number: int) -> bytes:
-    out = bytearray()
-    _put_varint(out, number & _UINT64_MASK)
-    return bytes(out)
+    return _varint(number & _UINT64_MASK)
 
 
-def _put_varint(out: bytearray, number: int) -> None:
+def _varint(number: int) -> bytes:
+    start = b""
     while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
+        start += _BYTE[number & 0x7F | 0x80]
         number >>= 7
-    out.append(number)
+    return start + _BYTE[number]
 
 
 # --- decoding --------------------------------------------------------------------------------
@@ -254,7 +285,8 @@ class _Decoder:
             number = self._varint(end)
             if kind == BOOL:
                 return number != 0
-            return number if number <= _INT64_MAX or kind == UINT64 else number - (1 << 64)
+            is_negative = number >= _SHORT and kind != UINT64 and number >> 63
+            return number - (1 << 64) if is_negative else number
         end = self._end_of_value(end)
         if kind == MESSAGE:
             return self.message(field.message, end, depth_left - 1)
@@ -301,7 +333,11 @@ class _Decoder:
         return self._at + length
 
     def _varint(self, end: int) -> int:
-        data, at = self._data, self._at
+        data = self._data
+        at = self._at
+        if at < end and (number := data[at]) < 0x80:
+            self._at = at + 1
+            return number
         number = shift = 0
         while at < end and shift < 64:
             byte = data[at]

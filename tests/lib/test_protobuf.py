@@ -145,10 +145,22 @@ def test_nested_lists_are_encoded_in_slices(codec):
     assert pauses >= len(data) // (2 * protobuf.SLICE_BYTES)
 
 
+def test_only_a_small_message_is_encoded_at_once():
+    half = Sample(data=bytes(protobuf.SLICE_BYTES // 2))
+    assert protobuf.encode_if_small(half._replace(signed=1), 1) == protobuf.encode(half)
+    for large in (
+        half._replace(child=half),
+        Sample(child=Sample(children=[half, half, Sample()])),
+        Sample(child=Sample(children=[Sample()] * 100)),
+    ):
+        assert protobuf.encode_if_small(large) is None
+
+
 @given(SAMPLES)
 def test_round_trips(message):
     binary = protobuf.encode(message)
     assert encoded(protobuf, message)[0] == binary
+    assert protobuf.encode_if_small(message) == binary
     assert from_binary(binary) == message
     assert from_json(encoded(protobuf_json, message)[0] * 2) == [message, message]
 

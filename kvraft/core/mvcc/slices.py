@@ -30,14 +30,17 @@ class Meter:
         return True
 
 
+def collect(steps: Steps[T], results: list[T]) -> Steps[None]:
+    """Append the result to a list: compiled code is slow to catch a StopIteration."""
+    results.append((yield from steps))
+
+
 def finish(steps: Steps[T]) -> T:
     """Run all slices at once."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as done:
-            result: T = done.value
-            return result
+    results: list[T] = []
+    for _ in collect(steps, results):
+        pass
+    return results[0]
 
 
 def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> Steps[list[T]]:

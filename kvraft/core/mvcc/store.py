@@ -57,7 +57,8 @@ class MvccStore:
         self.alarms: list[AlarmMember] = []
         self.auth = AuthStore()
         self._meter = Meter()
-        self._unfinished: Steps[Any] | None = None
+        self._unfinished: Steps[None] | None = None
+        self._response: Any = None  # from `_execute`; see `slices.collect`
         self._replaced: list[KeySpace] = []  # by snapshots, and not yet freed
 
     @property
@@ -81,20 +82,20 @@ class MvccStore:
             steps = self._execute(payload, responds)
         self._unfinished = None
         try:
-            next(steps)
-        except StopIteration as done:
-            return done.value
+            for _ in steps:
+                self._unfinished = steps
+                return None
         except RpcError as error:
             return error.with_traceback(None)
-        self._unfinished = steps
-        return None
+        response, self._response = self._response, None
+        return response
 
     def expiry_commands(self, log_ns: int) -> list[bytes]:
         """Return the commands that a leader must append after a stamp of this log time."""
         due = self.leases.due(log_ns, EXPIRE_LEASES)
         return [protobuf.encode(Command(expire=LeaseRef(lease_id))) for lease_id in due]
 
-    def _execute(self, payload: bytes, responds: bool) -> Steps[Any]:
+    def _execute(self, payload: bytes, responds: bool) -> Steps[None]:
         """Never yields after its first visible change."""
         if self._meter.spend(COMMAND_UNITS + min(len(payload) // 16, 500)):
             yield
@@ -120,7 +121,7 @@ class MvccStore:
         else:
             response = self._execute_without_keys(command)
         self.keyspace.commit(transaction.revision)
-        return response
+        self._response = response
 
     def _execute_without_keys(self, command: Command) -> Any:
         header = header_at(self.keyspace.revision)
@@ -177,6 +178,11 @@ class MvccStore:
         return EmptyResponse(header_at(transaction.revision))
 
     # --- reads -----------------------------------------------------------------------------
+
+    def get(self, request: RangeRequest) -> RangeResponse:
+        """As `range` for a request without `range_end`, which needs no slices."""
+        self.keyspace.check_readable(request.revision)
+        return Transaction(self.keyspace, (), self._meter).get(request)
 
     def range(self, request: RangeRequest) -> Steps[RangeResponse]:
         self.keyspace.check_readable(request.revision)

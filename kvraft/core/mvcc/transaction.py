@@ -57,8 +57,21 @@ class Transaction:
 
     # --- Range -----------------------------------------------------------------------------
 
+    def get(self, request: RangeRequest) -> RangeResponse:
+        """Read one key at a revision that the caller has checked."""
+        self._keyspace.ranges += 1
+        revision = request.revision if request.revision > 0 else self.revision
+        record = self._index.get(request.key, revision)
+        records = []
+        if record is not None and not request.count_only and _passes_filters(record, request):
+            records.append(_without_value(record) if request.keys_only else record)
+        total = 0 if record is None else 1
+        return new_message(RangeResponse, (header_at(self.revision), records, False, total))
+
     def range(self, request: RangeRequest) -> Steps[RangeResponse]:
         """Read at a revision that the caller has checked."""
+        if not request.range_end:
+            return self.get(request)
         self._keyspace.ranges += 1
         revision = request.revision if request.revision > 0 else self.revision
         limit = request.limit if request.limit > 0 else 0
@@ -75,13 +88,8 @@ class Transaction:
             filtered or not limit or (needs_sort and request.sort_order != messages.NO_ORDER)
         )
         wanted = 0 if request.count_only else -1 if needs_all else limit + 1
-        if request.range_end:
-            end = interval_end(request.key, request.range_end)
-            records, total = yield from self._read(request.key, end, revision, wanted)
-        else:
-            record = self._index.get(request.key, revision)
-            records = [] if record is None or not wanted else [record]
-            total = int(record is not None)
+        end = interval_end(request.key, request.range_end)
+        records, total = yield from self._read(request.key, end, revision, wanted)
         if filtered:
             records = yield from self._filter(records, request)
         more = 0 < limit < len(records)
@@ -92,7 +100,7 @@ class Transaction:
             del records[limit:]
         if request.keys_only:
             for at, record in enumerate(records):
-                records[at] = KeyValue(*record[:4], b"", record.lease)
+                records[at] = _without_value(record)
                 if self._meter.spend(1):
                     yield
         return RangeResponse(header_at(self.revision), records, more, total)
@@ -123,13 +131,7 @@ class Transaction:
     def _filter(self, records: list[KeyValue], request: RangeRequest) -> Steps[list[KeyValue]]:
         kept = []
         for record in records:
-            mod, create = record.mod_revision, record.create_revision
-            if (
-                mod >= request.min_mod_revision
-                and create >= request.min_create_revision
-                and (not request.max_mod_revision or mod <= request.max_mod_revision)
-                and (not request.max_create_revision or create <= request.max_create_revision)
-            ):
+            if _passes_filters(record, request):
                 kept.append(record)
             if self._meter.spend(1):
                 yield
@@ -279,6 +281,20 @@ class Transaction:
             if self._meter.spend(2 * WRITE_UNITS):
                 yield
         return succeeded, responses
+
+
+def _passes_filters(record: KeyValue, request: RangeRequest) -> bool:
+    mod, create = record.mod_revision, record.create_revision
+    return (
+        mod >= request.min_mod_revision
+        and create >= request.min_create_revision
+        and (not request.max_mod_revision or mod <= request.max_mod_revision)
+        and (not request.max_create_revision or create <= request.max_create_revision)
+    )
+
+
+def _without_value(record: KeyValue) -> KeyValue:
+    return KeyValue(*record[:4], b"", record.lease)
 
 
 def _holds(compare: Compare, record: KeyValue) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import RpcError
@@ -44,16 +44,17 @@ def validate_txn(request: TxnRequest, max_ops: int) -> None:
             _reject_duplicates(branch)
 
 
-def all_operations(request: TxnRequest) -> Iterator[RequestOp]:
-    """Yield the ranges, puts and deletes of both branches, at every depth."""
-    stack = [request]
+def all_operations(request: TxnRequest) -> list[RequestOp]:
+    """Return the ranges, puts and deletes of both branches, at every depth."""
+    found, stack = [], [request]
     while stack:
         txn = stack.pop()
-        for op in (*txn.success, *txn.failure):
+        for op in [*txn.success, *txn.failure]:
             if op.request_txn is None:
-                yield op
+                found.append(op)
             else:
                 stack.append(op.request_txn)
+    return found
 
 
 def _require_key(key: bytes) -> None:
@@ -67,7 +68,7 @@ def _validate_shape(request: TxnRequest, max_ops: int) -> None:
         raise RpcError(*errors.TOO_MANY_OPS)
     for compare in request.compare:
         _require_key(compare.key)
-    for op in (*request.success, *request.failure):
+    for op in [*request.success, *request.failure]:
         if op.count(None) != len(op) - 1:
             raise RpcError(*errors.KEY_NOT_FOUND)  # etcd's error for an empty operation
         if op.request_range is not None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Any, Final
 
 from kvraft.core.mvcc import messages
 from kvraft.core.mvcc.index import interval_end, prefix_end
@@ -27,12 +27,14 @@ from kvraft.core.mvcc.messages import (
     header_at,
 )
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
+from kvraft.lib.protobuf import new_message
 
 MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
 MAX_WATCH_KEY_BYTES: Final = 64 << 20  # the keys of all watchers: 600 bytes for each
 FEW_WATCHERS: Final = 64  # a stream with fewer may exceed these limits by a fifth, despite a flood
 RESPONSE_REVISIONS: Final = 1000  # of one response, as in etcd
 RESPONSE_BYTES: Final = 512 << 10  # no further revision is added; clients accept 4 MiB by default
+SHARED_EVENTS: Final = 16  # of the last read, which are kept for the next watcher
 EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
 
 NO_WATCH: Final = -1
@@ -57,9 +59,32 @@ class Watcher:
         self.allows_fragments = request.fragment
         self.next_revision = request.start_revision or keyspace.revision + 1
         self.compacted = keyspace.compacted  # events of that revision have no previous value
+        # Watchers with equal selections get equal events.
+        self.selection: object = (
+            *(self.interval, self.wants_puts, self.wants_deletes),
+            self.compacted if request.prev_kv else -1,
+        )
         self.is_behind = False
         self.behind_until = 0  # no later revision that has been dispatched concerns it
         self.is_idle = True  # it has had no event since the last progress notification
+
+
+class _Read:
+    """The events that a watcher has got from the revisions `first` to `last`."""
+
+    def __init__(self, watcher: Watcher, first: int, last: int, events: list[Event]) -> None:
+        self.selection = watcher.selection
+        self.first = first
+        self.last = last
+        self.events = events
+        self.next_revision = watcher.next_revision
+
+    def suits(self, watcher: Watcher) -> bool:
+        return (
+            self.first == watcher.next_revision
+            and self.last == watcher.behind_until
+            and self.selection == watcher.selection
+        )
 
 
 class WatchHub:
@@ -71,6 +96,7 @@ class WatchHub:
         self.revision = keyspace().revision  # the last one that was dispatched
         self.is_marking = False  # some watchers do not yet know that they are behind
         self.watcher_count = 0
+        self.last_read: _Read | None = None  # the watchers of an interval read one after another
         self._key_bytes = 0
         self._groups: dict[Interval, dict[Watcher, None]] = {}
         # Those of several keys, by the prefix that all their keys share; these by their length.
@@ -318,11 +344,17 @@ class WatchSession:
         if first < keyspace.oldest:
             self._remove(watcher)
             return [_compacted(watcher, keyspace)]
-        keyspace.pin(first)
-        try:
-            events = yield from self._read_events(watcher, keyspace)
-        finally:
-            keyspace.unpin(first)
+        read = hub.last_read
+        if read is None or not read.suits(watcher):
+            last = watcher.behind_until
+            keyspace.pin(first)
+            try:
+                events = yield from self._read_events(watcher, keyspace)
+            finally:
+                keyspace.unpin(first)
+            read = _Read(watcher, first, last, events)
+            hub.last_read = read if len(events) <= SHARED_EVENTS else None
+        events, watcher.next_revision = read.events, read.next_revision
         del self._behind[watcher]
         watcher.is_behind = False
         if watcher.next_revision <= watcher.behind_until:
@@ -330,7 +362,8 @@ class WatchSession:
         if not events:
             return []
         watcher.is_idle = False
-        response = WatchResponse(header_at(hub.revision), watcher.id, events=events)
+        fields: Any = (header_at(hub.revision), watcher.id, False, False, 0, "", False, events)
+        response = new_message(WatchResponse, fields)
         if not watcher.allows_fragments:
             return [response]
         return (yield from _fragments(response, self._max_message_bytes))
@@ -390,7 +423,8 @@ def _event(watcher: Watcher, record: KeyValue, keyspace: KeySpace) -> Event:
     previous = None
     if watcher.wants_prev_kv and record.mod_revision > watcher.compacted:
         previous = keyspace.index.get(record.key, record.mod_revision - 1)
-    return Event(messages.PUT if record.version else messages.DELETE, record, previous)
+    kind = messages.PUT if record.version else messages.DELETE
+    return new_message(Event, (kind, record, previous))
 
 
 def _size_of(event: Event) -> int:

@@ -2,7 +2,8 @@
 
 Decoding with `hpack` costs more than the rest of a call. The server therefore announces a dynamic
 table of size 0. Once the client has complied, a field's bytes always mean the same, and are looked
-up in a cache. Only `grpc-timeout` differs in each call; its few characters are decoded here.
+up in a cache, as are whole blocks. Only `grpc-timeout` differs in each call; its few characters are
+decoded here.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 MAX_HEADER_BYTES: Final = 16 << 10  # encoded or decoded; gRPC's own limit is 8 KiB
 CACHED_FIELDS: Final = 64  # per connection; a client uses about ten, and one per method
 CACHED_FIELD_BYTES: Final = 256  # longer fields are rare, and would make the cache large
+CACHED_BLOCKS: Final = 16  # per connection: one per method that a client calls often
+CACHED_BLOCK_BYTES: Final = 2048  # decoded; a usual one has a quarter of that
 
 EMPTY_TABLE: Final = b"\x20"
 """Begins a block to declare that the encoder uses no dynamic table."""
@@ -23,11 +26,12 @@ EMPTY_TABLE: Final = b"\x20"
 _FIELD_OVERHEAD_BYTES: Final = 32  # RFC 7541, section 4.1
 _TIMEOUT: Final = b"grpc-timeout"
 # By the next 8 bits of a Huffman-coded timeout: its next character, and the length of that code.
-_TIMEOUT_CODES: Final[dict[int, tuple[int, int]]] = {
+_CODES: Final = {
     REQUEST_CODES[char] << 8 - REQUEST_CODES_LENGTH[char] | rest: (char, REQUEST_CODES_LENGTH[char])
     for char in b"0123456789HMSmun"
     for rest in range(1 << 8 - REQUEST_CODES_LENGTH[char])
 }
+_TIMEOUT_CODES: Final[list[tuple[int, int]]] = [_CODES.get(bits, (0, 99)) for bits in range(256)]
 _MAX_TIMEOUT_BYTES: Final = 9  # eight digits and a unit
 
 
@@ -42,6 +46,7 @@ class BlockDecoder:
         self._decoder = Decoder(MAX_HEADER_BYTES)
         self._is_stateless = False
         self._cache: dict[bytes, tuple[bytes, bytes]] = {}
+        self._blocks: dict[bytes, dict[bytes, bytes]] = {}  # by their bytes without the timeout
         self._timeout_name = b""  # how this client's timeout field begins
 
     def decode(self, block: bytes) -> dict[bytes, bytes]:
@@ -50,8 +55,27 @@ class BlockDecoder:
             fields = dict(self._decode(block))
             self._is_stateless = self._decoder.header_table_size == 0
             return fields
+        name, key, timeout = self._timeout_name, block, b""
+        timeout_at = block.find(name) if name else -1
+        if 0 <= timeout_at < len(block) - len(name):
+            at = timeout_at + len(name)
+            end = at + 1 + (block[at] & 0x7F)
+            timeout = _decode_timeout(block[at:end], 0)
+            key = block[:at] + block[end:]
+        is_usual = timeout_at < 0 or bool(timeout)
+        known = self._blocks.get(key) if is_usual else None
+        if known is None:
+            return self._decode_fields(block, key if is_usual else b"", timeout_at)
+        fields = known.copy()
+        if timeout:
+            fields[_TIMEOUT] = timeout
+        return fields
+
+    def _decode_fields(self, block: bytes, key: bytes, timeout_at: int) -> dict[bytes, bytes]:
+        """Cache the block under the key, if any, provided that its timeout is at that position."""
         fields = {}
         at = size = 0
+        found_at, timeout_name = -1, self._timeout_name
         while at < len(block):
             end = _end_of_field(block, at)
             encoded = block[at:end]
@@ -63,7 +87,13 @@ class BlockDecoder:
             size += len(name) + len(value) + _FIELD_OVERHEAD_BYTES
             if size > MAX_HEADER_BYTES:
                 raise BlockError("the header list is too large")
+            if name == _TIMEOUT:
+                found_at = at
             at = end
+        if timeout_name != self._timeout_name or len(self._blocks) >= CACHED_BLOCKS:
+            self._blocks.clear()
+        elif key and found_at == timeout_at and size <= CACHED_BLOCK_BYTES:
+            self._blocks[key] = fields.copy()
         return fields
 
     def _decode_field(self, encoded: bytes) -> tuple[bytes, bytes]:
@@ -96,7 +126,7 @@ def _decode_timeout(field: bytes, at: int) -> bytes:
         return b""
     if not field[at] & 0x80:
         return field[at + 1 :]
-    value = bytearray()
+    value: list[int] = []
     bits = count = 0  # not yet decoded
     while True:
         if count < 8 and at + 1 < len(field):
@@ -104,11 +134,11 @@ def _decode_timeout(field: bytes, at: int) -> bytes:
             bits, count = bits << 8 | field[at], count + 8
         if count < 8 and bits == (1 << count) - 1:  # padding
             return bytes(value)
-        code = _TIMEOUT_CODES.get(bits << 8 >> count)
-        if code is None or code[1] > count:
+        char, code_bits = _TIMEOUT_CODES[bits << 8 >> count]
+        if code_bits > count:
             return b""
-        value.append(code[0])
-        count -= code[1]
+        value.append(char)
+        count -= code_bits
         bits &= (1 << count) - 1
 
 

@@ -1,7 +1,8 @@
 """One HTTP/2 connection (RFC 9113): frames, streams and flow control, as far as gRPC needs them.
 
-`Port.open_call` gives each new stream a `StreamHandler`. Output is collected, and written once per
-event loop iteration; streams with queued data take turns, so a blocked one delays no other.
+`Port.open_call` gives each new stream a `StreamHandler`. Output is collected, and written after the
+input that caused it, or once per event loop iteration. Streams with queued data take turns, so a
+blocked one delays no other.
 
 Limits: a stream's unconsumed input is limited by its window, and all input and output by the port's
 totals. The last fifth of each total is reserved for connections that hold little. Input is not read
@@ -60,13 +61,23 @@ TURN_FRAMES: Final = 32  # parsed in a row while other connections wait: about a
 FRAME_COST_BYTES: Final = 1000  # a frame takes as long as so many bytes (see `scheduling`): 5 us
 STREAM_COST_BYTES: Final = 15_000  # and a whole small call: 75 us
 SWEEP_COST_BYTES: Final = 400  # checking the deadlines of a stream: 2 us
+# Go's client estimates the bandwidth with a ping after each response, unless one is unacknowledged.
+# That doubles the system calls of both sides. A late acknowledgment only lets its windows grow.
+BANDWIDTH_PING_DELAY_S: Final = 0.01
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 RELAYED_PREFACE: Final = PREFACE.replace(b"SM", b"RW")  # from a proxy; see `proxy.relay`
 READ_ONLY_PREFACE: Final = PREFACE.replace(b"SM", b"RO")  # from a read-only proxy
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY = range(8)
-WINDOW_UPDATE, CONTINUATION = 8, 9
-END_STREAM, ACK, END_HEADERS, PADDED, HAS_PRIORITY = 1, 1, 4, 8, 32
+# Those that every call needs are `Final`, which spares compiled code a lookup.
+DATA: Final = 0
+HEADERS: Final = 1
+PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE = range(2, 9)
+CONTINUATION: Final = 9
+ACK: Final = 1
+END_STREAM: Final = 1
+END_HEADERS: Final = 4
+PADDED: Final = 8
+HAS_PRIORITY: Final = 32
 NO_ERROR, PROTOCOL_ERROR, INTERNAL_ERROR, FLOW_CONTROL_ERROR = range(4)
 STREAM_CLOSED, FRAME_SIZE_ERROR, REFUSED_STREAM, CANCEL, COMPRESSION_ERROR = range(5, 10)
 ENHANCE_YOUR_CALM: Final = 11
@@ -75,10 +86,11 @@ _TABLE_SIZE, _ENABLE_PUSH, _MAX_STREAMS, _INITIAL_WINDOW, _FRAME_SIZE, _HEADER_L
 _PREFACES: Final = (PREFACE, RELAYED_PREFACE, READ_ONLY_PREFACE)
 _DEFAULT_WINDOW: Final = 65535
 _MAX_INT31: Final = (1 << 31) - 1
-_FRAME_HEADER: Final = Struct(">IBI")  # length and type; flags; stream
+_pack_frame_header: Final = Struct(">IBI").pack  # length and type; flags; stream
 _SETTING: Final = Struct(">HI")
 _FIXED_SIZES: Final = {PRIORITY: 5, RST_STREAM: 4, PING: 8, WINDOW_UPDATE: 4}
 _DRAIN_PING: Final = b"draining"
+_BANDWIDTH_PING: Final = bytes([2, 4, 16, 16, 9, 14, 7, 7])
 _GRPC_TYPES: Final = (b"application/grpc", b"application/grpc+", b"application/grpc;")
 _STATUS_200: Final = b"\x88"  # an index into the static table
 
@@ -108,7 +120,7 @@ class StreamHandler(Protocol):
         """Take input, and pass its size to `Stream.consumed` once it is no longer buffered."""
 
     def drained(self) -> None:
-        """All queued output has been written."""
+        """All queued output has been written. `Stream.write` does not always queue."""
 
     def check_deadline(self, now_s: float) -> None:
         """Called about once a second."""
@@ -136,7 +148,7 @@ class Stream:
         self.buffered_bytes = 0  # received and not yet consumed
         self.credit_bytes = 0  # consumed and not yet returned
         self.send_window = connection.peer_window
-        self.queue: deque[bytes] = deque()
+        self.queue: deque[bytes] | None = None  # only while it has pieces, since a deque is large
         self.queued_bytes = 0
         self.sent_bytes = 0  # of `queue[0]`
         self.progress_s = 0.0  # when its queue last began or moved
@@ -164,12 +176,13 @@ class Stream:
             self.connection.send_block(self.id, block, 0)
 
     def write(self, pieces: list[bytes]) -> None:
-        if not self.is_open:
+        if not self.is_open or (len(pieces) == 1 and self.connection.send_now(self, pieces[0])):
             return
-        if not self.queue:
-            self.progress_s = self.connection.port.now_s
         for piece in pieces:
             if piece:
+                if self.queue is None:
+                    self.queue = deque()
+                    self.progress_s = self.connection.port.now_s
                 self.queue.append(piece)
                 self.count_output(len(piece))
         self.connection.schedule(self)
@@ -209,8 +222,10 @@ class Http2Connection(asyncio.Protocol):
         self._send_window = _DEFAULT_WINDOW
         self._sendable: dict[Stream, None] = {}  # have data and window; in turn
         self._output: list[bytes] = []
+        self._allowance = WRITE_SLICE_BYTES  # of data until the next write
         self._flush_scheduled = False
         self._parse_scheduled = False
+        self._ping_timer: asyncio.TimerHandle | None = None
         self._must_declare_table = False
         self._writing_paused = False
         self._transport_bytes = 0  # its part of `port.unsent_bytes`, beside the streams'
@@ -341,6 +356,7 @@ class Http2Connection(asyncio.Protocol):
     def _parse(self) -> None:
         if self._closing:
             return
+        flushes, self._flush_scheduled = not self._flush_scheduled, True
         try:
             is_done = self._parse_frames()
         except _ConnectionError as error:
@@ -351,6 +367,8 @@ class Http2Connection(asyncio.Protocol):
             log.exception("cannot serve an HTTP/2 connection")
             self._fail(INTERNAL_ERROR, "")
             is_done = True
+        if flushes:
+            self._flush()
         if self.reads != is_done and not self.transport.is_closing():
             self.reads = is_done
             if is_done:
@@ -424,9 +442,16 @@ class Http2Connection(asyncio.Protocol):
         if kind == SETTINGS:
             self._on_settings(flags, payload)
         elif kind == PING and not flags & ACK:
-            self._send(PING, ACK, 0, payload)
+            if payload == _BANDWIDTH_PING and self._ping_timer is None:
+                self._ping_timer = self.port.loop.call_later(BANDWIDTH_PING_DELAY_S, self._ack_ping)
+            else:
+                self._send(PING, ACK, 0, payload)
         elif kind == PING and payload == _DRAIN_PING and self.port.draining:
             self._send_final_goaway()
+
+    def _ack_ping(self) -> None:
+        self._ping_timer = None
+        self._send(PING, ACK, 0, _BANDWIDTH_PING)
 
     def _find(self, stream_id: int) -> Stream | None:
         """Return a stream; None if it is closed, since frames for it may still be on their way."""
@@ -592,7 +617,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _send(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         if not self._closing:
-            self._output.append(_FRAME_HEADER.pack(len(payload) << 8 | kind, flags, stream_id))
+            self._output.append(_pack_frame_header(len(payload) << 8 | kind, flags, stream_id))
             self._output.append(payload)
             self._schedule_flush()
 
@@ -609,6 +634,23 @@ class Http2Connection(asyncio.Protocol):
             self._send(RST_STREAM, 0, stream.id, _uint32(NO_ERROR))
         self._close_stream(stream)
 
+    def send_now(self, stream: Stream, data: bytes) -> bool:
+        """Send data in one frame, unless it has to queue for a window or for its turn."""
+        size = len(data)
+        fits = size <= stream.send_window and size <= self._send_window and size <= self._allowance
+        must_wait = stream.queue is not None or len(self._sendable) > 0 or self._writing_paused
+        if must_wait or not (fits and 0 < size <= MAX_FRAME_BYTES):
+            return False
+        self._send_data_frame(stream, data)
+        return True
+
+    def _send_data_frame(self, stream: Stream, data: bytes) -> None:
+        self._send(DATA, 0, stream.id, data)
+        self._idle_frames = 0
+        self._allowance -= len(data) + FRAME_COST_BYTES // 4
+        self._send_window -= len(data)
+        stream.send_window -= len(data)
+
     def schedule(self, stream: Stream) -> None:
         """Send a stream's queued data, as far as its window allows."""
         if stream.queue and stream.send_window > 0:
@@ -621,11 +663,11 @@ class Http2Connection(asyncio.Protocol):
             self.port.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        allowance = WRITE_SLICE_BYTES
-        while allowance > 0 and self._can_send_data():
+        while self._allowance > 0 and self._can_send_data():
             stream = next(iter(self._sendable))
             del self._sendable[stream]
-            allowance -= self._send_data(stream) + FRAME_COST_BYTES // 4
+            self._send_queued(stream)
+        self._allowance = WRITE_SLICE_BYTES
         self._flush_scheduled = False
         if self._output and not self.transport.is_closing():
             output, self._output = b"".join(self._output), []
@@ -641,29 +683,28 @@ class Http2Connection(asyncio.Protocol):
         can_write = not (self._writing_paused or self._closing)
         return bool(self._sendable) and self._send_window > 0 and can_write
 
-    def _send_data(self, stream: Stream) -> int:
-        """Send one DATA frame, and return its size."""
-        if stream.send_window <= 0:
-            return 0  # SETTINGS has shrunk it
-        piece, start = stream.queue[0], stream.sent_bytes
+    def _send_queued(self, stream: Stream) -> None:
+        """Send one DATA frame."""
+        queue = stream.queue
+        if stream.send_window <= 0 or queue is None:
+            return  # SETTINGS has shrunk the window
+        piece, start = queue[0], stream.sent_bytes
         size = min(len(piece) - start, MAX_FRAME_BYTES, stream.send_window, self._send_window)
-        self._send(DATA, 0, stream.id, piece[start : start + size])
-        self._idle_frames = 0
-        self._send_window -= size
-        stream.send_window -= size
+        self._send_data_frame(stream, piece[start : start + size])
         stream.count_output(-size)
         stream.progress_s = self.port.now_s
         stream.sent_bytes += size
         if stream.sent_bytes == len(piece):
-            stream.queue.popleft()
+            queue.popleft()
             stream.sent_bytes = 0
-        if stream.queue:
+        if queue:
             self.schedule(stream)
-        elif stream.trailers:
+            return
+        stream.queue = None
+        if stream.trailers:
             self.send_trailers(stream)
         elif stream.handler is not None:
             stream.handler.drained()
-        return size
 
     # --- closing ---------------------------------------------------------------------------
 
@@ -678,7 +719,7 @@ class Http2Connection(asyncio.Protocol):
         stream.count_input(-stream.buffered_bytes)
         stream.count_output(-stream.queued_bytes)
         stream.is_open = False
-        stream.queue.clear()
+        stream.queue = None
         handler, stream.handler = stream.handler, None
         if handler is not None:
             handler.reset()
@@ -720,6 +761,9 @@ class Http2Connection(asyncio.Protocol):
         self._closing = True
         self._input = b""
         self._output.clear()
+        if self._ping_timer is not None:
+            self._ping_timer.cancel()
+            self._ping_timer = None
         self._in_slices(iter(list(self._streams.values())), self._close_stream, 0)
 
 

@@ -16,7 +16,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from kvraft.core.mvcc.errors import TOO_MANY_REQUESTS, Code, RpcError
@@ -114,15 +114,6 @@ class ObserverV3:
         else:
             self._state.reads.add(_TimedRead(self._state.reads, done, self._timeout_s))
 
-    def members(self) -> NoReturn:
-        raise NotImplementedError
-
-    def submit_v3(self, command: bytes, done: Any, *, timed: bool) -> NoReturn:
-        raise NotImplementedError
-
-    async def transfer_leadership(self, to: int = 0) -> NoReturn:
-        raise NotImplementedError
-
     # --- forwarding ------------------------------------------------------------------------
 
     def adapt(self, name: str, paths: str, method: Method) -> Method:
@@ -130,18 +121,19 @@ class ObserverV3:
         if not path or (is_read(name) and not needs_member):
             return method
 
-        async def serve(request: Any, call: Call) -> Any:
-            reads = is_read(name, request)
-            if reads and not needs_member:
-                return await method.handler(request, call)
+        async def forward(request: Any, call: Call) -> list[bytes]:
             send = self._send_blocking if method.may_block else self._send
             pieces = await send(path, request, call.token, call.is_binary)
-            if not reads:
+            if not is_read(name, request):
                 await call.backend.read_barrier()
             return pieces
 
-        handler = partial(_serve_each, serve) if method.is_streaming else serve
-        return method._replace(handler=handler, command=None)
+        def serve(request: Any, call: Call) -> Any:
+            is_local = is_read(name, request) and not needs_member
+            return (method.handler if is_local else forward)(request, call)
+
+        handler = partial(_serve_each, forward) if method.is_streaming else serve
+        return method._replace(handler=handler)
 
     async def renew_token(self, token: bytes) -> None:
         """A member renews the token of any call. After a failure, its next use tries again."""

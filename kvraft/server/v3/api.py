@@ -176,7 +176,7 @@ def _serve_version(exchange: Exchange) -> None:
 def _key_methods(kv: KvService, watches: WatchService) -> Iterator[_Row]:
     service = "etcdserverpb.KV/"
     yield service + "Range", "kv/range", Method(mvcc.RangeRequest, kv.range)
-    yield service + "Put", "kv/put", Method(mvcc.PutRequest, kv.put, command=kv.put_command)
+    yield service + "Put", "kv/put", Method(mvcc.PutRequest, kv.put)
     yield (
         service + "DeleteRange",
         "kv/deleterange",

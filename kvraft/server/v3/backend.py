@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 
 from kvraft.core.ids import format_id
 from kvraft.core.mvcc import errors
@@ -22,24 +22,27 @@ from kvraft.core.mvcc.messages import (
     ANONYMOUS,
     Caller,
     Command,
+    EmptyResponse,
     PutRequest,
     ResponseHeader,
     TokenUse,
+    TxnRequest,
+    WatchResponse,
     header_at,
 )
-from kvraft.core.mvcc.slices import Steps
+from kvraft.core.mvcc.slices import Steps, collect
 from kvraft.core.replica import replica as causes
-from kvraft.core.replica.outcomes import MemberInfo, Unavailable
+from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
 from kvraft.server.http.scheduling import TURN_BYTES, Share
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
-    from kvraft.core.replica.proposals import CommandDone
     from kvraft.core.replica.reads import Barrier
     from kvraft.core.replica.replica import Replica
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.http.port import Port
+    from kvraft.server.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # a message may exceed a write's limit by it, as in etcd
 MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a full transaction has about 2,500
@@ -57,7 +60,7 @@ T = TypeVar("T")
 
 
 class Host(Protocol):
-    """The part of `Member` that the API uses. An observer forwards what needs the last three."""
+    """What members and observers have in common."""
 
     @property
     def cluster_id(self) -> int: ...
@@ -67,9 +70,6 @@ class Host(Protocol):
     def now_ns(self) -> int: ...
     def fail(self, error: BaseException) -> None: ...
     def read_barrier(self, done: Barrier) -> None: ...
-    def members(self) -> list[MemberInfo]: ...
-    def submit_v3(self, command: bytes, done: CommandDone, *, timed: bool) -> None: ...
-    async def transfer_leadership(self, to: int = 0) -> None: ...
 
 
 class Upstream(Protocol):
@@ -111,6 +111,16 @@ class Backend:
         self.call_count = 0
         self._renewing: set[bytes] = set()  # tokens
         self._long_jobs = asyncio.Semaphore(MAX_LONG_JOBS)
+        self._header = b""  # the last one that was encoded, as a field of a response
+        self._header_revision = self._header_term = -1
+        self._watch_response: object = None  # the last one with that header, and its encoding
+        self._watch_message = b""
+
+    @property
+    def raft_member(self) -> Member:
+        """The host, for the calls that an observer forwards."""
+        assert self.upstream is None
+        return cast("Member", self.member)
 
     @property
     def store(self) -> MvccStore:
@@ -123,6 +133,25 @@ class Backend:
         member = self.member
         fields = (member.cluster_id, member.member_id, revision, self.replica.core.term)
         return protobuf.new_message(ResponseHeader, fields)
+
+    def encode_if_small(self, response: tuple[Any, ...]) -> bytes:
+        """Return a response as a gRPC message with a complete header; empty if it is large."""
+        header: ResponseHeader = response[0]
+        term = self.replica.core.term
+        if header.revision != self._header_revision or term != self._header_term:
+            self._header_revision, self._header_term = header.revision, term
+            only_header = protobuf.new_message(EmptyResponse, (self.header(header.revision),))
+            self._header, self._watch_response = protobuf.encode(only_header), None
+        is_watch = type(response) is WatchResponse
+        if is_watch and response == self._watch_response:
+            return self._watch_message
+        rest = protobuf.encode_if_small(response, 1)
+        if rest is None:
+            return b""
+        message = message_prefix(len(self._header) + len(rest)) + self._header + rest
+        if is_watch:
+            self._watch_response, self._watch_message = response, message
+        return message
 
     def local_header(self) -> ResponseHeader:
         return header_at(self.store.keyspace.revision)
@@ -228,14 +257,17 @@ class Backend:
 
     # --- the log ---------------------------------------------------------------------------
 
-    def command(self, caller: Caller, put: PutRequest | None = None) -> Command:
+    def command(
+        self, caller: Caller, put: PutRequest | None = None, txn: TxnRequest | None = None
+    ) -> Command:
         """Return a command of a caller. Only users can write to the log while auth is enabled."""
         auth = self.store.auth
         if auth.is_enabled:
             auth.user_of(caller)
+        quota_bytes, proposer = self.config.quota_bytes, self.member.member_id
         if caller.name:
-            return Command(self.config.quota_bytes, self.member.member_id, put, caller=caller)
-        return Command(self.config.quota_bytes, self.member.member_id, put)
+            return Command(quota_bytes, proposer, put, txn=txn, caller=caller)
+        return Command(quota_bytes, proposer, put, None, txn)
 
     def submit(self, command: Command) -> asyncio.Future[Any]:
         """Propose a command; the future's result is for `response_of`."""
@@ -248,7 +280,7 @@ class Backend:
         if len(payload) > self.config.max_request_bytes:
             raise RpcError(*errors.REQUEST_TOO_LARGE)
         timed = not (command.grant is None and command.keep_alive is None and command.token is None)
-        self.member.submit_v3(payload, done, timed=timed)
+        self.raft_member.submit_v3(payload, done, timed=timed)
 
     async def propose(self, command: Command) -> Any:
         """Replicate and apply a command, and return its response."""
@@ -260,25 +292,26 @@ class Backend:
         self.member.read_barrier(partial(complete, outcome))
         failure = await outcome
         if failure is not None:
-            raise _unavailable(failure)
+            raise unavailable(failure)
 
     # --- long work -------------------------------------------------------------------------
 
     async def run(self, steps: Steps[T], share: Share | None = None) -> T:
         """Run the slices of a job, pausing whenever the iteration's budget is spent."""
         slots: list[asyncio.Semaphore] = []  # that it holds, since it is a long job
+        results: list[T] = []
+        slices = collect(steps, results)
         try:
             while True:
                 if self.port.budget.full:
                     await self.wait_for_turn(None if slots else share)
                 began_s = perf_counter()
                 try:
-                    next(steps)
-                except StopIteration as done:
-                    result: T = done.value
-                    return result
+                    next(slices, None)
                 finally:
                     self.charge(began_s)
+                if results:
+                    return results[0]
                 if not slots:
                     for slot in (share.long_jobs, self._long_jobs) if share else (self._long_jobs,):
                         await slot.acquire()
@@ -286,7 +319,8 @@ class Backend:
         finally:
             for slot in slots:
                 slot.release()
-            steps.close()
+            if not results:
+                steps.close()
 
     def would_queue_long_job(self, share: Share | None) -> bool:
         return self._long_jobs.locked() or (share is not None and share.long_jobs.locked())
@@ -311,10 +345,15 @@ class Backend:
         complete(turn, None)
 
 
+def message_prefix(size: int) -> bytes:
+    """Return what precedes a gRPC message: a flag that it is not compressed, and its size."""
+    return size.to_bytes(5, "big")
+
+
 def response_of(outcome: Any) -> Any:
     """Return the response in the outcome of a proposal, or raise its error."""
     if type(outcome) is Unavailable:
-        raise _unavailable(outcome)
+        raise unavailable(outcome)
     response = outcome.result
     if type(response) is RpcError:
         # A new one: the traceback of this one would refer to the frames that refer to it.
@@ -327,7 +366,7 @@ def complete(future: asyncio.Future[Any], outcome: Any) -> None:
         future.set_result(outcome)
 
 
-def _unavailable(outcome: Unavailable) -> RpcError:
+def unavailable(outcome: Unavailable) -> RpcError:
     cause = outcome[0]
     exhausted = cause in (causes.OVERLOADED, causes.DISK_FULL)
     return RpcError(Code.RESOURCE_EXHAUSTED if exhausted else Code.UNAVAILABLE, cause)

@@ -1,4 +1,7 @@
-"""One call of the v3 API, independent of its transport: a task that runs a method.
+"""One call of the v3 API, independent of its transport.
+
+A task costs more than a small read or write, so a call has one only while it runs a coroutine, or
+computes or encodes a large response.
 
 Invariant: a call ends once, with `_send_status` unless its client has gone. Then it drops its task,
 since the server's garbage collector would not free the cycle.
@@ -8,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from time import perf_counter
 from typing import Any, Final, NamedTuple
 
@@ -16,15 +19,16 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command, WatchResponse
 from kvraft.core.mvcc.slices import Steps, finish, release
+from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.lib.protobuf import DecodeError, TooManyFields, may_be_large, new_message
 from kvraft.server.http.limits import HEAVY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import Share
-from kvraft.server.v3.backend import Backend, response_of
+from kvraft.server.v3.backend import Backend, complete, response_of, unavailable
 from kvraft.server.v3.messages import HealthResponse
-from kvraft.server.v3.metrics import CANCELED, MethodMetrics
+from kvraft.server.v3.metrics import CANCELED, OK, MethodMetrics
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
 MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more
@@ -45,19 +49,26 @@ _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, 
 _log = logger("etcdserver")
 
 
+class Read:
+    """A read of the local store. `compute` returns the response, or `Steps` that compute it."""
+
+    def __init__(self, is_linearizable: bool, compute: Callable[[], Any]) -> None:
+        self.is_linearizable = is_linearizable
+        self.compute = compute
+
+
 class Method(NamedTuple):
     """A method's request class and its implementation.
 
-    A unary handler takes the request and the `Call`. It returns the response, or `Steps` that
-    compute it. A streaming handler takes the `Call`. Each checks the permissions of `Call.caller`.
+    A unary handler takes the request and the `Call`, and returns a `Command` to propose, a `Read`,
+    or a coroutine. That returns the response, or `Steps` that compute it. A streaming handler is a
+    coroutine function that takes the `Call`. Each checks the permissions of `Call.caller`.
     """
 
     request: Any
-    handler: Callable[..., Awaitable[Any]]
+    handler: Callable[..., Any]
     is_streaming: bool = False
     may_block: bool = False  # it can wait indefinitely, although it is unary
-    command: Callable[[Any, Caller], Command] | None = None
-    """If the handler only proposes this command, the call needs no task: a fifth of its cost."""
     is_public: bool = False  # it needs no user, and ignores a token
     metrics: MethodMetrics = MethodMetrics()  # `V3Api` gives each method its own
 
@@ -90,7 +101,10 @@ class Call:
         self._leader_seen_s = backend.port.now_s
         self._is_counted = False
         self._encoding_bytes = 0  # its part of `port.unsent_bytes`, until the transport takes over
-        self._awaits_command = False  # it has no task, and its request has not arrived yet
+        self._has_begun = False  # the member has started, and the caller is known
+        self._awaits_request = False  # of a unary method
+        self._read: Read | None = None  # that waits for its barrier
+        self._job: Coroutine[Any, Any, Any] | None = None  # until the task begins to run it
         self._task: asyncio.Task[None] | None = None
         self._waiter: asyncio.Future[None] | None = None
         method.metrics.started += 1
@@ -104,6 +118,10 @@ class Call:
     def _common_name(self) -> str:
         """Return the user that the client's certificate names; empty if that does not count."""
         return ""
+
+    def _may_have_request(self) -> bool:
+        """False if `_take_request` has nothing to do."""
+        return True
 
     def _take_request(self) -> Any:
         """Return the next complete request, or None. Raises RpcError or DecodeError."""
@@ -140,21 +158,16 @@ class Call:
         else:
             backend.call_count += 1
             self._is_counted = True
-            caller = None
-            if self.method.command is not None and backend.is_started():
-                caller = backend.known_caller(self.token, self._common_name())
-            if caller is None:
-                self._task = backend.port.loop.create_task(self._run(None))
-            else:
+            if backend.is_started() and (caller := self._known_caller()) is not None:
                 self.caller = caller
-                self._awaits_command = True
-                if self.input_ended:
-                    self.wake()
+                self._begin()
+            else:
+                self._spawn(self._admit())
 
     def end(self, error: RpcError | None) -> None:
         """Stop the method, and send the call's status."""
         if not self.has_ended:
-            self._stop(Code.OK if error is None else error.code)
+            self._stop(OK if error is None else error.code)
             self._send_status(error)
 
     def reset(self) -> None:
@@ -167,13 +180,17 @@ class Call:
         metrics.handled[code] += 1
         metrics.durations.observe(perf_counter() - self._timed_from_s)
         self.has_ended = True
-        self._awaits_command = False
+        self._awaits_request = False
+        self._read = None
         if self._is_counted:
             self._is_counted = False
             self.backend.call_count -= 1
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
+        if self._job is not None:
+            self._job.close()
+            self._job = None
 
     def shut_down(self) -> None:
         if self.method.is_streaming or self.method.may_block:
@@ -195,61 +212,106 @@ class Call:
 
     def wake(self) -> None:
         """End `wait`: there is input, room for output, or other work."""
-        if self._awaits_command:
-            self._propose_request()
-        elif self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+        if self._awaits_request:
+            self._serve_request()
+        elif self._waiter is not None:
+            waiter, self._waiter = self._waiter, None
+            complete(waiter, None)
 
-    def _propose_request(self) -> None:
-        assert self.method.command is not None
+    # --- running the method ----------------------------------------------------------------
+
+    def _known_caller(self) -> Caller | None:
+        if self.method.is_public:
+            return ANONYMOUS
+        return self.backend.known_caller(self.token, self._common_name())
+
+    async def _admit(self) -> None:
+        await self.backend.wait_until_started()
+        if not self.method.is_public:
+            self.caller = await self.backend.identify(self.token, self._common_name())
+
+    def _begin(self) -> None:
+        self._has_begun = True
+        if self.method.is_streaming:
+            self._spawn(self.method.handler(self))
+        else:
+            self._awaits_request = True
+            self._serve_request()
+
+    def _serve_request(self) -> None:
         try:
             request = self._poll_required()
-            if request is not None:
-                self._awaits_command = False
-                self.backend.submit_with(
-                    self.method.command(request, self.caller), self._on_outcome
-                )
-        except RpcError as failure:
-            self.end(failure)
+            if request is None:
+                return
+            self._awaits_request = False
+            plan = self.method.handler(request, self)
+            if type(plan) is Command:
+                self.backend.submit_with(plan, self._on_outcome)
+            elif isinstance(plan, Read):
+                self._read = plan
+                if plan.is_linearizable:
+                    self.backend.member.read_barrier(self._on_barrier)
+                else:
+                    self._on_barrier(None)
+            else:
+                self._spawn(plan)
+        except Exception as failure:
+            self._fail(failure)
+
+    # The replica calls the next two while it applies entries: an exception would stop the member.
 
     def _on_outcome(self, outcome: Any) -> None:
-        """Called by the replica as it applies entries, so only a small response is sent at once."""
-        if self.has_ended:
-            return
         try:
-            response = response_of(outcome)
-        except RpcError as failure:
-            self.end(failure)
-            return
-        if any(response[1:]):
-            self._task = self.backend.port.loop.create_task(self._run(response))
-        else:
-            self._write(finish(self._compute_and_encode(response)))
-            self.end(None)
-
-    async def _run(self, response: Any) -> None:
-        """Run the method, or only send its response if there is one already."""
-        backend, error = self.backend, None
-        try:
-            if not backend.is_started():
-                await backend.wait_until_started()
-            if response is not None:
-                await self._send(response)
-            else:
-                if not self.method.is_public:
-                    self.caller = await backend.identify(self.token, self._common_name())
-                if self.method.is_streaming:
-                    await self.method.handler(self)
-                else:
-                    await self._send(await self.method.handler(await self.receive(), self))
-        except RpcError as failure:
-            error = RpcError(failure.code, failure.message)
+            if not self.has_ended:
+                self._respond(response_of(outcome))
         except Exception as failure:
+            self._fail(failure)
+
+    def _on_barrier(self, problem: Unavailable | None) -> None:
+        try:
+            if problem is not None:
+                self.end(unavailable(problem))
+            elif self._read is not None:
+                self._respond(self._read.compute())
+        except Exception as failure:
+            self._fail(failure)
+
+    def _respond(self, result: Any) -> None:
+        # Some clients half-close in a frame of its own, which should not find the stream reset.
+        if self.input_ended and self._send_if_small(result):
+            self.end(None)
+        else:
+            self._spawn(self._send(result))
+
+    def _fail(self, failure: Exception) -> None:
+        if isinstance(failure, RpcError):
+            self.end(failure)
+        else:
             report_exhaustion(failure)
             _log.exception("cannot serve a v3 call")
-            error = RpcError(Code.INTERNAL, "kvraft: internal error; see the member's log")
+            self.end(RpcError(Code.INTERNAL, "kvraft: internal error; see the member's log"))
+
+    def _spawn(self, job: Coroutine[Any, Any, Any]) -> None:
+        self._job = job
+        self._task = self.backend.port.loop.create_task(self._run())
+
+    async def _run(self) -> None:
+        """Run the job, and send its result if it has one. Then begin the method, or end it."""
+        job, self._job = self._job, None
+        assert job is not None
+        try:
+            result = await job
+            if result is not None:
+                await self._send(result)
+        except Exception as failure:
+            self._task = None
+            self._fail(failure)
+            return
         self._task = None
-        self.end(error)
+        if self._has_begun:
+            self.end(None)
+        else:
+            self._begin()
 
     # --- for methods -----------------------------------------------------------------------
 
@@ -260,6 +322,8 @@ class Call:
 
     def poll(self) -> Any:
         """Return the next request if it has arrived; else None."""
+        if not self._may_have_request():
+            return None
         began_s = perf_counter()
         try:
             return self._take_request()
@@ -284,11 +348,29 @@ class Call:
 
     async def send(self, response: Any) -> None:
         """Send a response of a stream, and wait until the client can take another."""
-        if type(response) is WatchResponse and len(response.events) > UNCOUNTED_EVENTS:
-            self._count_encoding(EVENT_BYTES * len(response.events))
-        await self._send(response)
+        if not self._send_if_small(response):
+            if type(response) is WatchResponse and len(response.events) > UNCOUNTED_EVENTS:
+                self._count_encoding(EVENT_BYTES * len(response.events))
+            await self._send(response)
         while self._is_blocked():
             await self.wait()
+
+    def _send_if_small(self, result: Any) -> bool:
+        """Send a response that needs neither slices nor a turn."""
+        backend = self.backend
+        if backend.port.budget.full or not isinstance(result, tuple):
+            return False
+        began_s = perf_counter()
+        pieces: list[bytes] = []
+        if not self.is_binary:
+            pieces = [] if any(result[1:]) else finish(self._compute_and_encode(result))
+        elif message := backend.encode_if_small(result):
+            self.method.metrics.sent_bytes += len(message)
+            pieces = [message]
+        if pieces:
+            self._write(pieces)
+        backend.charge(began_s)
+        return bool(pieces)
 
     async def _send(self, result: Any) -> None:
         try:

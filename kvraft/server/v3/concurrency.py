@@ -35,6 +35,7 @@ from kvraft.core.mvcc.messages import (
     WatchCreateRequest,
     header_at,
 )
+from kvraft.core.mvcc.validation import validate_range
 from kvraft.server.v3.backend import response_of
 from kvraft.server.v3.messages import (
     CampaignRequest,
@@ -73,7 +74,8 @@ class ConcurrencyService:
         return LockResponse(header, leader.key)
 
     async def unlock(self, request: UnlockRequest, call: Call) -> EmptyResponse:
-        deleted = await self._kv.delete_range(DeleteRangeRequest(request.key), call)
+        command = self._kv.delete_range(DeleteRangeRequest(request.key), call)
+        deleted = await self._backend.propose(command)
         return EmptyResponse(deleted.header)
 
     async def campaign(self, request: CampaignRequest, call: Call) -> CampaignResponse:
@@ -197,11 +199,15 @@ class ConcurrencyService:
         self._submit(Caller(ROOT), _delete_if(unchanged)).cancel()  # only the wait for its outcome
 
     async def _read(self, call: Call, request: RangeRequest) -> RangeResponse:
-        return await self._backend.run(await self._kv.range(request, call))
+        validate_range(request)
+        if not request.serializable:
+            await self._backend.read_barrier()
+        response: RangeResponse = await self._backend.run(self._kv.read(request, call.caller))
+        return response
 
     def _submit(self, caller: Caller, request: TxnRequest) -> asyncio.Future[Any]:
         validation.validate_txn(request, _RECIPE_OPS)
-        return self._backend.submit(self._backend.command(caller)._replace(txn=request))
+        return self._backend.submit(self._backend.command(caller, txn=request))
 
     async def _write(self, call: Call, request: TxnRequest) -> TxnResponse:
         response: TxnResponse = response_of(await self._submit(call.caller, request))

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf
 from kvraft.server.api.access import client_address
 from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
+from kvraft.server.v3.backend import Backend, message_prefix
 from kvraft.server.v3.call import Call, Method, memory_of
-
-if TYPE_CHECKING:
-    from kvraft.server.v3.backend import Backend
 
 MAX_QUEUED_BYTES: Final = 16 << 10  # of a stream's responses, before its method has to wait
 
@@ -47,7 +45,7 @@ def message_too_large(size: int, limit: int) -> RpcError:
 
 def encode_message(response: Any, on_slice: Callable[[int], None]) -> Steps[list[bytes]]:
     pieces = yield from protobuf.encode_in_slices(response, on_slice)
-    pieces[0] = b"\0" + sum(map(len, pieces)).to_bytes(4, "big") + pieces[0]
+    pieces[0] = message_prefix(sum(map(len, pieces))) + pieces[0]
     return pieces
 
 
@@ -62,15 +60,23 @@ class GrpcCall(Call):
         self.share = stream.connection.share
         self._stream = stream
         self._request_bytes = 0  # of the decoded request, until the method asks for the next
-        self._input = bytearray()
+        self._input: bytes | bytearray = b""  # a frame that is one message needs no buffer
         self._last_input_s = backend.port.now_s
         self._has_request = False
         self._has_sent_headers = False
 
     def data_received(self, data: bytes, ended: bool) -> None:
-        self._input += data
+        if self._input:
+            self._buffer().extend(data)
+        else:
+            self._input = data
         self.input_ended = ended
         self.wake()
+
+    def _buffer(self) -> bytearray:
+        if not isinstance(self._input, bytearray):
+            self._input = bytearray(self._input)
+        return self._input
 
     def drained(self) -> None:
         self.wake()
@@ -96,21 +102,27 @@ class GrpcCall(Call):
         subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
         return str(subject.get("commonName", ""))
 
+    def _may_have_request(self) -> bool:
+        return bool(self._request_bytes or self._input)
+
     def _take_request(self) -> Any:
         buffer = self._input
         if self._request_bytes:
             self._stream.count_input(-self._request_bytes)
             self._request_bytes = 0
         if len(buffer) >= _PREFIX_BYTES:
-            size = int.from_bytes(buffer[1:_PREFIX_BYTES], "big")
+            size = buffer[1] << 24 | buffer[2] << 16 | buffer[3] << 8 | buffer[4]
             if buffer[0]:
                 raise RpcError(Code.UNIMPLEMENTED, "grpc: compressed messages are not supported")
             if size > self.backend.max_message_bytes:
                 raise message_too_large(size, self.backend.max_message_bytes)
             end = _PREFIX_BYTES + size
             if len(buffer) >= end:
-                data = bytes(buffer[_PREFIX_BYTES:end])
-                del buffer[:end]
+                if isinstance(buffer, bytes) and len(buffer) == end:
+                    data, self._input = buffer[_PREFIX_BYTES:], b""
+                else:
+                    data = bytes(buffer[_PREFIX_BYTES:end])
+                    del self._buffer()[:end]
                 self._stream.consumed(end)
                 self.method.metrics.received_bytes += end
                 self._has_request = True

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import secrets
+from functools import partial
 from typing import Any, Final
 
 from kvraft.core.mvcc import errors, validation
@@ -16,7 +17,6 @@ from kvraft.core.mvcc.messages import (
     Command,
     CompactionRequest,
     DeleteRangeRequest,
-    DeleteRangeResponse,
     EmptyRequest,
     EmptyResponse,
     LeaseGrantRequest,
@@ -26,15 +26,13 @@ from kvraft.core.mvcc.messages import (
     LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
     PutRequest,
-    PutResponse,
     RangeRequest,
     RangeResponse,
     TxnRequest,
-    TxnResponse,
 )
 from kvraft.core.mvcc.slices import Steps
 from kvraft.server.v3.backend import Backend, response_of
-from kvraft.server.v3.call import Call
+from kvraft.server.v3.call import Call, Read
 
 MAX_PIPELINED_RENEWALS: Final = 256  # of one stream that share a batch of the log
 RENEWAL_COST_BYTES: Final = 8000  # proposing and applying one takes as long: 40 us
@@ -46,13 +44,18 @@ class KvService:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    async def range(self, request: RangeRequest, call: Call) -> Steps[RangeResponse]:
+    def range(self, request: RangeRequest, call: Call) -> Read:
         validation.validate_range(request)
-        if not request.serializable:
-            await self._backend.read_barrier()
-        return self._read(request, call.caller)
+        read = self.read if request.range_end else self._get
+        return Read(not request.serializable, partial(read, request, call.caller))
 
-    def _read(self, request: RangeRequest | TxnRequest, caller: Caller) -> Steps[Any]:
+    def _get(self, request: RangeRequest, caller: Caller) -> RangeResponse:
+        store = self._backend.store
+        if store.auth.is_enabled:
+            store.rights(caller).require_range(READ, request.key, b"")
+        return store.get(request)
+
+    def read(self, request: RangeRequest | TxnRequest, caller: Caller) -> Steps[Any]:
         """Looks up the store only when the job starts: a snapshot may replace it until then."""
         store = self._backend.store
         if isinstance(request, RangeRequest):
@@ -62,32 +65,23 @@ class KvService:
         store.rights(caller).require_txn(request)
         return (yield from store.read_only_txn(request))
 
-    async def put(self, request: PutRequest, call: Call) -> PutResponse:
-        response: PutResponse = await self._backend.propose(self.put_command(request, call.caller))
-        return response
-
-    def put_command(self, request: PutRequest, caller: Caller) -> Command:
+    def put(self, request: PutRequest, call: Call) -> Command:
         validation.validate_put(request)
-        return self._backend.command(caller, request)
+        return self._backend.command(call.caller, request)
 
-    async def delete_range(self, request: DeleteRangeRequest, call: Call) -> DeleteRangeResponse:
+    def delete_range(self, request: DeleteRangeRequest, call: Call) -> Command:
         validation.validate_delete_range(request)
-        command = self._backend.command(call.caller)._replace(delete_range=request)
-        response: DeleteRangeResponse = await self._backend.propose(command)
-        return response
+        return self._backend.command(call.caller)._replace(delete_range=request)
 
-    async def txn(self, request: TxnRequest, call: Call) -> TxnResponse | Steps[TxnResponse]:
+    def txn(self, request: TxnRequest, call: Call) -> Command | Read:
         validation.validate_txn(request, self._backend.config.max_txn_ops)
         serializable = []
         for op in validation.all_operations(request):
             if op.request_range is None:
-                command = self._backend.command(call.caller)._replace(txn=request)
-                response: TxnResponse = await self._backend.propose(command)
-                return response
+                return self._backend.command(call.caller, txn=request)
             serializable.append(op.request_range.serializable)
-        if not (serializable and all(serializable)):  # compares alone must not be stale either
-            await self._backend.read_barrier()
-        return self._read(request, call.caller)
+        is_serializable = serializable and all(serializable)  # compares must not be stale either
+        return Read(not is_serializable, partial(self.read, request, call.caller))
 
     async def compact(self, request: CompactionRequest, call: Call) -> EmptyResponse:
         backend = self._backend
@@ -110,10 +104,8 @@ class KvService:
         response: LeaseResponse = await self._backend.propose(command)
         return response
 
-    async def revoke(self, request: LeaseRef, call: Call) -> EmptyResponse:
-        command = self._backend.command(call.caller)._replace(revoke=request)
-        response: EmptyResponse = await self._backend.propose(command)
-        return response
+    def revoke(self, request: LeaseRef, call: Call) -> Command:
+        return self._backend.command(call.caller)._replace(revoke=request)
 
     async def keep_alive(self, call: Call) -> None:
         while True:

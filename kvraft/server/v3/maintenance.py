@@ -111,7 +111,7 @@ class MaintenanceService:
             raise RpcError(*errors.BAD_TRANSFEREE)
         deadline_s = backend.port.loop.time() + 2 * backend.election_s
         if target != raft.member_id:
-            await backend.member.transfer_leadership(target)
+            await backend.raft_member.transfer_leadership(target)
         while status_of(backend.replica).leader != target:
             if backend.port.loop.time() > deadline_s:
                 raise RpcError(*errors.TIMED_OUT)
@@ -125,7 +125,7 @@ class MaintenanceService:
         learners = status_of(self._backend.replica).learners
         members = [
             MemberEntry(info.id, info.name, info.peer_urls, info.client_urls, info.id in learners)
-            for info in self._backend.member.members()
+            for info in self._backend.raft_member.members()
         ]
         return MemberListResponse(header_at(0), members)
 

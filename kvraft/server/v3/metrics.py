@@ -24,6 +24,7 @@ HANDLING_BOUNDS_S: Final[tuple[float, ...]] = (
     5.0,
     10.0,
 )
+OK: Final = 0
 CANCELED: Final = 1  # the status code of a call whose client has gone
 STATUS_CODES: Final = 17  # gRPC defines 0 to 16
 

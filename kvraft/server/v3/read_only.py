@@ -34,9 +34,9 @@ def reject_writes(name: str, method: Method) -> Method:
     if is_read(name) or name.endswith("/Authenticate"):
         return method
 
-    async def serve(request: Any, call: Call) -> Any:
+    def serve(request: Any, call: Call) -> Any:
         if not is_read(name, request):
             raise RpcError(*_READ_ONLY)
-        return await method.handler(request, call)
+        return method.handler(request, call)
 
-    return method._replace(handler=serve, is_streaming=False, command=None)
+    return method._replace(handler=serve, is_streaming=False)

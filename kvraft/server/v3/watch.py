@@ -79,7 +79,8 @@ class WatchService:
         auth_revision = backend.store.auth.revision  # that its watchers have been checked against
         with self._session(call.wake) as session:
             while True:
-                await backend.wait_for_turn(call.share)
+                if backend.port.budget.full:
+                    await backend.wait_for_turn(call.share)
                 request = call.poll()
                 responses = [] if request is None else await self._handle(call, session, request)
                 if session.has_work():

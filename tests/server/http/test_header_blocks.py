@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.server.http.header_blocks import (
+    CACHED_BLOCKS,
     CACHED_FIELDS,
     EMPTY_TABLE,
     MAX_HEADER_BYTES,
@@ -60,6 +61,9 @@ def test_the_cache_is_limited():
         decoder.decode(encode_block([(b"grpc-timeout", b"%dm" % number), (b"token", bytes(999))]))
         assert len(decoder._cache) <= CACHED_FIELDS
         assert all(name != b"token" for name, _ in decoder._cache.values())
+    for number in range(3 * CACHED_BLOCKS):
+        decoder.decode(encode_block([(b"token", b"%d" % number)]))
+        assert len(decoder._blocks) <= CACHED_BLOCKS
 
 
 @given(st.from_regex(rb"[0-9]{1,8}[HMSmun]", fullmatch=True) | st.binary(max_size=9), st.booleans())
@@ -79,3 +83,34 @@ def test_a_timeout_is_decoded_as_by_hpack(value, huffman):
             decoder.decode(block)
     else:
         assert decoder.decode(block) == expected
+
+
+TIMEOUT_FIELD = encode_block([(b"grpc-timeout", b"1S")])
+RECURRING = st.sampled_from(
+    [
+        *(
+            encode_block([(b"grpc-timeout", value)])
+            for value in (b"1S", b"2S", b"30m", b"", b"x" * 200)
+        ),
+        *(encode_block([(b"a", TIMEOUT_FIELD[:-2] + value)]) for value in (b"1S", b"2S")),
+        TIMEOUT_FIELD[:-3],
+        b"\x10" + TIMEOUT_FIELD[1:],
+        b"\x83",
+    ]
+)
+
+
+@given(st.lists(st.lists(RECURRING, max_size=3).map(b"".join), max_size=12))
+def test_blocks_that_differ_only_in_a_timeout_or_its_likeness(blocks):
+    decoder = BlockDecoder()
+    decoder.decode(EMPTY_TABLE)
+    for block in blocks * 3:
+        try:
+            expected = dict(hpack.Decoder().decode(block, raw=True))
+        except hpack.HPACKError:
+            with pytest.raises(BlockError):
+                decoder.decode(block)
+        else:
+            fields = decoder.decode(block)
+            assert fields == expected
+            fields.clear()

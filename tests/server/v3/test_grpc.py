@@ -114,6 +114,22 @@ async def test_messages_are_independent_of_frames(server):
     assert [each.id for each in client.messages(stream, mvcc.LeaseResponse)] == [1, 2, 3]
 
 
+async def test_a_half_close_may_follow_the_request(server):
+    client = server.connect(Client)
+    await client.put(b"v")
+    stream = client.open(RANGE, GET, 0)
+    client.send_only(*frames.data(stream, b"", h2.END_STREAM))
+    assert await client.status(stream) == OK
+    assert client.payloads(stream, h2.RST_STREAM) == []
+
+
+async def test_only_the_bandwidth_ping_of_go_waits(server):
+    client, bandwidth = server.connect(Client), bytes([2, 4, 16, 16, 9, 14, 7, 7])
+    client.send_only(*(frames.Frame(h2.PING, 0, 0, one) for one in (bandwidth, bytes(8))))
+    await until(lambda: client.payloads(0, h2.PING) == [bytes(8), bandwidth])
+    client.send_only(frames.Frame(h2.PING, 0, 0, bandwidth))  # its timer must not leak
+
+
 async def test_deadlines(server):
     client, now_s = server.connect(Client), server.port.loop.time()
     timeouts = "1H", "60M", "3600S", "3600000m", "2H", "soon"

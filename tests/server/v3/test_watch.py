@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import RpcError
-from kvraft.core.mvcc.messages import WatchCreateRequest, WatchRequest
+from kvraft.core.mvcc.messages import DELETE, PUT, WatchCreateRequest, WatchRequest
 from tests.server.v3.services import EMPTY, failure, serving
 from tests.support.loops import until
 
@@ -24,6 +24,23 @@ async def test_a_progress_response_follows_all_events_up_to_its_revision(tmp_pat
         _, history, progress = [await stream.receive() for _ in range(3)]
         assert [event.kv.mod_revision for event in history.events] == [2, 3]
         assert (progress.watch_id, progress.header.revision, progress.events) == (-1, 4, ())
+
+
+async def test_watchers_of_the_same_keys_get_their_own_selection(tmp_path):
+    async with serving(tmp_path) as [client]:
+        await client.put(b"k")
+        options = [{}, {}, {"watch_id": 7}, {"prev_kv": True}, {"filters": [PUT]}, {}]
+        streams = [await client.watch(b"k", **each) for each in options]
+        for revision, kind in ((3, PUT), (4, PUT), (5, DELETE)):
+            large = bytes(20_000 * (revision == 4))
+            await (client.put(b"k", large) if kind == PUT else client.delete(b"k"))
+            for each, stream in zip(options, streams, strict=True):
+                if kind not in each.get("filters", ()):
+                    response = await stream.receive()
+                    [event] = response.events
+                    assert response.watch_id == each.get("watch_id", 0)
+                    assert response.header.revision == event.kv.mod_revision == revision
+                    assert (event.type, bool(event.prev_kv)) == (kind, "prev_kv" in each)
 
 
 async def test_only_watchers_that_ask_are_notified_of_progress(tmp_path):
