@@ -34,6 +34,7 @@ BROKEN_SUFFIX: Final = ".broken"  # a corrupt file, kept for inspection and neve
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 
+_MAX_ZERO_BYTES: Final = 512 << 10  # written at once; a longer extension begins with a hole
 _NO_SPACE: Final = frozenset((errno.ENOSPC, errno.EDQUOT))
 # From file systems that cannot sync a directory: VM shared folders, some CIFS and FUSE mounts.
 _NO_DIRECTORY_SYNC: Final = frozenset(
@@ -71,7 +72,7 @@ class Files(FileReader, Protocol):
     def extend_to(self, handle: int, size: int) -> None:
         """Extend the file with zeros, without moving the write position.
 
-        This allocates no space, and an implementation may do nothing.
+        An implementation may do nothing, and may raise OSError after writing some of the zeros.
         """
 
     def read(self, path: str) -> bytes:
@@ -142,7 +143,11 @@ class PosixFiles:
         os.ftruncate(handle, size)
         os.lseek(handle, size, os.SEEK_SET)
 
-    extend_to = staticmethod(os.ftruncate)
+    def extend_to(self, handle: int, size: int) -> None:
+        # Not ftruncate or fallocate: after those, the first write to each block still changes the
+        # file system's metadata, which doubles the time of its sync.
+        start = max(os.fstat(handle).st_size, size - _MAX_ZERO_BYTES)
+        os.pwrite(handle, bytes(max(0, size - start)), start)
 
     def open_read(self, path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)

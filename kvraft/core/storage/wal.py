@@ -17,8 +17,8 @@ Invariants:
   - Between two syncs exactly one record is written, in one write. A hard state that need not be
     durable is therefore deferred to the next record: two unsynced writes could reach the disk in
     either order, and a whole record after a hole reads as corruption.
-  - The file is preallocated, because a sync is faster if the length does not change. The zeros
-    after the last record mean nothing: they may be there or not, and `close` truncates them.
+  - The file is preallocated, because a sync is faster if it allocates no blocks. The zeros after
+    the last record mean nothing: they may be there or not, and `close` truncates them.
   - The position in a record's header is a log index (of its first entry, or of the next one to
     come), so a torn record with an intact header still shows whether it could have been
     committed.
@@ -49,7 +49,8 @@ from kvraft.lib.limits import ENTRY_OVERHEAD_BYTES, MAX_FRAME_BYTES, PACKER_BYTE
 
 WAL_SEGMENT_BYTES: Final = 64_000_000  # a segment is closed at this size; as etcd 2.3
 WAL_RECORD_BYTES: Final = 128 << 20  # one record: twice what a leader holds uncommitted
-WAL_PREALLOCATE_BYTES: Final = 1 << 20  # preallocated zeros: room for thousands of records
+WAL_PREALLOCATE_BYTES: Final = 256 << 10  # zeros written at once: about 0.3 ms on a fast disk
+LARGE_RECORD_BYTES: Final = 64 << 10  # for such records, zeros would halve the disk's bandwidth
 SMALL_SEGMENT_BYTES: Final = 64 << 10  # a shorter segment is copied instead of starting another
 SNAPSHOTS_KEPT: Final = 2  # at least: the newest may turn out unreadable
 
@@ -57,6 +58,7 @@ SNAPSHOTS_KEPT: Final = 2  # at least: the newest may turn out unreadable
 FORMAT: Final = 1
 SUFFIX: Final = ".wal"
 _HEX_DIGITS: Final = 16
+_PAGE_BYTES: Final = 4096
 
 
 class RecordKind(IntEnum):
@@ -461,7 +463,7 @@ class Wal:
         offset = framer.offset
         data = framer.frame(kind, index, payload)
         if framer.offset > self._preallocated_bytes:
-            self._preallocate()
+            self._preallocate(len(data))
         try:
             written = self._files.write(self._handle, data)
             if written != len(data):
@@ -476,13 +478,14 @@ class Wal:
             self._pending_steps.append(self._replace_file)
             self._undo_write(offset, error)
 
-    def _preallocate(self) -> None:
+    def _preallocate(self, record_bytes: int) -> None:
         """Extend the file beyond the next record. Most of the file remains records, so that readers
         see few zeros and its size stays meaningful.
         """
         if self._segment_bytes < WAL_PREALLOCATE_BYTES:
             return  # the segment is too small to benefit
-        ahead = min(self._framer.offset // 2, WAL_PREALLOCATE_BYTES)
+        limit = WAL_PREALLOCATE_BYTES if record_bytes < LARGE_RECORD_BYTES else _PAGE_BYTES
+        ahead = min(self._framer.offset // 2, limit)
         self._preallocated_bytes = self._framer.offset + ahead
         with suppress(OSError):  # where that is not possible, each record makes the file longer
             self._files.extend_to(self._handle, self._preallocated_bytes)

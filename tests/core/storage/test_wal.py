@@ -21,8 +21,9 @@ from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.raft.message import Append
 from kvraft.core.storage import Recovered, Storage
 from kvraft.core.storage.memory import MemoryFiles
-from kvraft.core.storage.wal import SMALL_SEGMENT_BYTES, Identity, Wal
+from kvraft.core.storage.wal import LARGE_RECORD_BYTES, SMALL_SEGMENT_BYTES, Identity, Wal
 from kvraft.errors import DiskFull
+from kvraft.lib.files import PosixFiles
 from kvraft.server.frames import FRAME_NUMBERS
 from kvraft.server.transport.codec import FrameEncoder
 from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
@@ -301,3 +302,25 @@ def test_the_memory_of_a_large_batch_is_given_back(
         tracemalloc.stop()
     assert peak - before > LARGE, "what a packer holds is not counted here"
     assert after - before < LARGE // 4
+
+
+def test_preallocation_on_a_real_disk_keeps_the_records_and_the_write_position(tmp_path) -> None:
+    files, path = PosixFiles(), tmp_path / "file"
+    handle = files.create(str(path))
+    files.write(handle, b"first")
+    files.extend_to(handle, 100)
+    files.write(handle, b"second")
+    files.extend_to(handle, 8)
+    files.extend_to(handle, 200)
+    files.close(handle)
+    assert path.read_bytes() == b"firstsecond".ljust(200, b"\0")
+
+
+def test_few_zeros_are_written_ahead_of_large_records(disk: FakeDisk) -> None:
+    storage = Storage.create(disk, DATA, IDENTITY, FIRST, STATE)
+    storage.save(None, entry(2, LARGE_RECORD_BYTES), True)
+    (path,) = disk.paths(WAL, ".wal")
+    assert disk.contents(path).count(b"\0") < 5000
+    storage.save(None, entry(3, 5000), True)
+    assert disk.contents(path).count(b"\0") > 30_000
+    assert len(reopened(disk.copy()).entries) == 3
