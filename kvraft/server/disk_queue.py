@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 FAST_SYNC_S: Final = 0.0005  # a sync on the loop: as long as the work for a few hundred requests
 THREAD_JOBS_PER_SLOW_S: Final = 16_000  # after a slow sync: a disk of 4 ms gets 1.5% of the loop
+MAX_CREDIT_S: Final = 0.005  # a fast disk has outliers of a few milliseconds, which delay nothing
 
 
 class DiskQueue:
@@ -112,7 +113,8 @@ class AdaptiveQueue(DiskQueue):
     Switching to a thread and back costs about as much as a sync on a good disk. But a sync on the
     loop blocks everything else. So the duration of a job decides how many of the next ones go to
     the thread: the loop spends a few percent of its time on a slow disk, and a disk that hangs
-    blocks it once in tens of thousands of writes.
+    blocks it once in tens of thousands of writes. Fast jobs earn a credit, which pays for an
+    occasional slower one.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
@@ -121,6 +123,7 @@ class AdaptiveQueue(DiskQueue):
         self._jobs_in_thread = 0  # unfinished jobs in the thread
         self._jobs_on_loop = 0  # jobs scheduled on the loop
         self._jobs_to_offload = 0  # future jobs that must go to the thread
+        self._credit_s = 0.0  # by which the recent jobs on the loop stayed below FAST_SYNC_S
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
         if self._jobs_on_loop or not (self._jobs_in_thread or self._jobs_to_offload):
@@ -140,7 +143,9 @@ class AdaptiveQueue(DiskQueue):
         began_s = monotonic()
         result, error = _run_job(job)
         took_s = monotonic() - began_s
-        if took_s > FAST_SYNC_S:
+        self._credit_s = min(self._credit_s + FAST_SYNC_S - took_s, MAX_CREDIT_S)
+        if self._credit_s < 0:
+            self._credit_s = 0.0
             self._jobs_to_offload = int(took_s * THREAD_JOBS_PER_SLOW_S)
         self._jobs_on_loop -= 1
         finished(result, error)

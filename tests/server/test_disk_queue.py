@@ -128,6 +128,16 @@ async def test_one_slow_sync_among_quick_ones_is_soon_forgotten(
     assert places[-1] == threading.main_thread().name
 
 
+async def test_a_fast_disk_keeps_the_loop_despite_outliers_until_it_becomes_slow(
+    adaptive: AdaptiveQueue, clock: FakeClock
+) -> None:
+    takes_s = ([0.0001] * 50 + [0.003]) * 20
+    places = {await adaptive.run(partial(clock.job, seconds)) for seconds in takes_s}
+    assert places == {threading.main_thread().name}
+    slow = [await adaptive.run(partial(clock.job, 0.003)) for _ in range(3)]
+    assert slow[-1] == "test-disk"
+
+
 async def test_jobs_stay_in_order_when_the_place_changes(
     adaptive: AdaptiveQueue, clock: FakeClock
 ) -> None:
