@@ -35,7 +35,7 @@ CORE: Final = """
 COMPILED: Final = f"""
     {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/permission
     kvraft/lib/http/guards kvraft/lib/http/slots
-    kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames
+    kvraft/server/commit_delay kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames
     kvraft/server/member kvraft/server/metrics kvraft/server/peer_stats
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
     kvraft/server/transport/listener kvraft/server/transport/peer

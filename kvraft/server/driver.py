@@ -22,6 +22,7 @@ from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import DataLost, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
+from kvraft.server.commit_delay import CommitDelay
 from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import read_chunks
@@ -81,7 +82,9 @@ class Driver:
         max_wals: int,
         make_queue: MakeQueue,
         make_log_queue: MakeQueue,
+        delay_commits: bool = False,
     ) -> None:
+        """`delay_commits`: use a `CommitDelay`, which pays off only across processes."""
         self._loop = asyncio.get_running_loop()
         self._replica = replica
         self._storage = storage
@@ -95,6 +98,7 @@ class Driver:
             replica, storage, self, metrics, max_snapshots=max_snapshots, max_wals=max_wals
         )
         self._hub: PeerLinks | None = None
+        self._commit_delay = CommitDelay(self._loop, self._transmit) if delay_commits else None
         self._members_seen: object = None
         self._leadership_seen: object = None
         self._rejected_seen: object = None
@@ -147,6 +151,8 @@ class Driver:
         self._deferred.clear()
         if self._tick_handle is not None:
             self._tick_handle.cancel()
+        if self._commit_delay is not None:
+            self._commit_delay.cancel()
         for task in self._tasks:
             task.cancel()
         self._replica.stop()
@@ -248,6 +254,8 @@ class Driver:
         self._compare_clocks()
         self._warn_of_skipped_command()
         self._ready_loop.save_commit_index()
+        if self._commit_delay is not None:
+            self._commit_delay.tick()
         if self.feeds is not None:
             self.feeds.poll()
             self._metrics.observers = len(self.feeds)
@@ -318,11 +326,18 @@ class Driver:
     # --- the `Runtime` of the Ready loop -------------------------------------------------------
 
     def send(self, frames: list[Frame]) -> None:
+        if self._commit_delay is not None:
+            frames = self._commit_delay.filter(frames, monotonic())
+        self._transmit(frames)
+
+    def _transmit(self, frames: list[Frame]) -> None:
         assert self._hub is not None
+        ordinary: list[Frame] = []
         for frame in frames:
             if type(frame) is InstallSnapshot:
                 self._start_snapshot_transfer(frame)
-        ordinary = [frame for frame in frames if type(frame) is not InstallSnapshot]
+            else:
+                ordinary.append(frame)
         if ordinary:
             began_ns = self._stats.now_ns()
             self._hub.send(ordinary)

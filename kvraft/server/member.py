@@ -139,6 +139,7 @@ class Member:
             max_wals=max_wals,
             make_queue=make_queue,
             make_log_queue=make_log_queue,
+            delay_commits=network is None,
         )
         self._network = network
         self._clock_probe: ClockProbe | None = None

@@ -1,0 +1,88 @@
+"""When the commit index waits for the next entries, and when it is sent at once."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from kvraft.core.raft.entry import Entry
+from kvraft.core.raft.message import Append, ReadReply
+from kvraft.core.replica.forwarder import ForwardReply, ForwardVerdict
+from kvraft.server.commit_delay import HOLD_S, MIN_RUN_APPENDS, CommitDelay
+
+pytestmark = pytest.mark.asyncio
+
+
+def entries(to, index):
+    return Append(to, 1, 1, index - 1, 1, index - 1, [Entry(1, index, 0, b"x")], 0)
+
+
+def commit(to, index):
+    return Append(to, 1, 1, index, 1, index, [], 0)
+
+
+class Leader:
+    """Writes to the followers 2 and 3."""
+
+    def __init__(self):
+        self.released = asyncio.Queue()
+        self.delay = CommitDelay(asyncio.get_running_loop(), self.released.put_nowait)
+        self.now_s = 100.0
+        self.index = 0
+
+    def write(self, after_s=HOLD_S / 2):
+        """Return the followers that are sent the commit index at once."""
+        self.index += 1
+        self.now_s += after_s
+        frames = [entries(2, self.index), entries(3, self.index)]
+        assert self.delay.filter(frames, self.now_s) == frames
+        frames = [commit(2, self.index), commit(3, self.index)]
+        return [frame.to for frame in self.delay.filter(frames, self.now_s)]
+
+    def begin_run(self):
+        for _ in range(MIN_RUN_APPENDS):
+            self.write()
+        assert self.write() == []
+
+
+async def test_occasional_writes_and_short_runs_are_committed_at_once():
+    leader = Leader()
+    for _ in range(20):
+        assert leader.write(after_s=2 * HOLD_S) == [2, 3]
+        assert leader.write() == [2, 3]
+
+
+async def test_only_the_last_commit_index_of_a_run_is_sent():
+    leader = Leader()
+    leader.begin_run()
+    for _ in range(50):
+        assert leader.write() == []
+    assert await leader.released.get() == [commit(2, leader.index), commit(3, leader.index)]
+    assert leader.released.empty()
+    assert leader.write(after_s=2 * HOLD_S) == [2, 3]
+
+
+async def test_another_frame_does_not_overtake_the_commit_index():
+    leader = Leader()
+    leader.begin_run()
+    reply = ReadReply(2, 1, 1, 7, leader.index)
+    assert leader.delay.filter([reply], leader.now_s) == [commit(2, leader.index), reply]
+    assert await leader.released.get() == [commit(3, leader.index)]
+
+
+async def test_a_follower_that_forwards_writes_does_not_wait():
+    leader = Leader()
+    leader.begin_run()
+    leader.delay.filter([ForwardReply(2, 1, 1, 1, 1, ForwardVerdict.ACCEPTED)], leader.now_s)
+    assert leader.write() == [2]
+    leader.delay.tick()
+    assert leader.write() == []
+
+
+async def test_nothing_is_sent_after_cancel():
+    leader = Leader()
+    leader.begin_run()
+    leader.delay.cancel()
+    await asyncio.sleep(3 * HOLD_S)  # timers run in order, so the canceled one would have run
+    assert leader.released.empty()
