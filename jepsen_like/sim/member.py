@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Cluster
     from kvraft.core.raft.entry import Entry, SnapshotMeta
     from kvraft.core.raft.ready import Persist
-    from kvraft.core.replica.ready_loop import DiskJob, JobDone, SnapshotError
-    from kvraft.core.replica.replica import Frame, Replica, SnapshotJob, Work
+    from kvraft.core.replica.ready_loop import DiskJob, JobDone, SnapshotError, Work
+    from kvraft.core.replica.replica import Frame, Replica, SnapshotJob
     from kvraft.core.storage.datadir import Storage
     from kvraft.errors import DiskFull
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 from kvraft.core.raft.entry import ConfChangeKind
@@ -15,15 +16,15 @@ from kvraft.server.transport.codec import Frame, MalformedFrame
 
 CHECK_DIGEST_BYTES: Final = 64  # of a digest or version in a frame; ours have 32 or fewer
 
-_FORWARD = 64
-_FORWARD_REPLY = 65
-_CHANGE_REQUEST = 66
-_CHANGE_REPLY = 67
-_CHECK_REPORT = 68
-_CHECK_VERDICT = 69
+_FORWARD: Final = 64
+_FORWARD_REPLY: Final = 65
+_CHANGE_REQUEST: Final = 66
+_CHANGE_REPLY: Final = 67
+_CHECK_REPORT: Final = 68
+_CHECK_VERDICT: Final = 69
 _REQUESTED_CHANGES = (ConfChangeKind.ADD_LEARNER, ConfChangeKind.UPDATE, ConfChangeKind.REMOVE)
 _MAX_CONTEXT_BYTES = 8 * api_limits.MAX_CHANGE_BYTES  # of a body after escaping
-_MAX_UINT64 = 2**64 - 1
+_FORWARD_VERDICTS: Final = frozenset(ForwardVerdict)
 _match_index = re.compile(rb"[0-9]{1,20}").fullmatch
 _AUTH_FIELDS = 2  # the last fields, which the first release neither sends nor reads
 
@@ -48,18 +49,9 @@ OLD_FIELD_COUNTS: dict[type[Frame], int] = {
 
 def frame_from_wire(number: object, fields: tuple[Any, ...]) -> Frame:
     """Build and validate a frame from its kind and fields. Raises MalformedFrame."""
-    if number == _FORWARD:
-        return _decode_forward(fields)
-    if number == _FORWARD_REPLY:
-        return _decode_forward_reply(fields)
-    if number == _CHANGE_REQUEST:
-        return _decode_change_request(fields)
-    if number == _CHANGE_REPLY:
-        return _decode_change_reply(fields)
-    if number == _CHECK_REPORT:
-        return _decode_check_report(fields)
-    if number == _CHECK_VERDICT:
-        return _decode_check_verdict(fields)
+    decode = _DECODERS.get(number)
+    if decode is not None:
+        return decode(fields)
     try:
         return from_wire(number, fields)
     except MalformedMessage as error:
@@ -87,7 +79,7 @@ def _decode_forward(fields: tuple[Any, ...]) -> Forward:
 def _decode_forward_reply(fields: tuple[Any, ...]) -> ForwardReply:
     frame: ForwardReply = _build_frame(ForwardReply, fields, "forward reply")
     _validate_numbers(fields)
-    if frame.verdict not in tuple(ForwardVerdict):
+    if frame.verdict not in _FORWARD_VERDICTS:
         raise MalformedFrame(f"forward reply: unknown verdict {frame.verdict}")
     return frame
 
@@ -137,5 +129,15 @@ def _validate_digest(field: Any) -> None:
 
 def _validate_numbers(fields: tuple[Any, ...]) -> None:
     for field in fields:
-        if type(field) is not int or not 0 <= field <= _MAX_UINT64:
+        if type(field) is not int or field >> 64:
             raise MalformedFrame("a number is out of range")
+
+
+_DECODERS: Final[dict[object, Callable[[tuple[Any, ...]], Frame]]] = {
+    _FORWARD: _decode_forward,
+    _FORWARD_REPLY: _decode_forward_reply,
+    _CHANGE_REQUEST: _decode_change_request,
+    _CHANGE_REPLY: _decode_change_reply,
+    _CHECK_REPORT: _decode_check_report,
+    _CHECK_VERDICT: _decode_check_verdict,
+}

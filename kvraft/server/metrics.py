@@ -10,7 +10,7 @@ Times are seconds of one monotonic clock, `now_s`.
 from __future__ import annotations
 
 from collections import deque
-from enum import Enum
+from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.histogram import Histogram, exponential_buckets
@@ -29,7 +29,7 @@ SLOW_SYNC_S: Final = 1.0  # a slower sync is logged as a warning, as in etcd 3
 _MIN_SHARE: Final = 0.3  # of a request's duration that a cause must cover
 
 
-class DelayCause(Enum):
+class DelayCause(StrEnum):
     """A reason for delays; the value continues the line "slow request: ... took 1s: "."""
 
     START = "waited for the member to catch up after startup"

@@ -24,7 +24,8 @@ from kvraft.core.raft.entry import MAX_ID, Entry, Membership, SnapshotMeta
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-make_entry: Final[Callable[[tuple[int, int, int, bytes]], Entry]] = partial(tuple.__new__, Entry)
+_new_tuple: Final = tuple.__new__
+make_entry: Final[Callable[[tuple[int, int, int, bytes]], Entry]] = partial(_new_tuple, Entry)
 """An entry from its four fields; the class's own constructor costs twice as much."""
 
 
@@ -215,14 +216,10 @@ MESSAGE_KINDS: Final[tuple[type[Any], ...]] = (
 
 _APPEND: Final = MESSAGE_KINDS.index(Append)
 _SNAPSHOT: Final = MESSAGE_KINDS.index(InstallSnapshot)
-_FIELD_COUNTS: Final = tuple(len(kind._fields) for kind in MESSAGE_KINDS)
-_BOOLEAN_POSITIONS: Final = tuple(
-    frozenset(
-        position
-        for position, name in enumerate(kind._fields)
-        if name in ("granted", "forced", "ok")
-    )
-    for kind in MESSAGE_KINDS
+# Fields that are not numbers; None: validated on its own.
+_OTHER_TYPES: Final = {"granted": bool, "forced": bool, "ok": bool, "entries": None, "meta": None}
+_FIELD_TYPES: Final = tuple(
+    [_OTHER_TYPES.get(name, int) for name in kind._fields] for kind in MESSAGE_KINDS
 )
 _ENTRIES_FIELD: Final = Append._fields.index("entries")
 _META_FIELD: Final = InstallSnapshot._fields.index("meta")
@@ -232,21 +229,14 @@ def from_wire(number: object, fields: Sequence[Any]) -> Message:
     """The message of kind `number` with these fields; raises MalformedMessage."""
     if type(number) is not int or not 0 <= number < len(MESSAGE_KINDS):
         raise MalformedMessage(f"unknown kind of message {number!r}")
-    if type(fields) not in (list, tuple) or len(fields) != _FIELD_COUNTS[number]:
+    types = _FIELD_TYPES[number]
+    if type(fields) not in (list, tuple) or len(fields) != len(types):
         raise MalformedMessage(f"kind {number} has the wrong number of fields")
     values = list(fields)
-    flags = _BOOLEAN_POSITIONS[number]
     for position, value in enumerate(values):
-        if type(value) is int:
-            if 0 <= value <= MAX_ID and position not in flags:
-                continue
-        elif type(value) is bool and position in flags:
-            continue
-        if number == _APPEND and position == _ENTRIES_FIELD:
-            continue
-        if number == _SNAPSHOT and position == _META_FIELD:
-            continue
-        raise MalformedMessage(f"field {position} of kind {number} is invalid")
+        expected = types[position]
+        if expected is not None and (type(value) is not expected or value >> 64):
+            raise MalformedMessage(f"field {position} of kind {number} is invalid")
     if values[0] == 0 or values[1] == 0:
         raise MalformedMessage("a message needs a receiver and a sender")
     if number == _APPEND:
@@ -255,7 +245,7 @@ def from_wire(number: object, fields: Sequence[Any]) -> Message:
         )
     elif number == _SNAPSHOT:
         values[_META_FIELD] = _decode_snapshot_meta(values[_META_FIELD], values[2])
-    message: Message = tuple.__new__(MESSAGE_KINDS[number], values)
+    message: Message = _new_tuple(MESSAGE_KINDS[number], values)
     return message
 
 

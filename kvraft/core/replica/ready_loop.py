@@ -30,7 +30,7 @@ from kvraft.errors import DiskFull
 if TYPE_CHECKING:
     from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
     from kvraft.core.raft.ready import Persist
-    from kvraft.core.replica.replica import Frame, SnapshotJob, Work
+    from kvraft.core.replica.replica import Frame, SnapshotJob
     from kvraft.core.storage import Storage
     from kvraft.core.storage.datadir import SnapshotWriter
 
@@ -41,6 +41,17 @@ SnapshotError = DiskFull | MachineNotSaved
 
 MAX_READY_PER_ITERATION: Final = 8
 """Passes before other callbacks may run; each applies at most MAX_APPLY_ENTRIES."""
+
+
+class Work:
+    """The next work of the Ready loop, in the order of the arguments."""
+
+    __slots__ = ("committed", "persist", "send")
+
+    def __init__(self, send: list[Frame], persist: Persist | None, committed: list[Entry]) -> None:
+        self.send = send
+        self.persist = persist
+        self.committed = committed
 
 
 class ReadySource(Protocol):

@@ -30,6 +30,8 @@ from kvraft.core.raft.entry import (
 )
 from kvraft.core.raft.errors import ProposalRefused
 from kvraft.core.raft.message import (
+    Append,
+    AppendReply,
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
@@ -71,6 +73,7 @@ from kvraft.core.replica.proposals import (
     authorization_of,
 )
 from kvraft.core.replica.reads import Barrier, Readiness, ReadQueue
+from kvraft.core.replica.ready_loop import Work
 from kvraft.core.replica.reauthorization import Reauthorizer
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
@@ -116,14 +119,6 @@ class ReplicaSettings(NamedTuple):
     strict_reconfig: bool = True
     enable_v3: bool = False
     quota_bytes: int = 0  # of the v2 keys and their history; 0: none
-
-
-class Work(NamedTuple):
-    """The next work of the driver, in the order of the fields."""
-
-    send: list[Frame]
-    persist: Persist | None
-    committed: list[Entry]
 
 
 class SnapshotJob(NamedTuple):
@@ -244,10 +239,12 @@ class Replica:
                 self._shrink_history()
 
     def receive(self, frame: Frame) -> None:
-        if isinstance(frame, _REPLICA_FRAMES):
+        if type(frame) is Append or type(frame) is AppendReply:
+            pass  # nearly all frames; the checks below would double their cost
+        elif isinstance(frame, _REPLICA_FRAMES):
             self._receive_replica_frame(frame)
             return
-        if isinstance(frame, _WITH_LOG_TIME):
+        elif isinstance(frame, _WITH_LOG_TIME):
             self._receive_log_time(frame)
         elif isinstance(frame, _VOTE_REQUESTS):
             self.core.context = self.log_time.leader_time_ns(frame.last_term)

@@ -25,5 +25,5 @@ def looks_clean(path: bytes) -> bool:
 
     May return False for a clean path, if one of its names begins with a dot.
     """
-    # `b"//" in path` is slower: it first tries the operand as an integer, and raises internally.
-    return path.find(b"//") < 0 and path.find(b"/.") < 0
+    # The fastest search: `in` raises internally, and `find` parses its arguments slowly.
+    return not (path.partition(b"//")[1] or path.partition(b"/.")[1])

@@ -26,7 +26,10 @@ from kvraft.lib import limits as shared_limits
 from kvraft.server.transport import limits
 
 _HEADER: Final = Struct("<III")
+_HEADER_BYTES: Final = 12
 _ALL_BITS: Final = 0xFFFF_FFFF
+_pack_header: Final = _HEADER.pack
+_unpack_header: Final[Callable[[bytes, int], tuple[int, int, int]]] = _HEADER.unpack_from
 
 Frame = tuple[Any, ...]
 FromWire = Callable[[int, tuple[Any, ...]], Frame]
@@ -37,7 +40,7 @@ class MalformedFrame(Exception):
 
 
 def record_header(body: bytes) -> bytes:
-    return _HEADER.pack(len(body), len(body) ^ _ALL_BITS, crc32(body))
+    return _pack_header(len(body), len(body) ^ _ALL_BITS, crc32(body))
 
 
 class RecordDecoder:
@@ -50,14 +53,15 @@ class RecordDecoder:
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """Yield the record bodies that `data` completes. Raises MalformedFrame."""
-        self._parts.append(data)
-        self._missing_bytes -= len(data)
-        if self._missing_bytes > 0:
-            return
-        data = b"".join(self._parts)
-        start, end = 0, _HEADER.size
+        if self._parts:
+            self._parts.append(data)
+            self._missing_bytes -= len(data)
+            if self._missing_bytes > 0:
+                return
+            data = b"".join(self._parts)
+        start, end = 0, _HEADER_BYTES
         while end <= len(data):
-            length, inverse, crc = _HEADER.unpack_from(data, start)
+            length, inverse, crc = _unpack_header(data, start)
             if length ^ inverse != _ALL_BITS:
                 raise MalformedFrame("invalid frame header")
             if length > self._max_bytes:
@@ -71,9 +75,9 @@ class RecordDecoder:
             if crc32(body) != crc:
                 raise MalformedFrame("corrupt frame: checksum mismatch")
             start = end + length
-            end = start + _HEADER.size
+            end = start + _HEADER_BYTES
             yield body
-        self._parts = [data[start:]]
+        self._parts = [data[start:]] if start < len(data) else []
         self._missing_bytes = end - len(data)
 
 
@@ -96,8 +100,9 @@ class FrameEncoder:
         parts: list[bytes] = []
         for frame in frames:
             fields = frame if whole else frame[: self._old_field_counts.get(type(frame))]
-            body = pack((numbers[type(frame)], *fields))
-            parts += (record_header(body), body)
+            body = pack((numbers[type(frame)],) + fields)
+            parts.append(record_header(body))
+            parts.append(body)
             if len(body) > shared_limits.PACKER_BYTES:
                 self._pack = pack = msgpack.Packer().pack
         return b"".join(parts)
