@@ -269,7 +269,7 @@ MUTANTS: Final = (
             ROUGH._replace(refusals=True, faults=("kill leader", "slow link", "clog")),
             "applies Entry|committed entry|data was lost|differs from what is",
         ),
-        scenario("failover_to_the_longer_log", "lacks a committed entry"),
+        scenario("failover_to_the_longer_log", "a committed entry differs"),
     ),
     define(
         "promise before sync", "Votes and append replies are sent before they are durable.",

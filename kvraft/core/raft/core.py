@@ -15,8 +15,8 @@ Rules of the machine
    With pre-vote it first polls whether a majority would vote, which changes no term anywhere
    (Thesis 9.6). With check-quorum a leader steps down after an election timeout without contact
    to a majority, and members with leader contact within that time ignore candidates, unless the
-   leader itself requested the election (Thesis 4.2.3, 6.2, 3.10). A follower whose leader is
-   reported down polls at once, and stops ignoring candidates; the rules for votes are the same.
+   leader itself requested the election (Thesis 4.2.3, 6.2, 3.10). If the leader is reported
+   down to a majority, one of them campaigns at once; the rules for votes are the same.
 3. A message of a lower term changes nothing but gets a reply with the current term, so that an
    old leader, or a member that ran ahead, never stays stuck.
 4. A leader never changes its own log; followers make theirs equal (Paper 5.3). Appends are sent

@@ -153,13 +153,13 @@ def campaign(core: RaftCore) -> None:
         return
     _enter_role(core, core.term, PRE_CANDIDATE, 0)
     core.votes[core.member_id] = True
-    _send_pre_votes(core, core.membership.voters)
+    _send_pre_votes(core, core.membership.voters, core.term + 1)
     _count_votes(core)
 
 
-def _send_pre_votes(core: RaftCore, voters: tuple[int, ...]) -> None:
+def _send_pre_votes(core: RaftCore, voters: tuple[int, ...], term: int) -> None:
     log = core.log
-    me, term, last, last_term = core.member_id, core.term + 1, log.last, log.last_term()
+    me, last, last_term = core.member_id, log.last, log.last_term()
     commit, commit_term = core.commit, log.term_at(core.commit)
     for voter in voters:
         if voter != me:
@@ -200,24 +200,36 @@ def _count_votes(core: RaftCore) -> None:
 
 # --- fast failover ---------------------------------------------------------------------
 #
-# A follower that suspects its leader stops being sticky and polls the voters at once. It remains a
-# follower of that leader until it has a majority, so a false suspicion costs its clients nothing.
-# Suspecting followers grant a pre-vote only to a member that outranks them. So among two survivors
-# only one can win it. Among more, two can; if they split the vote, the higher-ranked one retries.
+# A follower that suspects its leader polls the voters, and forces an election if a majority shares
+# the suspicion. Until then it follows that leader, so a false suspicion costs its clients nothing.
+#
+# A poll is a PreVote for the current term instead of the next. Only a suspecting follower grants it
+# for the next term: not one that has merely restarted or timed out, nor one of an earlier release.
+# It supports only members that outrank it, so among up to three survivors only one can win. Among
+# more, two can; if they split the vote, the higher-ranked one retries.
 
 
 def suspect_leader(core: RaftCore) -> None:
-    """Begin a failover. Without pre-vote and stickiness one member could depose the leader."""
-    if not core.failover and core.settings.pre_vote and core.settings.check_quorum:
+    """Begin a failover; any contact with the leader ends it."""
+    if not core.failover:
         core.failover = True
         poll(core)
 
 
 def poll(core: RaftCore) -> None:
-    """Request pre-votes as a suspecting follower; repeated on each tick."""
+    """Request support as a suspecting follower; repeated on each tick."""
     if may_campaign(core):
         core.votes = {core.member_id: True}
-        _send_pre_votes(core, core.membership.voters)
+        _send_pre_votes(core, core.membership.voters, core.term)
+
+
+def _handle_poll(core: RaftCore, message: PreVote) -> None:
+    if _outranks(core, message) and may_campaign(core):
+        if core.votes:  # the sender may have denied the first poll before its own suspicion
+            _send_pre_votes(core, (message.sender,), core.term)
+    elif core.log.is_up_to_date(message.last_index, message.last_term):
+        core.votes = {}  # yield until the next tick
+        core.reply(_pre_vote_reply(core, message.sender, core.term + 1, granted=True))
 
 
 def _end_failover(core: RaftCore) -> None:
@@ -234,7 +246,7 @@ def _outranks(core: RaftCore, rival: PreVote | Vote) -> bool:
 def _count_poll(core: RaftCore, supporter: int) -> None:
     core.votes[supporter] = True
     if vote_result(core.membership.voters, core.votes) is VoteResult.WON and may_campaign(core):
-        _start_election(core, forced=False)
+        _start_election(core, forced=True)
         core.failover = True
 
 
@@ -254,7 +266,7 @@ def _is_sticky(core: RaftCore) -> bool:
     Only with check-quorum: otherwise a leader that can send but not receive would keep its
     followers from ever electing another.
     """
-    if not core.settings.check_quorum or not core.leader or core.failover:
+    if not core.settings.check_quorum or not core.leader:
         return False
     return core.role is LEADER or core.elapsed < core.settings.election_ticks
 
@@ -321,17 +333,11 @@ def _may_vote_for(core: RaftCore, candidate: int) -> bool:
 
 
 def handle_pre_vote(core: RaftCore, message: PreVote) -> None:
-    """Reply whether this member would grant the vote; neither vote nor timer changes.
-
-    In a failover, a sender that this member outranks gets this member's own poll instead.
-    """
+    """Reply whether this member would grant the vote; neither vote nor timer changes."""
     _learn_commit(core, message)
-    if core.failover and core.role is FOLLOWER and message.term > core.term:
-        if _outranks(core, message) and may_campaign(core):
-            if core.votes:  # the sender may have ignored the first poll while it was sticky
-                _send_pre_votes(core, (message.sender,))
-            return
-        core.votes = {}  # yield until the next tick
+    if core.failover and core.role is FOLLOWER and message.term == core.term:
+        _handle_poll(core, message)
+        return
     granted = (
         message.term > core.term or _may_vote_for(core, message.sender)
     ) and core.log.is_up_to_date(message.last_index, message.last_term)

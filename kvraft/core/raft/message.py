@@ -34,7 +34,10 @@ class MalformedMessage(Exception):
 
 
 class PreVote(NamedTuple):
-    """A poll whether the receiver would vote for the sender in `term`; it changes nothing."""
+    """A poll whether the receiver would vote for the sender in `term`; it changes nothing.
+
+    With the sender's current term, it is the poll of a fast failover (see `election`).
+    """
 
     to: int
     sender: int
@@ -58,7 +61,7 @@ class PreVoteReply(NamedTuple):
 
 
 class Vote(NamedTuple):
-    """A candidate's vote request. `forced`: the leader requested this election itself."""
+    """A candidate's vote request. `forced`: by the leader, or by a majority that has lost it."""
 
     to: int
     sender: int
