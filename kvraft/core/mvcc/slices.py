@@ -35,6 +35,13 @@ def collect(steps: Steps[T], results: list[T]) -> Steps[None]:
     results.append((yield from steps))
 
 
+def advance(steps: Steps[None]) -> bool:
+    """Run one slice; True if it was the last."""
+    for _ in steps:
+        return False
+    return True
+
+
 def finish(steps: Steps[T]) -> T:
     """Run all slices at once."""
     results: list[T] = []

@@ -34,7 +34,7 @@ from kvraft.core.mvcc.messages import (
     TxnResponse,
     header_at,
 )
-from kvraft.core.mvcc.slices import BATCH, Meter, Steps
+from kvraft.core.mvcc.slices import BATCH, Meter, Steps, advance
 from kvraft.core.mvcc.transaction import Transaction
 from kvraft.core.mvcc.validation import all_operations
 from kvraft.lib import protobuf
@@ -82,7 +82,7 @@ class MvccStore:
             steps = self._execute(payload, responds)
         self._unfinished = None
         try:
-            for _ in steps:
+            if not advance(steps):
                 self._unfinished = steps
                 return None
         except RpcError as error:

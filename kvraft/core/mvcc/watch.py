@@ -96,6 +96,7 @@ class WatchHub:
         self.revision = keyspace().revision  # the last one that was dispatched
         self.is_marking = False  # some watchers do not yet know that they are behind
         self.watcher_count = 0
+        self.short_from = 0  # from this revision on, at most a batch of records was dispatched
         self.last_read: _Read | None = None  # the watchers of an interval read one after another
         self._key_bytes = 0
         self._groups: dict[Interval, dict[Watcher, None]] = {}
@@ -165,7 +166,7 @@ class WatchHub:
         keyspace = self.keyspace()
         first, last = self.revision + 1, keyspace.revision
         late: list[Watcher] = []
-        self._late = late
+        self._late, self.short_from = late, last + 1
         try:
             if first < keyspace.oldest:
                 matches = dict.fromkeys(self._groups, (first, last))
@@ -196,9 +197,11 @@ class WatchHub:
     ) -> Steps[dict[Interval, tuple[int, int]]]:
         """Return the watched intervals that have changed, with their first and last revisions."""
         matches: dict[Interval, tuple[int, int]] = {}
+        count = 0
         keyspace.pin(first)
         try:
             for records in keyspace.changes(first, last):
+                count += len(records)
                 for record in records:
                     key, revision = record.key, record.mod_revision
                     only_key: Interval = key, key + b"\0"
@@ -215,6 +218,8 @@ class WatchHub:
                         yield
         finally:
             keyspace.unpin(first)
+        if count <= BATCH:
+            self.short_from = first
         return matches
 
 
@@ -328,6 +333,12 @@ class WatchSession:
             hub.wake_after_dispatch(self)
             return bool(self._behind)
         return bool(self._behind or self._progress_revision)
+
+    def has_short_work(self) -> bool:
+        """True if a watcher is behind, and `next_responses` takes less than a slice."""
+        for watcher in self._behind:
+            return watcher.next_revision >= self._hub.short_from
+        return False
 
     def next_responses(self) -> Steps[list[WatchResponse]]:
         """Return the next events of one watcher; if none is behind, the requested progress."""

@@ -30,7 +30,7 @@ from kvraft.core.mvcc.messages import (
     WatchResponse,
     header_at,
 )
-from kvraft.core.mvcc.slices import Steps, collect
+from kvraft.core.mvcc.slices import Steps, advance, collect
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
@@ -307,7 +307,7 @@ class Backend:
                     await self.wait_for_turn(None if slots else share)
                 began_s = perf_counter()
                 try:
-                    next(slices, None)
+                    advance(slices)
                 finally:
                     self.charge(began_s)
                 if results:

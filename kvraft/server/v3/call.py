@@ -138,7 +138,7 @@ class Call:
     def _write(self, pieces: list[bytes]) -> None:
         raise NotImplementedError
 
-    def _is_blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """True while the client is behind in reading; `wake` is called when it has caught up."""
         raise NotImplementedError
 
@@ -278,7 +278,7 @@ class Call:
 
     def _respond(self, result: Any) -> None:
         # Some clients half-close in a frame of its own, which should not find the stream reset.
-        if self.input_ended and self._send_if_small(result):
+        if self.input_ended and self.send_if_small(result):
             self.end(None)
         else:
             self._spawn(self._send(result))
@@ -320,6 +320,10 @@ class Call:
         self._waiter = self.backend.port.loop.create_future()
         await self._waiter
 
+    def is_waiting(self) -> bool:
+        """True while the method is in `wait`, and nothing has woken or stopped it."""
+        return self._waiter is not None and not self.has_ended
+
     def poll(self) -> Any:
         """Return the next request if it has arrived; else None."""
         if not self._may_have_request():
@@ -348,14 +352,17 @@ class Call:
 
     async def send(self, response: Any) -> None:
         """Send a response of a stream, and wait until the client can take another."""
-        if not self._send_if_small(response):
+        if not self.send_if_small(response):
             if type(response) is WatchResponse and len(response.events) > UNCOUNTED_EVENTS:
                 self._count_encoding(EVENT_BYTES * len(response.events))
             await self._send(response)
-        while self._is_blocked():
+        await self.wait_until_unblocked()
+
+    async def wait_until_unblocked(self) -> None:
+        while self.is_blocked():
             await self.wait()
 
-    def _send_if_small(self, result: Any) -> bool:
+    def send_if_small(self, result: Any) -> bool:
         """Send a response that needs neither slices nor a turn."""
         backend = self.backend
         if backend.port.budget.full or not isinstance(result, tuple):

@@ -126,7 +126,7 @@ class GatewayCall(Call):
                 self._has_sent_headers = True
                 self._exchange.respond_with_stream(self._headers, self)
 
-    def _is_blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         return bool(self._queue) or self._exchange.paused
 
     def _send_status(self, error: RpcError | None) -> None:

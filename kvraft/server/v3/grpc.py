@@ -148,7 +148,7 @@ class GrpcCall(Call):
             self._stream.send_headers(GRPC_HEADERS)
         self._stream.write(pieces)
 
-    def _is_blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         return self._stream.queued_bytes > MAX_QUEUED_BYTES
 
     def _send_status(self, error: RpcError | None) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.index import interval_end
 from kvraft.core.mvcc.messages import READ, Caller, WatchCreateRequest, WatchRequest, WatchResponse
-from kvraft.core.mvcc.slices import Meter, Steps
+from kvraft.core.mvcc.slices import Meter, Steps, advance, finish
 from kvraft.core.mvcc.watch import NO_WATCH, Interval, WatchHub, WatchSession
 
 if TYPE_CHECKING:
@@ -24,17 +25,55 @@ _DENIED: Final = f"rpc error: code = PermissionDenied desc = {errors.PERMISSION_
 _INVALID_TOKEN: Final = f"rpc error: code = Unauthenticated desc = {errors.INVALID_TOKEN[1]}"
 
 
+class _Sender:
+    """Sends the new events of an idle stream without resuming its task, which costs more."""
+
+    def __init__(self, call: Call) -> None:
+        self.call = call
+        self.auth_revision = call.backend.store.auth.revision  # that permits its watchers
+        self.idle_session: WatchSession | None = None  # while the task waits for work
+        self.unsent: list[WatchResponse] = []  # left to the task
+
+    def on_work(self) -> None:
+        call, session, backend = self.call, self.idle_session, self.call.backend
+        if (
+            session is not None
+            and call.is_waiting()
+            and self.auth_revision == backend.store.auth.revision
+        ):
+            while session.has_short_work() and not (backend.port.budget.full or call.is_blocked()):
+                began_s = perf_counter()
+                responses = finish(session.next_responses())
+                backend.charge(began_s)
+                if len(responses) > 1 or (responses and not call.send_if_small(responses[0])):
+                    self.unsent = responses
+                    break
+                if not session.has_work():
+                    return
+        call.wake()
+
+
 class WatchService:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._hub: WatchHub | None = None  # created for the first watch
-        self._sessions: set[WatchSession] = set()
+        self._sessions: dict[WatchSession, Callable[[], None]] = {}  # with what wakes their tasks
+        self._dispatch: Steps[None] | None = None  # that is in progress
         self._changed = asyncio.Event()
         self._notification_round = 0
 
     def on_change(self) -> None:
         """Called after the replica has applied entries or a snapshot, or a session has closed."""
-        if self._hub is not None and self._hub.needs_dispatch():
+        hub = self._hub
+        if hub is None or self._dispatch is not None or not hub.needs_dispatch():
+            return
+        self._dispatch = hub.dispatch()
+        # The first slice runs at once, so that events share a write with the responses.
+        began_s = perf_counter()
+        if not self._backend.port.budget.full and advance(self._dispatch):
+            self._dispatch = None
+        self._backend.charge(began_s)
+        if self._dispatch is not None or hub.needs_dispatch():
             self._changed.set()
 
     def counts(self) -> tuple[int, int]:
@@ -45,8 +84,10 @@ class WatchService:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            while self._hub is not None and self._hub.needs_dispatch():
-                await self._backend.run(self._hub.dispatch())
+            while self._hub is not None and (self._dispatch or self._hub.needs_dispatch()):
+                self._dispatch = self._dispatch or self._hub.dispatch()
+                await self._backend.run(self._dispatch)
+                self._dispatch = None
 
     async def notify_forever(self) -> None:
         while True:
@@ -55,32 +96,33 @@ class WatchService:
             await self.wake_all()
 
     async def wake_all(self) -> None:
-        for session in list(self._sessions):
-            session.wake()
+        for wake in list(self._sessions.values()):
+            wake()
             await asyncio.sleep(0)
 
     @contextmanager
-    def _session(self, wake: Callable[[], None]) -> Iterator[WatchSession]:
+    def _session(
+        self, wake: Callable[[], None], on_work: Callable[[], None]
+    ) -> Iterator[WatchSession]:
         backend = self._backend
         if self._hub is None:
             self._hub = WatchHub(lambda: backend.store.keyspace)
-        session = WatchSession(self._hub, wake, backend.max_message_bytes)
-        self._sessions.add(session)
+        session = WatchSession(self._hub, on_work, backend.max_message_bytes)
+        self._sessions[session] = wake
         try:
             yield session
         finally:
-            self._sessions.remove(session)
+            del self._sessions[session]
             session.close()
             self.on_change()
 
     async def watch(self, call: Call) -> None:
         """Serve one stream. Requests and events take turns, so that neither starves the other."""
         backend, notified = self._backend, self._notification_round
-        auth_revision = backend.store.auth.revision  # that its watchers have been checked against
-        with self._session(call.wake) as session:
+        sender = _Sender(call)
+        with self._session(call.wake, sender.on_work) as session:
             while True:
-                if backend.port.budget.full:
-                    await backend.wait_for_turn(call.share)
+                await backend.wait_for_turn(call.share)
                 request = call.poll()
                 responses = [] if request is None else await self._handle(call, session, request)
                 if session.has_work():
@@ -88,10 +130,16 @@ class WatchService:
                 elif notified != self._notification_round:
                     notified = self._notification_round
                     responses += session.progress_notifications()
-                elif request is None and auth_revision == backend.store.auth.revision:
-                    await call.wait()
-                while auth_revision != backend.store.auth.revision:
-                    auth_revision = backend.store.auth.revision
+                elif request is None and sender.auth_revision == backend.store.auth.revision:
+                    sender.idle_session = session
+                    try:
+                        await call.wait()
+                    finally:
+                        sender.idle_session = None
+                    responses, sender.unsent = sender.unsent, []
+                    await call.wait_until_unblocked()
+                while sender.auth_revision != backend.store.auth.revision:
+                    sender.auth_revision = backend.store.auth.revision
                     await backend.run(self._reauthorize(session, call.caller))
                 for response in responses:
                     await call.send(response)
@@ -131,7 +179,7 @@ class WatchService:
     async def wait_for_event(self, request: WatchCreateRequest) -> WatchResponse:
         """Return a watcher's first response that has events, or that cancels it."""
         woken = asyncio.Event()
-        with self._session(woken.set) as session:
+        with self._session(woken.set, woken.set) as session:
             responses = session.handle(WatchRequest(request))
             while not any(response.events or response.canceled for response in responses):
                 if session.has_work():

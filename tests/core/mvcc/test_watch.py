@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvraft.core.mvcc import messages as m
-from kvraft.core.mvcc.slices import finish
+from kvraft.core.mvcc.slices import BATCH, finish
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.mvcc.watch import (
     FEW_WATCHERS,
@@ -156,3 +156,20 @@ def test_no_progress_is_reported_while_the_hub_marks_many_watchers(watched: Watc
     finish(steps)
     events, progress = watched.responses()
     assert (len(events.events), progress) == (1, m.WatchResponse(m.header_at(2), NO_WATCH))
+
+
+def test_only_the_events_of_one_small_dispatch_are_short_work(watched: Watched) -> None:
+    watched.create(b"a", b"b")
+    for dispatches, is_short in (
+        ([BATCH], True),
+        ([BATCH + 1], False),
+        ([1, 1], False),
+        ([1], True),
+    ):
+        for puts in dispatches:
+            for _ in range(puts):
+                command(watched.store, put=m.PutRequest(b"a"))
+            finish(watched.hub.dispatch())
+        assert watched.session.has_short_work() == is_short
+        assert sum(len(each.events) for each in watched.responses()) == sum(dispatches)
+        assert not watched.session.has_short_work()
