@@ -6,7 +6,9 @@ announcer compares the replica with the state that it logged last.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.ids import format_id
 from kvraft.core.raft.core import Role
@@ -21,12 +23,15 @@ if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import MemberInfo
     from kvraft.core.replica.replica import Replica
 
+MAX_ELECTIONS: Final = 8  # kept for the web UI; the log has all
+
 _log = logger("etcdserver")
 _raft_log = logger("raft")
 
 
 class Announcer:
     def __init__(self, replica: Replica, cluster_id: int) -> None:
+        self.elections: deque[dict[str, object]] = deque(maxlen=MAX_ELECTIONS)
         self._replica = replica
         self._own_id = status_of(replica).member_id
         self._own_hex = format_id(self._own_id)
@@ -68,6 +73,8 @@ class Announcer:
         if seen == self._logged_leadership:
             return False
         self._logged_leadership = (term, leader, role) = seen
+        if leader and not (self.elections and self.elections[-1]["term"] == term):
+            self.elections.append({"term": term, "leader": format_id(leader), "time": time.time()})
         if role in (Role.CANDIDATE, Role.PRE_CANDIDATE):
             _raft_log.info("%s is starting a new election at term %d", self._own_hex, term)
         if leader == previous_leader:

@@ -98,6 +98,10 @@ class MemberDiagnostics:
             "raft.status": self.raft_status(),
         }
 
+    def connected(self) -> set[int]:
+        """Return the other members that this member is connected to."""
+        return self._parts.hub.connected()
+
     def raft_status(self) -> dict[str, object]:
         """Return this member's Raft status in etcd's format. (etcd-2.3.8.md, section 17.)"""
         status = status_of(self._parts.replica)

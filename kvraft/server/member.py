@@ -42,7 +42,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import SERVER_VERSION, Downgrade
 from kvraft.server.address_book import AddressBook
 from kvraft.server.announcer import Announcer
-from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, LEADER_PATH
+from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, LEADER_PATH, REPORT_PATH, fetch
 from kvraft.server.clock_probe import ClockProbe
 from kvraft.server.corruption import CorruptionCheck
 from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
@@ -156,6 +156,7 @@ class Member:
             on_fatal=on_fatal,
         )
         self.max_observers = 0  # the limit of observers that follow this member
+        self.report: Callable[[], bytes] | None = None  # makes the document at REPORT_PATH
         self._campaign_timers: list[asyncio.TimerHandle] = []
         self._peer_servers: list[Listener] = []
         self._peer_connections: set[PeerConnection] = set()
@@ -435,11 +436,26 @@ class Member:
         followers = self._stats.followers_document(self._other_members())
         return {"leader": format_id(self.member_id), "followers": followers}
 
-    def observer_stats(self) -> dict[str, object]:
+    def observer_stats(self, *, versions: bool = False) -> dict[str, object]:
         feeds = self._driver.feeds
         if feeds is None:
             return {"observers": [], "more": 0}
-        return feeds.tree(asyncio.get_running_loop().time()).document()
+        return feeds.tree(asyncio.get_running_loop().time()).document(versions=versions)
+
+    def elections(self) -> list[dict[str, object]]:
+        """Return the leaders that this member has seen most recently, oldest first."""
+        return list(self._announcer.elections)
+
+    async def fetch_document(self, member_id: int, path: str, max_bytes: int) -> bytes:
+        """Fetch another member's `document`. Raises as `peer_documents.fetch` does."""
+        hub = self._hub
+        if isinstance(hub, PeerHub):
+            return (await fetch(hub.last_working_url(member_id), path, hub.context, max_bytes)).body
+        port = self._network and self._network.reachable_port(self.member_id, member_id)
+        document = port.document(path) if isinstance(port, Member) else None
+        if document is None:
+            raise ConnectionError("the member is unreachable")
+        return document.body
 
     # --- for peers: `transport.listener.PeerPort` ------------------------------------------
 
@@ -524,6 +540,8 @@ class Member:
             leader = status_of(self._replica).leader
             body = json.dumps({"leader": format_id(leader) if leader else ""})
             return Document("application/json", body.encode(), has_cluster_id_header=True)
+        if path == REPORT_PATH and self.report is not None:
+            return Document("application/json", self.report())
         if path == "/raft/probing":
             now = _format_timestamp(datetime.now(UTC))
             body = json.dumps({"OK": True, "Now": now}, separators=(",", ":")) + "\n"

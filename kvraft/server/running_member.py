@@ -26,7 +26,7 @@ from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.member import Member
 from kvraft.server.status import RaftStatus, status_of
-from kvraft.server.webui.routes import add_web_ui
+from kvraft.server.webui.routes import MemberRoutes, add_web_ui
 
 if TYPE_CHECKING:
     from kvraft.core.store.machine import Machine
@@ -116,6 +116,7 @@ class RunningMember:
             self.v3 = api.V3Api(self.member, self.replica, self.client_port, config.v3)
         else:
             self.replica.on_v3_change = cache(_warn_that_v3_is_not_served)
+        self._web_ui = MemberRoutes(self)
         self.initial_member_ids = (
             opened.initial_member_ids
         )  # empty unless this start bootstraps the cluster
@@ -187,6 +188,7 @@ class RunningMember:
         for listener in self._listeners:
             listener.close()
         await self.client_port.drain(DRAIN_S)
+        await self._web_ui.stop()
         if self.v3 is not None:
             await self.v3.stop()
         await self.member.stop()

@@ -19,7 +19,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from kvraft.core.store.event import lifetime_json
+from kvraft.core.store.event import lifetime_json, remaining_seconds
 from kvraft.core.store.limits import RECLAIM_BACKLOG, SORT_RUN_NODES, VIEW_CHUNK_BYTES
 from kvraft.core.store.node import Directory, File, Node
 from kvraft.core.store.path import is_below
@@ -27,6 +27,7 @@ from kvraft.core.store.ttl import Expirations
 from kvraft.lib.go.json_encoding import escape
 
 _BATCH_NODES = 256  # taken from a directory at once; limits what is held, not what is read
+PREVIEW_BYTES = 80  # of a value in a listing of names: one line of a table
 
 
 class SavedDirectory:
@@ -385,10 +386,12 @@ class NameQuery(NamedTuple):
     """Also names that begin with an underscore."""
     max_names: int = 0
     """The search stops after this many names; 0: only count them."""
+    details: bool = False
+    """Rows continue with the start of the value, the modified index, and the TTL or 0."""
 
 
 class NameListing(FrozenTree):
-    """The names below a directory for the web UI, which needs no values.
+    """The names below a directory for the web UI, which needs no whole values.
 
     A JSON document in pieces: rows of `[name, is a directory, keys or bytes in it]`, followed by
     the attributes of the directory itself.
@@ -400,6 +403,7 @@ class NameListing(FrozenTree):
         super().__init__(views, path)
         self._directory = directory
         self._query = query
+        self._now_ns = now_ns
         # Linear for any text; `in` may compare each letter of a value with each letter of the text.
         self._search = re.compile(re.escape(query.text.lower())).search
         expiration_ns = directory.expiration_ns
@@ -435,14 +439,13 @@ class NameListing(FrozenTree):
                     size += len(start) + len(name)
                     if type(node) is File and query.in_values:
                         size += len(node.value)
-                    if (yield from self._matches(start + name, node)):
+                    if not query.text or (yield from self._matches(start + name, node)):
                         if query.max_names:
                             if found == query.max_names:
                                 complete = False
                                 break
-                            pieces.append(
-                                b"," + _name_row(name, node) if found else _name_row(name, node)
-                            )
+                            row = self._row(name, node)
+                            pieces.append(b"," + row if found else row)
                         found += 1
                 if nodes >= max_nodes or size >= VIEW_CHUNK_BYTES:
                     yield b"".join(pieces)
@@ -470,8 +473,13 @@ class NameListing(FrozenTree):
                 return True
         return False
 
-
-def _name_row(name: bytes, node: Node) -> bytes:
-    if type(node) is File:
-        return b'["%b",false,%d]' % (escape(name), len(node.value))
-    return b'["%b",true,%d]' % (escape(name), len(node.children))
+    def _row(self, name: bytes, node: Node) -> bytes:
+        if type(node) is File:
+            kind, size, preview = b"false", len(node.value), node.value[:PREVIEW_BYTES]
+        else:
+            kind, size, preview = b"true", len(node.children), b""
+        if not self._query.details:
+            return b'["%b",%b,%d]' % (escape(name), kind, size)
+        ttl = node.expiration_ns and max(1, remaining_seconds(node.expiration_ns, self._now_ns))
+        fields = (escape(name), kind, size, escape(preview), node.modified, ttl)
+        return b'["%b",%b,%d,"%b",%d,%d]' % fields

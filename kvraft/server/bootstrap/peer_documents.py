@@ -26,6 +26,8 @@ CALLERS_PATH: Final = "/raft/callers"
 """The members that have connected to this one since it started; not in etcd."""
 LEADER_PATH: Final = "/raft/leader"
 """The leader that a member follows."""
+REPORT_PATH: Final = "/raft/report"
+"""A member's status, for the web UI of the others."""
 
 
 class NotServed(ValueError):

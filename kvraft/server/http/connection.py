@@ -38,6 +38,7 @@ from kvraft.server.http.response import (
     PLAIN_ERROR,
     UNSUPPORTED_HTTP_VERSION,
     UNSUPPORTED_TRANSFER_ENCODING,
+    V3_READ_ONLY_PREFIX,
 )
 from kvraft.server.http.target import (
     decode_path,
@@ -769,6 +770,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self.respond(403, PLAIN_ERROR, rejection)
             return False
         changes = origin is not None and request.method in UNSAFE_METHODS
+        changes = changes and not self.path.startswith(V3_READ_ONLY_PREFIX)  # v3 reads are POSTs
         if changes and not guards.accepts_referer(self.field(b"referer")):
             self.respond(403, PLAIN_ERROR, WEB_UI_READ_ONLY_TEXT)
             return False

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from kvraft import __version__
 from kvraft.core.raft.message import from_wire
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import logs
@@ -188,7 +189,7 @@ class ObserverServer(ProxyServer):
             settings.advertise_client_urls if advertised else settings.listen_client_urls,
             watchers=state.replica.store.hub.count + (0 if v3 is None else v3.watch_counts()[1]),
             clients=0 if port is None else len(port.connections),
-        )
+        )._replace(version=__version__)
         below = self._peers.feeds.tree(asyncio.get_running_loop().time())
         return encode_report(state.replica.applied_index, own, below)
 

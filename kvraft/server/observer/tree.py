@@ -28,6 +28,7 @@ MAX_REPORTED_OBSERVERS: Final = (
     256  # listed in a report: more than people read; the rest is counted
 )
 MAX_TEXT_BYTES: Final = 128  # of a name or a URL in a report: people do not read longer ones
+MAX_VERSION_CHARS: Final = 16  # more than any release has
 MAX_URLS: Final = 3  # client URLs of one observer
 MAX_REPORT_BYTES: Final = 1 << 20  # the longest that these limits allow, each character escaped
 
@@ -43,6 +44,7 @@ class Observer(NamedTuple):
     behind: int  # entries that the source has applied and this observer has not
     watchers: int
     clients: int  # connections
+    version: str = ""  # empty if it, or a source above it, runs an earlier release
 
 
 class Tree(NamedTuple):
@@ -51,10 +53,11 @@ class Tree(NamedTuple):
     observers: Sequence[Observer]
     more: int  # further observers that are not listed
 
-    def document(self) -> dict[str, object]:
+    def document(self, *, versions: bool = False) -> dict[str, object]:
         """Return the body of `/v2/stats/observers`."""
-        names = ("level", "name", "clientURLs", "behind", "watchers", "clients")
-        observers = [dict(zip(names, observer, strict=True)) for observer in self.observers]
+        names = ("level", "name", "clientURLs", "behind", "watchers", "clients", "version")
+        rows = [each if versions and each.version else each[:-1] for each in self.observers]
+        observers = [dict(zip(names, row, strict=False)) for row in rows]
         return {"observers": observers, "more": self.more}
 
 
@@ -109,7 +112,7 @@ def own_entry(name: str, client_urls: Iterable[str], watchers: int, clients: int
 def encode_report(applied: int, own: Observer, below: Tree) -> bytes:
     """Encode the report of an observer that has applied the log up to index `applied`."""
     tree = _truncate([own, *below.observers], below.more)
-    return json.dumps({"applied": applied, **tree.document()}).encode()
+    return json.dumps({"applied": applied, **tree.document(versions=True)}).encode()
 
 
 class Branch:
@@ -175,8 +178,10 @@ def _parse_observer(found: Any) -> Observer:
     urls = [_parse_text(url) for url in found["clientURLs"]]
     if len(urls) > MAX_URLS or not all(url.startswith(("http://", "https://")) for url in urls):
         raise ValueError("the report has too many client URLs, or an invalid one")
-    numbers = (_parse_count(found[name]) for name in ("behind", "watchers", "clients"))
-    return Observer(_parse_count(found["level"]), _parse_text(found["name"]), urls, *numbers)
+    names = ("level", "behind", "watchers", "clients")
+    level, behind, watchers, clients = (_parse_count(found[name]) for name in names)
+    version = _parse_text(found.get("version", ""))[:MAX_VERSION_CHARS]
+    return Observer(level, _parse_text(found["name"]), urls, behind, watchers, clients, version)
 
 
 def _parse_count(found: object) -> int:

@@ -41,7 +41,7 @@ class ReverseProxy:
         self._context = context
         self._request_factory = request_factory
         self._readonly = readonly
-        self._v3_prefixes = V3_PREFIXES if enable_v3 else ()
+        self._v3_prefixes = (*V3_PREFIXES, V3_READ_ONLY_PREFIX) if enable_v3 else ()
         self._router: Router[Exchange] = Router()
         self._router.add(CONFIG_PATH, (b"GET",), self._show_endpoints)
         self._router.add(METRICS_PATH, (), self._show_metrics)

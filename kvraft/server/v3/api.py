@@ -95,7 +95,7 @@ class V3Api:
         port.router.add(b"/version", (b"GET",), _serve_version)
         for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX):
             methods = _by_gateway_path(rows if prefix in V3_PREFIXES else read_only)
-            port.router.add(prefix, (), partial(self._serve_gateway, methods))
+            port.router.add(prefix, (), partial(self.serve_gateway, methods))
         replica.on_v3_change = self._watches.on_change
 
     def start(self) -> None:
@@ -120,7 +120,7 @@ class V3Api:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.backend.member.fail(error)
 
-    def _serve_gateway(self, methods: dict[bytes, Method], exchange: Exchange) -> None:
+    def serve_gateway(self, methods: dict[bytes, Method], exchange: Exchange) -> None:
         method = methods.get(exchange.path.split(b"/", 2)[2])
         if method is None:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)

@@ -1,4 +1,4 @@
-"""Serves the web UI to browsers, and key names to the UI. `add_web_ui` adds the routes.
+"""Serves the web UI to browsers, and the data that only the UI needs.
 
 Clients other than browsers still get a 404 at `/`. If the UI is read-only, the guards of the port
 reject its writes. They recognize it by its Referer, so other clients are not restricted.
@@ -6,8 +6,9 @@ reject its writes. They recognize it by its Referer, so other clients are not re
 
 from __future__ import annotations
 
-from functools import cache
-from typing import Final
+import json
+from functools import cache, partial
+from typing import TYPE_CHECKING, Final
 
 from kvraft.core.auth.model import User
 from kvraft.core.auth.permission import below
@@ -19,16 +20,22 @@ from kvraft.server.api.access import NeededPermission
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
 from kvraft.server.api.member_connection import MemberConnection
-from kvraft.server.http.response import JSON, PLAIN_ERROR
+from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import HTML, NOT_FOUND
 from kvraft.server.webui.modes import OFF, READ
 
-MAX_NAMES: Final = 200_000  # of one directory: 10 MB, which a browser sorts in half a second
-MAX_FIELDS: Final = 10  # of a query: there are five
+if TYPE_CHECKING:
+    from kvraft.server.running_member import RunningMember
+    from kvraft.server.v3.api import V3Api
+    from kvraft.server.webui.cluster import ClusterStatus
+
+MAX_NAMES: Final = 200_000  # of one directory: 20 MB, which a browser sorts in half a second
+MAX_FIELDS: Final = 10  # of a query: there are seven
 MAX_TEXT_BYTES: Final = 4096  # searched for: it takes 3 ms to prepare the search
 
 
 NAMES: Final = WEB_UI_PATH + b"names/"
+CLUSTER: Final = WEB_UI_PATH + b"cluster"
 LOGIN: Final = WEB_UI_PATH + b"login"
 _INDEX: Final = "index.html"
 # The second is where etcd 0.4 had its dashboard, and people still look.
@@ -59,6 +66,41 @@ def add_web_ui(port: ClientPort, mode: str) -> None:
     port.router.add(WEB_UI_PATH, (b"GET",), routes.file)
     port.router.add(LOGIN, (b"GET",), routes.login)
     port.router.add(NAMES, (b"GET",), routes.names)
+
+
+class MemberRoutes:
+    """The routes that need more of a member than its client port; their code loads on first use."""
+
+    def __init__(self, running: RunningMember) -> None:
+        self._running = running
+        self._status: ClusterStatus | None = None
+        running.member.report = self._report  # also without a UI, for those of other members
+        if running.config.ui != OFF:
+            router = running.client_port.router
+            router.add(CLUSTER, (b"GET",), self._serve_cluster)
+            if running.v3 is not None:
+                router.add(V3_READ_ONLY_PREFIX + b"ui/", (), partial(_serve_v3, running.v3))
+
+    async def stop(self) -> None:
+        if self._status is not None:
+            await self._status.stop()
+
+    def _report(self) -> bytes:
+        from kvraft.server.webui.cluster import report
+
+        return b"" if self._running.paused else json.dumps(report(self._running)).encode()
+
+    def _serve_cluster(self, exchange: MemberConnection) -> None:
+        from kvraft.server.webui.cluster import ClusterStatus
+
+        self._status = self._status or ClusterStatus(self._running)
+        exchange.respond(200, _NO_STORE + JSON, json.dumps(self._status.document()).encode())
+
+
+def _serve_v3(api: V3Api, exchange: MemberConnection) -> None:
+    from kvraft.server.webui.v3 import METHODS
+
+    api.serve_gateway(METHODS, exchange)
 
 
 class WebUiRoutes:
@@ -136,6 +178,7 @@ def _parse_name_query(query: bytes) -> NameQuery:
         b"recursive" in given,
         b"hidden" in given,
         0 if b"count" in given else min(limit, MAX_NAMES),
+        b"details" in given,
     )
 
 

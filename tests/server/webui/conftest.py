@@ -31,12 +31,18 @@ def context() -> Iterator[object]:
 
 @pytest.fixture
 def cluster(request) -> Iterator[Cluster]:
-    """One member; as many as a test says by `three_members`."""
-    with Cluster(getattr(request, "param", 1), ui="edit") as cluster:
+    """One member that may be edited, unless a test has one of the marks below."""
+    with Cluster(**{"size": 1, "ui": "edit", **getattr(request, "param", {})}) as cluster:
         yield cluster
 
 
-three_members = pytest.mark.parametrize("cluster", [3], indirect=True, ids=["3"])
+def _cluster_with(name: str, **settings):
+    return pytest.mark.parametrize("cluster", [settings], indirect=True, ids=[name])
+
+
+three_members = _cluster_with("3", size=3)
+with_v3 = _cluster_with("v3", enable_v3=True)
+read_only_v3 = _cluster_with("read-only", enable_v3=True, ui="read")
 
 
 @pytest.fixture
@@ -74,6 +80,10 @@ def _load(page, navigate) -> None:
     page.wait_for_selector("body[data-begun]", state="attached")
 
 
+def go_to(page, fragment: str) -> None:
+    page.evaluate("(fragment) => { location.hash = fragment }", fragment)
+
+
 def row(page, name):
     return page.get_by_role("treeitem", name=name, exact=True)
 
@@ -85,6 +95,12 @@ def open_key(page, *names):
 
 def click(page, name):
     page.get_by_role("button", name=name, exact=True).click()
+
+
+def choose_action(page, name):
+    """Click an item of the selection's menu."""
+    click(page, "More actions")
+    click(page, name)
 
 
 def protect(page, cluster, *, guest_reads=False) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.server.webui.conftest import click, log_in, open_key, protect, row
+from tests.server.webui.conftest import choose_action, click, log_in, open_key, protect, row
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
@@ -52,7 +52,7 @@ def test_a_lifetime_is_changed_and_taken_away(page, cluster):
     client.set("/folder/a", 'one\r\ntwo "ü"\n', ttl=1000)
     open_key(page, "folder/")
     for key in ("/folder", "/folder/a"):
-        click(page, "TTL")
+        choose_action(page, "TTL")
         page.get_by_label("TTL in seconds").fill("9999999999999999999999")
         click(page, "Change")
         expect(page.get_by_role("dialog")).to_contain_text("is not a number")
@@ -60,7 +60,7 @@ def test_a_lifetime_is_changed_and_taken_away(page, cluster):
         click(page, "Change")
         expect(page.locator("#ttl")).to_contain_text("expires in 4,9")
         assert 1000 < client.get(key).node.ttl <= 5000
-        click(page, "TTL")
+        choose_action(page, "TTL")
         page.get_by_label("TTL in seconds").fill("")
         click(page, "Change")
         expect(page.locator("#ttl")).to_have_count(0)
@@ -75,7 +75,7 @@ def test_a_path_that_is_rejected_can_be_corrected(page, cluster):
     client.set("/a/b", "1")
     client.set("/value", "2")
     open_key(page, "a/")
-    click(page, "Rename or copy")
+    choose_action(page, "Rename or copy")
     dialog = page.get_by_role("dialog")
     path = page.get_by_label("New path")
     for wrong, reason in (

@@ -11,6 +11,7 @@ import pytest
 from kvraft.testing import Cluster
 from tests.server.webui.conftest import (
     ROOT,
+    choose_action,
     click,
     log_in,
     open_key,
@@ -233,7 +234,7 @@ def test_a_directory_is_deleted_with_all_that_is_in_it(page, cluster):
     client.set("/a/_hidden", "1")
     client.set("/ab", "stays")
     open_key(page, "a/")
-    page.get_by_role("button", name="Delete").click()
+    choose_action(page, "Delete")
     expect(page.get_by_role("dialog")).to_contain_text("Delete /a with 3 keys in it?")
     page.get_by_role("dialog").get_by_role("button", name="Delete").click()
     expect(row(page, "a/")).to_have_count(0)
@@ -263,7 +264,7 @@ def test_names_and_values_stay_text(page, cluster):
         expect(page.locator("#value")).to_have_text(f"{HOSTILE} {name}")
         reload(page)
         expect(page.locator("#value")).to_have_text(f"{HOSTILE} {name}")
-    assert page.title() == "kvraft"
+    assert page.title() == f"/odd/{HOSTILE} · kvraft"
     assert page.locator("img").count() == 0
 
 
@@ -398,7 +399,7 @@ def test_nothing_that_was_read_stays_in_the_browser(page, cluster):
     open_key(page, "a")
     expect(page.locator("#value")).to_have_text("1")
     with page.expect_download():
-        page.get_by_role("button", name="Export").click()
+        choose_action(page, "Export")
     keys = [request for request in asked if "/v2/keys/a" in request.url]
     assert any("recursive" in request.url for request in keys)
     assert {request.all_headers().get("cache-control") for request in keys} == {"no-cache"}
@@ -411,12 +412,13 @@ def test_what_is_copied_for_a_shell_reads_a_key_and_runs_nothing_else(page, clus
     client.set("/odd/a\x03\necho ran\n", "1")
     page.evaluate("navigator.clipboard.writeText = async (text) => { window.copied = text }")
     open_key(page, "odd/", name)
-    page.get_by_role("button", name="Copy as kvraftctl").click()
+    choose_action(page, "Copy as kvraftctl")
     script = 'kvraftctl() { shift 3; printf "%s" "$@"; }\n' + page.evaluate("copied")
     assert subprocess.check_output(["bash", "-c", script], text=True) == f"/odd/{name}"
     page.get_by_role("treeitem", name="echo ran").first.click()
-    expect(page.get_by_role("button", name="Copy as kvraftctl")).to_have_count(0)
-    page.get_by_role("button", name="Copy as curl").click()
+    click(page, "More actions")
+    expect(page.get_by_role("button", name="Copy as")).to_have_text(["Copy as curl"])
+    click(page, "Copy as curl")
     assert page.evaluate("copied").endswith("/v2/keys/odd/a%03%0Aecho%20ran%0A")
 
 

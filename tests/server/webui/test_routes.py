@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from kvraft.core.store.view import PREVIEW_BYTES
 from kvraft.lib.http.guards import Guards
 from kvraft.server.webui.routes import MAX_FIELDS, MAX_TEXT_BYTES, _load_files, add_web_ui
 from tests.server.api.protected import basic, protect, put_user
@@ -13,7 +14,7 @@ from tests.server.api.wire import Wire
 from tests.support.raw_http import put, request
 
 BROWSER = b"Accept: text/html,application/xhtml+xml;q=0.9,*/*;q=0.8"
-MAX_SIZE = 100_000
+MAX_SIZE = 200_000
 
 
 def wire(mode: str) -> Wire:
@@ -66,6 +67,17 @@ def test_names_are_told_with_the_index_of_the_store() -> None:
         == 1
     )
     assert json.loads(read.request(b"GET", b"/ui/names/?limit=1").body)["complete"]
+
+
+def test_details_add_the_start_of_the_value_the_index_and_the_ttl() -> None:
+    read = wire("read")
+    read.client().round_trip(put(b"/v2/keys/a", b"ttl=50&value=%22" + b"x" * 500))
+    first = read.service.store.index
+    read.client().round_trip(put(b"/v2/keys/d/b", b"value=1"))
+    assert json.loads(read.request(b"GET", b"/ui/names/?details=1").body)["names"] == [
+        ["a", False, 501, '"' + "x" * (PREVIEW_BYTES - 1), first, 50],
+        ["d", True, 1, "", first + 1, 0],
+    ]
 
 
 def test_a_password_is_checked_whatever_the_user_may_do() -> None:

@@ -1,13 +1,13 @@
 // The list of changes, newest first, and the history of each key.
 
-import { atMostEvery, brief, h } from "./dom.js";
-import { isBelow, isGone } from "./tree.js";
+import { badge, h, render, throttle } from "./dom.js";
+import { isDirectory } from "./paths.js";
+import { preview } from "./values.js";
 
-const KEPT_EVENTS = 1000; // as many as the server keeps
-const SHOWN_EVENTS = 200;
+const MAX_EVENTS = 1000; // as many as the server keeps
+const MAX_ROWS = 200;
 const DRAW_MS = 250;
-const WORDS = {
-  set: "set",
+const LABELS = {
   create: "created",
   update: "updated",
   delete: "deleted",
@@ -18,42 +18,41 @@ const WORDS = {
 
 export class Changes {
   #events = [];
-  #folder = "/";
+  #directory = null;
   #isPaused = false;
-  #drawSoon = atMostEvery(DRAW_MS, () => this.#draw());
+  #drawSoon = throttle(DRAW_MS, () => this.#draw());
 
-  constructor(box, choose) {
-    this.choose = choose;
+  constructor(box, open) {
+    this.open = open;
     this.title = h("h2", null);
-    this.filter = h("input", {
-      type: "search",
-      placeholder: "Filter",
-      "aria-label": "Filter changes",
-      oninput: () => this.#draw(),
-    });
-    this.pause = h("button", { "aria-pressed": "false", onclick: () => this.#toggle() }, "Pause");
+    this.filter = h("input", { type: "search", placeholder: "Filter", "aria-label": "Filter changes", oninput: () => this.#draw() });
+    this.pause = h("button", { "aria-pressed": "false", onclick: () => this.#togglePause() }, "Pause");
     this.list = h("ol", { tabindex: "0", "aria-label": "Recent changes" });
     box.append(h("header", null, this.title, this.filter, this.pause), this.list);
   }
 
-  /** Show the changes in one directory. */
-  of(folder) {
-    this.#folder = folder;
+  /** Show the changes in one directory, or none if it is null. */
+  show(directory, label) {
+    this.#directory = directory;
+    this.title.textContent = `Changes in ${label}`;
     this.#draw();
   }
 
+  clear() {
+    this.#events = [];
+  }
+
   apply(events) {
-    this.#events.push(...events);
-    this.#events.splice(0, this.#events.length - KEPT_EVENTS);
+    this.#events = this.#events.concat(events).slice(-MAX_EVENTS);
     if (!this.#isPaused) this.#drawSoon();
   }
 
   /** All known events of a key. */
-  history(key) {
-    return this.#events.filter(({ node }) => node.key === key && !node.dir);
+  history(path) {
+    return this.#events.filter((event) => event.path === path);
   }
 
-  #toggle() {
+  #togglePause() {
     this.#isPaused = !this.#isPaused;
     this.pause.setAttribute("aria-pressed", String(this.#isPaused));
     this.pause.textContent = this.#isPaused ? "Resume" : "Pause";
@@ -61,31 +60,26 @@ export class Changes {
   }
 
   #draw() {
+    if (this.#directory === null) return;
     const text = this.filter.value;
-    const rows = [];
-    for (let at = this.#events.length - 1; at >= 0 && rows.length < SHOWN_EVENTS; at--) {
-      const event = this.#events[at];
-      const { key, value } = event.node;
-      if (key !== this.#folder && !isBelow(key, this.#folder)) continue;
-      if (text && !key.includes(text) && !value?.includes(text)) continue;
-      rows.push(this.#row(event));
-    }
-    this.title.textContent = `Changes in ${this.#folder}`;
-    this.list.replaceChildren(...(rows.length ? rows : [h("li", { class: "hint" }, "No changes yet.")]));
+    const matches = ({ path, node }) => path.startsWith(this.#directory) && (path.includes(text) || node.value?.includes(text));
+    const rows = this.#events.filter(matches).slice(-MAX_ROWS).reverse().map((event) => this.#row(event));
+    render(this.list, rows.length ? rows : h("li", { class: "hint" }, "No changes yet."));
   }
 
-  #row(event) {
-    const { action, node, prevNode, time } = event;
-    const value = (of) => brief(of.dir ? "directory" : of.value);
+  #row({ action, path, node, prevNode, isDeletion, time }) {
+    const value = (of) => (isDirectory(path) ? h("span", { class: "hint" }, "directory") : preview(of.value ?? "", of.size));
     return h(
       "li",
       { title: `index ${node.modifiedIndex}` },
-      h("span", { class: "when" }, time === null ? "earlier" : new Date(time).toLocaleTimeString()),
-      h("span", { class: `what ${isGone(event) ? "gone" : ""}` }, WORDS[action] ?? action),
-      h("button", { class: "plain", onclick: () => this.choose(node.key, node.dir === true) }, node.key),
-      prevNode ? value(prevNode) : null,
-      prevNode && !isGone(event) ? h("span", { "aria-label": "became" }, "→") : null,
-      isGone(event) ? null : value(node),
+      h("span", { class: "when" }, time === null ? "earlier" : timeFormat.format(time)),
+      badge(LABELS[action] ?? action, isDeletion ? "bad" : prevNode ? "info" : "good"),
+      h("button", { class: "link", onclick: () => this.open(path) }, path),
+      prevNode && value(prevNode),
+      prevNode && !isDeletion ? h("span", { class: "hint" }, "→") : null,
+      !isDeletion && value(node),
     );
   }
 }
+
+const timeFormat = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });

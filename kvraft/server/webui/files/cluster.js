@@ -1,103 +1,77 @@
-// The status bar: the leader, the state of each member, and whether there is a quorum.
+// Polls the status of the cluster (see cluster.py), and draws the status bar.
 
-import { Refused, json, request } from "./api.js";
-import { count, h, mayEdit } from "./dom.js";
+import { getJson, sleep } from "./api.js";
+import { byId, canEdit, count, h, icon, render } from "./dom.js";
 
-const LOOK_MS = 2000;
-const PATIENCE_MS = 8000; // longer than a member takes to detect a lost quorum
+const POLL_MS = 400; // so that a crash shows within a second
+const TIMEOUT_MS = 8000; // a busy member is not a lost one
+const MAX_LAG = 1000; // entries; under load, a healthy replica is a batch or two behind
 
-const DEAD = ["bad", "unreachable"];
-const PEER_CONNECTED = /^kvraft_peer_connected\{remoteID="(\w+)"\} (\d)/gm;
-const NO_MAJORITY = "No quorum: writes fail, and reads may be stale.";
-const READS_ONLY = "read-only: --ui=edit enables editing";
+export const lagState = (behind) => (behind > 0 ? [behind > MAX_LAG ? "warn" : "good", `${count(behind, "change")} behind`] : ["good", "in sync"]);
 
-/** Polls and draws indefinitely. `reachable(yes)` reports whether this member responds. */
-export async function watchCluster(box, reachable) {
-  let known = null;
-  for (;;) {
-    if (!document.hidden) {
-      let isAnswered = true;
-      try {
-        known = await look();
-      } catch {
-        isAnswered = false;
-      }
-      if (known) box.replaceChildren(...shown(isAnswered ? known : unanswered(known)));
-      reachable(isAnswered);
-    }
-    await new Promise((resolve) => setTimeout(resolve, LOOK_MS));
+/** Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the first response. */
+export async function pollCluster(onStatus) {
+  let body = null;
+  for (; ; await sleep(POLL_MS)) {
+    if (document.hidden) continue;
+    const fresh = await getJson("/ui/cluster", { user: null, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
+    body = fresh ?? body;
+    const status = body && interpret(body, fresh !== null);
+    if (status) drawStatusBar(status);
+    onStatus(status, fresh !== null);
   }
 }
 
-/** The part of the last status that stays valid once the member is unreachable. */
-function unanswered({ members, raft, version }) {
-  return { members, raft: { id: raft.id, progress: {} }, version, peers: {}, trouble: "", isAnswered: false };
+/** Add the `leader`, the `alarm` of this member, and a `role`, `tone` and `state` for each member. */
+function interpret(body, isConnected) {
+  const members = body.members.toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const self = members.find(({ id }) => id === body.id);
+  const raft = isConnected ? self?.report.raft : undefined;
+  const voters = members.filter(({ isLearner }) => !isLearner);
+  const leader = members.find(({ id, fault }) => id === raft?.lead && !fault);
+  for (const member of members) {
+    member.role = member === leader ? "leader" : member.isLearner ? "learner" : "follower";
+    if (isConnected) [member.tone, member.state] = stateOf(member, leader);
+    else [member.tone, member.state] = member === self ? ["bad", "unreachable"] : ["", "state unknown"];
+  }
+  let alarm = self?.report.alarm && `This member rejects writes: ${self.report.alarm}`;
+  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length) alarm = "No quorum: writes fail, and reads may be stale.";
+  else if (!leader) alarm = "No leader: writes wait for an election, and reads may be stale.";
+  return { ...body, members, self, leader, term: raft?.term, alarm: isConnected && alarm, isConnected };
 }
 
-async function look() {
-  const ask = (path) => json(path, { signal: AbortSignal.timeout(PATIENCE_MS) });
-  const [{ members }, variables, version, own, trouble] = await Promise.all([
-    ask("/v2/members"),
-    ask("/debug/vars"),
-    ask("/version"),
-    ask("/v2/stats/self"),
-    ask("/health").then(() => "", (error) => {
-      if (!(error instanceof Refused)) throw error;
-      return error.reason ? `This member rejects writes: ${error.reason}` : NO_MAJORITY;
-    }),
-  ]);
-  members.sort((a, b) => (a.name < b.name ? -1 : 1));
-  const raft = variables["raft.status"];
-  // Only the leader has the election time.
-  const elected = raft.lead === raft.id ? new Date(own.leaderInfo.startTime) : null;
-  const peers = raft.lead === raft.id ? {} : await connections();
-  return { members, raft, version: version.etcdserver, elected, peers, trouble, isAnswered: true };
+function stateOf(member, leader) {
+  if (member.fault) return ["bad", member.fault];
+  if (member.report?.alarm) return ["bad", "rejects writes"];
+  if (member === leader) return ["good", "healthy"];
+  if (!leader || member.report?.raft.lead === "0") return ["warn", "no leader"];
+  const raft = leader.report?.raft;
+  const progress = raft?.progress[member.id];
+  if (!progress) return ["good", "connected"]; // the leader's report is pending, or it runs an earlier release
+  if (progress.state === "ProgressStateSnapshot") return ["warn", "loading a snapshot"];
+  return lagState(raft.commit - progress.match);
 }
 
-/** By member id: whether this member is connected to it. */
-async function connections() {
-  const response = await request("GET", "/metrics", { signal: AbortSignal.timeout(PATIENCE_MS) });
-  const found = (await response.text()).matchAll(PEER_CONNECTED);
-  return Object.fromEntries([...found].map(([, id, value]) => [id, value === "1"]));
-}
-
-function shown({ members, raft, version, elected, peers, trouble, isAnswered }) {
-  const leader = members.find((member) => member.id === raft.lead);
+function drawStatusBar({ members, self, leader, term, alarm, isConnected }) {
   const summary = [count(members.length, "member")];
-  if (isAnswered) summary.push(leader ? `leader ${leader.name || leader.id}` : "no leader", `term ${raft.term}`);
-  const all = members.map((member) => {
-    const isHere = member.id === raft.id;
-    const [state, words] = isHere && !isAnswered ? DEAD : stateOf(member, raft, peers, trouble);
-    const url = member.clientURLs[0];
-    const name = member.name || member.id;
-    return h(
-      "li",
-      { class: state },
-      url && !isHere ? h("a", { href: `${url}/ui/`, title: `Web UI of ${name}` }, name) : h("strong", null, name),
-      ` ${words}${isHere ? " (this member)" : ""}`,
-    );
-  });
-  return [
+  if (isConnected) summary.push(leader ? `leader ${leader.name}` : "no leader", `term ${term}`);
+  const item = (member) => {
+    const showsRole = member.tone === "good" && (member === leader || self !== leader);
+    return h("li", { class: member.tone }, memberLink(member, self), ` ${showsRole ? member.role : member.state}`, member === self && " (this member)");
+  };
+  const elected = leader && leader === self && self.report.elections.at(-1); // only the leader has the exact time
+  render(
+    byId("cluster"),
     h("strong", null, summary.join(", ")),
-    trouble ? h("strong", { class: "alarm", role: "alert" }, trouble) : null,
-    h("ul", null, all),
-    elected ? h("span", { class: "hint" }, `elected ${elected.toLocaleString()}`) : null,
-    mayEdit ? null : h("span", { class: "hint" }, READS_ONLY),
-    h("span", { class: "hint" }, `etcd ${version} API`),
-  ].filter(Boolean);
+    h("ul", null, members.map(item)),
+    elected ? h("span", null, `elected ${new Date(1000 * elected.time).toLocaleString()}`) : null,
+    canEdit ? null : h("span", null, "read-only: --ui=edit enables editing"),
+  );
+  render(byId("alarm"), alarm ? h("p", { role: "alert", class: "banner bad" }, icon("alert"), alarm) : null);
 }
 
-/** Only the leader has the progress of the other members; a follower has its connections to them. */
-function stateOf(member, raft, peers, trouble) {
-  if (member.id === raft.lead) return ["good", "leader"];
-  const progress = raft.progress[member.id];
-  if (progress === undefined) {
-    if (member.id === raft.id) return trouble === NO_MAJORITY ? ["bad", "no leader"] : ["good", "follower"];
-    if (!(member.id in peers)) return ["unknown", "(state unknown)"]; // as through a proxy
-    if (!peers[member.id]) return DEAD;
-    return trouble === NO_MAJORITY ? ["unknown", "connected"] : ["good", "follower"];
-  }
-  const behind = raft.commit - progress.match;
-  if (progress.state !== "ProgressStateReplicate") return DEAD;
-  return behind > 0 ? ["unknown", `${count(behind, "change")} behind`] : ["good", "in sync"];
+/** The name of a member or an observer, as a link to its own web UI. */
+export function memberLink(member, self) {
+  const url = member !== self && member.clientURLs.find((url) => /^https?:/.test(url));
+  return url ? h("a", { href: `${url}/ui/`, title: `Web UI of ${member.name}` }, member.name) : h("strong", null, member.name);
 }

@@ -1,56 +1,50 @@
 // Modal dialogs. A dialog stays open, and keeps its input, until its action succeeds.
 
-import { logIn } from "./api.js";
+import { credentials } from "./api.js";
 import { h } from "./dom.js";
+import * as v2 from "./v2.js";
+import * as v3 from "./v3.js";
 
-/** The logged-in user: null before the first prompt, empty if the prompt was cancelled. */
-export let user = null;
-let loggingIn = null;
+/** By API: whether the user has been prompted for credentials. */
+export const wasPrompted = { v2: false, v3: false };
+const pendingLogins = {};
 
 /**
  * Show a dialog. Resolves with the result of `act` on the field values, or null if the user cancels.
  * If `act` fails, the dialog shows the error. `act` may report progress, and returns null if it did nothing.
  */
-export function ask(title, content, submit, { act = (given) => given, danger = false } = {}) {
+export function showDialog(title, content, submitLabel, { act = (fields) => fields, danger = false } = {}) {
   return new Promise((resolve) => {
-    const said = h("p", { role: "alert" });
-    const say = (text, kind = "") => {
-      said.textContent = text;
-      said.className = kind;
+    const status = h("p", { role: "alert" });
+    const report = (text, tone = "") => {
+      status.textContent = text;
+      status.className = tone;
     };
-    let doing = null;
-    let answer = null;
-    const begin = async (event) => {
+    let running = null;
+    let result = null;
+    const submit = async (event) => {
       event.preventDefault();
-      if (doing) return;
-      say("");
-      const given = Object.fromEntries(new FormData(form));
-      doing = permitted(() => act(given, say));
+      if (running) return;
+      report("");
+      const fields = Object.fromEntries(new FormData(form));
+      running = withLogin(() => act(fields, report));
       try {
-        answer = await doing;
-        if (answer !== null) dialog.close();
+        result = await running;
+        if (result !== null) dialog.close();
       } catch (error) {
-        say(error.message, "bad");
+        report(error.message, "bad");
       }
-      doing = null;
+      running = null;
     };
-    const form = h(
-      "form",
-      { onsubmit: begin },
-      h("h2", null, title),
-      content,
-      said,
-      h(
-        "p",
-        { class: "buttons" },
-        h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"),
-        h("button", { type: "submit", class: danger ? "danger" : "main" }, submit),
-      ),
-    );
+    const buttons = [
+      h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"),
+      h("button", { type: "submit", class: danger ? "primary danger" : "primary" }, submitLabel),
+    ];
+    const form = h("form", { onsubmit: submit }, h("h2", null, title), content, status, h("p", { class: "buttons" }, buttons));
     const dialog = h("dialog", { "aria-label": title }, form);
     dialog.addEventListener("close", () => {
       dialog.remove();
-      resolve(doing ?? answer); // a running action continues without the dialog
+      resolve(running ?? result); // a running action continues without the dialog
     });
     document.body.append(dialog);
     dialog.showModal();
@@ -58,42 +52,41 @@ export function ask(title, content, submit, { act = (given) => given, danger = f
 }
 
 /** Run `act`. If permission is denied, prompt for a login and retry. */
-export async function permitted(act) {
+export async function withLogin(act) {
   try {
     return await act();
   } catch (error) {
-    if (!error.needsLogin || (!error.isOutdated && (await login()) === null)) throw error;
+    if (!error.needsLogin || (!error.isOutdated && (await login(error.api)) === null)) throw error;
     return act();
   }
 }
 
 /**
- * Prompts for credentials, once for any number of denied requests. Resolves with the
- * name, or null. Then dispatches a `login` event on the window.
+ * Prompts for the credentials of an API, once for any number of denied requests. Resolves with
+ * them, or null. Then dispatches a `login` event on the window.
  */
-export function login() {
-  loggingIn ??= ask(
-    "Authentication required",
-    [
-      h("p", null, user ? `Permission denied for ${user}.` : "This cluster requires a user name and a password."),
-      h("label", null, "User", h("input", { name: "user", required: true, autocomplete: "username" })),
-      h("label", null, "Password", h("input", { name: "password", type: "password", autocomplete: "current-password" })),
-    ],
-    "Log in",
-    { act: async (given) => (await logIn(given.user, given.password), given.user) },
-  ).then((name) => {
-    loggingIn = null;
-    user = name ?? user ?? "";
+export function login(api) {
+  const current = credentials[api]?.name;
+  const content = [
+    h("p", null, current ? `Permission denied for ${current}.` : `The ${api} API of this cluster requires a user name and a password.`),
+    h("label", null, "User", h("input", { name: "name", required: true, autocomplete: "username" })),
+    h("label", null, "Password", h("input", { name: "password", type: "password", autocomplete: "current-password" })),
+  ];
+  const act = async (user) => {
+    if (!(await { v2, v3 }[api].checkLogin(user))) throw new Error("Wrong user name or password.");
+    return (credentials[api] = user);
+  };
+  pendingLogins[api] ??= showDialog("Authentication required", content, "Log in", { act }).finally(() => {
+    pendingLogins[api] = null;
+    wasPrompted[api] = true;
     dispatchEvent(new Event("login"));
-    return name;
   });
-  return loggingIn;
+  return pendingLogins[api];
 }
 
 /** A file that the user chooses; null if none. */
-export function askFile() {
+export function chooseFile() {
   return new Promise((resolve) => {
-    const input = h("input", { type: "file", onchange: () => resolve(input.files[0]), oncancel: () => resolve(null) });
-    input.click();
+    h("input", { type: "file", onchange: ({ target }) => resolve(target.files[0]), oncancel: () => resolve(null) }).click();
   });
 }

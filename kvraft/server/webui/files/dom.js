@@ -1,38 +1,66 @@
 // DOM helpers. User data is only ever inserted as text, never as HTML.
 
 /** Whether the member lets the web UI change keys. */
-export const mayEdit = document.documentElement.dataset.mode === "edit";
+export const canEdit = document.documentElement.dataset.mode === "edit";
 
-/** An element with attributes, listeners (`onclick`) and children; null ones are left out. */
+export const byId = (id) => document.getElementById(id);
+
+const SVG_TAGS = new Set(["svg", "path", "use"]);
+const HANDLERS = ["onclick", "onchange"];
+const nodesOf = (children) => children.flat(2).filter((child) => child != null && child !== false);
+
+/** An element with attributes, handlers (`onclick`), a `style` and children; null and false are left out. */
 export function h(tag, properties, ...children) {
-  const element = document.createElement(tag);
+  const element = SVG_TAGS.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
   for (const [name, value] of Object.entries(properties ?? {})) {
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
-    else if (value === true) element.setAttribute(name, "");
-    else if (value !== false && value != null) element.setAttribute(name, value);
+    if (name.startsWith("on")) element[name] = value;
+    else if (value !== false && value != null) setAttribute(element, name, value === true ? "" : value);
   }
-  element.append(...children.flat().filter((child) => child != null));
+  element.append(...nodesOf(children));
   return element;
 }
 
-/** The start of a value, for a one-line display. */
-export const brief = (value) => h("code", null, value.slice(0, 200));
-
-const PRESSED_MS = 50;
-let isPressed = false;
-addEventListener("pointerdown", () => (isPressed = true), true);
-for (const end of ["pointerup", "pointercancel"]) {
-  addEventListener(end, () => setTimeout(() => (isPressed = false)), true);
+function setAttribute(element, name, value) {
+  if (name === "style") element.style.cssText = value; // the Content-Security-Policy rejects the attribute
+  else element.setAttribute(name, value);
 }
 
-/**
- * Throttles `draw` to once per `ms`. It never runs while a mouse button is down, because replacing
- * the element would lose the click.
- */
-export function atMostEvery(ms, draw) {
+/** Update the children of `parent` in place, so that focus, selected text and open menus survive. */
+export function render(parent, ...children) {
+  const wanted = nodesOf(children).map((child) => (child instanceof Node ? child : new Text(child)));
+  while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
+  for (const [index, next] of wanted.entries()) {
+    const current = parent.childNodes[index];
+    if (!current) parent.append(next);
+    else if (current.nodeName !== next.nodeName) current.replaceWith(next);
+    else if (current instanceof Element) updateElement(current, next);
+    else if (current.data !== next.data) current.data = next.data;
+  }
+}
+
+function updateElement(current, next) {
+  for (const name of current.getAttributeNames()) {
+    if (!next.hasAttribute(name) && name !== "open") current.removeAttribute(name);
+  }
+  for (const { name, value } of next.attributes) {
+    if (current.getAttribute(name) !== value) setAttribute(current, name, value);
+  }
+  for (const name of HANDLERS) current[name] = next[name];
+  render(current, [...next.childNodes]);
+}
+
+const POINTER_POLL_MS = 50;
+let isPointerDown = false;
+addEventListener("pointerdown", () => (isPointerDown = true), true);
+for (const end of ["pointerup", "pointercancel"]) {
+  addEventListener(end, () => setTimeout(() => (isPointerDown = false)), true);
+}
+
+/** Throttles `draw` to once per `ms`. It never runs during a click, whose target it could change. */
+export function throttle(ms, draw) {
   let timer = null;
   const run = () => {
-    timer = isPressed ? setTimeout(run, PRESSED_MS) : null;
+    timer = isPointerDown ? setTimeout(run, POINTER_POLL_MS) : null;
     if (timer === null) draw();
   };
   return () => {
@@ -40,20 +68,52 @@ export function atMostEvery(ms, draw) {
   };
 }
 
-/** `1 key`, `1,234 keys`. */
-export function count(number, what) {
-  return `${number.toLocaleString("en")} ${what}${number === 1 ? "" : "s"}`;
-}
-
-export function bytes(number) {
-  if (number < 1024) return count(number, "byte");
-  const isSmall = number < 1024 * 1024;
-  return `${(number / (isSmall ? 1024 : 1024 * 1024)).toFixed(1)} ${isSmall ? "KiB" : "MiB"}`;
-}
-
 /** Have the browser save a text as a file. */
 export function saveAs(name, text) {
   const url = URL.createObjectURL(new Blob([text], { type: "application/json" }));
   h("a", { href: url, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(url), 60000); // the browser may prompt for a location first
+}
+
+// --- components ----------------------------------------------------------------------------
+
+/** One of the symbols in index.html. */
+export const icon = (name) => h("svg", { class: `icon ${name}`, "aria-hidden": "true" }, h("use", { href: `#icon-${name}` }));
+
+export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
+
+export const emptyState = (symbol, title, ...more) => h("div", { class: "empty" }, icon(symbol), h("strong", null, title), more);
+
+export const loadingState = () => h("div", { class: "empty loading" }, "Loading …");
+
+export function pageHeader(title, subtitle, ...actions) {
+  return h("header", { class: "page" }, h("h1", null, title), h("div", { class: "buttons" }, actions), h("p", { class: "facts" }, subtitle));
+}
+
+export function card(title, note, ...content) {
+  return h("div", { class: "card" }, h("header", null, h("h2", null, title), h("span", { class: "hint" }, note)), content);
+}
+
+export function table(columns, rows) {
+  const body = rows.map((row) => h("tr", null, row.map((cell, at) => h("td", { "data-label": columns[at] }, h("div", null, cell)))));
+  const head = h("tr", null, columns.map((title) => h("th", { scope: "col" }, title)));
+  return h("div", { class: "scroll", tabindex: 0 }, h("table", null, h("thead", null, head), h("tbody", null, body)));
+}
+
+// --- numbers -------------------------------------------------------------------------------
+
+export const number = new Intl.NumberFormat("en").format;
+
+/** `1 key`, `1,234 keys`. */
+export const count = (amount, noun) => `${number(amount)} ${noun}${amount === 1 ? "" : "s"}`;
+
+export function byteSize(size) {
+  const power = Math.min(3, Math.floor(Math.log2(size || 1) / 10));
+  return power ? `${(size / 1024 ** power).toFixed(1)} ${["KiB", "MiB", "GiB"][power - 1]}` : count(size, "byte");
+}
+
+/** A number of seconds in the largest unit that leaves at least two of it. */
+export function duration(seconds) {
+  const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"]].find(([size]) => seconds >= 2 * size) ?? [1, "s"];
+  return `${Math.max(0, Math.floor(seconds / size))} ${unit}`;
 }

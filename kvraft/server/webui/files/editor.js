@@ -1,62 +1,65 @@
 // The value editor. It never overwrites a concurrent write.
 
-import { isText, replace } from "./api.js";
-import { ask, permitted } from "./dialog.js";
+import { isText } from "./api.js";
+import { showDialog, withLogin } from "./dialog.js";
 import { h } from "./dom.js";
-import { laidOut } from "./layout.js";
+import { commonEnds, formatJson } from "./values.js";
 
 /** Whether to write `text`: the user must confirm invalid JSON over a JSON object or list. */
-export async function mayReplace(node, text) {
-  if (laidOut(node?.value ?? "") === null) return true;
+export async function confirmValue(node, text) {
+  if (formatJson(node?.value ?? "") === null) return true;
   try {
     JSON.parse(text);
     return true;
   } catch (error) {
     const warning = h("p", null, `The current value is valid JSON, but the new value is not: ${error.message}`);
-    return (await ask("Save invalid JSON?", warning, "Save anyway", { danger: true })) !== null;
+    return (await showDialog("Save invalid JSON?", warning, "Save anyway", { danger: true })) !== null;
   }
 }
 
 export class Editor {
-  #key;
+  #space;
+  #path;
   #base; // the version that the edit is based on
-  #now; // the current version
-  #breaks; // the line ending: a text area normalizes it to LF
+  #current; // the current version
+  #lineEnding; // the line ending: a text area normalizes it to LF
   #area;
   #isConflict = false;
-  #said = h("div", { role: "alert" }); // why it is not saved
+  #status = h("div", { role: "alert" }); // why it is not saved
   #sides = h("div", { class: "sides" }); // of a conflict
 
-  /** `ended(saved)` is called once; `element` is to be shown until then. */
-  constructor(key, node, ended) {
-    this.#key = key;
-    this.#base = this.#now = node;
-    this.#breaks = node.value.includes("\r\n") ? "\r\n" : "\n";
-    this.ended = ended;
+  /** `onEnd(saved)` is called once; `element` is to be shown until then. */
+  constructor(space, path, node, onEnd) {
+    this.#space = space;
+    this.#path = path;
+    this.#base = this.#current = node;
+    this.#lineEnding = node.value.includes("\r\n") ? "\r\n" : "\n";
+    this.onEnd = onEnd;
     this.#area = h("textarea", {
-      "aria-label": `Value of ${key}`,
+      "aria-label": `Value of ${path}`,
       spellcheck: "false",
-      onkeydown: (event) => this.#press(event),
+      onkeydown: (event) => this.#onKey(event),
       oninput: () => this.#compare(),
     });
     this.#area.value = node.value;
     this.element = h(
       "form",
-      { onsubmit: (event) => (event.preventDefault(), this.#save()) },
+      { class: "card editor", onsubmit: (event) => (event.preventDefault(), this.#save()) },
       this.#area,
-      this.#said,
+      this.#status,
       this.#sides,
       h(
         "p",
         { class: "buttons" },
-        h("button", { type: "submit", class: "main", title: "Ctrl-Enter" }, "Save"),
-        h("button", { type: "button", onclick: () => ended(false) }, "Cancel"),
+        h("button", { type: "submit", class: "primary", title: "Ctrl-Enter" }, "Save"),
+        h("button", { type: "button", onclick: () => onEnd(false) }, "Cancel"),
+        h("span", { class: "hint" }, "Saved only if no other client has changed the key."),
       ),
     );
   }
 
   /** Whether a browser leaves the text as it is. */
-  get isPossible() {
+  get isEditable() {
     return this.#text === this.#base.value && isText(this.#text);
   }
 
@@ -70,51 +73,51 @@ export class Editor {
 
   /** The key was written, or deleted if `node` is null. */
   changed(node) {
-    this.#now = node;
-    if (node?.modifiedIndex !== this.#base?.modifiedIndex) this.#settle();
+    this.#current = node;
+    if (node?.modifiedIndex !== this.#base?.modifiedIndex) this.#showConflict();
   }
 
   get #text() {
-    return this.#area.value.replaceAll("\n", this.#breaks);
+    return this.#area.value.replaceAll("\n", this.#lineEnding);
   }
 
-  #press(event) {
+  #onKey(event) {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) this.#save();
-    if (event.key === "Escape") this.ended(false);
+    if (event.key === "Escape") this.onEnd(false);
   }
 
   async #save() {
-    if (!(await mayReplace(this.#base, this.#text))) return;
+    if (!(await confirmValue(this.#base, this.#text))) return;
     try {
-      await permitted(() => replace(this.#key, this.#base, { value: this.#text }));
-      this.ended(true);
+      await withLogin(() => this.#space.replace(this.#path, this.#base, { value: this.#text }));
+      this.onEnd(true);
     } catch (error) {
-      if (!this.#isConflict) this.#said.replaceChildren(h("p", { class: "bad" }, error.message));
+      if (!this.#isConflict) this.#status.replaceChildren(h("p", { class: "bad" }, error.message));
     }
   }
 
-  #settle() {
-    const theirs = this.#now?.value === undefined ? null : this.#now; // a directory has no value
+  #showConflict() {
+    const theirs = this.#current?.value === undefined ? null : this.#current; // a directory has no value
     if (theirs?.value === this.#text) {
-      this.ended(true); // our own write, whose response may have been lost
+      this.onEnd(true); // our own write, whose response may have been lost
       return;
     }
     const takeTheirs = () => {
       this.#area.value = theirs.value;
-      if (!this.isPossible) this.ended(false);
+      if (!this.isEditable) this.onEnd(false);
     };
-    const agree = (text, take) => {
-      const agreed = () => {
+    const resolveButton = (text, take) => {
+      const resolve = () => {
         this.#base = theirs;
         this.#isConflict = false;
         take();
-        this.#said.replaceChildren();
+        this.#status.replaceChildren();
         this.#compare();
       };
-      return h("button", { type: "button", onclick: agreed }, text);
+      return h("button", { type: "button", onclick: resolve }, text);
     };
     this.#isConflict = true;
-    this.#said.replaceChildren(
+    this.#status.replaceChildren(
       h(
         "p",
         null,
@@ -124,8 +127,8 @@ export class Editor {
       h(
         "p",
         { class: "buttons" },
-        agree("Keep mine", () => {}),
-        theirs ? agree("Take theirs", takeTheirs) : null,
+        resolveButton("Keep mine", () => {}),
+        theirs ? resolveButton("Take theirs", takeTheirs) : null,
       ),
     );
     this.#compare();
@@ -133,18 +136,14 @@ export class Editor {
 
   /** Show both texts while they are in conflict, and update them when one changes. */
   #compare() {
-    const isThere = this.#isConflict && this.#now?.value !== undefined;
-    this.#sides.replaceChildren(...(isThere ? difference(this.#now.value, this.#text) : []));
+    const hasBoth = this.#isConflict && this.#current?.value !== undefined;
+    this.#sides.replaceChildren(...(hasBoth ? difference(this.#current.value, this.#text) : []));
   }
 }
 
 /** Two texts; what differs between their common beginning and end is marked. */
 function difference(theirs, mine) {
-  let start = 0;
-  while (start < theirs.length && theirs[start] === mine[start]) start++;
-  let end = 0;
-  const rest = Math.min(theirs.length, mine.length) - start;
-  while (end < rest && theirs.at(-1 - end) === mine.at(-1 - end)) end++;
+  const [start, end] = commonEnds(theirs, mine);
   const shown = (title, text) => {
     const last = text.length - end;
     const marked = h("mark", null, text.slice(start, last));

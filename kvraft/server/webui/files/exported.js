@@ -1,7 +1,7 @@
 // The file of `kvraftctl export`: a header, one JSON line per key, and a trailer with count and digest.
 
 import { sha256 } from "./digest.js";
-import { isBelow } from "./tree.js";
+import { isBelow } from "./paths.js";
 
 const FORMAT = 1;
 const KEY = /^(\/(?!\.{1,2}(\/|$))[^/]+)+$/;
@@ -21,8 +21,8 @@ function lines(documents) {
 }
 
 /** Encode nodes, each directory before its contents, as an export file. */
-export function encode(key, { nodes, index, read }) {
-  const head = { kvraft_export: FORMAT, key, hidden: [], etcd_index: index, time: read / 1000, server: "", program: "web page" };
+export function encode(key, { nodes, index, readAt }) {
+  const head = { kvraft_export: FORMAT, key, hidden: [], etcd_index: index, time: readAt / 1000, server: "", program: "web page" };
   const text = lines([head, ...nodes.map(record)]);
   return text + lines([{ end: true, count: nodes.length, sha256: sha256(text) }]);
 }
@@ -46,7 +46,7 @@ export function decode(bytes) {
     const one = node(document, number);
     // Write nothing outside the key that the header names.
     if (one.key !== key && !isBelow(one.key, key)) throw new Error(`Line ${number} of the file is not in ${key}: ${one.key}`);
-    return { ...one, read: time * 1000 };
+    return { ...one, readAt: time * 1000 };
   });
   const asRead = [head, ...found].map(({ source }) => `${source}\n`).join("");
   const asWritten = lines([head, ...found].map(({ document }) => document));

@@ -4,29 +4,31 @@
 
 import { follow } from "./stream.js";
 
-const KEPT_EVENTS = 1000; // as many as the server keeps
+const MAX_EVENTS = 1000; // as many as the server keeps
 
-const feeds = new Map(); // Authorization header -> Feed
+const feeds = new Map(); // API and credentials -> Feed
 
 class Feed {
-  #user;
+  #id;
+  #api;
   #tabs = new Map(); // port -> {next: number of an event, isConnected: as last sent, isBusy}
   #events = [];
   #first = 0; // the number of the oldest event that is kept; one that was missed has a number, too
   #isConnected = null; // unknown so far
   #ended = new AbortController();
 
-  constructor(user) {
-    this.#user = user;
-    feeds.set(user, this);
-    follow(user, this, this.#ended.signal);
+  constructor(id, api, user) {
+    this.#id = id;
+    this.#api = api;
+    feeds.set(id, this);
+    follow(api, user, this, this.#ended.signal);
   }
 
   // --- calls from tabs -------------------------------------------------------------------
 
   add(port) {
     this.#tabs.set(port, { next: this.#first, isConnected: null, isBusy: false });
-    this.#tell(port);
+    this.#notify(port);
   }
 
   remove(port) {
@@ -34,69 +36,70 @@ class Feed {
   }
 
   /** The tab has acknowledged the last batch. */
-  goOn(port) {
+  acknowledge(port) {
     const tab = this.#tabs.get(port);
     if (!tab) return;
     tab.isBusy = false;
-    this.#tell(port);
+    this.#notify(port);
   }
 
   // --- calls from the stream -------------------------------------------------------------
 
   events(list) {
-    this.#events.push(...list);
-    const tooMany = Math.max(0, this.#events.length - KEPT_EVENTS);
-    this.#events.splice(0, tooMany);
-    this.#first += tooMany;
-    this.#tellAll();
+    this.#events = this.#events.concat(list); // one v3 deletion can have a million events
+    const excess = Math.max(0, this.#events.length - MAX_EVENTS);
+    this.#events.splice(0, excess);
+    this.#first += excess;
+    this.#notifyAll();
   }
 
   missed() {
     this.#first += this.#events.length + 1;
     this.#events = [];
-    this.#tellAll();
+    this.#notifyAll();
   }
 
   connected(yes) {
     this.#isConnected = yes;
-    this.#tellAll();
+    this.#notifyAll();
   }
 
   denied() {
-    for (const port of this.#tabs.keys()) port.postMessage({ isDenied: true });
+    for (const port of this.#tabs.keys()) port.postMessage({ api: this.#api, isDenied: true });
     this.#tabs.clear();
     this.#end();
   }
 
   #end() {
     this.#ended.abort();
-    feeds.delete(this.#user);
+    feeds.delete(this.#id);
   }
 
-  #tellAll() {
-    for (const port of this.#tabs.keys()) this.#tell(port);
+  #notifyAll() {
+    for (const port of this.#tabs.keys()) this.#notify(port);
   }
 
-  #tell(port) {
+  #notify(port) {
     const tab = this.#tabs.get(port);
     const end = this.#first + this.#events.length;
     if (tab.isBusy || (tab.next === end && tab.isConnected === this.#isConnected)) return;
     const hasMissed = tab.next < this.#first;
     const events = this.#events.slice(Math.max(0, tab.next - this.#first));
     this.#tabs.set(port, { next: end, isConnected: this.#isConnected, isBusy: true });
-    port.postMessage({ events, hasMissed, isConnected: this.#isConnected });
+    port.postMessage({ api: this.#api, events, hasMissed, isConnected: this.#isConnected });
   }
 }
 
 /** Handle a tab's messages: subscribe as a user, acknowledge a batch, or unsubscribe. */
 export function serve(port) {
   let feed = null;
-  port.onmessage = ({ data: { action, user } }) => {
-    if (action === "go on") {
-      feed?.goOn(port);
+  port.onmessage = ({ data: { action, api, user } }) => {
+    if (action === "acknowledge") {
+      feed?.acknowledge(port);
       return;
     }
-    const next = action === "follow" ? (feeds.get(user) ?? new Feed(user)) : null;
+    const id = JSON.stringify([api, user]);
+    const next = action === "subscribe" ? (feeds.get(id) ?? new Feed(id, api, user)) : null;
     if (next === feed) return;
     feed?.remove(port);
     feed = next;

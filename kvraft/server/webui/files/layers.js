@@ -1,39 +1,35 @@
-// Tables of observers, fleet's machines and units, and flannel's subnets. Most of these keys are
-// hidden from the watch, so a table is polled while it is shown.
+// Views that exist only while they have rows: fleet's machines and units, flannel's subnets, and the
+// observers that follow this member.
 
-import { flat, ifThere, json, names } from "./api.js";
-import { h } from "./dom.js";
-import { countObservers, listObservers } from "./observers.js";
+import { getJson } from "./api.js";
+import { lagState } from "./cluster.js";
+import { badge, count, emptyState, h, table } from "./dom.js";
+import { observerNodes } from "./overview.js";
+import { countKeys, readValues } from "./v2.js";
 
 const FLEET = "/_coreos.com/fleet";
 const SUBNETS = "/coreos.com/network/subnets";
-const LOOK_MS = 3000; // between reads of a table
-const SHOWN_ODD = 5; // keys that do not fit into a table
-const SEEK_MS = 15000; // between checks for which tables have rows
+const MAX_INVALID = 5; // listed of the keys that do not fit into a table
 
 /** Each value below a directory: `{key, names, value}` with the names that lead to it. */
-async function values(folder) {
-  const found = await ifThere(json(`/v2/keys${folder}/?recursive=true&sorted=true`));
-  const nodes = found === null ? [] : flat(found.node);
-  return nodes
-    .filter(({ dir }) => !dir)
-    .map(({ key, value }) => ({ key, value, names: key.slice(folder.length + 1).split("/") }));
+async function values(directory) {
+  return (await readValues(directory)).map(({ key, value }) => ({ key, value, names: key.slice(directory.length + 1).split("/") }));
 }
 
 /**
  * The rows that `row(names, fields)` builds from the JSON objects `depth` levels below a directory.
- * The keys of all other values are added to `odd`.
+ * The keys of all other values are added to `invalid`.
  */
-function rowsOf(found, depth, odd, row) {
+function rowsOf(found, depth, invalid, row) {
   return found.flatMap(({ key, names, value }) => {
-    const fields = names.length === depth ? objectIn(value) : null;
+    const fields = names.length === depth ? parseObject(value) : null;
     if (fields) return [row(names, fields)];
-    odd.push(key);
+    invalid.push(key);
     return [];
   });
 }
 
-function objectIn(text) {
+function parseObject(text) {
   try {
     const value = JSON.parse(text);
     return typeof value === "object" && !Array.isArray(value) ? value : null;
@@ -44,108 +40,69 @@ function objectIn(text) {
 
 const pairs = (metadata) => Object.entries(metadata ?? {}).map(([name, value]) => `${name}=${value}`).join(", ");
 
-async function machines(odd) {
+async function machines(invalid) {
   const found = (await values(`${FLEET}/machines`)).filter(({ names }) => names[1] !== "metadata");
-  return rowsOf(found, 2, odd, ([id], { PublicIP, Metadata }) => [id.slice(0, 8), PublicIP, pairs(Metadata)]);
+  return rowsOf(found, 2, invalid, ([id], { PublicIP, Metadata }) => [id.slice(0, 8), PublicIP, pairs(Metadata)]);
 }
 
-async function units(odd) {
+async function units(invalid) {
   const [jobs, states, hosts] = await Promise.all([values(`${FLEET}/job`), values(`${FLEET}/states`), machines([])]);
   const address = new Map(hosts.map(([id, ip]) => [id, ip]));
-  const wanted = new Map();
+  const desired = new Map();
   for (const { names, value } of jobs) {
-    if (names[1] === "target-state") wanted.set(names[0], value);
+    if (names[1] === "target-state") desired.set(names[0], value);
   }
-  const known = states.filter(({ names }) => wanted.has(names[0]) || names.length !== 2);
-  const running = rowsOf(known, 2, odd, ([unit, machine], { activeState, subState }) => {
+  const known = states.filter(({ names }) => desired.has(names[0]) || names.length !== 2);
+  const running = rowsOf(known, 2, invalid, ([unit, machine], { activeState, subState }) => {
     const host = machine.slice(0, 8);
-    return [unit, wanted.get(unit), `${activeState}, ${subState}`, `${host} ${address.get(host) ?? ""}`];
+    return [unit, desired.get(unit), badge(`${activeState}, ${subState}`, { active: "good", failed: "bad" }[activeState]), `${host} ${address.get(host) ?? ""}`];
   });
   const placed = new Set(states.map(({ names }) => names[0]));
-  const others = [...wanted].filter(([unit]) => !placed.has(unit)).map(([unit, state]) => [unit, state, "unscheduled", ""]);
+  const others = [...desired].filter(([unit]) => !placed.has(unit)).map(([unit, state]) => [unit, state, badge("unscheduled"), ""]);
   return [...running, ...others].sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
 }
 
-async function subnets(odd) {
+async function subnets(invalid) {
   const row = ([subnet], { PublicIP, BackendType }) => [subnet.replace("-", "/"), PublicIP, BackendType];
-  return rowsOf(await values(SUBNETS), 1, odd, row);
+  return rowsOf(await values(SUBNETS), 1, invalid, row);
 }
 
-function leftOut(odd) {
-  if (!odd.length) return "";
-  const more = odd.length > SHOWN_ODD ? ` and ${odd.length - SHOWN_ODD} more` : "";
-  return h("p", { class: "bad" }, `Skipped keys with unexpected values: ${odd.slice(0, SHOWN_ODD).join(", ")}${more}`);
+function invalidKeys(keys) {
+  const more = keys.length > MAX_INVALID ? ` and ${keys.length - MAX_INVALID} more` : "";
+  return h("p", { class: "bad" }, `Skipped keys with unexpected values: ${keys.slice(0, MAX_INVALID).join(", ")}${more}`);
 }
 
-/** A table that shows and counts the rows that `read` builds from a directory. */
-function table(title, folder, head, read) {
-  const cells = (kind, row) => h("tr", null, row.map((text) => h(kind, null, String(text ?? ""))));
-  return {
-    title,
-    count: async () => (await names(folder, { count: true })).count,
-    content: async () => {
-      const odd = [];
-      const rows = await read(odd);
-      const body = rows.map((row) => cells("td", row));
-      return [leftOut(odd), h("table", null, h("thead", null, cells("th", head)), h("tbody", null, body))];
-    },
+/** A view that shows and counts the rows that `read` builds from a directory. */
+function tableView(title, subtitle, symbol, directory, columns, read) {
+  const content = async () => {
+    const invalid = [];
+    const rows = await read(invalid);
+    return [h("div", { class: "card" }, rows.length ? table(columns, rows) : emptyState(symbol, `No ${title.toLowerCase()}`)), invalid.length > 0 && invalidKeys(invalid)];
   };
+  return { title, subtitle, symbol, count: () => countKeys(`${directory}/`), content };
 }
 
-const LAYERS = [
-  table("Machines", `${FLEET}/machines`, ["Machine", "Address", "Metadata"], machines),
-  table("Units", `${FLEET}/job`, ["Unit", "Desired state", "State", "Machine"], units),
-  table("Subnets", SUBNETS, ["Subnet", "Host", "Backend"], subnets),
-  { title: "Observers", count: countObservers, content: async () => [await listObservers()] },
-];
+const readObservers = () => getJson("/v2/stats/observers");
 
-export class Layers {
-  #shown = null;
-
-  /** `nav` gets a button for each table that has rows, and `box` shows the selected table. */
-  constructor(nav, box, failed) {
-    this.nav = nav;
-    this.box = box;
-    this.failed = failed;
-    this.#seek();
-    setInterval(() => this.#seek(), SEEK_MS);
-    setInterval(() => this.#draw(), LOOK_MS);
-  }
-
-  /** Hide the table. */
-  close() {
-    this.#shown = null;
-    this.box.hidden = true;
-  }
-
-  async #seek() {
-    if (document.hidden) return;
-    const buttons = await Promise.all(
-      LAYERS.map(async (layer) => {
-        const count = await layer.count().catch(() => 0);
-        return count ? h("button", { onclick: () => this.#show(layer) }, `${layer.title} ${count}`) : null;
-      }),
-    );
-    this.nav.replaceChildren(...buttons.filter(Boolean));
-  }
-
-  async #show(layer) {
-    this.#shown = layer;
-    await this.#draw();
-    this.box.scrollIntoView({ block: "nearest" }); // on a phone it appears below the keys
-  }
-
-  async #draw() {
-    const layer = this.#shown;
-    if (layer === null || document.hidden) return;
-    try {
-      const content = await layer.content();
-      if (layer !== this.#shown) return;
-      this.box.replaceChildren(h("h1", null, layer.title), ...content);
-      this.box.setAttribute("aria-label", layer.title);
-      this.box.hidden = false;
-    } catch (error) {
-      this.failed(error);
-    }
-  }
+function observerItem({ name, behind, watchers, clients, clientURLs }, children) {
+  const [tone, state] = lagState(behind);
+  const details = [count(watchers, "watcher"), count(clients, "client"), ...clientURLs].join(", ");
+  return h("li", null, h("strong", null, name), " ", badge(state, tone), " ", h("span", { class: "hint" }, details), children.length > 0 && h("ul", null, children));
 }
+
+export const LAYER_VIEWS = {
+  machines: tableView("Machines", "The machines of the fleet cluster.", "server", `${FLEET}/machines`, ["Machine", "Address", "Metadata"], machines),
+  units: tableView("Units", "The units that fleet schedules.", "box", `${FLEET}/job`, ["Unit", "Desired state", "State", "Machine"], units),
+  subnets: tableView("Subnets", "The subnets that flannel has leased to hosts.", "network", SUBNETS, ["Subnet", "Host", "Backend"], subnets),
+  observers: {
+    title: "Observers",
+    subtitle: "The read replicas that follow this member. The overview has those of all members.",
+    symbol: "eye",
+    count: () => readObservers().then(({ observers, more }) => observers.length + more),
+    async content() {
+      const { observers, more } = await readObservers();
+      if (!observers.length && !more) return h("div", { class: "card" }, emptyState("eye", "No observers"));
+      return h("ul", { class: "card outline" }, observerNodes(observers, 1, observerItem), more > 0 && h("li", { class: "hint" }, `and ${more} more`));
+    },
+  },
+};

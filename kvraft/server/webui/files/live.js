@@ -1,11 +1,12 @@
-// The changes of all keys, as they happen.
+// A tab's subscription to the changes of all keys of one API.
 
-import { authorization } from "./api.js";
+import { credentials } from "./api.js";
 import { serve } from "./feed.js";
 
 export class Live {
   #listener;
   #port;
+  #api = "v2";
   #seen = 0; // the index of the last event
 
   /**
@@ -16,49 +17,51 @@ export class Live {
   constructor(listener) {
     this.#listener = listener;
     try {
-      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes" });
-      worker.addEventListener("error", () => this.#goAlone(), { once: true });
+      const worker = new SharedWorker("/ui/worker.js", { type: "module", name: "changes-2" });
+      worker.addEventListener("error", () => this.#useOwnStream(), { once: true });
       this.#listen(worker.port);
     } catch {
-      this.#goAlone(); // shared workers are not available everywhere
+      this.#useOwnStream(); // shared workers are not available everywhere
     }
-    addEventListener("pagehide", () => this.#leave());
-    addEventListener("pageshow", (event) => event.persisted && this.#comeBack());
+    addEventListener("pagehide", () => this.#unsubscribe());
+    addEventListener("pageshow", (event) => event.persisted && this.#resume());
   }
 
   /** Subscribe as the current user. Call it again after a login. */
-  begin() {
-    this.#port.postMessage({ action: "follow", user: authorization });
+  subscribe(api = this.#api) {
+    if (api !== this.#api) this.#seen = 0;
+    this.#api = api;
+    this.#port.postMessage({ action: "subscribe", api, user: credentials[api] });
   }
 
   #listen(port) {
     this.#port = port;
-    port.onmessage = ({ data }) => this.#take(data);
-    this.begin();
+    port.onmessage = ({ data }) => data.api === this.#api && this.#receive(data);
+    this.subscribe();
   }
 
   /** Open a stream for this tab alone, only while it is visible: all tabs share six connections. */
-  #goAlone() {
+  #useOwnStream() {
     const { port1, port2 } = new MessageChannel();
     serve(port1);
     this.#listen(port2);
-    document.addEventListener("visibilitychange", () => (document.hidden ? this.#leave() : this.#comeBack()));
-    if (document.hidden) this.#leave();
+    document.addEventListener("visibilitychange", () => (document.hidden ? this.#unsubscribe() : this.#resume()));
+    if (document.hidden) this.#unsubscribe();
   }
 
-  #leave() {
-    this.#port.postMessage({ action: "leave" });
+  #unsubscribe() {
+    this.#port.postMessage({ action: "unsubscribe" });
   }
 
-  #comeBack() {
-    this.begin();
+  #resume() {
+    this.subscribe();
     this.#listener.missed();
   }
 
-  async #take({ events, hasMissed, isConnected, isDenied }) {
+  async #receive({ api, events, hasMissed, isConnected, isDenied }) {
     if (isDenied) {
       await this.#listener.denied();
-      this.begin();
+      this.subscribe();
       return;
     }
     try {
@@ -67,12 +70,12 @@ export class Live {
         this.#seen = 0;
         await this.#listener.missed();
       }
-      const news = events.filter(({ node }) => node.modifiedIndex > this.#seen);
-      if (!news.length) return;
-      this.#seen = news.at(-1).node.modifiedIndex;
-      this.#listener.events(news);
+      const unseen = events.filter(({ node }) => node.modifiedIndex > this.#seen);
+      if (!unseen.length || api !== this.#api) return;
+      this.#seen = unseen.at(-1).node.modifiedIndex;
+      this.#listener.events(unseen);
     } finally {
-      this.#port.postMessage({ action: "go on" });
+      this.#port.postMessage({ action: "acknowledge" });
     }
   }
 }

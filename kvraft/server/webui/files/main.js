@@ -1,197 +1,218 @@
-// Wires the web UI together: the selection, live changes and the connection state.
+// Wires the web UI together: URLs, the selection, live changes and the connection state.
+//
+// The URL's fragment is empty for the overview, `!NAME` for a view, `!v3:PATH` for a v3 key or
+// directory, and otherwise the path of a v2 key or directory.
 
-import { Refused, Unreachable, decoded, names } from "./api.js";
+import { createKey, displayName } from "./actions.js";
+import { ConnectionError, credentials, sleep } from "./api.js";
 import { Changes } from "./changes.js";
-import { Chosen } from "./chosen.js";
-import { watchCluster } from "./cluster.js";
-import { login, user } from "./dialog.js";
-import { h } from "./dom.js";
-import { Layers } from "./layers.js";
+import { pollCluster } from "./cluster.js";
+import { login, wasPrompted } from "./dialog.js";
+import { Directories } from "./directories.js";
+import { byId, canEdit, h, icon, loadingState, render, throttle } from "./dom.js";
 import { Live } from "./live.js";
-import { Tree, clean } from "./tree.js";
+import { overview, recordSample } from "./overview.js";
+import { cleanKey, decodePath, isDirectory, parentOf, pathOf } from "./paths.js";
+import { setUpSearch } from "./search.js";
+import { Selection } from "./selection.js";
+import { Tree } from "./tree.js";
+import * as v2 from "./v2.js";
+import * as v3 from "./v3.js";
+import { Views } from "./views.js";
 
-const SEARCH_MS = 250; // after the last keystroke
-const MAX_HITS = 200;
+const DRAW_MS = 200; // between redraws for incoming changes
 const DENIED_MS = 5000; // polling interval for a user who may not watch all keys
 
-const byId = (id) => document.getElementById(id);
-const lost = { changes: false, member: false, since: 0 };
-let shown = null; // the URL fragment of the selected key
+const lost = { changes: false, member: false };
+let directories = new Directories(v2);
+let status = null; // of the cluster
+let shownHash = null;
 
-document.body.dataset.begun = "yes"; // all files are there: see again.js
+document.body.dataset.begun = "yes"; // all files have loaded: see retry.js
 
 // The server recognizes the web UI's requests by this URL, even if it was opened at `/`.
 history.replaceState(null, "", `/ui/${location.hash}`);
 
 // --- notices -------------------------------------------------------------------------------
 
-function say(text, kind = "problem", ...more) {
+function notify(text, tone = "info", ...more) {
   byId("notice").replaceChildren(text, ...more);
-  byId("notice").className = kind;
+  byId("notice").className = `banner ${tone}`;
   byId("notice").hidden = !text;
 }
 
-async function failed(error) {
+async function fail(error) {
   if (error.isOutdated) return; // after a login everything is read again
-  if (error instanceof Refused && error.needsLogin) await denied();
-  else if (error instanceof Unreachable) connected("member", false);
-  else say(typeof error === "string" ? error : error.message);
-}
-
-async function denied() {
-  if (user === null) {
-    await login();
-    return;
+  if (error instanceof ConnectionError) setConnected("member", false);
+  else if (!error.needsLogin) notify(error.message, "bad");
+  else if (!wasPrompted[error.api]) await login(error.api);
+  else {
+    const user = credentials[error.api]?.name;
+    const cause = user ? `Permission denied for ${user}` : "Reading this requires a login";
+    const advice = `To open a directory that you may read, use its URL, such as /ui/${directories.space.link("/directory/")}.`;
+    notify(`${cause}. ${advice} `, "warn", h("button", { onclick: () => login(error.api) }, "Log in"));
   }
-  const who = user ? `Permission denied for ${user}` : "Reading this requires a login";
-  const what = "To open a directory that you may read, use its URL, such as /ui/#/directory/.";
-  say(`${who}. ${what} `, "problem", h("button", { onclick: login }, "Log in"));
 }
 
 const isLost = () => lost.changes || lost.member;
 
 /** Mark the display as stale while the connection is lost. */
-function connected(what, yes) {
-  const before = isLost();
-  lost[what] = !yes;
-  const now = isLost();
-  if (now && !before) lost.since = Date.now();
-  document.body.classList.toggle("old", now);
-  if (now) {
-    const since = new Date(lost.since).toLocaleTimeString();
-    say(`Connection lost. Showing data as of ${since}. Reconnecting …`, "alarm");
-  } else if (before) {
-    say("");
+function setConnected(connection, isConnected) {
+  const wasLost = isLost();
+  lost[connection] = !isConnected;
+  document.body.classList.toggle("stale", isLost());
+  if (isLost() && !wasLost) {
+    notify(`Connection lost. Showing data as of ${new Date().toLocaleTimeString()}. Reconnecting …`, "warn");
+  } else if (wasLost && !isLost()) {
+    notify("");
     reload(); // requests may have failed in the meantime
   }
 }
 
 // --- the parts -----------------------------------------------------------------------------
 
-const tree = new Tree(byId("tree"), choose, failed);
-const changes = new Changes(byId("changes"), goTo);
-const layers = new Layers(byId("layers"), byId("table"), failed);
-const chosen = new Chosen(byId("chosen"), {
-  choose: goTo,
-  failed,
-  say,
-  history: (key) => changes.history(key),
+const tree = new Tree(byId("tree"), { open, fail });
+const changes = new Changes(byId("changes"), open);
+const selection = new Selection({ open, fail, notify, history: (path) => changes.history(path) });
+const views = new Views();
+const revealSelection = () => (selection.path === null ? tree.load() : tree.reveal(selection.path));
+const repeatSearch = setUpSearch(tree, { space: () => directories.space, onClear: revealSelection, fail });
+const drawKeysSoon = throttle(DRAW_MS, () => {
+  if (directories.takeReshaped()) tree.update();
+  else tree.list.draw();
+  selection.draw();
 });
-
-async function choose(key, isFolder) {
-  if (!(await chosen.mayLeave())) return;
-  layers.close();
-  if (!isLost()) say("");
-  const address = `#${encodeURI(key).replaceAll("#", "%23")}${isFolder && key !== "/" ? "/" : ""}`;
-  if (keyInAddress() === key) history.replaceState(null, "", address); // add no history entry
-  else location.hash = address;
-  shown = location.hash;
-  await chosen.show(key, isFolder);
-  changes.of(chosen.folder);
-}
-
-async function goTo(key, isFolder) {
-  await tree.reveal(key, isFolder);
-  await choose(key, isFolder);
-}
-
-const keyInAddress = () => clean(decoded(location.hash.slice(1)));
-
-/** Follow the URL: a link to a key, or the back button. */
-async function goToAddress() {
-  const address = location.hash;
-  if (address === shown) return;
-  const key = keyInAddress();
-  const isFolder = /^#?$|\/$/.test(address);
-  await tree.reveal(key, isFolder);
-  if (location.hash === address) await choose(key, isFolder); // else the next call follows the newer one
-}
-
-async function reload() {
-  await Promise.all([tree.reload(), chosen.reload()]);
-}
-
-// --- search --------------------------------------------------------------------------------
-
-const search = byId("search");
-let searching = new AbortController();
-
-async function find() {
-  const { text, values, hidden } = search.elements;
-  if (tree.hidden !== hidden.checked) {
-    tree.hidden = hidden.checked;
-    await tree.reload();
-  }
-  searching.abort(); // a search through all values is work for the member
-  const { signal } = (searching = new AbortController());
-  if (!text.value) {
-    byId("found").hidden = true;
-    tree.show(null);
-    await tree.reveal(chosen.key);
-    return;
-  }
-  const wanted = { text: text.value, values: values.checked, hidden: hidden.checked };
-  try {
-    const answer = await names("/", { ...wanted, recursive: true, limit: MAX_HITS }, { signal });
-    tree.show(answer.names);
-    byId("found").textContent = answer.complete ? `${answer.count} found` : `first ${answer.count} matches`;
-    byId("found").hidden = false;
-  } catch (error) {
-    if (!signal.aborted) await failed(error);
-  }
-}
-
-let typing = 0;
-search.addEventListener("input", () => {
-  clearTimeout(typing);
-  typing = setTimeout(find, SEARCH_MS);
-});
-
-/** Move the focus to the list, where keystrokes wait for the search results. */
-function leaveSearch(event) {
-  event.preventDefault();
-  clearTimeout(typing);
-  tree.found = find();
-  byId("tree").focus();
-}
-
-search.addEventListener("submit", leaveSearch);
-search.elements.text.addEventListener("keydown", (event) => {
-  if (event.key !== "ArrowDown") return;
-  leaveSearch(event);
-  tree.press(event.key);
-});
-document.addEventListener("keydown", (event) => {
-  if (event.key === "/" && !event.target.closest("input, textarea")) {
-    event.preventDefault();
-    search.elements.text.focus();
-  }
-});
-
-// --- begin ---------------------------------------------------------------------------------
-
-watchCluster(byId("cluster"), (yes) => connected("member", yes));
-addEventListener("hashchange", goToAddress);
 const live = new Live({
   events(list) {
-    changes.apply(list);
-    tree.apply(list);
-    chosen.apply(list);
+    for (const part of [changes, directories, selection]) part.apply(list);
+    drawKeysSoon();
   },
-  connected: (yes) => connected("changes", yes),
+  connected: (isConnected) => setConnected("changes", isConnected),
   async denied() {
-    if (user === null) {
-      await login();
-      return;
-    }
-    await reload();
-    await new Promise((resolve) => setTimeout(resolve, DENIED_MS));
+    const { api } = directories.space;
+    await (wasPrompted[api] ? reload().then(() => sleep(DENIED_MS)) : login(api));
   },
   missed: reload,
 });
+
+/** Read the keys again. The old ones stay on the screen until then. */
+async function reload() {
+  await Promise.allSettled(directories.paths.map((path) => directories.reload(path)));
+  await Promise.all([tree.load(), selection.reload()]);
+}
+
+function useSpace(space) {
+  if (space !== directories.space) {
+    directories = new Directories(space);
+    directories.showHidden = byId("search").elements.hidden.checked;
+    changes.clear();
+    tree.use(directories);
+    live.subscribe(space.api);
+    repeatSearch();
+  }
+  document.body.dataset.api = space.api;
+  document.querySelector("nav [data-view=keys]").href = space.link(space.root);
+  for (const link of byId("apis").children) link.ariaCurrent = link.textContent === space.api ? "true" : null;
+  render(byId("user"), credentials[space.api] && [icon("users"), credentials[space.api].name]);
+}
+
+function drawOverview() {
+  if (document.body.dataset.view !== "overview") return;
+  const create = () => selection.run(() => createKey(directories.space, directories.space.root));
+  render(byId("overview"), status ? overview(status, canEdit && h("button", { onclick: create }, "New key")) : loadingState());
+}
+
+// --- URLs ----------------------------------------------------------------------------------
+
+function parseHash(hash) {
+  const text = decodePath(hash.slice(1));
+  if (!text) return { view: "overview" };
+  if (text.startsWith("!v3:")) return { view: "keys", space: v3, path: text.slice(4) };
+  if (text[0] === "!" && views.titleOf(text.slice(1))) return { view: text.slice(1) };
+  return { view: "keys", space: v2, path: pathOf(cleanKey(text), isDirectory(text)) };
+}
+
+/** Go to a key or directory of the current key space. */
+async function open(path, { replace = false } = {}) {
+  const hash = directories.space.link(path);
+  history[replace || hash === location.hash ? "replaceState" : "pushState"](null, "", hash);
+  await route();
+}
+
+async function route() {
+  if (selection.isUnsaved && !(await selection.confirmLeaving())) {
+    history.replaceState(null, "", shownHash);
+    tree.list.moveTo(selection.path);
+    return;
+  }
+  shownHash = location.hash;
+  const { view, space = directories.space, path = null } = parseHash(location.hash);
+  if (!isLost()) notify("");
+  useSpace(space);
+  document.body.dataset.view = view;
+  document.title = `${view === "keys" ? displayName(space, path) : (views.titleOf(view) ?? "Overview")} · kvraft`;
+  for (const [id, isShown] of Object.entries({ overview: view === "overview", browser: view === "keys", table: views.titleOf(view) })) byId(id).hidden = !isShown;
+  views.show(view);
+  drawOverview();
+  const directory = path === null || isDirectory(path) ? path : parentOf(path);
+  changes.show(directory, directory !== null && displayName(space, directory));
+  directories.retain((each) => each === path || tree.isExpanded(each));
+  if (path === null) tree.list.moveTo(null);
+  await Promise.all([selection.show(directories, path), revealSelection()]);
+}
+
+// --- start ---------------------------------------------------------------------------------
+
+/** Offer v3 once it is enabled, and prefer it if only v3 has keys. */
+async function offerV3({ v3Keys }) {
+  byId("apis").hidden = v3Keys === null && directories.space === v2;
+  if (v3Keys === null || views.spaces.includes(v3)) return;
+  views.spaces = [v2, v3];
+  views.refresh();
+  const root = directories.space === v2 && (await directories.load(v2.root).catch(() => null));
+  if (v3Keys && root?.entries?.length === 0 && selection.path === null) {
+    useSpace(v3);
+    await tree.load();
+  }
+}
+
+/** Apply and store a theme; by default the stored one. */
+function setTheme(theme) {
+  try {
+    theme = localStorage.theme = theme ?? localStorage.theme ?? "";
+  } catch {
+    // The browser denies storage, so the choice lasts until the page closes.
+  }
+  document.documentElement.style.colorScheme = theme ?? "";
+}
+
+byId("theme").onclick = () => {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  const next = (document.documentElement.style.colorScheme || system) === "dark" ? "light" : "dark";
+  setTheme(next === system ? "" : next);
+};
+byId("search").elements.hidden.onchange = ({ target }) => {
+  directories.showHidden = target.checked;
+  reload();
+};
+addEventListener("hashchange", () => location.hash !== shownHash && route());
 addEventListener("login", () => {
-  say("");
-  live.begin();
+  notify("");
+  useSpace(directories.space);
+  live.subscribe();
+  views.refresh();
+  views.countLayers();
   reload();
 });
-await goToAddress();
+setTheme();
+setInterval(() => tree.list.draw(), 1000); // ends the highlight of changed keys
+tree.use(directories);
+pollCluster((latest, isConnected) => {
+  status = latest;
+  setConnected("member", isConnected);
+  if (!status) return;
+  recordSample(status);
+  offerV3(status);
+  drawOverview();
+});
+await route();

@@ -1,89 +1,115 @@
 // All changes of all keys, as one user may see them.
+//
+// An event is `{action, path, node, prevNode, isDeletion, isTruncated, time}`; `time` is null if it
+// happened before the stream was opened.
 
-import { HISTORY_CLEARED, Refused, arrived, request } from "./api.js";
+import { ApiError, jsonLines, request, sleep } from "./api.js";
+import { pathOf } from "./paths.js";
+import * as v3 from "./v3.js";
 
-const KEPT_CHARACTERS = 16384; // of a value: a thousand changes take 64 MB at most
+const MAX_CHARACTERS = 16384; // kept of a value: a thousand changes take 128 MB at most
 const PAUSE_MS = 100; // after a stream ends cleanly, as it does for a slow reader
 const RETRY_MS = 1000; // when the member is unreachable
-const MAX_REST_MS = 16000; // when more happens than a browser can follow
-const CALM_MS = 10000; // a stream that lasts this long resets the backoff
-
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const MAX_BACKOFF_MS = 16000; // when more happens than a browser can follow
+const STABLE_MS = 10000; // a stream that lasts this long resets the backoff
+const RECENT_REVISIONS = 100n; // that a v3 stream starts with
+const HISTORY_CLEARED = 401;
+const DELETIONS = new Set(["delete", "expire", "compareAndDelete"]);
 
 /**
- * Calls `events(list)` with the events in order, starting at the oldest that the server keeps;
- * `connected(yes)` with the state of the stream; and `missed()` when events were lost, so that
- * everything must be read again. Ends with `denied()` if the user may not watch.
+ * Calls `events(list)` with the events in order, starting with recent ones; `connected(yes)` with
+ * the state of the stream; and `missed()` when events were lost, so that everything must be read
+ * again. Ends with `denied()` if the user may not watch.
  */
-export async function follow(user, listener, signal) {
-  let next = 1;
-  let began = null; // the index of the store when the first stream was opened
-  let restMs = RETRY_MS;
+export async function follow(api, user, listener, signal) {
+  const cursor = { next: null, firstIndex: null }; // the next event; the store when it began
+  let backoffMs = RETRY_MS;
   while (!signal.aborted) {
-    const opened = Date.now();
+    const openedAt = Date.now();
     let waitMs = PAUSE_MS;
     try {
-      const query = `wait=true&recursive=true&stream=true&waitIndex=${next}`;
-      const answer = await request("GET", `/v2/keys/?${query}`, { user, signal });
-      const index = Number(answer.headers.get("X-Etcd-Index"));
-      began ??= index;
-      listener.connected(true);
-      if (next > index + 1) {
-        // The member has restarted with an empty store.
-        answer.body.cancel();
-        next = index + 1;
+      if (await (api === "v3" ? watchV3 : watchV2)(cursor, listener, { user, signal })) {
         listener.missed();
-      }
-      for await (const events of eventsOf(answer)) {
-        next = events.at(-1).node.modifiedIndex + 1;
-        listener.events(events.map((event) => kept(event, began)));
+        waitMs = backoffMs;
+        backoffMs = Math.min(2 * backoffMs, MAX_BACKOFF_MS);
       }
     } catch (error) {
       if (signal.aborted) return;
-      if (error instanceof Refused && error.needsLogin) {
+      if (error.needsLogin) {
         listener.denied();
         return;
       }
-      if (!(error instanceof Refused && error.code === HISTORY_CLEARED)) {
-        listener.connected(false);
-        waitMs = RETRY_MS;
-      } else if (next === 1) {
-        next = Number(/\[(\d+)\//.exec(error.reason)?.[1] ?? error.index + 1); // [oldest/asked]
-        waitMs = 0;
-      } else {
-        next = error.index + 1;
-        listener.missed();
-        waitMs = restMs;
-        restMs = Math.min(2 * restMs, MAX_REST_MS);
-      }
+      listener.connected(error.isV3Off === true);
+      waitMs = RETRY_MS;
     }
-    if (Date.now() - opened > CALM_MS) restMs = RETRY_MS;
+    if (Date.now() - openedAt > STABLE_MS) backoffMs = RETRY_MS;
     await sleep(waitMs);
   }
 }
 
-/** The events of one response, in batches as they arrive. */
-async function* eventsOf(answer) {
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (;;) {
-    const { value, done } = await arrived(reader.read());
-    if (done) return;
-    const lines = (rest + value).split("\n");
-    rest = lines.pop();
-    const events = lines.filter(Boolean).map((line) => JSON.parse(line));
-    if (events.length) yield events;
+/** Follow one response. Returns true if events were lost. */
+async function watchV2(cursor, listener, options) {
+  let response;
+  try {
+    response = await request("GET", `/v2/keys/?wait=true&recursive=true&stream=true&waitIndex=${cursor.next ?? 1}`, options);
+  } catch (error) {
+    if (error.code !== HISTORY_CLEARED) throw error;
+    const isFirst = cursor.next === null;
+    cursor.next = Number((isFirst && /\[(\d+)\//.exec(error.reason)?.[1]) || error.index + 1); // [oldest/requested]
+    return !isFirst;
   }
+  const index = Number(response.headers.get("X-Etcd-Index"));
+  cursor.firstIndex ??= index;
+  listener.connected(true);
+  if (cursor.next > index + 1) {
+    response.body.cancel(); // the member has restarted with an empty store
+    cursor.next = index + 1;
+    return true;
+  }
+  for await (const events of jsonLines(response)) {
+    cursor.next = events.at(-1).node.modifiedIndex + 1;
+    listener.events(events.map(({ action, node, prevNode }) => {
+      const path = pathOf(node.key, DELETIONS.has(action) ? prevNode?.dir : node.dir);
+      return makeEvent(action, path, node, prevNode, cursor);
+    }));
+  }
+  return false;
 }
 
-/** What the page keeps of an event; `time` is null if it happened before the stream opened. */
-function kept({ action, node, prevNode }, began) {
-  const time = node.modifiedIndex > began ? Date.now() : null;
-  const isCut = node.value?.length > KEPT_CHARACTERS;
-  return { action, node: cut(node), prevNode: cut(prevNode), isCut, time };
+async function watchV3(cursor, listener, options) {
+  const index = BigInt((await v3.call("kv/range", { key: btoa("\0"), serializable: true }, options)).header.revision);
+  cursor.firstIndex ??= index;
+  cursor.next ??= index > RECENT_REVISIONS ? index - RECENT_REVISIONS : 1n;
+  if (cursor.next > index + 1n) {
+    cursor.next = index + 1n; // the member has restarted with an empty store
+    return true;
+  }
+  const create_request = { key: btoa("\0"), range_end: btoa("\0"), start_revision: cursor.next, prev_kv: true };
+  for await (const lines of jsonLines(await v3.send("watch", { create_request }, options))) {
+    for (const { result } of lines) {
+      if (!result) return false; // an error; the next request reports it if it lasts
+      if (result.compact_revision) {
+        cursor.next = BigInt(result.compact_revision);
+        return cursor.next > cursor.firstIndex + 1n;
+      }
+      if (result.canceled) throw new ApiError(400, { message: result.cancel_reason?.replace(/.*desc = /, "") }, "v3", options.user);
+      if (result.created) listener.connected(true);
+      if (!result.events) continue;
+      cursor.next = BigInt(result.events.at(-1).kv.mod_revision) + 1n;
+      listener.events(result.events.map(({ type, kv, prev_kv }) => {
+        const action = type === "DELETE" ? "delete" : kv.version === "1" ? "create" : "update";
+        return makeEvent(action, v3.pathOfKey(atob(kv.key)), v3.nodeOf(kv), prev_kv && v3.nodeOf(prev_kv), cursor);
+      }));
+    }
+  }
+  return false;
 }
 
-function cut(node) {
-  if (!(node?.value?.length > KEPT_CHARACTERS)) return node;
-  return { ...node, value: node.value.slice(0, KEPT_CHARACTERS) };
+function makeEvent(action, path, node, prevNode, { firstIndex }) {
+  const time = node.modifiedIndex > firstIndex ? Date.now() : null;
+  const flags = { isDeletion: DELETIONS.has(action), isTruncated: isLong(node) };
+  return { action, path, node: { ...truncate(node), readAt: Date.now() }, prevNode: truncate(prevNode), time, ...flags };
 }
+
+const isLong = (node) => (node?.bytes ?? node?.value)?.length > MAX_CHARACTERS;
+const truncate = (node) => (isLong(node) ? { ...node, value: node.value.slice(0, MAX_CHARACTERS), bytes: undefined } : node);

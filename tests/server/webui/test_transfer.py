@@ -1,4 +1,4 @@
-"""Keys that the web page takes along: into a file, from one, under another name."""
+"""Export, import, rename and copy in the web UI."""
 
 from __future__ import annotations
 
@@ -12,15 +12,16 @@ import pytest
 from kvraft.client.errors import KeyNotFound
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode
 from tests.cli.conftest import Ran, kvraftctl
-from tests.server.webui.conftest import click, open_key, row
+from tests.server.webui.conftest import choose_action, click, open_key, row
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
 
 
 def choose_file(page, path):
+    page.get_by_role("link", name="Keys").click()
     with page.expect_file_chooser() as chooser:
-        click(page, "Import")
+        choose_action(page, "Import")
     chooser.value.set_files(path)
 
 
@@ -38,7 +39,7 @@ def ctl(cluster, *words) -> Ran:
 
 def rename(page, to, expected):
     """Say where the chosen key is to go, and agree to what that changes."""
-    click(page, "Rename or copy")
+    choose_action(page, "Rename or copy")
     look(page, to)
     expect(page.get_by_role("dialog")).to_contain_text(expected)
     click(page, "Write")
@@ -81,7 +82,7 @@ def test_an_exported_directory_is_read_by_the_command_line(page, cluster, tmp_pa
     fill(client)
     open_key(page, "app/")
     with page.expect_download() as download:
-        click(page, "Export")
+        choose_action(page, "Export")
     assert download.value.suggested_filename == "app.json"
     path = tmp_path / "app.json"
     download.value.save_as(path)
@@ -215,7 +216,7 @@ def test_a_value_is_copied(page, cluster):
     client = cluster.client()
     client.set("/a", "1")
     open_key(page, "a")
-    click(page, "Rename or copy")
+    choose_action(page, "Rename or copy")
     page.get_by_label("Keep the original").check()
     look(page, "/folder/b")
     click(page, "Write")

@@ -1,0 +1,114 @@
+"""The status of all members, for the overview: a browser can usually reach only one member.
+
+Each member serves a report on its peer port. The member that serves the UI fetches the others'
+reports only while a tab polls, and at most once a second however many do. A response never waits
+for them, and the state of the peer connections is always current, so a crash shows at once.
+
+The document needs no credentials: it has the data of `/metrics`, `/v2/members` and `/v2/stats`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from kvraft import __version__
+from kvraft.core.ids import format_id
+from kvraft.core.replica.quota import keys_limit_bytes
+from kvraft.server.api.request_metrics import OTHER
+from kvraft.server.bootstrap.peer_documents import REPORT_PATH, NotServed
+from kvraft.server.transport.handshake import HandshakeError
+
+if TYPE_CHECKING:
+    from kvraft.server.running_member import RunningMember
+
+REFRESH_S: Final = 0.9  # between two fetches of a report; each opens a connection
+FETCH_TIMEOUT_S: Final = 1.5  # a slower member is shown as unresponsive
+MAX_AGE_S: Final = 5.0  # of a report that is shown; older ones date from an earlier visit
+MAX_REPORT_BYTES: Final = 256 << 10  # parsed within 3 ms; a report has about 1 KB
+MAX_OBSERVERS: Final = 32  # listed per member: more do not fit into a diagram
+
+
+def report(running: RunningMember) -> dict[str, Any]:
+    """Return a member's report on itself."""
+    member, store = running.member, running.replica.store
+    tree: dict[str, Any] = member.observer_stats(versions=True)
+    http = running.client_port.metrics
+    durations = http.durations[:OTHER]
+    quota_bytes = keys_limit_bytes(running.replica.settings.quota_bytes)
+    memory = {"v2": {"bytes": store.keys_bytes, "quota": quota_bytes}}
+    if http.v3 is not None and store.v3 is not None:
+        durations += [each.durations for name, each in http.v3.methods.items() if ".KV/" in name]
+        memory["v3"] = {"bytes": store.v3.size_bytes, "quota": http.v3.quota_bytes}
+    return {
+        "version": __version__,
+        "raft": member.diagnostics.raft_status(),
+        "alarm": member.write_rejection_reason,
+        "elections": member.elections(),
+        "memory": memory,
+        "clock": monotonic(),
+        "requests": sum(each.count for each in durations),
+        "requestSeconds": sum(each.total for each in durations),
+        "observers": tree["observers"][:MAX_OBSERVERS],
+        "moreObservers": tree["more"] + len(tree["observers"][MAX_OBSERVERS:]),
+    }
+
+
+class ClusterStatus:
+    """Combines the reports of all members."""
+
+    def __init__(self, running: RunningMember) -> None:
+        self._running = running
+        self._fetches: dict[int, asyncio.Task[None]] = {}  # in progress
+        self._outcomes: dict[int, tuple[float, dict[str, Any]]] = {}  # with their times
+
+    def document(self) -> dict[str, object]:
+        """Return the body of `/ui/cluster`, and start fetching the reports that are due."""
+        member, v3 = self._running.member, self._running.replica.store.v3
+        connected, learners = member.diagnostics.connected(), self._running.status().learners
+        self._outcomes = {id_: self._outcomes[id_] for id_ in connected & self._outcomes.keys()}
+        members = []
+        for info in member.members():
+            state: dict[str, Any]
+            if info.id == member.member_id:
+                state = {"report": report(self._running)}
+            else:
+                state = self._state(info.id) if info.id in connected else {"fault": "unreachable"}
+            names = {"id": format_id(info.id), "name": info.name or format_id(info.id)}
+            members.append(
+                {**names, "clientURLs": info.client_urls, "isLearner": info.id in learners, **state}
+            )
+        return {
+            "id": format_id(member.member_id),
+            "members": members,
+            "v3Keys": v3.keyspace.index.live_count() if v3 and self._running.v3 else None,
+        }
+
+    async def stop(self) -> None:
+        for task in self._fetches.values():
+            task.cancel()
+        await asyncio.gather(*self._fetches.values(), return_exceptions=True)
+
+    def _state(self, member_id: int) -> dict[str, Any]:
+        fetched_s, outcome = self._outcomes.get(member_id, (float("-inf"), {}))
+        age_s = monotonic() - fetched_s
+        if age_s >= REFRESH_S and member_id not in self._fetches:
+            self._fetches[member_id] = asyncio.create_task(self._fetch(member_id))
+        return outcome if age_s < MAX_AGE_S else {}
+
+    async def _fetch(self, member_id: int) -> None:
+        outcome: dict[str, Any]
+        try:
+            async with asyncio.timeout(FETCH_TIMEOUT_S):
+                fetch = self._running.member.fetch_document
+                body = await fetch(member_id, REPORT_PATH, MAX_REPORT_BYTES)
+            outcome = {"report": json.loads(body)}
+        except NotServed:
+            outcome = {}  # an earlier release
+        except (OSError, HandshakeError, ValueError, RecursionError):
+            outcome = {"fault": "unresponsive"}
+        finally:
+            del self._fetches[member_id]
+        self._outcomes[member_id] = monotonic(), outcome

@@ -1,0 +1,60 @@
+// What a user can do with the selected key or directory. Each action resolves with null if it did
+// nothing, or with `{path, text}`: where to go and what to report, both optional.
+
+import { isText, secondsLeft } from "./api.js";
+import { copyText, shellCommands } from "./commands.js";
+import { chooseFile, showDialog } from "./dialog.js";
+import { canEdit, count, h } from "./dom.js";
+import { cleanKey, isDirectory } from "./paths.js";
+import { exportKey, importFile, renameKey } from "./transfer.js";
+
+/** The actions of the menu, as `[label, action]`. `node` is null if the key does not exist. */
+export function menuActions(space, path, node) {
+  const isV2 = space.api === "v2";
+  const canChange = canEdit && node && path !== space.root;
+  const copy = (text) => async () => copyText(text).then(() => ({ text: "Copied to the clipboard." }));
+  return [
+    isV2 && canChange && isText(node.value ?? "") && ["TTL", () => changeTtl(space, path, node)],
+    isV2 && canChange && ["Rename or copy", () => renameKey(cleanKey(path))],
+    isV2 && canEdit && isDirectory(path) && ["Import", () => chooseFile().then((file) => file && importFile(file))],
+    isV2 && node && ["Export", () => exportKey(cleanKey(path))],
+    ...Object.entries(shellCommands(space.api, path)).map(([program, text]) => [`Copy as ${program}`, copy(text)]),
+    canChange && ["Delete", () => deleteKey(space, path, node)],
+  ].filter(Boolean);
+}
+
+/** A path as the API writes it. */
+export const displayName = (space, path) => (space.api === "v2" ? cleanKey(path) : path || "v3");
+
+function ttlField(label, value) {
+  const attributes = { name: "ttl", inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A positive integer", autocomplete: "off" };
+  return h("label", null, `${label} (empty: no expiry)`, h("input", { ...attributes, value }));
+}
+
+export function createKey(space, directory) {
+  const hint = space.api === "v2" ? "End the name with a slash to create an empty directory." : "A key with a TTL gets a lease of its own.";
+  const content = [
+    h("label", null, `Name in ${displayName(space, directory)}`, h("input", { name: "name", required: true, autocomplete: "off" })),
+    h("label", null, "Value", h("textarea", { name: "value", rows: 4 })),
+    ttlField("TTL in seconds"),
+    h("p", { class: "hint" }, hint),
+  ];
+  const act = async ({ name, value, ttl }) => ({ path: await space.create(directory + name, value, ttl) });
+  return showDialog("New key", content, "Create", { act });
+}
+
+function changeTtl(space, path, node) {
+  const act = async ({ ttl }) => {
+    const current = isDirectory(path) ? null : ((await space.read(path)) ?? node);
+    const [content, conditions] = current ? [{ value: current.value }, { prevIndex: current.modifiedIndex }] : [{ dir: true }, { prevExist: true }];
+    await space.write(path, { ...content, ...(ttl && { ttl }) }, conditions);
+    return {};
+  };
+  return showDialog(`Change the TTL of ${cleanKey(path)}`, ttlField("TTL in seconds from now", secondsLeft(node)), "Change", { act });
+}
+
+async function deleteKey(space, path, node) {
+  const contents = isDirectory(path) ? ` with ${count(await space.countKeys(path, true), "key")} in it` : "";
+  const act = () => space.remove(path, node).then(() => ({}));
+  return showDialog(`Delete ${displayName(space, path)}${contents}?`, h("p", null, "This cannot be undone."), "Delete", { act, danger: true });
+}

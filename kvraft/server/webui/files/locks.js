@@ -1,0 +1,60 @@
+// Locks and elections. Each is a queue of keys: the oldest holds it, and the others wait.
+
+import { badge, card, count, duration, emptyState, h, table } from "./dom.js";
+import { nameOf, parentOf } from "./paths.js";
+import * as v2 from "./v2.js";
+import * as v3 from "./v3.js";
+
+const MAX_WAITERS = 5; // listed per queue
+const handovers = new Map(); // link of a queue -> {holder: its key, time: when this tab saw it change, or null}
+
+/** The queues of the client library, `kvraftctl lock` and python-etcd. */
+async function readV2(directory, kind) {
+  const nodes = (await v2.readValues(directory)).filter(({ key }) => /\/\d{20}$/.test(key));
+  return nodes.map(({ key, value, createdIndex, ttl }) => {
+    const [, host, pid, requested] = /^host=(.*) pid=(\d+) started=(\S+)/.exec(value) ?? [];
+    const who = host ? `${host}, PID ${pid}` : value.replace(/^[0-9a-f]{32} (?=.)/, "");
+    return { kind, path: key, name: parentOf(key).slice(directory.length, -1), who, createdIndex, requested, ttl };
+  });
+}
+
+/** The queues of `etcdctl lock` and `elect`, which differ only in that a candidate has a value. */
+async function readV3() {
+  const { entries } = await v3.names("locks");
+  return entries.map(({ name, value, createdIndex, lease }) => (
+    { kind: value ? "election" : "lock", path: name, name: parentOf(name).slice(0, -1), who: value || `lease ${lease.toString(16)}`, createdIndex }
+  ));
+}
+
+export async function locksCard(space) {
+  const found = space === v3 ? await readV3() : (await Promise.all([readV2("/_locks/", "lock"), readV2("/_elections/", "election")])).flat();
+  const queues = Map.groupBy(found.sort((a, b) => (a.createdIndex < b.createdIndex ? -1 : 1)), ({ path }) => parentOf(path));
+  const rows = [...queues.keys()].sort().map((directory) => row(space, directory, queues.get(directory)));
+  const how = space === v3 ? "etcdctl lock and etcdctl elect" : "kvraftctl lock and the Python client";
+  const content = rows.length ? table(["Name", "Kind", "Holder", "Held since", "Waiting"], rows) : emptyState("lock", "No locks or elections", `Those of ${how} appear here.`);
+  return card(`${space.api} API`, rows.length ? `${rows.length} held` : "", content);
+}
+
+function row(space, directory, [holder, ...waiters]) {
+  const link = ({ path, who }) => h("a", { href: space.link(path) }, who.slice(0, 100) || nameOf(path));
+  const more = waiters.length > MAX_WAITERS && h("li", { class: "hint" }, `and ${count(waiters.length - MAX_WAITERS, "other")}`);
+  return [
+    h("strong", null, holder.name),
+    badge(holder.kind, holder.kind === "election" ? "info" : ""),
+    [link(holder), holder.ttl ? h("small", null, `TTL ${duration(holder.ttl)}`) : null],
+    heldSince(space, directory, holder),
+    waiters.length ? h("ol", { class: "queue" }, waiters.slice(0, MAX_WAITERS).map((waiter) => h("li", null, link(waiter))), more) : h("span", { class: "hint" }, "none"),
+  ];
+}
+
+/** The store has no times. A v2 lock names the time of its first request, which may precede a wait. */
+function heldSince(space, directory, { path, requested, createdIndex }) {
+  const id = space.link(directory);
+  const last = handovers.get(id);
+  const isWatched = performance.now() - last?.seenAt < 10000;
+  const time = last?.holder === path ? last.time : isWatched ? new Date() : null;
+  handovers.set(id, { holder: path, time, seenAt: performance.now() });
+  const queued = h("small", null, `queued at ${space.indexName} ${createdIndex}`);
+  if (time) return [`about ${time.toLocaleTimeString()}`, queued];
+  return [requested ? `${new Date(requested).toLocaleString()} or later` : h("span", { class: "hint" }, "not recorded"), queued];
+}

@@ -1,0 +1,133 @@
+// The overview: a diagram of members and observers, charts, alarms and elections.
+
+import { lagState, memberLink } from "./cluster.js";
+import { badge, byteSize, card, count, duration, h, icon, number, pageHeader, table } from "./dom.js";
+
+const WINDOW_S = 60; // of the charts
+const SAMPLE_S = 1;
+const MAX_ELECTIONS = 6;
+const MISSING_SAMPLES = [3, 300]; // an observer is reported after a change of source would be over, for a while
+const QUOTA_WARNING = 0.8; // as in the members' logs
+
+const samples = []; // {time, requests, latency, v2, v3}, oldest first
+const counters = new Map(); // by member ID: its last report, and the rates since the one before
+const missingObservers = new Map(); // by name: the number of samples since it was last seen
+
+/** Add a status to the charts. Each member counts its own requests, by its own clock. */
+export function recordSample({ members, self, isConnected }) {
+  const time = performance.now() / 1000;
+  if (!isConnected || !self || time - samples.at(-1)?.time < SAMPLE_S) return;
+  let [requests, seconds] = [0, 0];
+  for (const { id, report } of members.filter(({ report }) => report)) {
+    const last = counters.get(id);
+    if (last?.report.clock !== report.clock) {
+      const rate = (name) => (last ? Math.max(0, (report[name] - last.report[name]) / (report.clock - last.report.clock)) : NaN);
+      counters.set(id, { report, requests: rate("requests"), seconds: rate("requestSeconds") });
+    }
+    requests += counters.get(id).requests;
+    seconds += counters.get(id).seconds;
+  }
+  const { v2, v3 } = self.report.memory;
+  samples.push({ time, requests, latency: (1000 * seconds) / requests, v2: v2.bytes, v3: v3?.bytes }); // NaN if unknown
+  while (time - samples[0].time > WINDOW_S) samples.shift();
+  for (const [name, missed] of missingObservers) missingObservers.set(name, missed + 1);
+  for (const { name } of members.flatMap(({ report }) => report?.observers ?? [])) missingObservers.set(name, 0);
+}
+
+export function overview(status, action) {
+  const { members, self, leader, isConnected } = status;
+  const alarms = alarmsOf(status);
+  const [tone, health] = !isConnected ? ["", "Unknown"] : status.alarm ? ["bad", "Unavailable"] : alarms.length ? ["warn", "Degraded"] : ["good", "Healthy"];
+  const observers = members.reduce((sum, { report }) => sum + (report ? report.observers.length + report.moreObservers : 0), 0);
+  const facts = [count(members.length, "member"), count(observers, "observer"), `served by ${self?.name}`];
+  const memory = Object.entries(self?.report.memory ?? {});
+  const followers = members.filter((member) => member !== leader).map((member) => memberNode(member, self));
+  return [
+    pageHeader(["Overview", badge(health, tone)], facts.map((fact) => h("span", null, fact)), action),
+    h(
+      "div",
+      { class: "charts" },
+      chart("Requests", "requests", (rate) => [number(Math.round(rate)), "per second"], "all members"),
+      chart("Latency", "latency", (ms) => [ms.toFixed(ms < 10 ? 2 : 0), "ms"], "mean"),
+      memory.map(([api, usage]) => chart(memory.length > 1 ? `Memory, ${api}` : "Memory", api, (size) => byteSize(size).split(" "), "", usage)),
+    ),
+    card("Replication", "", h("div", { class: "scroll", tabindex: 0 }, h("ul", { class: "diagram" }, leader ? memberNode(leader, self, followers) : followers))),
+    h("div", { class: "columns" }, alarmsCard(alarms, isConnected), electionsCard(status)),
+  ];
+}
+
+// --- the diagram ---------------------------------------------------------------------------
+
+function node(title, role, [tone, state], details, children) {
+  const heading = h("div", null, icon(role === "observer" ? "eye" : "server"), title, tone === "bad" ? null : badge(role, role === "leader" ? "info" : ""));
+  const box = h("div", { class: `node ${role} ${tone}` }, heading, h("div", null, h("span", { class: "state" }, state), h("span", { class: "hint" }, details)));
+  return h("li", null, box, children.length ? h("ul", null, children) : null);
+}
+
+function memberNode(member, self, followers = []) {
+  const { role, tone, state, report } = member;
+  const more = report?.moreObservers ? [h("li", { class: "hint" }, `and ${count(report.moreObservers, "more observer")}`)] : [];
+  const children = [...followers, ...observerNodes([...(report?.observers ?? [])], 1), ...more];
+  return node(memberLink(member, self), role, [tone, state], report && `v${report.version}`, children);
+}
+
+/** Take the observers of one level, with their descendants, from the start of a depth-first list. */
+export function observerNodes(queue, level, draw = observerNode) {
+  const nodes = [];
+  while (queue[0]?.level === level) nodes.push(draw(queue.shift(), observerNodes(queue, level + 1, draw)));
+  return nodes;
+}
+
+function observerNode(observer, children) {
+  return node(memberLink(observer), "observer", lagState(observer.behind), observer.version && `v${observer.version}`, children);
+}
+
+// --- charts --------------------------------------------------------------------------------
+
+/** The latest value of a series, above its recent values. `format` returns a number and its unit. */
+function chart(title, series, format, note, usage) {
+  const points = samples.filter((sample) => Number.isFinite(sample[series]));
+  const peak = Math.max(...points.map((sample) => sample[series]));
+  const top = usage ? Math.max(peak, usage.quota || 1.5 * peak) : peak || 1;
+  const span = Math.max(10, samples.at(-1)?.time - points[0]?.time);
+  const x = ({ time }) => (100 - (100 * (samples.at(-1).time - time)) / span).toFixed(1);
+  const line = points.map((sample) => `${x(sample)},${(94 - (80 * sample[series]) / top).toFixed(1)}`).join(" ");
+  const paths = points.length > 1 && [h("path", { class: "area", d: `M${x(points[0])},100 ${line} V100` }), h("path", { d: `M${line}` })];
+  const quotaLine = usage?.quota > 0 && h("path", { class: "quota", d: `M0,${94 - (80 * usage.quota) / top} H100` });
+  const [amount, unit] = points.length && points.at(-1) === samples.at(-1) ? format(points.at(-1)[series]) : ["–", ""];
+  const label = points.length ? `${title}: at most ${format(peak).join(" ")} in the last minute` : `${title}: no data yet`;
+  return card(
+    title,
+    usage ? (usage.quota ? percent(usage) : "no quota") : note,
+    h("p", { class: "figure" }, h("strong", null, amount), ` ${unit}`, usage?.quota > 0 && ` of ${byteSize(usage.quota).replace(".0", "")}`),
+    h("div", { role: "img", "aria-label": label, title: label }, h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", class: series }, paths, quotaLine)),
+  );
+}
+
+const percent = ({ bytes, quota }) => `${((100 * bytes) / quota).toFixed(1)}%`;
+
+// --- alarms and elections ------------------------------------------------------------------
+
+function alarmsOf({ members, self }) {
+  const ofMembers = members.filter(({ tone }) => tone === "bad" || tone === "warn").map(({ tone, name, state, report }) => [tone, name, report?.alarm || state]);
+  const full = Object.entries(self?.report.memory ?? {}).filter(([, { bytes, quota }]) => quota && bytes >= QUOTA_WARNING * quota);
+  const missing = [...missingObservers].filter(([, missed]) => missed >= MISSING_SAMPLES[0] && missed < MISSING_SAMPLES[1]);
+  return [...ofMembers, ...missing.map(([name]) => ["warn", name, "observer disconnected"]), ...full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`])];
+}
+
+function alarmsCard(alarms, isConnected) {
+  const rows = alarms.map(([tone, subject, text]) => h("li", { class: tone }, icon("alert"), h("strong", null, subject), h("span", null, text)));
+  const none = h("li", { class: "good" }, icon("check"), h("strong", null, "No alarms"), h("span", { class: "hint" }, "All members accept writes."));
+  return card("Alarms", "", h("ul", { class: "alarms" }, rows.length || !isConnected ? rows : none));
+}
+
+/** A member remembers the leaders since its start. The earliest sighting of each is its election. */
+function electionsCard({ members }) {
+  const sightings = members.flatMap(({ report }) => report?.elections ?? []).sort((a, b) => b.term - a.term || a.time - b.time);
+  const rows = sightings.filter(({ term }, at) => term !== sightings[at - 1]?.term).slice(0, MAX_ELECTIONS).map(({ term, leader, time }) => [
+    term,
+    members.find(({ id }) => id === leader)?.name ?? leader,
+    h("span", { title: new Date(1000 * time).toLocaleString() }, `${duration(Date.now() / 1000 - time)} ago`),
+  ]);
+  return card("Recent elections", "", table(["Term", "Leader", "First seen"], rows));
+}

@@ -1,0 +1,55 @@
+// The search field above the tree. The member searches, so it finds keys that are not loaded.
+
+import { byId } from "./dom.js";
+
+const DEBOUNCE_MS = 250; // after the last keystroke
+const MAX_RESULTS = 200;
+
+/** Returns a function that repeats the search. `space()` is the key space; `onClear` shows the tree again. */
+export function setUpSearch(tree, { space, onClear, fail }) {
+  const form = byId("search");
+  const { text, values, hidden } = form.elements;
+  let controller = new AbortController();
+  let timer = 0;
+
+  async function search() {
+    clearTimeout(timer);
+    controller.abort(); // a search through all values is work for the member
+    const { signal } = (controller = new AbortController());
+    try {
+      const query = { text: text.value, values: values.checked, hidden: hidden.checked, limit: MAX_RESULTS };
+      const found = text.value ? await space().search(query, signal) : null;
+      if (signal.aborted) return;
+      tree.showResults(found?.entries);
+      byId("found").hidden = !found;
+      if (found) byId("found").textContent = found.complete ? `${found.entries.length} found` : `first ${found.entries.length} matches`;
+      else await onClear();
+    } catch (error) {
+      if (!signal.aborted) await fail(error);
+    }
+  }
+
+  /** Move the focus to the tree, where keystrokes wait for the results. */
+  function focusResults(event) {
+    event.preventDefault();
+    tree.list.ready = search();
+    byId("tree").focus();
+  }
+
+  form.oninput = () => {
+    clearTimeout(timer);
+    timer = setTimeout(search, DEBOUNCE_MS);
+  };
+  form.onsubmit = focusResults;
+  text.onkeydown = (event) => {
+    if (event.key !== "ArrowDown") return;
+    focusResults(event);
+    tree.list.press(event.key);
+  };
+  document.addEventListener("keydown", (event) => {
+    if (event.key !== "/" || event.target.closest("input, textarea")) return;
+    event.preventDefault();
+    text.focus();
+  });
+  return () => text.value && search();
+}

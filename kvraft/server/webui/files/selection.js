@@ -1,0 +1,254 @@
+// The selected key with its value and history, or the selected directory with its table.
+
+import { createKey, displayName, menuActions } from "./actions.js";
+import { isText, secondsLeft } from "./api.js";
+import { showDialog, withLogin } from "./dialog.js";
+import { badge, byId, byteSize, canEdit, card, count, emptyState, h, icon, loadingState, pageHeader, render, throttle } from "./dom.js";
+import { Editor, confirmValue } from "./editor.js";
+import { ancestorsOf, isDirectory, nameOf } from "./paths.js";
+import { DirectoryTable } from "./table.js";
+import { MAX_FORMATTED, diff, formatJson, hexDump, highlight, isBinary, preview } from "./values.js";
+
+const POLL_MS = 1000; // for what causes no event: hidden v2 keys, refreshed TTLs and renewed leases
+const MAX_VERSIONS = 50; // listed of one key
+
+export class Selection {
+  path = null; // null while another view is shown
+  #directories;
+  #node; // of a key; undefined before it is read, null if there is none
+  #error = null; // of the last read
+  #revisions = [];
+  #pendingReads = 0;
+  #editor = null;
+  #options = {}; // what the user has chosen for this key: isRaw, isWhole, and the index of a diff
+  #box = byId("details");
+  #reloadSoon = throttle(POLL_MS, () => this.reload());
+  #drawSoon = throttle(0, () => this.draw());
+
+  constructor({ open, history, fail, notify }) {
+    Object.assign(this, { open, history, fail, notify, table: new DirectoryTable(byId("children"), open) });
+    setInterval(() => this.path !== null && !document.hidden && this.#poll(), POLL_MS);
+    addEventListener("beforeunload", (event) => this.isUnsaved && event.preventDefault());
+  }
+
+  get #space() {
+    return this.#directories.space;
+  }
+
+  get isUnsaved() {
+    return this.#editor?.isUnsaved;
+  }
+
+  /** Whether the user agrees to discard an unsaved edit. */
+  async confirmLeaving() {
+    return (await showDialog(`Leave ${this.path} without saving it?`, null, "Leave", { danger: true })) !== null;
+  }
+
+  async show(directories, path) {
+    this.#directories = directories;
+    this.path = path;
+    this.#node = undefined;
+    this.#editor = this.#error = null;
+    this.#revisions = [];
+    this.#options = {};
+    this.#box.replaceChildren();
+    this.draw();
+    await this.reload();
+  }
+
+  /** Read the selection again, keeping any edit in progress. */
+  async reload() {
+    const [path, space, options] = [this.path, this.#space, this.#options];
+    if (path === null) return;
+    const isCurrent = () => options === this.#options;
+    this.#pendingReads++;
+    try {
+      const node = await (isDirectory(path) ? this.#directories.load(path) : space.read(path));
+      if (!isCurrent()) return;
+      if (node?.dir) return await this.open(`${path}/`, { replace: true });
+      const needsRevisions = this.#node === undefined && !isDirectory(path);
+      this.#setNode(node);
+      const revisions = needsRevisions ? await space.revisions(path, node) : this.#revisions;
+      if (isCurrent()) this.#revisions = revisions;
+    } catch (error) {
+      if (isCurrent()) this.fail((this.#error = error));
+    } finally {
+      this.#pendingReads--;
+      this.#drawSoon();
+    }
+  }
+
+  apply(events) {
+    if (this.path === null || isDirectory(this.path)) return;
+    const last = events.findLast(({ path, isDeletion }) => path === this.path || (isDeletion && isDirectory(path) && this.path.startsWith(path)));
+    if (!last) return;
+    if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) this.#drawSoon(); // after a link, history arrives late
+    else if (last.isTruncated || this.#pendingReads) this.#reloadSoon(); // a read in flight may be older
+    else this.#setNode(last.isDeletion ? null : last.node);
+  }
+
+  #setNode(node) {
+    this.#node = node;
+    this.#error = null;
+    this.#editor?.changed(node);
+    this.#drawSoon();
+  }
+
+  async #poll() {
+    const [path, space] = [this.path, this.#space];
+    const isOverdue = (node) => node?.ttl !== undefined && secondsLeft(node) < 0;
+    const isHidden = space.api === "v2" && path.includes("/_");
+    this.#drawSoon();
+    if (this.#pendingReads || this.#error) return;
+    if (!isDirectory(path)) {
+      if (isHidden || isOverdue(this.#node) || (this.#node?.lease && this.#node.size < MAX_FORMATTED)) this.reload();
+    } else if (isHidden) {
+      await this.#directories.reload(path).catch((error) => this.fail((this.#error = error)));
+    } else {
+      for (const entry of this.table.list.visibleRows.filter((entry) => isOverdue(entry) && !isDirectory(entry.name))) {
+        const node = await space.read(path + entry.name).catch(() => null);
+        Object.assign(entry, { ttl: node?.ttl, readAt: node?.readAt });
+      }
+    }
+  }
+
+  // --- rendering -------------------------------------------------------------------------
+
+  draw() {
+    if (this.path === null || this.#editor) return;
+    const directory = isDirectory(this.path) ? this.#directories.get(this.path) : null;
+    const node = isDirectory(this.path) ? directory?.node : this.#node;
+    this.table.show(directory);
+    const header = pageHeader(this.#breadcrumbs(), node && this.#facts(node, directory), node !== undefined && this.#buttons(node));
+    render(this.#box, header, this.#content(node, directory), node === undefined || directory ? null : this.#versions());
+  }
+
+  #content(node, directory) {
+    if (node === undefined) return this.#error ? emptyState("alert", "Cannot read this key", this.#error.message) : loadingState();
+    if (node === null) return emptyState("file", "This key does not exist.", "It appears here if a client creates it.");
+    if (!directory) return this.#value(node);
+    return directory.entries.length ? null : emptyState("folder", "No keys here yet", "Keys appear as soon as a client writes them.");
+  }
+
+  #breadcrumbs() {
+    const { root } = this.#space;
+    const crumb = (path) => h("button", { class: "link", onclick: () => this.open(path) }, path === root ? displayName(this.#space, path) : nameOf(path));
+    const ancestors = ancestorsOf(this.path, root).map(crumb);
+    return [ancestors.length && root === "" ? [ancestors.shift(), icon("chevron")] : null, ancestors, nameOf(this.path) || "v3"].flat();
+  }
+
+  #facts(node, directory) {
+    const { indexName } = this.#space;
+    const left = secondsLeft(node);
+    return [
+      directory && `directory with ${directory.complete ? "" : "more than "}${count(directory.entries.length, "key")}`,
+      !directory && (node.bytes || isText(node.value)) && byteSize(node.size ?? new Blob([node.value]).size),
+      node.version && `version ${node.version}`,
+      node.modifiedIndex && `modified at ${indexName} ${node.modifiedIndex}`,
+      node.createdIndex && `created at ${indexName} ${node.createdIndex}`,
+      node.lease && `lease ${node.lease.toString(16)}`,
+    ]
+      .filter(Boolean)
+      .map((fact) => h("span", null, fact))
+      .concat(left === null ? [] : h("span", { id: "ttl" }, badge(left > 0 ? `expires in ${count(left, "second")}` : "expires now", "warn")));
+  }
+
+  #buttons(node) {
+    const [space, path] = [this.#space, this.path];
+    const item = ([label, action]) => {
+      const onclick = () => {
+        byId("menu").hidePopover();
+        this.run(action);
+      };
+      return h("button", { class: label === "Delete" && "danger", onclick }, label);
+    };
+    const anchorMenu = ({ currentTarget }) => document.body.style.setProperty("--menu-top", `${currentTarget.getBoundingClientRect().bottom}px`);
+    const actions = menuActions(space, path, node).map(item);
+    const [label, onclick] = isDirectory(path) ? ["New key", () => this.run(() => createKey(space, path))] : ["Edit", () => this.#edit()];
+    return [
+      actions.length > 0 && h("button", { class: "square", popovertarget: "menu", "aria-label": "More actions", onclick: anchorMenu }, icon("more")),
+      h("div", { id: "menu", popover: true }, actions),
+      canEdit && node && h("button", { class: "primary", onclick }, label),
+    ];
+  }
+
+  #value({ value, bytes }) {
+    const { isRaw, isWhole } = this.#options;
+    const isHex = bytes !== undefined && isBinary(value);
+    const stored = isHex && !isRaw ? bytes : value;
+    const shown = isWhole ? stored : stored.slice(0, MAX_FORMATTED);
+    const json = !isHex && value.length <= MAX_FORMATTED && formatJson(value);
+    const content = isRaw ? shown : isHex ? hexDump(shown) : json ? highlight(json) : shown;
+    const format = isHex ? "Binary" : json ? "JSON" : isText(value) ? "Text" : "Bytes that are not UTF-8 are shown as \ufffd.";
+    const rawSwitch = h("label", null, h("input", { type: "checkbox", onchange: ({ target }) => this.#choose({ isRaw: target.checked }) }), "Raw");
+    return card(
+      "Value",
+      [format, isHex || json ? rawSwitch : null],
+      h("pre", { id: "value", class: isHex && !isRaw && "hex", tabindex: 0 }, content),
+      shown.length < stored.length && h("p", { class: "buttons" }, h("button", { onclick: () => this.#choose({ isWhole: true }) }, "Show the rest")),
+    );
+  }
+
+  #choose(options) {
+    Object.assign(this.#options, options);
+    this.draw();
+  }
+
+  /** Earlier values, newest first, each with its difference from the current one on request. */
+  #versions() {
+    const byIndex = new Map([...this.history(this.path), ...this.#revisions.map((node) => ({ node }))].map((event) => [event.node.modifiedIndex, event]));
+    byIndex.delete(this.#node?.modifiedIndex);
+    const events = [...byIndex.values()].sort((a, b) => (a.node.modifiedIndex < b.node.modifiedIndex ? 1 : -1)).slice(0, MAX_VERSIONS);
+    const row = ({ node, isDeletion, isTruncated }) => {
+      const isComplete = !isDeletion && !isTruncated;
+      const isOpen = isComplete && this.#node && this.#options.diffIndex === node.modifiedIndex;
+      const toggleDiff = () => this.#choose({ diffIndex: isOpen ? null : node.modifiedIndex });
+      return h(
+        "li",
+        null,
+        badge(`${this.#space.indexName} ${node.modifiedIndex}`),
+        isDeletion ? h("span", { class: "hint" }, "deleted") : preview(node.value, node.size),
+        isComplete && this.#node && h("button", { "aria-expanded": String(Boolean(isOpen)), onclick: toggleDiff }, "Diff"),
+        isComplete && canEdit && (node.bytes || isText(node.value)) ? h("button", { onclick: () => this.run(() => this.#restore(node)) }, "Restore") : null,
+        isOpen ? diff(node, this.#node) : null,
+      );
+    };
+    return events.length ? h("details", { class: "card" }, h("summary", null, `Earlier values (${events.length})`), h("ol", null, events.map(row))) : null;
+  }
+
+  // --- changes ---------------------------------------------------------------------------
+
+  /** Run one of actions.js, go where it leads, and show its result or error. */
+  async run(action) {
+    try {
+      const result = await withLogin(action);
+      if (result?.path) await this.open(result.path);
+      else if (result) await this.reload();
+      if (result?.text) this.notify(result.text);
+    } catch (error) {
+      this.fail(error);
+    }
+  }
+
+  async #restore({ value, bytes }) {
+    const [space, path, base] = [this.#space, this.path, this.#node];
+    if (await confirmValue(base, value)) await space.replace(path, base, bytes ? { bytes } : { value });
+  }
+
+  #edit() {
+    const editor = new Editor(this.#space, this.path, this.#node, (isSaved) => {
+      if (editor !== this.#editor) return;
+      this.#editor = null;
+      this.#box.replaceChildren();
+      this.draw();
+      if (isSaved) this.reload();
+    });
+    if (!editor.isEditable) {
+      this.fail(new Error(`This value contains characters that a browser would change. Edit it with ${this.#node.bytes ? "etcdctl" : "kvraftctl"}.`));
+      return;
+    }
+    this.#editor = editor;
+    this.#box.replaceChildren(pageHeader(this.#breadcrumbs(), this.#facts(this.#node)), editor.element);
+    editor.focus();
+  }
+}

@@ -1,0 +1,55 @@
+// Users and roles, read-only. Each API has its own, and shows them only to the role `root`.
+
+import { getJson } from "./api.js";
+import { badge, card, emptyState, h, table } from "./dom.js";
+import * as v3 from "./v3.js";
+
+const MAX_ROWS = 100; // of users and of roles; in v3 each takes a request
+
+/** `{isEnabled, users: [[name, roles]], roles: [[name, [[access, keys]]]], total}`. */
+async function readV2() {
+  const [{ enabled }, { users }, { roles }] = await Promise.all(["enable", "users", "roles"].map((path) => getJson(`/v2/auth/${path}`)));
+  const permissions = ({ read, write }) => [...new Set([...(read ?? []), ...(write ?? [])])].map((pattern) => (
+    [`${read?.includes(pattern) ? "read" : ""}${write?.includes(pattern) ? "write" : ""}`, pattern]
+  ));
+  return {
+    isEnabled: enabled,
+    users: (users ?? []).map(({ user, roles }) => [user, (roles ?? []).map(({ role }) => role)]),
+    roles: roles.map(({ role, permissions: { kv } }) => [role, permissions(kv)]),
+    total: Math.max(users?.length ?? 0, roles.length),
+  };
+}
+
+async function readV3() {
+  const [{ enabled }, { users = [] }, { roles = [] }] = await Promise.all(["status", "user/list", "role/list"].map((path) => v3.call(`auth/${path}`)));
+  const found = { isEnabled: enabled, users: [], roles: [], total: Math.max(users.length, roles.length) };
+  for (const name of users.slice(0, MAX_ROWS)) found.users.push([name, (await v3.call("auth/user/get", { name })).roles ?? []]);
+  for (const role of roles.slice(0, MAX_ROWS)) {
+    const { perm = [] } = role === "root" ? { perm: [{ permType: "READWRITE", range_end: btoa("\0") }] } : await v3.call("auth/role/get", { role });
+    found.roles.push([role, perm.map(({ permType = "READ", key = "", range_end = "" }) => [permType.toLowerCase(), interval(atob(key), atob(range_end))])]);
+  }
+  return found;
+}
+
+function interval(key, end) {
+  const start = v3.printable(key);
+  if (!end) return start;
+  if (end === "\0") return key <= "\0" ? "*" : `${start} and above`;
+  const isPrefix = end === key.slice(0, -1) + String.fromCharCode(key.charCodeAt(key.length - 1) + 1);
+  return isPrefix ? `${start}*` : `[${start}, ${v3.printable(end)})`;
+}
+
+export async function usersCard(space) {
+  const { isEnabled, users, roles, total } = await (space === v3 ? readV3() : readV2());
+  const none = h.bind(null, "span", { class: "hint" }, "none");
+  const permission = ([access, keys]) => h("div", { class: "permission" }, badge(access, access === "read" ? "" : "warn"), h("code", null, keys));
+  const userRows = users.slice(0, MAX_ROWS).map(([name, roles]) => [h("strong", null, name), roles.length ? roles.map((role) => badge(role, "info")) : none()]);
+  const roleRows = roles.slice(0, MAX_ROWS).map(([name, permissions]) => [h("strong", null, name), permissions.length ? permissions.map(permission) : none()]);
+  const tables = h("div", { class: "halves" }, table(["User", "Roles"], userRows), table(["Role", "Permissions"], roleRows));
+  const hint = `Add them with ${space === v3 ? "etcdctl" : "kvraftctl"} user add.`;
+  return card(
+    `${space.api} API`,
+    [total > MAX_ROWS ? `first ${MAX_ROWS} rows` : null, isEnabled ? badge("auth enabled", "good") : badge("auth disabled", "warn")],
+    users.length || roles.some(([name]) => name !== "root") ? tables : emptyState("users", "No users", hint),
+  );
+}

@@ -1,0 +1,97 @@
+// The v2 key space. The key browser uses this module and v3.js through the same exports.
+//
+// A node is `{value, modifiedIndex, createdIndex, ttl, readAt}`. An entry of a listing has a `name`
+// and a `size` (bytes, or keys in a directory), and only the start of its value.
+
+import { getJson, receive, request, secondsLeft } from "./api.js";
+import { cleanKey, encodePath, isDirectory, pathOf } from "./paths.js";
+
+const KEY_NOT_FOUND = 100;
+const NOT_A_DIRECTORY = 104;
+
+export const api = "v2";
+export const root = "/";
+export const indexName = "index";
+export const link = (path) => `#${encodeURI(path).replaceAll("#", "%23")}`;
+export const keyUrl = (path) => `/v2/keys${encodePath(cleanKey(path))}`;
+
+export const checkLogin = (user) => getJson("/ui/login", { user });
+
+/** The result of a read, or null if there is no such key. */
+export async function unlessMissing(promise, codes = [KEY_NOT_FOUND]) {
+  try {
+    return await promise;
+  } catch (error) {
+    if (codes.includes(error.code)) return null;
+    throw error;
+  }
+}
+
+/** The nodes of a recursive response as one list, each directory before its contents. */
+export const flatten = ({ nodes = [], ...node }) => [node, ...nodes.flatMap(flatten)];
+
+/** All keys below a directory, with their values. */
+export async function readValues(path) {
+  const found = await unlessMissing(getJson(`${keyUrl(path)}?recursive=true&sorted=true`));
+  return found === null ? [] : flatten(found.node).filter(({ dir }) => !dir);
+}
+
+/** The node of a key, without its children; null if there is none. */
+export async function read(path) {
+  const found = await unlessMissing(getJson(keyUrl(path)), [KEY_NOT_FOUND, NOT_A_DIRECTORY]);
+  return found && { ...found.node, nodes: undefined, readAt: Date.now() };
+}
+
+async function names(path, flags, signal) {
+  const query = new URLSearchParams(Object.entries(flags).filter(([, value]) => value));
+  const response = await request("GET", `/ui/names${encodePath(path)}?${query}`, { signal });
+  const { names: rows, ...node } = await receive(response.json());
+  const readAt = Date.now();
+  const entries = rows.map(([name, dir, size, value, modifiedIndex, ttl]) => (
+    { name: dir ? `${name}/` : name, size, value, modifiedIndex, ttl: ttl || undefined, readAt }
+  ));
+  return { entries, node: { ...node, readAt }, complete: node.complete, index: Number(response.headers.get("X-Etcd-Index")) };
+}
+
+/** The children of a directory at an `index` of the store; its `node` is null if it does not exist. */
+export async function list(path, hidden) {
+  try {
+    return await names(path, { hidden, details: true });
+  } catch (error) {
+    if (error.code !== KEY_NOT_FOUND && error.code !== NOT_A_DIRECTORY) throw error;
+    return { entries: [], node: null, complete: true, index: error.index };
+  }
+}
+
+export const search = (query, signal) => names(root, { ...query, recursive: true }, signal);
+
+export const countKeys = async (path, recursive) => (await names(path, { count: true, recursive, hidden: recursive })).node.count;
+
+/** Write a key. `conditions` make the write a compare-and-swap. */
+export async function write(path, fields, conditions) {
+  await request("PUT", `${keyUrl(path)}?${new URLSearchParams(conditions)}`, { body: new URLSearchParams(fields) });
+}
+
+/** Create a key, or a directory if the path ends in a slash. Returns its path. */
+export async function create(path, value, ttl) {
+  const dir = isDirectory(path);
+  if (dir && value) throw new Error("A directory cannot have a value. Remove the value or the slash.");
+  await write(path, { ...(dir ? { dir } : { value }), ...(ttl && { ttl }) }, { prevExist: false });
+  return pathOf(cleanKey(path), dir);
+}
+
+/** Replace `base` if it is unchanged, or create the key if it is null, with the TTL of `ttlSource`. */
+export function replace(path, base, content, ttlSource = base) {
+  const left = secondsLeft(ttlSource);
+  const fields = left === null ? content : { ...content, ttl: Math.max(1, left) };
+  return write(path, fields, base ? { prevIndex: base.modifiedIndex } : { prevExist: false });
+}
+
+/** Delete a key if `base` is unchanged, or a directory. */
+export async function remove(path, base, recursive = true) {
+  const conditions = isDirectory(path) ? { dir: true, recursive } : { prevIndex: base.modifiedIndex };
+  await request("DELETE", `${keyUrl(path)}?${new URLSearchParams(conditions)}`);
+}
+
+/** v2 has no revisions: earlier values come from the event history alone. */
+export const revisions = async () => [];

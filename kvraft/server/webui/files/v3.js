@@ -1,0 +1,171 @@
+// The v3 key space, through the JSON gateway, with the exports that v2.js has for the key browser.
+//
+// Keys and values are bytes, held in strings with one character per byte. In a path, a byte that
+// is not printable UTF-8 is written `\xNN`. Revisions and lease IDs are BigInts.
+
+import { credentials, receive, request, utf8Bytes } from "./api.js";
+import { encodePath, isDirectory } from "./paths.js";
+
+const OUT_OF_RANGE = 11; // the revision has been compacted
+const MAX_REVISIONS = 20; // that are read for a key: each takes a request
+const tokens = new WeakMap(); // credentials -> token
+const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+
+export const api = "v3";
+export const root = "";
+export const indexName = "revision";
+export const link = (path) => `#!v3:${encodePath(path)}`;
+
+// --- bytes ---------------------------------------------------------------------------------
+
+export const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
+
+/** Bytes as text, with U+FFFD where they are not UTF-8. */
+export function textOf(bytes) {
+  if (!/[\x80-\xff]/.test(bytes)) return bytes;
+  const array = new Uint8Array(bytes.length);
+  for (let at = 0; at < bytes.length; at++) array[at] = bytes.charCodeAt(at);
+  return decoder.decode(array);
+}
+
+const escapeBytes = (bytes) => bytes.replace(/[^]/g, (byte) => `\\x${hex(byte)}`);
+
+/** The bytes of a key, or of a part of it, as unambiguous text. */
+export function printable(bytes) {
+  return bytes.replace(/[\0-\x1f\x7f\\]|[\x80-\xff]+/g, (part) => (/[\ufffd\\\p{C}]/u.test(textOf(part)) ? escapeBytes(part) : textOf(part)));
+}
+
+/** A key that ends in a slash gets a backslash, which distinguishes it from the directory. */
+export const pathOfKey = (bytes) => printable(bytes) + (isDirectory(bytes) ? "\\" : "");
+
+export function keyOf(path) {
+  return utf8Bytes(path).replace(/\\x([0-9a-f]{2})|(?<=\/)\\$/g, (_, code) => (code ? String.fromCharCode(parseInt(code, 16)) : ""));
+}
+
+/** The interval of a key, or of all keys in a directory, whose prefix ends in `/`. */
+function rangeOf(path) {
+  if (path === root) return { key: btoa("\0"), range_end: btoa("\0") };
+  const key = keyOf(path);
+  return { key: btoa(key), range_end: isDirectory(path) ? btoa(`${key.slice(0, -1)}0`) : undefined };
+}
+
+export function nodeOf({ value = "", mod_revision, create_revision = 0, version = 0, lease = 0 }) {
+  const bytes = atob(value);
+  const indexes = { modifiedIndex: BigInt(mod_revision), createdIndex: BigInt(create_revision) };
+  return { bytes, value: textOf(bytes), size: bytes.length, ...indexes, version: BigInt(version), lease: BigInt(lease) };
+}
+
+// --- requests ------------------------------------------------------------------------------
+
+/**
+ * Send a call with the user's token, and log in again if that has expired. Reads go to the
+ * gateway's read-only prefix, which a read-only UI may use.
+ */
+export async function send(method, message, { user = credentials.v3, signal, isWrite = false } = {}) {
+  const body = JSON.stringify(message, (_, value) => (typeof value === "bigint" ? String(value) : value));
+  const post = () => request("POST", `/${isWrite ? "v3" : "v3readonly"}/${method}`, { api, user, token: tokens.get(user), body, signal });
+  if (user && !tokens.has(user)) await authenticate(user);
+  try {
+    return await post();
+  } catch (error) {
+    error.isV3Off = (error.status === 404 || error.status === 501) && !error.code;
+    if (error.isV3Off) error.message = "This server does not serve the v3 API. Start it with --enable-v3.";
+    if (!user || error.status !== 401) throw error;
+    await authenticate(user);
+    return post();
+  }
+}
+
+export const call = async (method, message = {}, options) => receive((await send(method, message, options)).json());
+
+async function authenticate(user) {
+  try {
+    const response = await request("POST", "/v3readonly/auth/authenticate", { api, user, body: JSON.stringify(user) });
+    tokens.set(user, (await receive(response.json())).token);
+  } catch (error) {
+    if (!error.message.endsWith("authentication is not enabled")) throw error;
+    tokens.set(user, "");
+  }
+}
+
+export function checkLogin(user) {
+  return authenticate(user).then(() => true, (error) => (error.needsLogin ? false : Promise.reject(error)));
+}
+
+// --- reads ---------------------------------------------------------------------------------
+
+/** The remaining and the granted TTL of a lease; nothing without a quorum, which it needs. */
+export async function leaseTimes(lease) {
+  try {
+    const { TTL = 0, grantedTTL } = await call("lease/timetolive", { ID: lease }, { signal: AbortSignal.timeout(1000) });
+    return { ttl: Number(TTL), grantedTtl: Number(grantedTTL), readAt: Date.now() };
+  } catch {
+    return {};
+  }
+}
+
+async function readAt(path, revision) {
+  const { kvs } = await call("kv/range", { ...rangeOf(path), revision, serializable: true });
+  return kvs ? nodeOf(kvs[0]) : null;
+}
+
+export async function read(path) {
+  const node = await readAt(path, 0);
+  return node?.lease ? { ...node, ...(await leaseTimes(node.lease)) } : node;
+}
+
+/** The versions before `node`, newest first, back to the key's creation or the last compaction. */
+export async function revisions(path, node) {
+  const found = [];
+  try {
+    while (node?.version > 1 && found.length < MAX_REVISIONS) found.push((node = await readAt(path, node.modifiedIndex - 1n)));
+  } catch (error) {
+    if (error.code !== OUT_OF_RANGE) throw error;
+  }
+  return found;
+}
+
+/** Call one of the member's routes that list names; see v3.py. */
+export async function names(route, message, signal) {
+  const { names: rows, revision, complete } = await call(`ui/${route}`, message, { signal });
+  const entries = rows.map(([name, size, preview, modified, lease, created]) => (
+    preview === undefined
+      ? { name: printable(name), size }
+      : { name: pathOfKey(name), size, value: textOf(preview), modifiedIndex: BigInt(modified), lease: BigInt(lease), createdIndex: BigInt(created) }
+  ));
+  return { entries, node: {}, complete, index: BigInt(revision) };
+}
+
+export const list = (path) => names("names", { prefix: btoa(keyOf(path)) });
+
+export const search = ({ text, values, limit }, signal) => names("names", { text: btoa(keyOf(text)), in_values: values, limit }, signal);
+
+export async function countKeys(path) {
+  return Number((await call("kv/range", { ...rangeOf(path), count_only: true, serializable: true })).count ?? 0);
+}
+
+// --- writes --------------------------------------------------------------------------------
+
+/** Apply an operation if the key is still at the revision of `base`, or absent if that is null. */
+async function compareAndSwap(path, base, operation) {
+  const compare = [{ key: rangeOf(path).key, target: "MOD", mod_revision: base?.modifiedIndex ?? 0 }];
+  const { succeeded } = await call("kv/txn", { compare, success: [operation] }, { isWrite: true });
+  if (!succeeded) throw new Error(base ? "Another client has changed this key." : `Key already exists: ${path}`);
+}
+
+/** Write `bytes`, or else the text `value`. The key keeps its lease. */
+export function replace(path, base, { value, bytes = utf8Bytes(value), lease }) {
+  return compareAndSwap(path, base, { request_put: { ...rangeOf(path), value: btoa(bytes), lease, ignore_lease: base !== null } });
+}
+
+export async function create(path, value, ttl) {
+  if (isDirectory(path)) throw new Error("v3 has no empty directories. Remove the slash at the end.");
+  const lease = ttl ? (await call("lease/grant", { TTL: ttl }, { isWrite: true })).ID : 0;
+  await replace(path, null, { value, lease });
+  return pathOfKey(keyOf(path));
+}
+
+export function remove(path, base) {
+  if (isDirectory(path)) return call("kv/deleterange", rangeOf(path), { isWrite: true });
+  return compareAndSwap(path, base, { request_delete_range: rangeOf(path) });
+}

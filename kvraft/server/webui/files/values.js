@@ -1,0 +1,107 @@
+// Displays values: highlighted JSON, hex dumps, previews and differences.
+
+import { isText } from "./api.js";
+import { byteSize, h } from "./dom.js";
+import { hex } from "./v3.js";
+
+export const MAX_FORMATTED = 65536; // characters of a value; a longer one is shown as stored
+const MAX_DIFF_LINES = 200; // of each side
+const TOKEN = /"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
+
+/** Indent JSON without changing its tokens, so a 20-digit number keeps its precision. Null unless it is an object or list. */
+export function formatJson(text) {
+  if (!/^\s*[[{]/.test(text)) return null;
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
+  const tokens = text.match(TOKEN);
+  let out = "";
+  let depth = 0;
+  const newline = () => `\n${"  ".repeat(Math.min(depth, 40))}`;
+  for (const [index, token] of tokens.entries()) {
+    if ("[{".includes(token)) {
+      depth += 1;
+      out += "]}".includes(tokens[index + 1]) ? token : token + newline();
+    } else if ("]}".includes(token)) {
+      depth -= 1;
+      out += "[{".includes(tokens[index - 1]) ? token : newline() + token;
+    } else if (token === ",") {
+      out += token + newline();
+    } else {
+      out += token === ":" ? ": " : token;
+    }
+  }
+  return out;
+}
+
+/** Formatted JSON as text and colored elements. */
+export function highlight(json) {
+  const parts = json.split(/("(?:[^"\\]|\\.)*"|[\w.+-]+)/);
+  const kind = (token, next) => (next[0] === ":" ? "name" : token[0] === '"' ? "string" : "literal");
+  return parts.map((part, at) => (at % 2 ? h("span", { class: `json-${kind(part, parts[at + 1])}` }, part) : part));
+}
+
+export const isBinary = (value) => !isText(value) || /[\0-\x08\x0e-\x1a]/.test(value);
+
+/** Lines as `hexdump -C` prints them. */
+export function hexDump(bytes) {
+  const line = (part, row) => {
+    const digits = [...part].map(hex).join(" ").padEnd(47);
+    return `${(16 * row).toString(16).padStart(8, "0")}  ${digits}  ${part.replace(/[^ -~]/g, ".")}`;
+  };
+  return (bytes.match(/[^]{1,16}/g) ?? []).map(line).join("\n");
+}
+
+/** The start of a value, on one line. `size` is that of the whole value, if it is known. */
+export function preview(value, size) {
+  const start = value.length < size ? value.replace(/\ufffd{1,3}$/, "") : value; // cut within a character
+  if (!isBinary(start.slice(0, 200))) return h("code", null, start.slice(0, 200));
+  return h("span", { class: "hint" }, size ? `binary, ${byteSize(size)}` : "binary");
+}
+
+/** The lengths of the common start and of the common end of two strings or lists. */
+export function commonEnds(a, b) {
+  const shorter = Math.min(a.length, b.length);
+  let [start, end] = [0, 0];
+  while (start < shorter && a[start] === b[start]) start++;
+  while (end < shorter - start && a.at(-1 - end) === b.at(-1 - end)) end++;
+  return [start, end];
+}
+
+function linesOf({ value, bytes }) {
+  if (bytes && isBinary(value)) return hexDump(bytes.slice(0, MAX_FORMATTED)).split("\n");
+  return ((value.length <= MAX_FORMATTED && formatJson(value)) || value.slice(0, MAX_FORMATTED)).split("\n");
+}
+
+/** The lines that differ between two nodes, with two lines of context. */
+export function diff(before, after) {
+  const [a, b] = [linesOf(before), linesOf(after)];
+  const [start, end] = commonEnds(a, b);
+  const [removed, added] = [a, b].map((lines) => lines.slice(start, lines.length - end));
+  const isPartial = Math.max(removed.length, added.length) > MAX_DIFF_LINES || Math.max(before.size, after.size) > MAX_FORMATTED;
+  const rows = [
+    ...a.slice(Math.max(0, start - 2), start).map((line) => h("span", null, line)),
+    ...alignLines(removed.slice(0, MAX_DIFF_LINES), added.slice(0, MAX_DIFF_LINES)),
+    ...(isPartial ? ["… (only the start was compared)"] : a.slice(a.length - end).slice(0, 2)).map((line) => h("span", null, line)),
+  ];
+  return h("pre", { class: "diff" }, rows);
+}
+
+/** Align two lists of lines by their longest common subsequence. */
+function* alignLines(a, b) {
+  const common = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
+  for (let i = a.length - 1; i >= 0; i--) {
+    for (let j = b.length - 1; j >= 0; j--) {
+      common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
+    }
+  }
+  for (let i = 0, j = 0; i < a.length || j < b.length; ) {
+    if (a[i] === b[j]) {
+      yield h("span", null, a[i++]);
+      j++;
+    } else if (j === b.length || (i < a.length && common[i + 1][j] >= common[i][j + 1])) yield h("del", null, a[i++]);
+    else yield h("ins", null, b[j++]);
+  }
+}

@@ -1,0 +1,84 @@
+// The navigation, and the views beside the overview and the keys. No watch covers their data, so
+// the current one is polled.
+
+import { ConnectionError, credentials } from "./api.js";
+import { login } from "./dialog.js";
+import { badge, byId, card, emptyState, h, icon, loadingState, pageHeader, render } from "./dom.js";
+import { LAYER_VIEWS } from "./layers.js";
+import { locksCard } from "./locks.js";
+import { usersCard } from "./users.js";
+import * as v2 from "./v2.js";
+
+const POLL_MS = 1500;
+const IDLE_FACTOR = 20; // a view that is slow to read is read less often, to spare the member
+const COUNT_MS = 15000; // between checks for which layers have rows
+
+export class Views {
+  spaces = [v2];
+  #counts = {};
+  #name = null;
+  #timer = 0;
+  #views = {
+    locks: { title: "Locks and elections", subtitle: "The first client in each queue holds it; the others follow in order.", content: () => this.#perApi(locksCard) },
+    users: { title: "Users and roles", subtitle: "Each API has its own. Change them on the command line.", content: () => this.#perApi(usersCard) },
+    ...LAYER_VIEWS,
+  };
+
+  constructor() {
+    this.countLayers();
+    setInterval(() => this.countLayers(), COUNT_MS);
+  }
+
+  /** The title of a view; undefined if there is no such view. */
+  titleOf(name) {
+    return Object.hasOwn(this.#views, name) ? this.#views[name].title : undefined;
+  }
+
+  /** Mark a view in the navigation, and show it if it is one of these. */
+  show(name) {
+    this.#name = name;
+    this.#drawNavigation();
+    byId("table").replaceChildren();
+    if (this.titleOf(name)) this.#draw(loadingState());
+    this.refresh();
+  }
+
+  async refresh() {
+    const [name, startedAt] = [this.#name, performance.now()];
+    if (!this.titleOf(name)) return;
+    const content = document.hidden ? null : await this.#views[name].content().catch(errorCard);
+    if (name !== this.#name) return;
+    if (content) this.#draw(content);
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.refresh(), Math.min(COUNT_MS, Math.max(POLL_MS, IDLE_FACTOR * (performance.now() - startedAt))));
+  }
+
+  async countLayers() {
+    if (document.hidden) return;
+    await Promise.all(Object.entries(LAYER_VIEWS).map(async ([name, view]) => (this.#counts[name] = await view.count().catch(() => 0))));
+    this.#drawNavigation();
+  }
+
+  #perApi(read) {
+    return Promise.all(this.spaces.map((space) => read(space).catch((error) => errorCard(error, `${space.api} API`))));
+  }
+
+  #draw(content) {
+    const { title, subtitle } = this.#views[this.#name];
+    byId("table").setAttribute("aria-label", title);
+    render(byId("table"), pageHeader(title, subtitle), content);
+  }
+
+  #drawNavigation() {
+    const button = ([name, { title, symbol }]) => h("button", { "data-view": name, onclick: () => (location.hash = `!${name}`) }, icon(symbol), `${title} `, badge(this.#counts[name]));
+    render(byId("layers"), Object.entries(LAYER_VIEWS).filter(([name]) => this.#counts[name]).map(button));
+    for (const item of document.querySelectorAll("nav [data-view]")) item.ariaCurrent = item.dataset.view === this.#name ? "page" : null;
+  }
+}
+
+function errorCard(error, title = "Error") {
+  if (!error.needsLogin) return card(title, "", emptyState("alert", error instanceof ConnectionError ? "No connection" : "Cannot read this view", error.message));
+  const user = credentials[error.api]?.name;
+  const button = h("button", { onclick: () => login(error.api) }, `Log in to ${error.api}`);
+  return card(title, "", emptyState("lock", user ? `Permission denied for ${user}` : "Login required", "Log in as a user with access.", button));
+}

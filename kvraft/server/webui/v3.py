@@ -1,0 +1,161 @@
+"""Two reads for the web UI that would take a v3 client many calls, or a transfer of all keys.
+
+They are methods of the JSON gateway, so they have its tokens, limits and errors. In their rows,
+64-bit integers are strings, and each byte of a key or value is one character (Latin-1).
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from kvraft.core.mvcc.errors import RpcError
+from kvraft.core.mvcc.index import PAGE_KEYS, prefix_end
+from kvraft.core.mvcc.messages import READ, EmptyRequest, KeyValue
+from kvraft.core.mvcc.slices import Meter, Steps
+from kvraft.core.store.view import PREVIEW_BYTES
+from kvraft.server.v3.call import Call, Method
+from kvraft.server.webui.routes import MAX_NAMES, MAX_TEXT_BYTES
+
+if TYPE_CHECKING:
+    from kvraft.core.mvcc.keyspace import KeySpace
+
+MAX_LISTING_BYTES: Final = 32 << 20  # reached before MAX_NAMES only if the keys are long
+MAX_CONTENDERS: Final = 2000  # for all locks together: more than people read
+BYTES_PER_UNIT: Final = 256  # searched or encoded in a unit of `Meter`
+
+
+class NamesRequest(NamedTuple):
+    prefix: bytes = b""
+    text: bytes = b""  # search all keys with the prefix, instead of splitting them at `/`
+    in_values: bool = False
+    limit: int = 0
+
+
+class _Listing:
+    """The rows of a response, encoded in slices."""
+
+    def __init__(self, limit: int) -> None:
+        self.meter = Meter()
+        self.rows: list[list[Any]] = []  # not yet encoded
+        self._pieces: list[bytes] = []
+        self._room, self._room_bytes = limit, MAX_LISTING_BYTES
+
+    def flush(self, keep: int = 0) -> bool:
+        """Encode all but the last `keep` rows; False once the listing is full."""
+        count = max(0, len(self.rows) - keep)
+        if batch := self.rows[: min(count, max(0, self._room))]:
+            text = json.dumps(batch, separators=(",", ":"))[1:-1].encode()
+            self._pieces.append(b"," + text if self._pieces else text)
+            self._room_bytes -= len(text)
+        del self.rows[:count]
+        self._room -= count
+        return self._room >= 0 and self._room_bytes >= 0
+
+    def finish(self, revision: int) -> list[bytes]:
+        complete = b"true" if self.flush() else b"false"
+        head = b'{"revision":"%d","complete":%b,"names":[' % (revision, complete)
+        return [head, *self._pieces, b"]}"]
+
+
+def _key_row(record: KeyValue, start: int) -> list[Any]:
+    """`[name, size, preview, mod revision, lease, create revision]`."""
+    name, preview = record.key[start:], record.value[:PREVIEW_BYTES]
+    numbers = str(record.mod_revision), str(record.lease), str(record.create_revision)
+    return [name.decode("latin-1"), len(record.value), preview.decode("latin-1"), *numbers]
+
+
+def _children(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
+    """List the keys without a further `/`, and `[name, number of keys]` for each longer prefix."""
+    prefix, revision, rows = request.prefix, keyspace.revision, listing.rows
+    start, directory = len(prefix), b""
+    for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
+        is_inside = directory and low < high and page.keys[high - 1].startswith(directory)
+        if is_inside and (count := page.known_count(low, high, revision)) >= 0:
+            rows[-1][1] += count
+            if listing.meter.spend(5):
+                yield
+            continue
+        for record in page.records(low, high, revision):
+            if directory and record.key.startswith(directory):
+                rows[-1][1] += 1
+            elif end := record.key.find(b"/", start) + 1:
+                directory = record.key[:end]
+                rows.append([directory[start:].decode("latin-1"), 1])
+            else:
+                directory = b""
+                rows.append(_key_row(record, start))
+            if listing.meter.spend(1 + len(record.key) // BYTES_PER_UNIT):
+                if not listing.flush(keep=1):  # the last directory is still being counted
+                    return
+                yield
+        yield  # the keys of a page may all be deleted
+
+
+def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> Steps[None]:
+    prefix, revision = request.prefix, keyspace.revision
+    search = re.compile(re.escape(request.text[:MAX_TEXT_BYTES].lower())).search  # linear time
+    for page, low, high in keyspace.index.spans(prefix, prefix_end(prefix), PAGE_KEYS):
+        for record in page.records(low, high, revision):
+            value = record.value if request.in_values else b""
+            if search(record.key.lower()) or search(value.lower()):
+                listing.rows.append(_key_row(record, len(prefix)))
+            if listing.meter.spend(1 + (len(record.key) + len(value)) // BYTES_PER_UNIT):
+                if not listing.flush():
+                    return
+                yield
+        yield
+
+
+def _contenders(keyspace: KeySpace, call: Call, listing: _Listing) -> Steps[None]:
+    """List the keys `NAME/LEASE` of locks and elections that the caller may read."""
+    revision = keyspace.revision
+    for lease in list(keyspace.lease_keys):
+        suffix, keys = b"/%x" % lease, [b""]
+        while keys and lease in keyspace.lease_keys:
+            keys = keyspace.lease_keys[lease].after(keys[-1], PAGE_KEYS)
+            for key in keys:
+                if key.endswith(suffix) and (record := keyspace.index.get(key, revision)):
+                    with suppress(RpcError):
+                        call.backend.store.rights(call.caller).require_range(READ, key)
+                        listing.rows.append(_key_row(record, 0))
+            if listing.meter.spend(5 + len(keys) // 8):
+                if not listing.flush():
+                    return
+                yield
+
+
+def _read(
+    call: Call, prefix: bytes | None, limit: int, scan: Callable[..., Steps[None]], argument: object
+) -> Steps[list[bytes]]:
+    """Scan the current revision, for a user who may read all keys with the prefix, if any."""
+    store, listing = call.backend.store, _Listing(limit)
+    rights, keyspace = store.rights(call.caller), store.keyspace
+    if prefix is not None:
+        rights.require_interval(READ, prefix or b"\0", prefix_end(prefix))
+    revision, pinned = keyspace.revision, keyspace.compacted
+    keyspace.pin(pinned)
+    try:
+        yield from scan(keyspace, argument, listing)
+    finally:
+        keyspace.unpin(pinned)
+    return listing.finish(revision)
+
+
+async def _names(request: NamesRequest, call: Call) -> list[bytes]:
+    limit = request.limit if 0 < request.limit < MAX_NAMES else MAX_NAMES
+    scan = _matches if request.text else _children
+    return await call.backend.run(_read(call, request.prefix, limit, scan, request))
+
+
+async def _locks(_: EmptyRequest, call: Call) -> list[bytes]:
+    return await call.backend.run(_read(call, None, MAX_CONTENDERS, _contenders, call))
+
+
+METHODS: Final = {
+    b"ui/names": Method(NamesRequest, _names),
+    b"ui/locks": Method(EmptyRequest, _locks),
+}

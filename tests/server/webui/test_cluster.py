@@ -1,0 +1,92 @@
+"""The status of all members, as any one of them serves it."""
+
+from __future__ import annotations
+
+import pytest
+
+from jepsen_like.cluster.members import call, wait_until
+from kvraft import __version__
+from kvraft.server.webui import cluster as status
+from kvraft.testing import Cluster
+
+
+def members(url: str) -> dict[str, dict]:
+    return {each["name"]: each for each in call(url, "GET", "/ui/cluster").body["members"]}
+
+
+def reports(url: str) -> dict[str, dict]:
+    return {name: each["report"] for name, each in members(url).items() if "report" in each}
+
+
+@pytest.fixture
+def no_delay(monkeypatch) -> None:
+    monkeypatch.setattr(status, "REFRESH_S", 0)
+
+
+@pytest.mark.usefixtures("no_delay")
+def test_a_follower_reports_all_members_and_a_crash_at_once() -> None:
+    with Cluster(3, ui="read") as cluster:
+        leader = cluster.wait_leader()
+        url = cluster.url(next(name for name in cluster.members if name != leader))
+        wait_until("all have reported", lambda: len(reports(url)) == 3)
+        assert {report["version"] for report in reports(url).values()} == {__version__}
+        wait_until(
+            "the lag of all is known",
+            lambda: any(len(each["raft"]["progress"]) == 3 for each in reports(url).values()),
+        )
+        cluster.kill(leader)
+        assert members(url)[leader]["fault"] == "unreachable"
+        wait_until(
+            "two elections are listed",
+            lambda: any(len(report["elections"]) > 1 for report in reports(url).values()),
+        )
+
+
+@pytest.mark.usefixtures("no_delay")
+def test_a_stalled_member_is_unresponsive() -> None:
+    with Cluster(3, ui="read") as cluster:
+        cluster.pause("m3")
+        url = cluster.url("m1")
+        wait_until("m3 is marked", lambda: members(url)["m3"].get("fault") == "unresponsive")
+        cluster.resume("m3")
+        wait_until("m3 reports again", lambda: "m3" in reports(url))
+
+
+def test_many_tabs_share_the_reports(monkeypatch) -> None:
+    monkeypatch.setattr(status, "REFRESH_S", 1000)
+    monkeypatch.setattr(status, "MAX_AGE_S", 1000)
+    with Cluster(3, ui="read") as cluster:
+        url = cluster.url("m1")
+        wait_until("all have reported", lambda: len(reports(url)) == 3)
+        clocks = {reports(url)["m2"]["clock"] for _ in range(20)}
+    assert len(clocks) == 1
+
+
+def test_requests_are_counted_but_not_those_of_the_overview() -> None:
+    with Cluster(1, ui="read", enable_v3=True) as cluster:
+        (url,) = cluster.urls
+        before = reports(url)["m1"]
+        cluster.client().set("/a", "1")
+        assert call(url, "POST", "/v3/kv/put", document={"key": "YQ=="}).status == 200
+        after = reports(url)["m1"]
+    assert after["requests"] == before["requests"] + 2
+    assert after["requestSeconds"] > before["requestSeconds"]
+    assert after["memory"]["v2"]["bytes"] > before["memory"]["v2"]["bytes"]
+
+
+@pytest.mark.slow
+def test_an_observer_serves_the_status_and_is_part_of_it() -> None:
+    with Cluster(3, ui="read") as cluster:
+        url = cluster.url(cluster.add_observer())
+
+        def observers() -> list[tuple[str, str]]:
+            found = [each for report in reports(url).values() for each in report["observers"]]
+            return [(each["name"], each["version"]) for each in found]
+
+        wait_until("it is listed", lambda: observers() == [("o1", __version__)])
+
+
+def test_without_a_ui_there_is_no_status() -> None:
+    with Cluster(1, ui="off", enable_v3=True) as cluster:
+        assert call(cluster.urls[0], "GET", "/ui/cluster").status == 404
+        assert call(cluster.urls[0], "POST", "/v3readonly/ui/names", document={}).status == 404

@@ -1,0 +1,116 @@
+"""The routes that list v3 keys for the web UI, and the UI's access to the gateway."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections import Counter
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import pytest
+
+from kvraft.lib.http.guards import WEB_UI_READ_ONLY_TEXT
+from tests.server.webui.conftest import read_only_v3, with_v3
+from tests.server.webui.demo import add_v3_users, b64, call, enqueue, put
+
+
+def names(url, token="", **request):
+    return call(url, "v3readonly/ui/names", token, **request)
+
+
+def rejection(send) -> tuple[int, bytes]:
+    with pytest.raises(HTTPError) as raised:
+        send()
+    with raised.value as response:
+        return response.status, response.read()
+
+
+@with_v3
+def test_keys_are_split_at_slashes(cluster):
+    (url,) = cluster.urls
+    for key in (b"/top", b"a", b"a/", b"a/b", b"a/c/d", b"a/c/e", b"a0", b"\xff"):
+        put(url, key, b"\0\xfe")
+    call(url, "v3/kv/deleterange", key=b64("a0"))
+    key_a = ["a", 2, "\0\xfe", "3", "0", "3"]
+    key_ff = ["\xff", 2, "\0\xfe", "9", "0", "9"]
+    assert names(url) == {
+        "revision": "10",
+        "complete": True,
+        "names": [["/", 1], key_a, ["a/", 4], key_ff],
+    }
+    assert [row[:2] for row in names(url, prefix=b64("a/"))["names"]] == [
+        ["", 2],
+        ["b", 2],
+        ["c/", 2],
+    ]
+    limited = names(url, limit=2)
+    assert (len(limited["names"]), limited["complete"]) == (2, False)
+    assert names(url, limit=4)["complete"]
+
+
+@with_v3
+def test_directories_are_counted_across_pages(cluster, seed):
+    (url,) = cluster.urls
+    dice = random.Random(seed)
+    prefixes = dice.choices(["big/", "big/sub/", "small/", "", "n"], [30, 30, 1, 10, 10], k=4096)
+    keys = [f"{prefix}{number}{dice.choice(['', '/x'])}" for number, prefix in enumerate(prefixes)]
+    for start in range(0, len(keys), 128):
+        puts = [{"request_put": {"key": b64(key)}} for key in keys[start : start + 128]]
+        call(url, "v3/kv/txn", success=puts)
+    call(url, "v3/kv/deleterange", key=b64("big/2"), range_end=b64("big/3"))
+    for prefix in ("", "big/"):
+        rests = [
+            key[len(prefix) :] for key in keys if key.startswith(prefix) and key[:5] != "big/2"
+        ]
+        expected = Counter("".join(rest.partition("/")[:2]) for rest in rests)
+        rows = names(url, prefix=b64(prefix))["names"]
+        assert [(row[0], row[1] or 1) for row in rows] == sorted(expected.items()), f"seed {seed}"
+
+
+@with_v3
+def test_names_and_values_are_searched(cluster):
+    (url,) = cluster.urls
+    put(url, "deep/er/Needle", "hay")
+    put(url, "other", "a NEEDLE in it")
+    for in_values, found in ((False, ["deep/er/Needle"]), (True, ["deep/er/Needle", "other"])):
+        assert [
+            row[0] for row in names(url, text=b64("needle"), in_values=in_values)["names"]
+        ] == found
+
+
+@with_v3
+def test_users_see_only_what_they_may_read(cluster):
+    (url,) = cluster.urls
+    enqueue(url, "apps/shop/lock", 0x7FFF_FFFF_FFFF_FFFF)
+    enqueue(url, "secret", 11)
+    put(url, "secret/not-a-lock", "", lease=11)
+    assert len(call(url, "v3readonly/ui/locks")["names"]) == 2
+    add_v3_users(url)
+    call(url, "v3/auth/enable")
+    token = call(url, "v3/auth/authenticate", name="alice", password="pw")["token"]
+    assert names(url, token, prefix=b64("apps/shop/"))["names"] == [["lock/", 1]]
+    (lock,) = call(url, "v3readonly/ui/locks", token)["names"]
+    assert (lock[0], lock[4]) == ("apps/shop/lock/7fffffffffffffff", str(2**63 - 1))
+    assert rejection(lambda: names(url, token))[0] == 403
+    assert rejection(lambda: names(url, token, prefix=b64("apps/"), text=b64("s")))[0] == 403
+    assert rejection(lambda: names(url, "wrong", prefix=b64("apps/shop/")))[0] == 401
+    assert b"user name is empty" in rejection(lambda: names(url))[1]
+    assert b"user name is empty" in rejection(lambda: call(url, "v3readonly/ui/locks"))[1]
+
+
+@read_only_v3
+def test_a_read_only_ui_can_read_but_not_write(cluster):
+    (url,) = cluster.urls
+    put(url, "a", "1")
+
+    def post(path, **message):
+        headers = {"Origin": url, "Referer": f"{url}/ui/"}
+        with urlopen(Request(f"{url}/{path}", json.dumps(message).encode(), headers)) as response:
+            return json.load(response)
+
+    delete = [{"request_delete_range": {"key": b64("a")}}]
+    assert rejection(lambda: post("v3/kv/txn", success=delete)) == (403, WEB_UI_READ_ONLY_TEXT)
+    assert rejection(lambda: post("v3readonly/kv/txn", success=delete))[0] == 403
+    assert rejection(lambda: post("v3readonly/kv/put", key=b64("a")))[0] == 403
+    assert post("v3readonly/kv/range", key=b64("a"))["kvs"][0]["value"] == b64("1")

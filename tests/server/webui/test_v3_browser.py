@@ -1,0 +1,191 @@
+"""v3 keys in a real browser."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.server.webui.conftest import (
+    choose_action,
+    click,
+    go_to,
+    log_in,
+    open_key,
+    read_only_v3,
+    reload,
+    row,
+    visit,
+    with_v3,
+)
+from tests.server.webui.demo import add_v3_users, b64, call, put
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+LEASE = 2**63 - 3  # a double cannot hold it
+
+
+def stored(url, key, token=""):
+    return call(url, "v3/kv/range", token, key=b64(key)).get("kvs", [None])[0]
+
+
+@with_v3
+def test_a_key_is_browsed_compared_and_edited_and_keeps_its_lease(page, cluster):
+    (url,) = cluster.urls
+    call(url, "v3/lease/grant", TTL=1000, ID=LEASE)
+    for replicas in (1, 2):
+        put(url, "/apps/shop", f'{{"name":"shop","replicas":{replicas}}}', LEASE)
+    page.get_by_role("link", name="v3", exact=True).click()
+    open_key(page, "/", "apps/", "shop")
+    expect(page.locator("#chosen")).to_contain_text(f"lease {LEASE:x}")
+    expect(page.locator("#ttl")).to_contain_text("expires in 9")
+    page.get_by_text("Earlier values (1)").click()
+    click(page, "Diff")
+    expect(page.locator("del, ins")).to_have_text(['  "replicas": 1', '  "replicas": 2'])
+    click(page, "Edit")
+    page.get_by_label("Value of /apps/shop").fill('"ü"')
+    click(page, "Save")
+    expect(page.locator("#value")).to_have_text('"ü"')
+    record = stored(url, "/apps/shop")
+    assert (record["value"], record["lease"]) == (b64('"ü"'), str(LEASE))
+
+
+@pytest.mark.slow
+@with_v3
+def test_an_edit_does_not_overwrite_a_write_that_it_has_not_seen(context, cluster):
+    (url,) = cluster.urls
+    put(url, "a", "1")
+    page = context.new_page()
+    page.add_init_script("delete window.SharedWorker")  # its requests cannot be intercepted
+    page.route("**/watch", lambda _: None)
+    visit(page, f"{url}/ui/#!v3:a")
+    click(page, "Edit")
+    page.get_by_label("Value of a").fill("mine")
+    put(url, "a", "theirs")
+    click(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text(re.compile("Another client .*changed"))
+    assert stored(url, "a")["value"] == b64("theirs")
+    page.unroute_all()
+    click(page, "Keep mine")
+    click(page, "Save")
+    expect(page.locator("#value")).to_have_text("mine")
+    page.close()
+
+
+@pytest.mark.slow
+@with_v3
+def test_any_bytes_are_keys_and_values(page, cluster):
+    (url,) = cluster.urls
+    keys = {
+        b"d/": "\\",
+        b"d/\xff\0": r"\xff\x00",
+        rb"d/\xff": r"\x5cxff",
+        "d/ключ%41#".encode(): "ключ%41#",
+        b"d/<img src=x>": "<img src=x>",
+        b"d/..": "..",
+    }
+    for key in keys:
+        put(url, key, key.hex())
+    go_to(page, "!v3:d/")
+    for key, name in keys.items():
+        row(page, name).click()
+        reload(page)
+        expect(page.locator("#value")).to_have_text(key.hex())
+    put(url, "d/..", b"k8s\0\xff")
+    expect(page.locator("#value")).to_have_text("00000000 6b 38 73 00 ff k8s..")
+    click(page, "Edit")
+    expect(page.locator("#notice")).to_contain_text("Edit it with etcdctl")
+    put(url, "d/..", "text")
+    expect(page.locator("#value")).to_have_text("text")
+    page.get_by_text("Earlier values (2)").click()
+    page.get_by_role("listitem").filter(has_text="binary").get_by_text("Restore").click()
+    expect(page.locator("#value")).to_contain_text("6b 38 73")
+    assert stored(url, "d/..")["value"] == b64(b"k8s\0\xff")
+    assert page.locator("img").count() == 0
+
+
+@pytest.mark.slow
+@with_v3
+def test_directories_come_and_go_with_their_keys(page, cluster):
+    (url,) = cluster.urls
+    for key in ("test", "test2/a", "test/a"):
+        put(url, key, "1")
+    go_to(page, "!v3:")
+    click(page, "New key")
+    page.get_by_label("Name in").fill("test/a")
+    page.get_by_label("TTL in seconds").fill("500")
+    click(page, "Create")
+    expect(page.get_by_role("dialog")).to_contain_text("Key already exists")
+    page.get_by_label("Name in").fill("test/b/c")
+    click(page, "Create")
+    expect(page.locator("#ttl")).to_be_visible()
+    click(page, "test/")
+    choose_action(page, "Delete")
+    expect(page.get_by_role("dialog")).to_contain_text("Delete test/ with 2 keys in it?")
+    click(page, "Delete")
+    expect(page.locator("#tree .name")).to_have_text(["test", "test2/"])
+    put(url, "new/x/y", "needle")
+    expect(row(page, "new/")).to_be_visible()
+    page.get_by_label("in values").check()
+    page.get_by_label("Search all names").fill("needle")
+    expect(page.get_by_role("treeitem")).to_have_text(["new/x/y"])
+
+
+@pytest.mark.slow
+@with_v3
+def test_revisions_end_at_a_compaction(page, cluster):
+    (url,) = cluster.urls
+    for value in "1234":
+        put(url, "a", value)
+    call(url, "v3/kv/compaction", revision=4)
+    go_to(page, "!v3:a")
+    expect(page.locator("summary")).to_have_text("Earlier values (1)")
+    put(url, "a", "5")
+    expect(page.locator("#value")).to_have_text("5")
+    expect(page.locator("#notice")).to_be_hidden()
+
+
+@pytest.mark.slow
+@with_v3
+def test_a_user_logs_in_edits_its_keys_and_outlasts_its_token(page, cluster):
+    (url,) = cluster.urls
+    put(url, "apps/shop/a", "1")
+    put(url, "secret", "1")
+    add_v3_users(url)
+    call(url, "v3/auth/enable")
+    go_to(page, "!v3:apps/shop/a")
+    log_in(page, "alice", "wrong")
+    expect(page.get_by_role("dialog")).to_contain_text("Wrong user name or password.")
+    log_in(page, "alice", "pw")
+    expect(page.get_by_role("treeitem")).to_have_text(["a"])
+    expect(page.locator("#user")).to_have_text("alice")
+    click(page, "Edit")
+    page.get_by_label("Value of apps/shop/a").fill("2")
+    cluster.advance(1000)
+    click(page, "Save")
+    expect(page.locator("#value")).to_have_text("2")
+    go_to(page, "!v3:secret")
+    expect(page.locator("#notice")).to_contain_text("Permission denied for alice")
+    expect(page.locator("#value")).to_have_count(0)
+
+
+@pytest.mark.slow
+@read_only_v3
+def test_a_read_only_ui_starts_with_v3_if_only_that_has_keys(page, cluster):
+    put(cluster.urls[0], "a", "1")
+    reload(page)
+    open_key(page, "a")
+    put(cluster.urls[0], "a", "2")
+    expect(page.locator("#value")).to_have_text("2")
+    click(page, "More actions")
+    expect(page.locator("#chosen").get_by_role("button")).to_have_text(
+        ["v3", "", "Copy as etcdctl"]
+    )
+
+
+@pytest.mark.slow
+def test_a_link_to_v3_explains_that_it_is_off(page):
+    go_to(page, "!v3:a")
+    expect(page.locator("#chosen")).to_contain_text("--enable-v3")
+    page.get_by_role("link", name="v2", exact=True).click()
+    expect(page.locator("#chosen")).to_contain_text("No keys here yet")

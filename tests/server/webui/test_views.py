@@ -1,0 +1,252 @@
+"""The overview, the table of a directory, locks, users and the navigation, in a real browser."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+
+import pytest
+
+from jepsen_like.cluster import members as processes
+from kvraft import __version__
+from tests.server.webui import demo
+from tests.server.webui.conftest import (
+    click,
+    go_to,
+    log_in,
+    open_key,
+    protect,
+    reload,
+    three_members,
+    visit,
+    with_v3,
+)
+
+pytestmark = pytest.mark.chromium
+expect = pytest.importorskip("playwright.sync_api").expect
+
+
+def node(page, name):
+    return page.locator(".node").filter(has=page.get_by_text(name, exact=True))
+
+
+def table_row(page, name):
+    return page.get_by_role("row").filter(has=page.get_by_text(name, exact=True))
+
+
+@three_members
+def test_a_follower_shows_the_whole_cluster_and_a_failover(page, cluster):
+    leader = cluster.wait_leader()
+    served, other = (name for name in cluster.members if name != leader)
+    visit(page, cluster.url(served))
+    expect(page).to_have_title("Overview · kvraft")
+    expect(node(page, other)).to_contain_text(f"v{__version__}")
+    expect(page.locator("#overview")).to_contain_text("No alarms")
+    cluster.kill(leader)
+    expect(node(page, leader)).to_contain_text("unreachable")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Degraded")
+    expect(page.locator(".alarms")).to_contain_text(f"{leader}unreachable")
+    expect(page.locator("#overview tbody tr").first).to_contain_text(
+        re.compile(f"{served}|{other}")
+    )
+
+
+@pytest.mark.slow
+def test_observers_are_in_the_diagram_and_requests_in_the_charts(page, cluster):
+    observer = cluster.add_observer()
+    visit(page, cluster.url(observer))
+    expect(node(page, observer)).to_contain_text(f"observerin syncv{__version__}")
+    expect(page.get_by_role("img", name="Requests: at most")).to_be_visible()
+    cluster.client().set("/a", "x" * 100_000)
+    expect(page.get_by_role("img", name=re.compile(r"Latency: at most [\d.]+ ms"))).to_be_visible()
+    expect(page.get_by_role("img", name=re.compile("Memory: at most .* KiB"))).to_be_visible()
+    visit(page, cluster.urls[0])
+    expect(node(page, observer)).to_be_visible()
+    cluster.kill(observer)
+    expect(page.locator(".alarms")).to_contain_text("o1observer disconnected")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["on", "readonly", "observe"])
+def test_processes_are_seen_through_a_proxy_in_the_default_mode(context, tmp_path, mode):
+    with processes.Cluster(processes.KVRAFT, 3, tmp_path) as cluster, context.new_page() as page:
+        for member in cluster.members:
+            member.extra_flags = ("--enable-v3",)
+        first = cluster.start().members[0]
+        proxy = processes.Proxy(tmp_path, first.initial_cluster, f"--proxy={mode}", "--enable-v3")
+        try:
+            proxy.start()
+            proxy.wait_ready()
+            demo.put(first.client_url, "a", "1")
+            visit(page, proxy.client_url)
+            for member in cluster.members:
+                expect(node(page, member.name)).to_contain_text(f"v{__version__}")
+            open_key(page, "a")
+            expect(page.locator("#value")).to_have_text("1")
+            demo.put(first.client_url, "a", "2")
+            expect(page.locator("#value")).to_have_text("2")
+            victim = cluster.followers()[0]
+            victim.kill()
+            expect(page.locator("#cluster")).to_contain_text(f"{victim.name} unreachable")
+        finally:
+            proxy.kill()
+
+
+@pytest.mark.slow
+@with_v3
+def test_an_alarm_is_shown_in_every_view(page, cluster):
+    demo.call(cluster.urls[0], "v3/maintenance/alarm", action="ACTIVATE", alarm="NOSPACE")
+    expect(page.locator(".alarms")).to_contain_text("NOSPACE")
+    go_to(page, "!users")
+    expect(page.get_by_role("alert")).to_contain_text("NOSPACE")
+
+
+def test_a_directory_is_a_live_table_that_sorts(page, cluster):
+    client = cluster.client()
+    client.set("/d/b", "first", ttl=9000)
+    client.set("/d/a", "second")
+    client.set("/d/c/x", "")
+    open_key(page, "d/")
+    names = page.locator("[role=gridcell]:first-child")
+    expect(names).to_have_text(["a", "b", "c/"])
+    index = str(client.get("/d/b").node.modified_index)
+    expect(table_row(page, "b").get_by_role("gridcell")).to_have_text(["b", "first", "2 h", index])
+    click(page, "Sort by Index")
+    expect(names).to_have_text(["b", "a", "c/"])
+    click(page, "Sort by Index")
+    client.set("/d/b", "third")
+    client.set("/d/c/y", "")
+    expect(names).to_have_text(["b", "c/", "a"])
+    expect(table_row(page, "c/")).to_contain_text("2 keys")
+    page.get_by_role("grid").press("ArrowDown")
+    page.keyboard.press("Enter")
+    expect(page.locator("#value")).to_have_text("third")
+    page.go_back()
+    expect(page).to_have_title("/d · kvraft")
+
+
+@pytest.mark.slow
+def test_a_change_during_a_listing_is_not_lost(page, cluster):
+    client = cluster.client()
+    client.set("/d/a", "1")
+    held = []
+    page.route("**/ui/names/d/*", lambda route: held.append((route, route.fetch())), times=1)
+    open_key(page, "d/")
+    while not held:
+        page.wait_for_timeout(10)
+    client.set("/d/b", "2")
+    expect(page.locator("#changes")).to_contain_text("/d/b")
+    held[0][0].fulfill(response=held[0][1])
+    expect(page.locator("[role=gridcell]:first-child")).to_have_text(["a", "b"])
+
+
+@with_v3
+def test_locks_and_elections_have_holders_and_waiters(page, cluster):
+    client, (url,) = cluster.client(), cluster.urls
+    demo.enqueue(url, "jobs/reindex", 0xB)
+    demo.enqueue(url, "jobs/reindex", 0xA)
+    with client.lock("migration"), client.election("scheduler", "<b>host-7"):
+        page.get_by_role("link", name="Locks").click()
+        expect(table_row(page, "migration")).to_contain_text(re.compile(r"lock.*PID \d+.*or later"))
+        expect(table_row(page, "scheduler")).to_contain_text(re.compile("<b>host-7.*not recorded"))
+    queue = table_row(page, "jobs/reindex").get_by_role("link")
+    expect(queue).to_have_text(["lease b", "lease a"])
+    demo.call(url, "v3/lease/revoke", ID=0xB)
+    expect(queue).to_have_text(["lease a"])
+    expect(table_row(page, "migration")).to_have_count(0)
+
+
+@pytest.mark.slow
+@pytest.mark.etcdctl
+@with_v3
+def test_the_elections_of_etcdctl_are_listed(page, cluster):
+    command = ["etcdctl", "--endpoints", cluster.urls[0], "elect", "boss", "candidate-1"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            go_to(page, "!locks")
+            expect(table_row(page, "boss")).to_contain_text("electioncandidate-1")
+        finally:
+            process.kill()
+
+
+@pytest.mark.slow
+@with_v3
+def test_users_and_roles_are_shown_to_root_of_each_api(page, cluster):
+    demo.add_v3_users(cluster.urls[0])
+    demo.call(cluster.urls[0], "v3/auth/enable")
+    protect(page, cluster, guest_reads=True)
+    page.get_by_role("link", name="Users").click()
+    click(page, "Log in to v2")
+    log_in(page, "alice", "pw")
+    expect(page.locator("#table")).to_contain_text("Permission denied for alice")
+    click(page, "Log in to v2")
+    log_in(page, "root", "pw")
+    expect(page.get_by_role("row", name="app read /app/*")).to_be_visible()
+    click(page, "Log in to v3")
+    log_in(page, "root", "pw")
+    expect(page.get_by_role("row", name="alice shop")).to_be_visible()
+    expect(page.get_by_role("row", name="shop readwrite apps/shop/*")).to_be_visible()
+
+
+@pytest.mark.slow
+def test_views_have_urls_and_the_theme_is_kept(page, cluster):
+    page.get_by_role("link", name="Locks").click()
+    click(page, "Switch between light and dark")
+    reload(page)
+    expect(page).to_have_title("Locks and elections · kvraft")
+    expect(page.locator("nav [aria-current=page]")).to_have_text("Locks")
+    expect(page.locator("html")).to_have_css("color-scheme", "dark")
+    click(page, "Switch between light and dark")
+    expect(page.locator("html")).to_have_css("color-scheme", "light dark")
+
+
+# A view, and a text that appears once it has loaded.
+VIEWS = {
+    "": "Recent elections",
+    "/services/web/": "10.0.3.11",
+    "/config/shop/limits": "Earlier values",
+    "/missing": "does not exist",
+    "!v3:apps/shop/": "team-checkout",
+    "!v3:/registry/pods/shop-7d9f": "6b 38 73",
+    "!locks": "jobs/reindex",
+    "!users": "apps/shop/*",
+    "!machines": "role=worker",
+    "!units": "backup.service",
+    "!subnets": "vxlan",
+    "!observers": "in sync",
+}
+
+
+def assert_accessible(page):
+    results = pytest.importorskip("axe_playwright_python.sync_playwright").Axe().run(page)
+    assert not results.violations_count, f"{page.url}: {results.generate_report()}"
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), page.url
+
+
+def test_the_first_screen_is_accessible(page):
+    expect(page.locator("#overview")).to_contain_text("Recent elections")
+    assert_accessible(page)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)  # each check takes a second of CPU time
+@pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 1280), ("light", 360)])
+@with_v3
+def test_all_views_are_accessible(page, cluster, scheme, width):
+    demo.fill_v2(cluster)
+    demo.fill_v3(cluster.urls[0])
+    cluster.add_observer()
+    page.emulate_media(color_scheme=scheme)
+    page.set_viewport_size({"width": width, "height": 800})
+    reload(page)
+    for fragment, text in VIEWS.items():
+        go_to(page, fragment)
+        expect(page.locator("main > :visible").last).to_contain_text(text)
+        assert_accessible(page)
+    go_to(page, "!v3:apps/shop/spec")
+    page.get_by_text("Earlier values").click()
+    page.get_by_role("button", name="Diff").first.click()
+    assert_accessible(page)
+    for name in ("Edit", "Cancel", "More actions", "Delete"):
+        click(page, name)
+        assert_accessible(page)
