@@ -130,6 +130,7 @@ class Dialler:
         self.unreachable = 0
         self.states: list[tuple[bool, str]] = []
         self.removals: list[int] = []
+        self.refusals: list[int] = []
         self.peer = Peer(
             urls,
             HELLO,
@@ -137,6 +138,7 @@ class Dialler:
             on_unreachable=self._on_unreachable,
             on_state=lambda _, connected, reason: self.states.append((connected, reason)),
             on_removed=self.removals.append,
+            on_refused=self.refusals.append,
             context=context,
         )
 

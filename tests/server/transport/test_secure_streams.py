@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvraft.lib.net.dns_cache import DNS_CACHE, resolve_with_system
+from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import STREAM_PATH, HandshakeError
 from kvraft.server.transport.peer import _StreamProtocol, dial
 from kvraft.server.transport.snapshot import send_snapshot
@@ -42,6 +43,20 @@ async def test_frames_arrive_in_order(authority: Authority) -> None:
                 dialler.peer.send([BEAT._replace(read_round=number)] * 20)
         await until(lambda: len(member.frames) == 1000)
         assert [frame.read_round for frame in member.frames[::20]] == list(range(50))
+
+
+async def test_a_probe_finds_the_port_closed(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 60_000)
+    async with (
+        listening(FakeMember(), tls=load(authority, "a")) as port,
+        dialling(port.url, tls=load(authority, "b")) as dialler,
+    ):
+        await until(lambda: dialler.peer.connected)
+        port.close()
+        dialler.peer.probe()
+        await until(lambda: bool(dialler.refusals))
 
 
 async def test_a_snapshot_arrives_whole(authority: Authority) -> None:
