@@ -144,11 +144,21 @@ def machine(servers: Servers) -> dict[str, str]:
     return {
         "date": time.strftime("%Y-%m-%d"),
         "cores": str(os.cpu_count()),
+        "cpu": cpu_model(),
         "python": python_of(servers.commands["kvraft"]),
         "etcd": etcd.rpartition(" ")[2],
         "kvraft": first_line("git", "describe", "--always", "--dirty"),
         "fdatasync": f"{sync_ms(servers.directory):.2f} ms",
     }
+
+
+def cpu_model() -> str:
+    """The CPU's name; ratios to etcd are lower on older ones."""
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/cpuinfo").read_text().splitlines():
+            if line.startswith("model name"):
+                return line.partition(":")[2].strip()
+    return os.uname().machine
 
 
 def python_of(kvraft: Sequence[str]) -> str:
@@ -183,9 +193,10 @@ def sync_ms(directory: str) -> float:
 
 def describe_machine(facts: Mapping[str, str]) -> str:
     """Versions and machine in one line, without which figures mean nothing."""
+    cpu = f" of {facts['cpu']}" if "cpu" in facts else ""  # saved results may lack it
     return (
         f"kvraft {facts['kvraft']} (Python {facts['python']}) against etcd {facts['etcd']}, "
-        f"{facts['date']}: {facts['cores']} cores, fdatasync {facts['fdatasync']}"
+        f"{facts['date']}: {facts['cores']} cores{cpu}, fdatasync {facts['fdatasync']}"
     )
 
 
