@@ -1,7 +1,7 @@
 """Speed of the web UI, its cost for other clients, and the memory of a tab that stays open.
 
-One member holds 100,000 keys in one directory; Chromium runs on the same machine. While other
-clients change 1000 keys per second, one client measures the latency of sequential writes.
+One member holds 100,000 keys in one directory, in v2 and in v3. Chromium runs on the same machine.
+While other clients change 1000 keys per second, one client measures the latency of its writes.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import sys
 import tempfile
 import threading
 import time
+from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
@@ -28,7 +29,7 @@ from benchmarks.runner import (
     run_as_command,
     table,
 )
-from jepsen_like.cluster.members import FORM, LOCALHOST
+from jepsen_like.cluster.members import FORM, LOCALHOST, call
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -40,10 +41,14 @@ CHANGES_PER_S: Final = 1000
 WRITERS: Final = 4
 HOUR_WRITERS: Final = 16
 HOUR: Final = 180_000  # one hour at 50 changes per second
+TXN_PUTS: Final = 100
 ROW: Final = "#tree [role=treeitem]"
 
 
-OPTIONS: Final = {"dir": Option(tempfile.gettempdir(), "directory for the member's data")}
+OPTIONS: Final = {
+    "dir": Option(tempfile.gettempdir(), "directory for the member's data"),
+    "changes": Option(HOUR, "changes after which the memory of the tab is measured"),
+}
 
 
 class Writer:
@@ -92,6 +97,13 @@ def write_latency_ms(port: int) -> tuple[float, float]:
     return statistics.median(took), percentile(took, 0.99)
 
 
+def load_v3_keys(url: str) -> None:
+    for first in range(0, KEYS, TXN_PUTS):
+        keys = (b64encode(b"v3dir/key%06d" % n).decode() for n in range(first, first + TXN_PUTS))
+        puts = [{"request_put": {"key": key, "value": "eHh4" * 33}} for key in keys]
+        assert call(url, "POST", "/v3/kv/txn", document={"success": puts}).status == 200
+
+
 def until_ms(page: Page, act: str, selector: str) -> float:
     """Milliseconds from a click until its result is visible."""
     begun = time.perf_counter()
@@ -120,7 +132,9 @@ def heap_mb(page: Page) -> float:
     return used / 1e6
 
 
-def measure(url: str, port: int, browser: Browser) -> Iterator[tuple[str, str, tuple[float, ...]]]:
+def measure(
+    url: str, port: int, browser: Browser, changes: int
+) -> Iterator[tuple[str, str, tuple[float, ...]]]:
     """Yield what was measured, its unit and the figures."""
     first = statistics.median(first_paint_ms(browser, url) for _ in range(STARTS))
     yield "page load until the first keys appear", "ms", (first,)
@@ -128,32 +142,41 @@ def measure(url: str, port: int, browser: Browser) -> Iterator[tuple[str, str, t
     page = browser.new_page()
     page.goto(url)
     page.wait_for_selector(ROW)
-    yield "a value of 1 MiB", "ms", (until_ms(page, "text=large", "#value"),)
-    yield f"a directory of {KEYS} keys", "ms", (until_ms(page, "text=many/", "text=key000001"),)
+    yield "a value of 1 MiB", "ms", (until_ms(page, "#tree >> text=large", "#value"),)
+    took_ms = until_ms(page, "#tree >> text=many/", "#children >> text=key000001")
+    yield f"a directory of {KEYS} keys", "ms", (took_ms,)
     load = f"during {CHANGES_PER_S} changes per second"
     yield f"a write {load}: median, p99", "ms", alone
     yield "the same with the web UI open", "ms", write_latency_ms(port)
     before = heap_mb(page)
     never = threading.Event()
     with ThreadPoolExecutor(HOUR_WRITERS) as pool:
-        words = (port, float("inf"), HOUR // HOUR_WRITERS, never)
+        words = (port, float("inf"), changes // HOUR_WRITERS, never)
         for written in [pool.submit(change, *words) for _ in range(HOUR_WRITERS)]:
             written.result()
     Writer(port).write("last", "x")
-    page.wait_for_selector("text=last")
-    yield f"memory of the tab, before and after {HOUR} changes", "MB", (before, heap_mb(page))
+    page.wait_for_selector("#tree >> text=last")
+    yield f"memory of the tab, before and after {changes} changes", "MB", (before, heap_mb(page))
+    load_v3_keys(url)
+    until_ms(page, "#apis >> text=v3", "#tree >> text=v3dir/")
+    begun = time.perf_counter()
+    first_ms = until_ms(page, "#tree >> text=v3dir/", "#children >> text=key000001")
+    page.wait_for_selector(f"text=with {KEYS:,} keys")
+    all_ms = (time.perf_counter() - begun) * 1e3
+    yield f"a v3 directory of {KEYS} keys: first rows, all", "ms", (first_ms, all_ms)
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
     require(servers, "chromium")
     from playwright.sync_api import sync_playwright
 
-    with servers.cluster("kvraft", 1) as cluster, sync_playwright() as driver:
+    with_v3 = servers._replace(flags=(*servers.flags, "--enable-v3"))
+    with with_v3.cluster("kvraft", 1) as cluster, sync_playwright() as driver:
         url, port = cluster.members[0].client_url, cluster.members[0].ports[0]
         load_keys(url, KEYS, lambda number: f"/v2/keys/many/key{number:06}")
         Writer(port).write("large", "x" * (1 << 20))
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"))
-        found = list(measure(url, port, browser))
+        found = list(measure(url, port, browser, options.changes))
         browser.close()
     rows = [(what, unit, ", ".join(f"{x:.1f}" for x in values)) for what, unit, values in found]
     figures = {what: values for what, _, values in found}

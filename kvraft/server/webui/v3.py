@@ -62,9 +62,9 @@ class _Listing:
 
 
 def _key_row(record: KeyValue, start: int) -> list[Any]:
-    """`[name, size, preview, mod revision, lease, create revision]`."""
+    """`[name, size, preview, mod revision, lease]`."""
     name, preview = record.key[start:], record.value[:PREVIEW_BYTES]
-    numbers = str(record.mod_revision), str(record.lease), str(record.create_revision)
+    numbers = str(record.mod_revision), str(record.lease)
     return [name.decode("latin-1"), len(record.value), preview.decode("latin-1"), *numbers]
 
 
@@ -121,7 +121,7 @@ def _contenders(keyspace: KeySpace, call: Call, listing: _Listing) -> Steps[None
                 if key.endswith(suffix) and (record := keyspace.index.get(key, revision)):
                     with suppress(RpcError):
                         call.backend.store.rights(call.caller).require_range(READ, key)
-                        listing.rows.append(_key_row(record, 0))
+                        listing.rows.append([*_key_row(record, 0), str(record.create_revision)])
             if listing.meter.spend(5 + len(keys) // 8):
                 if not listing.flush():
                     return

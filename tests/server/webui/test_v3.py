@@ -32,8 +32,8 @@ def test_keys_are_split_at_slashes(cluster):
     for key in (b"/top", b"a", b"a/", b"a/b", b"a/c/d", b"a/c/e", b"a0", b"\xff"):
         put(url, key, b"\0\xfe")
     call(url, "v3/kv/deleterange", key=b64("a0"))
-    key_a = ["a", 2, "\0\xfe", "3", "0", "3"]
-    key_ff = ["\xff", 2, "\0\xfe", "9", "0", "9"]
+    key_a = ["a", 2, "\0\xfe", "3", "0"]
+    key_ff = ["\xff", 2, "\0\xfe", "9", "0"]
     assert names(url) == {
         "revision": "10",
         "complete": True,

@@ -133,6 +133,19 @@ def test_directories_come_and_go_with_their_keys(page, cluster):
 
 @pytest.mark.slow
 @with_v3
+def test_a_large_directory_is_loaded_beyond_its_first_page(page, cluster):
+    for first in range(0, 1500, 100):
+        puts = [{"request_put": {"key": b64(f"d/{n:04}")}} for n in range(first, first + 100)]
+        call(cluster.urls[0], "v3/kv/txn", success=puts)
+    go_to(page, "!v3:d/")
+    expect(page.locator("#chosen")).to_contain_text("directory with 1,500 keys")
+    page.get_by_role("grid").press("End")
+    expect(page.get_by_role("gridcell", name="1499")).to_be_in_viewport()
+    assert page.get_by_role("row").count() < 100
+
+
+@pytest.mark.slow
+@with_v3
 def test_revisions_end_at_a_compaction(page, cluster):
     (url,) = cluster.urls
     for value in "1234":

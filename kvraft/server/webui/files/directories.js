@@ -9,7 +9,7 @@ export const isRecent = (entry) => performance.now() - entry.changedAt < HIGHLIG
 /** A listing (see v2.js), sorted by name. It reflects all events up to the `index` it was read at. */
 class Directory {
   version = 0; // counts its changes
-  isReshaped = false; // entries have been added or removed
+  isReshaped = true; // entries have been added or removed
 
   constructor(space, path, listing) {
     Object.assign(this, listing, { path, isV3: space.api === "v3" });
@@ -90,8 +90,10 @@ export class Directories {
   #loading = new Map(); // path -> {promise, events that arrived meanwhile}
   showHidden = false;
 
-  constructor(space) {
+  /** Calls `onComplete` when the rest of a partial directory has arrived. */
+  constructor(space, onComplete) {
     this.space = space;
+    this.onComplete = onComplete;
   }
 
   get paths() {
@@ -114,9 +116,15 @@ export class Directories {
       const directory = new Directory(this.space, path, listing);
       for (const event of loading.events) directory.apply(event);
       this.#loaded.set(path, directory);
+      if (directory.isPartial) this.reload(path).then(this.onComplete, () => {}); // else it stays marked incomplete
       return directory;
     };
-    loading.promise = this.space.list(path, this.showHidden).then(store).finally(() => isLatest() && this.#loading.delete(path));
+    const discard = (error) => {
+      if (error.needsLogin && isLatest()) this.#loaded.delete(path); // the user has lost the permission
+      throw error;
+    };
+    const options = { hidden: this.showHidden, allowPartial: !this.#loaded.has(path) };
+    loading.promise = this.space.list(path, options).then(store, discard).finally(() => isLatest() && this.#loading.delete(path));
     this.#loading.set(path, loading);
     return loading.promise;
   }

@@ -101,7 +101,7 @@ export const LAYER_VIEWS = {
     count: () => readObservers().then(({ observers, more }) => observers.length + more),
     async content() {
       const { observers, more } = await readObservers();
-      if (!observers.length && !more) return h("div", { class: "card" }, emptyState("eye", "No observers"));
+      if (!observers.length && !more) return h("div", { class: "card" }, emptyState("eye", "No observers follow this member"));
       return h("ul", { class: "card outline" }, observerNodes(observers, 1, observerItem), more > 0 && h("li", { class: "hint" }, `and ${more} more`));
     },
   },

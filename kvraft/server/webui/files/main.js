@@ -24,7 +24,7 @@ const DRAW_MS = 200; // between redraws for incoming changes
 const DENIED_MS = 5000; // polling interval for a user who may not watch all keys
 
 const lost = { changes: false, member: false };
-let directories = new Directories(v2);
+let directories = new Directories(v2, drawKeys);
 let status = null; // of the cluster
 let shownHash = null;
 
@@ -77,11 +77,7 @@ const selection = new Selection({ open, fail, notify, history: (path) => changes
 const views = new Views();
 const revealSelection = () => (selection.path === null ? tree.load() : tree.reveal(selection.path));
 const repeatSearch = setUpSearch(tree, { space: () => directories.space, onClear: revealSelection, fail });
-const drawKeysSoon = throttle(DRAW_MS, () => {
-  if (directories.takeReshaped()) tree.update();
-  else tree.list.draw();
-  selection.draw();
-});
+const drawKeysSoon = throttle(DRAW_MS, drawKeys);
 const live = new Live({
   events(list) {
     for (const part of [changes, directories, selection]) part.apply(list);
@@ -95,6 +91,12 @@ const live = new Live({
   missed: reload,
 });
 
+function drawKeys() {
+  if (directories.takeReshaped()) tree.update();
+  else tree.list.draw();
+  selection.draw();
+}
+
 /** Read the keys again. The old ones stay on the screen until then. */
 async function reload() {
   await Promise.allSettled(directories.paths.map((path) => directories.reload(path)));
@@ -103,7 +105,7 @@ async function reload() {
 
 function useSpace(space) {
   if (space !== directories.space) {
-    directories = new Directories(space);
+    directories = new Directories(space, drawKeys);
     directories.showHidden = byId("search").elements.hidden.checked;
     changes.clear();
     tree.use(directories);
@@ -205,7 +207,7 @@ addEventListener("login", () => {
   reload();
 });
 setTheme();
-setInterval(() => tree.list.draw(), 1000); // ends the highlight of changed keys
+setInterval(() => document.hidden || drawKeysSoon(), 1000); // for TTLs, highlights and polled directories
 tree.use(directories);
 pollCluster((latest, isConnected) => {
   status = latest;

@@ -21,14 +21,15 @@ export function recordSample({ members, self, isConnected }) {
   for (const { id, report } of members.filter(({ report }) => report)) {
     const last = counters.get(id);
     if (last?.report.clock !== report.clock) {
-      const rate = (name) => (last ? Math.max(0, (report[name] - last.report[name]) / (report.clock - last.report.clock)) : NaN);
+      const rate = (name) => (last ? Math.max(0, (report[name] - last.report[name]) / (report.clock - last.report.clock)) : 0);
       counters.set(id, { report, requests: rate("requests"), seconds: rate("requestSeconds") });
     }
     requests += counters.get(id).requests;
     seconds += counters.get(id).seconds;
   }
   const { v2, v3 } = self.report.memory;
-  samples.push({ time, requests, latency: (1000 * seconds) / requests, v2: v2.bytes, v3: v3?.bytes }); // NaN if unknown
+  const rates = samples.length ? { requests, latency: requests && (1000 * seconds) / requests } : {};
+  samples.push({ time, ...rates, v2: v2.bytes, v3: v3?.bytes });
   while (time - samples[0].time > WINDOW_S) samples.shift();
   for (const [name, missed] of missingObservers) missingObservers.set(name, missed + 1);
   for (const { name } of members.flatMap(({ report }) => report?.observers ?? [])) missingObservers.set(name, 0);
@@ -39,27 +40,33 @@ export function overview(status, action) {
   const alarms = alarmsOf(status);
   const [tone, health] = !isConnected ? ["", "Unknown"] : status.alarm ? ["bad", "Unavailable"] : alarms.length ? ["warn", "Degraded"] : ["good", "Healthy"];
   const observers = members.reduce((sum, { report }) => sum + (report ? report.observers.length + report.moreObservers : 0), 0);
-  const facts = [count(members.length, "member"), count(observers, "observer"), `served by ${self?.name}`];
+  const facts = [count(members.length, "member"), count(observers, "observer"), self && `served by ${self.name}`];
   const memory = Object.entries(self?.report.memory ?? {});
   const followers = members.filter((member) => member !== leader).map((member) => memberNode(member, self));
+  const diagram = h("ul", { class: "diagram" }, leader ? memberNode(leader, self, followers) : followers);
   return [
     pageHeader(["Overview", badge(health, tone)], facts.map((fact) => h("span", null, fact)), action),
     h(
       "div",
       { class: "charts" },
       chart("Requests", "requests", (rate) => [number(Math.round(rate)), "per second"], "all members"),
-      chart("Latency", "latency", (ms) => [ms.toFixed(ms < 10 ? 2 : 0), "ms"], "mean"),
+      chart("Latency", "latency", (ms) => (ms ? [ms.toFixed(ms < 10 ? 2 : 0), "ms"] : ["–", "no requests"]), "mean"),
       memory.map(([api, usage]) => chart(memory.length > 1 ? `Memory, ${api}` : "Memory", api, (size) => byteSize(size).split(" "), "", usage)),
     ),
-    card("Replication", "", h("div", { class: "scroll", tabindex: 0 }, h("ul", { class: "diagram" }, leader ? memberNode(leader, self, followers) : followers))),
-    h("div", { class: "columns" }, alarmsCard(alarms, isConnected), electionsCard(status)),
+    h(
+      "div",
+      { class: "panels" },
+      card("Replication", "", h("div", { class: "scroll", tabindex: 0 }, diagram)),
+      h("div", { class: "columns" }, alarmsCard(alarms, isConnected), electionsCard(status)),
+    ),
   ];
 }
 
 // --- the diagram ---------------------------------------------------------------------------
 
 function node(title, role, [tone, state], details, children) {
-  const heading = h("div", null, icon(role === "observer" ? "eye" : "server"), title, tone === "bad" ? null : badge(role, role === "leader" ? "info" : ""));
+  const hasRole = tone === "good" || tone === "warn";
+  const heading = h("div", null, icon(role === "observer" ? "eye" : "server"), title, hasRole && badge(role, role === "leader" ? "info" : ""));
   const box = h("div", { class: `node ${role} ${tone}` }, heading, h("div", null, h("span", { class: "state" }, state), h("span", { class: "hint" }, details)));
   return h("li", null, box, children.length ? h("ul", null, children) : null);
 }
@@ -86,15 +93,15 @@ function observerNode(observer, children) {
 
 /** The latest value of a series, above its recent values. `format` returns a number and its unit. */
 function chart(title, series, format, note, usage) {
-  const points = samples.filter((sample) => Number.isFinite(sample[series]));
+  const points = samples.filter((sample) => sample[series] !== undefined);
   const peak = Math.max(...points.map((sample) => sample[series]));
-  const top = usage ? Math.max(peak, usage.quota || 1.5 * peak) : peak || 1;
+  const top = (usage ? Math.max(peak, usage.quota || 1.5 * peak) : peak) || 1;
   const span = Math.max(10, samples.at(-1)?.time - points[0]?.time);
   const x = ({ time }) => (100 - (100 * (samples.at(-1).time - time)) / span).toFixed(1);
   const line = points.map((sample) => `${x(sample)},${(94 - (80 * sample[series]) / top).toFixed(1)}`).join(" ");
   const paths = points.length > 1 && [h("path", { class: "area", d: `M${x(points[0])},100 ${line} V100` }), h("path", { d: `M${line}` })];
   const quotaLine = usage?.quota > 0 && h("path", { class: "quota", d: `M0,${94 - (80 * usage.quota) / top} H100` });
-  const [amount, unit] = points.length && points.at(-1) === samples.at(-1) ? format(points.at(-1)[series]) : ["–", ""];
+  const [amount, unit] = points.length ? format(points.at(-1)[series]) : ["–", ""];
   const label = points.length ? `${title}: at most ${format(peak).join(" ")} in the last minute` : `${title}: no data yet`;
   return card(
     title,
@@ -117,8 +124,8 @@ function alarmsOf({ members, self }) {
 
 function alarmsCard(alarms, isConnected) {
   const rows = alarms.map(([tone, subject, text]) => h("li", { class: tone }, icon("alert"), h("strong", null, subject), h("span", null, text)));
-  const none = h("li", { class: "good" }, icon("check"), h("strong", null, "No alarms"), h("span", { class: "hint" }, "All members accept writes."));
-  return card("Alarms", "", h("ul", { class: "alarms" }, rows.length || !isConnected ? rows : none));
+  const none = h("li", { class: "good" }, icon("check"), "No alarms");
+  return card("Alarms", "", h("ul", { class: "alarms" }, !isConnected ? h("li", { class: "hint" }, "Unknown") : rows.length ? rows : none));
 }
 
 /** A member remembers the leaders since its start. The earliest sighting of each is its election. */

@@ -10,6 +10,7 @@ import { DirectoryTable } from "./table.js";
 import { MAX_FORMATTED, diff, formatJson, hexDump, highlight, isBinary, preview } from "./values.js";
 
 const POLL_MS = 1000; // for what causes no event: hidden v2 keys, refreshed TTLs and renewed leases
+const MAX_POLLED_KEYS = 2000; // a larger hidden directory is read only once, to spare the member
 const MAX_VERSIONS = 50; // listed of one key
 
 export class Selection {
@@ -56,14 +57,14 @@ export class Selection {
     await this.reload();
   }
 
-  /** Read the selection again, keeping any edit in progress. */
-  async reload() {
+  /** Read the selection again, keeping any edit in progress. A loaded directory is read only if `isFresh`. */
+  async reload({ isFresh = false } = {}) {
     const [path, space, options] = [this.path, this.#space, this.#options];
     if (path === null) return;
     const isCurrent = () => options === this.#options;
     this.#pendingReads++;
     try {
-      const node = await (isDirectory(path) ? this.#directories.load(path) : space.read(path));
+      const node = await (isDirectory(path) ? this.#directories[isFresh ? "reload" : "load"](path) : space.read(path));
       if (!isCurrent()) return;
       if (node?.dir) return await this.open(`${path}/`, { replace: true });
       const needsRevisions = this.#node === undefined && !isDirectory(path);
@@ -98,12 +99,11 @@ export class Selection {
     const [path, space] = [this.path, this.#space];
     const isOverdue = (node) => node?.ttl !== undefined && secondsLeft(node) < 0;
     const isHidden = space.api === "v2" && path.includes("/_");
-    this.#drawSoon();
     if (this.#pendingReads || this.#error) return;
     if (!isDirectory(path)) {
       if (isHidden || isOverdue(this.#node) || (this.#node?.lease && this.#node.size < MAX_FORMATTED)) this.reload();
-    } else if (isHidden) {
-      await this.#directories.reload(path).catch((error) => this.fail((this.#error = error)));
+    } else if (isHidden && this.table.list.rows.length <= MAX_POLLED_KEYS) {
+      this.reload({ isFresh: true });
     } else {
       for (const entry of this.table.list.visibleRows.filter((entry) => isOverdue(entry) && !isDirectory(entry.name))) {
         const node = await space.read(path + entry.name).catch(() => null);

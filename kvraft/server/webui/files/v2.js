@@ -54,7 +54,7 @@ async function names(path, flags, signal) {
 }
 
 /** The children of a directory at an `index` of the store; its `node` is null if it does not exist. */
-export async function list(path, hidden) {
+export async function list(path, { hidden }) {
   try {
     return await names(path, { hidden, details: true });
   } catch (error) {

@@ -7,6 +7,7 @@ import { credentials, receive, request, utf8Bytes } from "./api.js";
 import { encodePath, isDirectory } from "./paths.js";
 
 const OUT_OF_RANGE = 11; // the revision has been compacted
+const FIRST_PAGE = 1000; // names of a directory that are shown while the rest loads
 const MAX_REVISIONS = 20; // that are read for a key: each takes a request
 const tokens = new WeakMap(); // credentials -> token
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
@@ -131,12 +132,16 @@ export async function names(route, message, signal) {
   const entries = rows.map(([name, size, preview, modified, lease, created]) => (
     preview === undefined
       ? { name: printable(name), size }
-      : { name: pathOfKey(name), size, value: textOf(preview), modifiedIndex: BigInt(modified), lease: BigInt(lease), createdIndex: BigInt(created) }
+      : { name: pathOfKey(name), size, value: textOf(preview), modifiedIndex: BigInt(modified), lease: BigInt(lease), createdIndex: created && BigInt(created) }
   ));
   return { entries, node: {}, complete, index: BigInt(revision) };
 }
 
-export const list = (path) => names("names", { prefix: btoa(keyOf(path)) });
+/** Keys arrive in order, so a large directory can be shown from its first page, which `isPartial`. */
+export async function list(path, { allowPartial }) {
+  const listing = await names("names", { prefix: btoa(keyOf(path)), limit: allowPartial ? FIRST_PAGE : 0 });
+  return { ...listing, isPartial: allowPartial && !listing.complete };
+}
 
 export const search = ({ text, values, limit }, signal) => names("names", { text: btoa(keyOf(text)), in_values: values, limit }, signal);
 
