@@ -191,9 +191,11 @@ def _put_message(out: list[bytes], message: tuple[Any, ...], room: int, first: i
             for item in value:
                 size += _put_field(out, field, item, room - size)
                 if size >= room:
-                    return size
+                    break
         elif value or field.kind == MESSAGE:
             size += _put_field(out, field, value, room - size)
+        if size >= room:
+            break
     return size
 
 

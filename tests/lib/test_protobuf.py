@@ -150,6 +150,7 @@ def test_only_a_small_message_is_encoded_at_once():
     assert protobuf.encode_if_small(half._replace(signed=1), 1) == protobuf.encode(half)
     for large in (
         half._replace(child=half),
+        Sample(data=half.data * 3, child=Sample()),
         Sample(child=Sample(children=[half, half, Sample()])),
         Sample(child=Sample(children=[Sample()] * 100)),
     ):

@@ -367,14 +367,14 @@ class Http2Connection(asyncio.Protocol):
             log.exception("cannot serve an HTTP/2 connection")
             self._fail(INTERNAL_ERROR, "")
             is_done = True
-        if flushes:
-            self._flush()
         if self.reads != is_done and not self.transport.is_closing():
             self.reads = is_done
             if is_done:
                 self.transport.resume_reading()
             else:
                 self.transport.pause_reading()
+        if flushes:
+            self._flush()
         if not self._writing_paused:
             self._schedule_parse()
 
