@@ -43,6 +43,18 @@ HOUR_WRITERS: Final = 16
 HOUR: Final = 180_000  # one hour at 50 changes per second
 TXN_PUTS: Final = 100
 ROW: Final = "#tree [role=treeitem]"
+# Timed in the page, since Playwright looks for a selector only every half second.
+OPEN_SCRIPT: Final = """async (row, texts) => {
+    const [begun, times] = [performance.now(), []];
+    row.click();
+    for (const text of texts) {
+        const view = document.getElementById("chosen");
+        while (!view.textContent.includes(text)) await new Promise(requestAnimationFrame);
+        await new Promise(requestAnimationFrame);
+        times.push(performance.now() - begun);
+    }
+    return times;
+}"""
 
 
 OPTIONS: Final = {
@@ -104,12 +116,10 @@ def load_v3_keys(url: str) -> None:
         assert call(url, "POST", "/v3/kv/txn", document={"success": puts}).status == 200
 
 
-def until_ms(page: Page, act: str, selector: str) -> float:
-    """Milliseconds from a click until its result is visible."""
-    begun = time.perf_counter()
-    page.click(act)
-    page.wait_for_selector(selector)
-    return (time.perf_counter() - begun) * 1e3
+def open_ms(page: Page, name: str, *texts: str) -> tuple[float, ...]:
+    """Milliseconds from a click in the tree until each of these texts has been drawn."""
+    row = page.get_by_role("treeitem", name=name, exact=True)
+    return tuple(row.evaluate(OPEN_SCRIPT, list(texts)))
 
 
 def first_paint_ms(browser: Browser, url: str) -> float:
@@ -142,9 +152,8 @@ def measure(
     page = browser.new_page()
     page.goto(url)
     page.wait_for_selector(ROW)
-    yield "a value of 1 MiB", "ms", (until_ms(page, "#tree >> text=large", "#value"),)
-    took_ms = until_ms(page, "#tree >> text=many/", "#children >> text=key000001")
-    yield f"a directory of {KEYS} keys", "ms", (took_ms,)
+    yield "a value of 1 MiB", "ms", open_ms(page, "large", "Show the rest")
+    yield f"a directory of {KEYS} keys", "ms", open_ms(page, "many/", "key000001")
     load = f"during {CHANGES_PER_S} changes per second"
     yield f"a write {load}: median, p99", "ms", alone
     yield "the same with the web UI open", "ms", write_latency_ms(port)
@@ -158,12 +167,10 @@ def measure(
     page.wait_for_selector("#tree >> text=last")
     yield f"memory of the tab, before and after {changes} changes", "MB", (before, heap_mb(page))
     load_v3_keys(url)
-    until_ms(page, "#apis >> text=v3", "#tree >> text=v3dir/")
-    begun = time.perf_counter()
-    first_ms = until_ms(page, "#tree >> text=v3dir/", "#children >> text=key000001")
-    page.wait_for_selector(f"text=with {KEYS:,} keys")
-    all_ms = (time.perf_counter() - begun) * 1e3
-    yield f"a v3 directory of {KEYS} keys: first rows, all", "ms", (first_ms, all_ms)
+    page.get_by_role("link", name="v3", exact=True).click()
+    page.wait_for_selector("#changes >> text=v3dir/key099999")
+    took_ms = open_ms(page, "v3dir/", "key000001", f"with {KEYS:,} keys")
+    yield f"a v3 directory of {KEYS} keys: first rows, all", "ms", took_ms
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:

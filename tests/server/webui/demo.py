@@ -129,7 +129,7 @@ def take_pictures() -> None:
 
     with busy_cluster() as cluster, sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"))
-        page = browser.new_page(viewport={"width": 1280, "height": 860})
+        page = browser.new_page(viewport={"width": 1280, "height": 680})
         page.goto(f"{cluster.urls[0]}/ui/#/config/shop/limits")
         page.get_by_text("Earlier values").click()
         page.get_by_role("button", name="Diff").click()
@@ -137,6 +137,8 @@ def take_pictures() -> None:
         page.goto(f"{cluster.urls[0]}/ui/#/services/web/")
         page.get_by_role("link", name="Overview").click()
         page.wait_for_timeout(30_000)  # for the charts
+        cut_off = page.locator("#overview").evaluate("(box) => box.scrollHeight - box.clientHeight")
+        page.set_viewport_size({"width": 1280, "height": 680 + cut_off})
         page.screenshot(path=DOCS / "web-ui.png")
 
 

@@ -46,7 +46,8 @@ export function createKey(space, directory) {
 function changeTtl(space, path, node) {
   const act = async ({ ttl }) => {
     const current = isDirectory(path) ? null : ((await space.read(path)) ?? node);
-    const [content, conditions] = current ? [{ value: current.value }, { prevIndex: current.modifiedIndex }] : [{ dir: true }, { prevExist: true }];
+    const content = current ? { value: current.value } : { dir: true };
+    const conditions = current ? { prevIndex: current.modifiedIndex } : { prevExist: true };
     await space.write(path, { ...content, ...(ttl && { ttl }) }, conditions);
     return {};
   };
@@ -56,5 +57,6 @@ function changeTtl(space, path, node) {
 async function deleteKey(space, path, node) {
   const contents = isDirectory(path) ? ` with ${count(await space.countKeys(path, true), "key")} in it` : "";
   const act = () => space.remove(path, node).then(() => ({}));
-  return showDialog(`Delete ${displayName(space, path)}${contents}?`, h("p", null, "This cannot be undone."), "Delete", { act, danger: true });
+  const title = `Delete ${displayName(space, path)}${contents}?`;
+  return showDialog(title, h("p", null, "This cannot be undone."), "Delete", { act, danger: true });
 }

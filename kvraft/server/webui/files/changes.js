@@ -1,6 +1,6 @@
 // The list of changes, newest first, and the history of each key.
 
-import { badge, h, render, throttle } from "./dom.js";
+import { badge, h, hint, render, throttle } from "./dom.js";
 import { isDirectory } from "./paths.js";
 import { preview } from "./values.js";
 
@@ -68,7 +68,7 @@ export class Changes {
   }
 
   #row({ action, path, node, prevNode, isDeletion, time }) {
-    const value = (of) => (isDirectory(path) ? h("span", { class: "hint" }, "directory") : preview(of.value ?? "", of.size));
+    const value = (of) => (isDirectory(path) ? hint("directory") : preview(of.value ?? "", of.size));
     return h(
       "li",
       { title: `index ${node.modifiedIndex}` },
@@ -76,7 +76,7 @@ export class Changes {
       badge(LABELS[action] ?? action, isDeletion ? "bad" : prevNode ? "info" : "good"),
       h("button", { class: "link", onclick: () => this.open(path) }, path),
       prevNode && value(prevNode),
-      prevNode && !isDeletion ? h("span", { class: "hint" }, "→") : null,
+      prevNode && !isDeletion ? hint("→") : null,
       !isDeletion && value(node),
     );
   }

@@ -1,13 +1,15 @@
 // Polls the status of the cluster (see cluster.py), and draws the status bar.
 
 import { getJson, sleep } from "./api.js";
-import { byId, canEdit, count, h, icon, render } from "./dom.js";
+import { byId, canEdit, count, h, icon, render, strong } from "./dom.js";
 
 const POLL_MS = 400; // so that a crash shows within a second
 const TIMEOUT_MS = 8000; // a busy member is not a lost one
 const MAX_LAG = 1000; // entries; under load, a healthy replica is a batch or two behind
 
-export const lagState = (behind) => (behind > 0 ? [behind > MAX_LAG ? "warn" : "good", `${count(behind, "change")} behind`] : ["good", "in sync"]);
+export function lagState(behind) {
+  return [behind > MAX_LAG ? "warn" : "good", behind > 0 ? `${count(behind, "change")} behind` : "in sync"];
+}
 
 /** Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the first response. */
 export async function pollCluster(onStatus) {
@@ -57,12 +59,13 @@ function drawStatusBar({ members, self, leader, term, alarm, isConnected }) {
   if (isConnected) summary.push(leader ? `leader ${leader.name}` : "no leader", `term ${term}`);
   const item = (member) => {
     const showsRole = member.tone === "good" && (member === leader || self !== leader);
-    return h("li", { class: member.tone }, memberLink(member, self), ` ${showsRole ? member.role : member.state}`, member === self && " (this member)");
+    const text = ` ${showsRole ? member.role : member.state}${member === self ? " (this member)" : ""}`;
+    return h("li", { class: member.tone }, memberLink(member, self), text);
   };
   const elected = leader && leader === self && self.report.elections.at(-1); // only the leader has the exact time
   render(
     byId("cluster"),
-    h("strong", null, summary.join(", ")),
+    strong(summary.join(", ")),
     h("ul", null, members.map(item)),
     elected ? h("span", null, `elected ${new Date(1000 * elected.time).toLocaleString()}`) : null,
     canEdit ? null : h("span", null, "read-only: --ui=edit enables editing"),
@@ -73,5 +76,5 @@ function drawStatusBar({ members, self, leader, term, alarm, isConnected }) {
 /** The name of a member or an observer, as a link to its own web UI. */
 export function memberLink(member, self) {
   const url = member !== self && member.clientURLs.find((url) => /^https?:/.test(url));
-  return url ? h("a", { href: `${url}/ui/`, title: `Web UI of ${member.name}` }, member.name) : h("strong", null, member.name);
+  return url ? h("a", { href: `${url}/ui/`, title: `Web UI of ${member.name}` }, member.name) : strong(member.name);
 }

@@ -80,18 +80,22 @@ export function saveAs(name, text) {
 /** One of the symbols in index.html. */
 export const icon = (name) => h("svg", { class: `icon ${name}`, "aria-hidden": "true" }, h("use", { href: `#icon-${name}` }));
 
+export const hint = (text) => h("span", { class: "hint" }, text);
+export const strong = (text) => h("strong", null, text);
+export const button = (label, onclick, attributes) => h("button", { ...attributes, onclick }, label);
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
 
-export const emptyState = (symbol, title, ...more) => h("div", { class: "empty" }, icon(symbol), h("strong", null, title), more);
+export const emptyState = (symbol, title, ...more) => h("div", { class: "empty" }, icon(symbol), strong(title), more);
 
 export const loadingState = () => h("div", { class: "empty loading" }, "Loading …");
 
 export function pageHeader(title, subtitle, ...actions) {
-  return h("header", { class: "page" }, h("h1", null, title), h("div", { class: "buttons" }, actions), h("p", { class: "facts" }, subtitle));
+  const parts = [h("h1", null, title), h("div", { class: "buttons" }, actions), h("p", { class: "facts" }, subtitle)];
+  return h("header", { class: "page" }, parts);
 }
 
 export function card(title, note, ...content) {
-  return h("div", { class: "card" }, h("header", null, h("h2", null, title), h("span", { class: "hint" }, note)), content);
+  return h("div", { class: "card" }, h("header", null, h("h2", null, title), hint(note)), content);
 }
 
 export function table(columns, rows) {

@@ -3,7 +3,7 @@
 
 import { getJson } from "./api.js";
 import { lagState } from "./cluster.js";
-import { badge, count, emptyState, h, table } from "./dom.js";
+import { badge, count, emptyState, h, hint, strong, table } from "./dom.js";
 import { observerNodes } from "./overview.js";
 import { countKeys, readValues } from "./v2.js";
 
@@ -55,7 +55,8 @@ async function units(invalid) {
   const known = states.filter(({ names }) => desired.has(names[0]) || names.length !== 2);
   const running = rowsOf(known, 2, invalid, ([unit, machine], { activeState, subState }) => {
     const host = machine.slice(0, 8);
-    return [unit, desired.get(unit), badge(`${activeState}, ${subState}`, { active: "good", failed: "bad" }[activeState]), `${host} ${address.get(host) ?? ""}`];
+    const state = badge(`${activeState}, ${subState}`, { active: "good", failed: "bad" }[activeState]);
+    return [unit, desired.get(unit), state, `${host} ${address.get(host) ?? ""}`];
   });
   const placed = new Set(states.map(({ names }) => names[0]));
   const others = [...desired].filter(([unit]) => !placed.has(unit)).map(([unit, state]) => [unit, state, badge("unscheduled"), ""]);
@@ -77,7 +78,8 @@ function tableView(title, subtitle, symbol, directory, columns, read) {
   const content = async () => {
     const invalid = [];
     const rows = await read(invalid);
-    return [h("div", { class: "card" }, rows.length ? table(columns, rows) : emptyState(symbol, `No ${title.toLowerCase()}`)), invalid.length > 0 && invalidKeys(invalid)];
+    const body = rows.length ? table(columns, rows) : emptyState(symbol, `No ${title.toLowerCase()}`);
+    return [h("div", { class: "card" }, body), invalid.length > 0 && invalidKeys(invalid)];
   };
   return { title, subtitle, symbol, count: () => countKeys(`${directory}/`), content };
 }
@@ -87,13 +89,14 @@ const readObservers = () => getJson("/v2/stats/observers");
 function observerItem({ name, behind, watchers, clients, clientURLs }, children) {
   const [tone, state] = lagState(behind);
   const details = [count(watchers, "watcher"), count(clients, "client"), ...clientURLs].join(", ");
-  return h("li", null, h("strong", null, name), " ", badge(state, tone), " ", h("span", { class: "hint" }, details), children.length > 0 && h("ul", null, children));
+  const followers = children.length > 0 && h("ul", null, children);
+  return h("li", null, strong(name), " ", badge(state, tone), " ", hint(details), followers);
 }
 
 export const LAYER_VIEWS = {
-  machines: tableView("Machines", "The machines of the fleet cluster.", "server", `${FLEET}/machines`, ["Machine", "Address", "Metadata"], machines),
+  machines: tableView("Machines", "The hosts of fleet.", "server", `${FLEET}/machines`, ["Machine", "Address", "Metadata"], machines),
   units: tableView("Units", "The units that fleet schedules.", "box", `${FLEET}/job`, ["Unit", "Desired state", "State", "Machine"], units),
-  subnets: tableView("Subnets", "The subnets that flannel has leased to hosts.", "network", SUBNETS, ["Subnet", "Host", "Backend"], subnets),
+  subnets: tableView("Subnets", "The leases of flannel's hosts.", "network", SUBNETS, ["Subnet", "Host", "Backend"], subnets),
   observers: {
     title: "Observers",
     subtitle: "The read replicas that follow this member. The overview has those of all members.",

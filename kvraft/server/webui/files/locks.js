@@ -1,6 +1,6 @@
 // Locks and elections. Each is a queue of keys: the oldest holds it, and the others wait.
 
-import { badge, card, count, duration, emptyState, h, table } from "./dom.js";
+import { badge, card, count, duration, emptyState, h, hint, strong, table } from "./dom.js";
 import { nameOf, parentOf } from "./paths.js";
 import * as v2 from "./v2.js";
 import * as v3 from "./v3.js";
@@ -21,29 +21,32 @@ async function readV2(directory, kind) {
 /** The queues of `etcdctl lock` and `elect`, which differ only in that a candidate has a value. */
 async function readV3() {
   const { entries } = await v3.names("locks");
-  return entries.map(({ name, value, createdIndex, lease }) => (
-    { kind: value ? "election" : "lock", path: name, name: parentOf(name).slice(0, -1), who: value || `lease ${lease.toString(16)}`, createdIndex }
-  ));
+  return entries.map(({ name, value, createdIndex, lease }) => {
+    const who = value || `lease ${lease.toString(16)}`;
+    return { kind: value ? "election" : "lock", path: name, name: parentOf(name).slice(0, -1), who, createdIndex };
+  });
 }
 
 export async function locksCard(space) {
-  const found = space === v3 ? await readV3() : (await Promise.all([readV2("/_locks/", "lock"), readV2("/_elections/", "election")])).flat();
+  const reads = space === v3 ? [readV3()] : [readV2("/_locks/", "lock"), readV2("/_elections/", "election")];
+  const found = (await Promise.all(reads)).flat();
   const queues = Map.groupBy(found.sort((a, b) => (a.createdIndex < b.createdIndex ? -1 : 1)), ({ path }) => parentOf(path));
   const rows = [...queues.keys()].sort().map((directory) => row(space, directory, queues.get(directory)));
   const how = space === v3 ? "etcdctl lock and etcdctl elect" : "kvraftctl lock and the Python client";
-  const content = rows.length ? table(["Name", "Kind", "Holder", "Held since", "Waiting"], rows) : emptyState("lock", "No locks or elections", `Those of ${how} appear here.`);
-  return card(`${space.api} API`, rows.length ? `${rows.length} held` : "", content);
+  if (!rows.length) return card(`${space.api} API`, "", emptyState("lock", "No locks or elections", `Those of ${how} appear here.`));
+  return card(`${space.api} API`, `${rows.length} held`, table(["Name", "Kind", "Holder", "Held since", "Waiting"], rows));
 }
 
 function row(space, directory, [holder, ...waiters]) {
   const link = ({ path, who }) => h("a", { href: space.link(path) }, who.slice(0, 100) || nameOf(path));
   const more = waiters.length > MAX_WAITERS && h("li", { class: "hint" }, `and ${count(waiters.length - MAX_WAITERS, "other")}`);
+  const queue = waiters.slice(0, MAX_WAITERS).map((waiter) => h("li", null, link(waiter)));
   return [
-    h("strong", null, holder.name),
+    strong(holder.name),
     badge(holder.kind, holder.kind === "election" ? "info" : ""),
     [link(holder), holder.ttl ? h("small", null, `TTL ${duration(holder.ttl)}`) : null],
     heldSince(space, directory, holder),
-    waiters.length ? h("ol", { class: "queue" }, waiters.slice(0, MAX_WAITERS).map((waiter) => h("li", null, link(waiter))), more) : h("span", { class: "hint" }, "none"),
+    waiters.length ? h("ol", { class: "queue" }, queue, more) : hint("none"),
   ];
 }
 
@@ -56,5 +59,5 @@ function heldSince(space, directory, { path, requested, createdIndex }) {
   handovers.set(id, { holder: path, time, seenAt: performance.now() });
   const queued = h("small", null, `queued at ${space.indexName} ${createdIndex}`);
   if (time) return [`about ${time.toLocaleTimeString()}`, queued];
-  return [requested ? `${new Date(requested).toLocaleString()} or later` : h("span", { class: "hint" }, "not recorded"), queued];
+  return [requested ? `${new Date(requested).toLocaleString()} or later` : hint("not recorded"), queued];
 }

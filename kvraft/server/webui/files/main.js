@@ -94,7 +94,7 @@ const live = new Live({
 function drawKeys() {
   if (directories.takeReshaped()) tree.update();
   else tree.list.draw();
-  selection.draw();
+  if (selection.path !== null && isDirectory(selection.path)) selection.draw(); // a key draws itself
 }
 
 /** Read the keys again. The old ones stay on the screen until then. */
@@ -153,7 +153,9 @@ async function route() {
   useSpace(space);
   document.body.dataset.view = view;
   document.title = `${view === "keys" ? displayName(space, path) : (views.titleOf(view) ?? "Overview")} · kvraft`;
-  for (const [id, isShown] of Object.entries({ overview: view === "overview", browser: view === "keys", table: views.titleOf(view) })) byId(id).hidden = !isShown;
+  byId("overview").hidden = view !== "overview";
+  byId("browser").hidden = view !== "keys";
+  byId("table").hidden = !views.titleOf(view);
   views.show(view);
   drawOverview();
   const directory = path === null || isDirectory(path) ? path : parentOf(path);

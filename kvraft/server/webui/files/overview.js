@@ -1,7 +1,7 @@
 // The overview: a diagram of members and observers, charts, alarms and elections.
 
 import { lagState, memberLink } from "./cluster.js";
-import { badge, byteSize, card, count, duration, h, icon, number, pageHeader, table } from "./dom.js";
+import { badge, byteSize, card, count, duration, h, hint, icon, number, pageHeader, strong, table } from "./dom.js";
 
 const WINDOW_S = 60; // of the charts
 const SAMPLE_S = 1;
@@ -28,7 +28,8 @@ export function recordSample({ members, self, isConnected }) {
     seconds += counters.get(id).seconds;
   }
   const { v2, v3 } = self.report.memory;
-  const rates = samples.length ? { requests, latency: requests && (1000 * seconds) / requests } : {};
+  // The other members' reports start to arrive with the second sample.
+  const rates = samples.length > 1 ? { requests, latency: requests && (1000 * seconds) / requests } : {};
   samples.push({ time, ...rates, v2: v2.bytes, v3: v3?.bytes });
   while (time - samples[0].time > WINDOW_S) samples.shift();
   for (const [name, missed] of missingObservers) missingObservers.set(name, missed + 1);
@@ -38,20 +39,22 @@ export function recordSample({ members, self, isConnected }) {
 export function overview(status, action) {
   const { members, self, leader, isConnected } = status;
   const alarms = alarmsOf(status);
-  const [tone, health] = !isConnected ? ["", "Unknown"] : status.alarm ? ["bad", "Unavailable"] : alarms.length ? ["warn", "Degraded"] : ["good", "Healthy"];
+  let health = alarms.length ? badge("Degraded", "warn") : badge("Healthy", "good");
+  if (status.alarm) health = badge("Unavailable", "bad");
+  if (!isConnected) health = badge("Unknown");
   const observers = members.reduce((sum, { report }) => sum + (report ? report.observers.length + report.moreObservers : 0), 0);
   const facts = [count(members.length, "member"), count(observers, "observer"), self && `served by ${self.name}`];
   const memory = Object.entries(self?.report.memory ?? {});
   const followers = members.filter((member) => member !== leader).map((member) => memberNode(member, self));
   const diagram = h("ul", { class: "diagram" }, leader ? memberNode(leader, self, followers) : followers);
   return [
-    pageHeader(["Overview", badge(health, tone)], facts.map((fact) => h("span", null, fact)), action),
+    pageHeader(["Overview", health], facts.map((fact) => h("span", null, fact)), action),
     h(
       "div",
       { class: "charts" },
       chart("Requests", "requests", (rate) => [number(Math.round(rate)), "per second"], "all members"),
       chart("Latency", "latency", (ms) => (ms ? [ms.toFixed(ms < 10 ? 2 : 0), "ms"] : ["–", "no requests"]), "mean"),
-      memory.map(([api, usage]) => chart(memory.length > 1 ? `Memory, ${api}` : "Memory", api, (size) => byteSize(size).split(" "), "", usage)),
+      memory.map(([api, usage]) => chart(memory.length > 1 ? `Memory, ${api}` : "Memory", api, sizeAndUnit, "", usage)),
     ),
     h(
       "div",
@@ -66,8 +69,9 @@ export function overview(status, action) {
 
 function node(title, role, [tone, state], details, children) {
   const hasRole = tone === "good" || tone === "warn";
-  const heading = h("div", null, icon(role === "observer" ? "eye" : "server"), title, hasRole && badge(role, role === "leader" ? "info" : ""));
-  const box = h("div", { class: `node ${role} ${tone}` }, heading, h("div", null, h("span", { class: "state" }, state), h("span", { class: "hint" }, details)));
+  const label = hasRole && badge(role, role === "leader" ? "info" : "");
+  const heading = h("div", null, icon(role === "observer" ? "eye" : "server"), title, label);
+  const box = h("div", { class: `node ${role} ${tone}` }, heading, h("div", null, h("span", { class: "state" }, state), hint(details)));
   return h("li", null, box, children.length ? h("ul", null, children) : null);
 }
 
@@ -103,27 +107,33 @@ function chart(title, series, format, note, usage) {
   const quotaLine = usage?.quota > 0 && h("path", { class: "quota", d: `M0,${94 - (80 * usage.quota) / top} H100` });
   const [amount, unit] = points.length ? format(points.at(-1)[series]) : ["–", ""];
   const label = points.length ? `${title}: at most ${format(peak).join(" ")} in the last minute` : `${title}: no data yet`;
+  const plot = h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", class: series }, paths, quotaLine);
   return card(
     title,
     usage ? (usage.quota ? percent(usage) : "no quota") : note,
-    h("p", { class: "figure" }, h("strong", null, amount), ` ${unit}`, usage?.quota > 0 && ` of ${byteSize(usage.quota).replace(".0", "")}`),
-    h("div", { role: "img", "aria-label": label, title: label }, h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", class: series }, paths, quotaLine)),
+    h("p", { class: "figure" }, strong(amount), ` ${unit}`, usage?.quota > 0 && ` of ${byteSize(usage.quota).replace(".0", "")}`),
+    h("div", { role: "img", "aria-label": label, title: label }, plot),
   );
 }
 
+const sizeAndUnit = (size) => byteSize(size).split(" ");
 const percent = ({ bytes, quota }) => `${((100 * bytes) / quota).toFixed(1)}%`;
 
 // --- alarms and elections ------------------------------------------------------------------
 
 function alarmsOf({ members, self }) {
-  const ofMembers = members.filter(({ tone }) => tone === "bad" || tone === "warn").map(({ tone, name, state, report }) => [tone, name, report?.alarm || state]);
+  const unwell = members.filter(({ tone }) => tone === "bad" || tone === "warn");
   const full = Object.entries(self?.report.memory ?? {}).filter(([, { bytes, quota }]) => quota && bytes >= QUOTA_WARNING * quota);
   const missing = [...missingObservers].filter(([, missed]) => missed >= MISSING_SAMPLES[0] && missed < MISSING_SAMPLES[1]);
-  return [...ofMembers, ...missing.map(([name]) => ["warn", name, "observer disconnected"]), ...full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`])];
+  return [
+    ...unwell.map(({ tone, name, state, report }) => [tone, name, report?.alarm || state]),
+    ...missing.map(([name]) => ["warn", name, "observer disconnected"]),
+    ...full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`]),
+  ];
 }
 
 function alarmsCard(alarms, isConnected) {
-  const rows = alarms.map(([tone, subject, text]) => h("li", { class: tone }, icon("alert"), h("strong", null, subject), h("span", null, text)));
+  const rows = alarms.map(([tone, subject, text]) => h("li", { class: tone }, icon("alert"), strong(subject), h("span", null, text)));
   const none = h("li", { class: "good" }, icon("check"), "No alarms");
   return card("Alarms", "", h("ul", { class: "alarms" }, !isConnected ? h("li", { class: "hint" }, "Unknown") : rows.length ? rows : none));
 }
@@ -131,7 +141,8 @@ function alarmsCard(alarms, isConnected) {
 /** A member remembers the leaders since its start. The earliest sighting of each is its election. */
 function electionsCard({ members }) {
   const sightings = members.flatMap(({ report }) => report?.elections ?? []).sort((a, b) => b.term - a.term || a.time - b.time);
-  const rows = sightings.filter(({ term }, at) => term !== sightings[at - 1]?.term).slice(0, MAX_ELECTIONS).map(({ term, leader, time }) => [
+  const elections = sightings.filter(({ term }, at) => term !== sightings[at - 1]?.term);
+  const rows = elections.slice(0, MAX_ELECTIONS).map(({ term, leader, time }) => [
     term,
     members.find(({ id }) => id === leader)?.name ?? leader,
     h("span", { title: new Date(1000 * time).toLocaleString() }, `${duration(Date.now() / 1000 - time)} ago`),

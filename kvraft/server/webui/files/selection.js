@@ -1,9 +1,9 @@
 // The selected key with its value and history, or the selected directory with its table.
 
-import { createKey, displayName, menuActions } from "./actions.js";
+import { createKey, menuActions } from "./actions.js";
 import { isText, secondsLeft } from "./api.js";
 import { showDialog, withLogin } from "./dialog.js";
-import { badge, byId, byteSize, canEdit, card, count, emptyState, h, icon, loadingState, pageHeader, render, throttle } from "./dom.js";
+import { badge, button, byId, byteSize, canEdit, card, count, emptyState, h, hint, icon, loadingState, pageHeader, render, throttle } from "./dom.js";
 import { Editor, confirmValue } from "./editor.js";
 import { ancestorsOf, isDirectory, nameOf } from "./paths.js";
 import { DirectoryTable } from "./table.js";
@@ -81,7 +81,8 @@ export class Selection {
 
   apply(events) {
     if (this.path === null || isDirectory(this.path)) return;
-    const last = events.findLast(({ path, isDeletion }) => path === this.path || (isDeletion && isDirectory(path) && this.path.startsWith(path)));
+    const deletesAncestor = ({ path, isDeletion }) => isDeletion && isDirectory(path) && this.path.startsWith(path);
+    const last = events.findLast((event) => event.path === this.path || deletesAncestor(event));
     if (!last) return;
     if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) this.#drawSoon(); // after a link, history arrives late
     else if (last.isTruncated || this.#pendingReads) this.#reloadSoon(); // a read in flight may be older
@@ -99,6 +100,7 @@ export class Selection {
     const [path, space] = [this.path, this.#space];
     const isOverdue = (node) => node?.ttl !== undefined && secondsLeft(node) < 0;
     const isHidden = space.api === "v2" && path.includes("/_");
+    if (this.#node?.ttl !== undefined) this.#drawSoon();
     if (this.#pendingReads || this.#error) return;
     if (!isDirectory(path)) {
       if (isHidden || isOverdue(this.#node) || (this.#node?.lease && this.#node.size < MAX_FORMATTED)) this.reload();
@@ -132,7 +134,7 @@ export class Selection {
 
   #breadcrumbs() {
     const { root } = this.#space;
-    const crumb = (path) => h("button", { class: "link", onclick: () => this.open(path) }, path === root ? displayName(this.#space, path) : nameOf(path));
+    const crumb = (path) => button(nameOf(path) || "v3", () => this.open(path), { class: "link" });
     const ancestors = ancestorsOf(this.path, root).map(crumb);
     return [ancestors.length && root === "" ? [ancestors.shift(), icon("chevron")] : null, ancestors, nameOf(this.path) || "v3"].flat();
   }
@@ -140,6 +142,7 @@ export class Selection {
   #facts(node, directory) {
     const { indexName } = this.#space;
     const left = secondsLeft(node);
+    const expiry = left > 0 ? `expires in ${count(left, "second")}` : "expires now";
     return [
       directory && `directory with ${directory.complete ? "" : "more than "}${count(directory.entries.length, "key")}`,
       !directory && (node.bytes || isText(node.value)) && byteSize(node.size ?? new Blob([node.value]).size),
@@ -150,7 +153,7 @@ export class Selection {
     ]
       .filter(Boolean)
       .map((fact) => h("span", null, fact))
-      .concat(left === null ? [] : h("span", { id: "ttl" }, badge(left > 0 ? `expires in ${count(left, "second")}` : "expires now", "warn")));
+      .concat(left === null ? [] : h("span", { id: "ttl" }, badge(expiry, "warn")));
   }
 
   #buttons(node) {
@@ -162,11 +165,13 @@ export class Selection {
       };
       return h("button", { class: label === "Delete" && "danger", onclick }, label);
     };
-    const anchorMenu = ({ currentTarget }) => document.body.style.setProperty("--menu-top", `${currentTarget.getBoundingClientRect().bottom}px`);
+    const anchorMenu = ({ currentTarget }) => {
+      document.body.style.setProperty("--menu-top", `${currentTarget.getBoundingClientRect().bottom}px`);
+    };
     const actions = menuActions(space, path, node).map(item);
     const [label, onclick] = isDirectory(path) ? ["New key", () => this.run(() => createKey(space, path))] : ["Edit", () => this.#edit()];
     return [
-      actions.length > 0 && h("button", { class: "square", popovertarget: "menu", "aria-label": "More actions", onclick: anchorMenu }, icon("more")),
+      actions.length > 0 && button(icon("more"), anchorMenu, { class: "square", popovertarget: "menu", "aria-label": "More actions" }),
       h("div", { id: "menu", popover: true }, actions),
       canEdit && node && h("button", { class: "primary", onclick }, label),
     ];
@@ -180,12 +185,13 @@ export class Selection {
     const json = !isHex && value.length <= MAX_FORMATTED && formatJson(value);
     const content = isRaw ? shown : isHex ? hexDump(shown) : json ? highlight(json) : shown;
     const format = isHex ? "Binary" : json ? "JSON" : isText(value) ? "Text" : "Bytes that are not UTF-8 are shown as \ufffd.";
-    const rawSwitch = h("label", null, h("input", { type: "checkbox", onchange: ({ target }) => this.#choose({ isRaw: target.checked }) }), "Raw");
+    const onchange = ({ target }) => this.#choose({ isRaw: target.checked });
+    const rawSwitch = h("label", null, h("input", { type: "checkbox", onchange }), "Raw");
     return card(
       "Value",
       [format, isHex || json ? rawSwitch : null],
       h("pre", { id: "value", class: isHex && !isRaw && "hex", tabindex: 0 }, content),
-      shown.length < stored.length && h("p", { class: "buttons" }, h("button", { onclick: () => this.#choose({ isWhole: true }) }, "Show the rest")),
+      shown.length < stored.length && h("p", { class: "buttons" }, button("Show the rest", () => this.#choose({ isWhole: true }))),
     );
   }
 
@@ -196,7 +202,8 @@ export class Selection {
 
   /** Earlier values, newest first, each with its difference from the current one on request. */
   #versions() {
-    const byIndex = new Map([...this.history(this.path), ...this.#revisions.map((node) => ({ node }))].map((event) => [event.node.modifiedIndex, event]));
+    const known = [...this.history(this.path), ...this.#revisions.map((node) => ({ node }))];
+    const byIndex = new Map(known.map((event) => [event.node.modifiedIndex, event]));
     byIndex.delete(this.#node?.modifiedIndex);
     const events = [...byIndex.values()].sort((a, b) => (a.node.modifiedIndex < b.node.modifiedIndex ? 1 : -1)).slice(0, MAX_VERSIONS);
     const row = ({ node, isDeletion, isTruncated }) => {
@@ -207,13 +214,14 @@ export class Selection {
         "li",
         null,
         badge(`${this.#space.indexName} ${node.modifiedIndex}`),
-        isDeletion ? h("span", { class: "hint" }, "deleted") : preview(node.value, node.size),
+        isDeletion ? hint("deleted") : preview(node.value, node.size),
         isComplete && this.#node && h("button", { "aria-expanded": String(Boolean(isOpen)), onclick: toggleDiff }, "Diff"),
-        isComplete && canEdit && (node.bytes || isText(node.value)) ? h("button", { onclick: () => this.run(() => this.#restore(node)) }, "Restore") : null,
+        isComplete && canEdit && (node.bytes || isText(node.value)) && button("Restore", () => this.run(() => this.#restore(node))),
         isOpen ? diff(node, this.#node) : null,
       );
     };
-    return events.length ? h("details", { class: "card" }, h("summary", null, `Earlier values (${events.length})`), h("ol", null, events.map(row))) : null;
+    const summary = h("summary", null, `Earlier values (${events.length})`);
+    return events.length ? h("details", { class: "card" }, summary, h("ol", null, events.map(row))) : null;
   }
 
   // --- changes ---------------------------------------------------------------------------
@@ -244,7 +252,8 @@ export class Selection {
       if (isSaved) this.reload();
     });
     if (!editor.isEditable) {
-      this.fail(new Error(`This value contains characters that a browser would change. Edit it with ${this.#node.bytes ? "etcdctl" : "kvraftctl"}.`));
+      const program = this.#space.api === "v3" ? "etcdctl" : "kvraftctl";
+      this.fail(new Error(`This value contains characters that a browser would change. Edit it with ${program}.`));
       return;
     }
     this.#editor = editor;

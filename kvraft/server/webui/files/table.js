@@ -2,7 +2,7 @@
 
 import { secondsLeft } from "./api.js";
 import { isRecent } from "./directories.js";
-import { count, duration, h, icon, render } from "./dom.js";
+import { button, count, duration, h, hint, icon, render } from "./dom.js";
 import { VirtualList } from "./list.js";
 import { isDirectory } from "./paths.js";
 import { preview } from "./values.js";
@@ -20,7 +20,7 @@ const COLUMNS = { v2: [NAME, VALUE, TTL, INDEX], v3: [NAME, VALUE, LEASE, { ...I
 
 function valueCell({ name, value, size }) {
   if (!isDirectory(name)) return preview(value, size);
-  return h("span", { class: "hint" }, size === null ? "directory" : count(size, "key"));
+  return hint(size === null ? "directory" : count(size, "key"));
 }
 
 export class DirectoryTable {
@@ -71,11 +71,13 @@ export class DirectoryTable {
       this.#update();
     };
     const order = isSorted && (this.#order.isDescending ? "descending" : "ascending");
-    return h("div", { role: "columnheader", "aria-sort": order }, h("button", { "aria-label": `Sort by ${title}`, onclick }, title, icon("chevron")));
+    const sorter = button([title, icon("chevron")], onclick, { "aria-label": `Sort by ${title}` });
+    return h("div", { role: "columnheader", "aria-sort": order }, sorter);
   }
 
   #drawRow(entry, attributes, index) {
-    const properties = { ...attributes, role: "row", "aria-rowindex": index + 2, class: isRecent(entry) && "changed", onclick: () => this.open(entry) };
-    return h("div", properties, this.#columns.map(({ cell }) => h("div", { role: "gridcell" }, cell(entry))));
+    const properties = { ...attributes, role: "row", "aria-rowindex": index + 2, class: isRecent(entry) && "changed" };
+    const cells = this.#columns.map(({ cell }) => h("div", { role: "gridcell" }, cell(entry)));
+    return h("div", { ...properties, onclick: () => this.open(entry) }, cells);
   }
 }

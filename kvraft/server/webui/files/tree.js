@@ -99,7 +99,8 @@ export class Tree {
       },
     };
     const symbols = [this.#results ? null : icon("chevron"), icon(isDirectory(path) ? "folder" : "file")];
-    return h("div", properties, symbols, h("span", { class: "name" }, label), size === undefined ? null : h("span", { class: "size" }, number(size)));
+    const counter = size !== undefined && h("span", { class: "size" }, number(size));
+    return h("div", properties, symbols, h("span", { class: "name" }, label), counter);
   }
 
   #toggle(path) {

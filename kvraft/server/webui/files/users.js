@@ -1,7 +1,7 @@
 // Users and roles, read-only. Each API has its own, and shows them only to the role `root`.
 
 import { getJson } from "./api.js";
-import { badge, card, emptyState, h, table } from "./dom.js";
+import { badge, card, emptyState, h, hint, strong, table } from "./dom.js";
 import * as v3 from "./v3.js";
 
 const MAX_ROWS = 100; // of users and of roles; in v3 each takes a request
@@ -21,12 +21,14 @@ async function readV2() {
 }
 
 async function readV3() {
-  const [{ enabled }, { users = [] }, { roles = [] }] = await Promise.all(["status", "user/list", "role/list"].map((path) => v3.call(`auth/${path}`)));
+  const calls = ["status", "user/list", "role/list"].map((path) => v3.call(`auth/${path}`));
+  const [{ enabled }, { users = [] }, { roles = [] }] = await Promise.all(calls);
   const found = { isEnabled: enabled, users: [], roles: [], total: Math.max(users.length, roles.length) };
   for (const name of users.slice(0, MAX_ROWS)) found.users.push([name, (await v3.call("auth/user/get", { name })).roles ?? []]);
   for (const role of roles.slice(0, MAX_ROWS)) {
-    const { perm = [] } = role === "root" ? { perm: [{ permType: "READWRITE", range_end: btoa("\0") }] } : await v3.call("auth/role/get", { role });
-    found.roles.push([role, perm.map(({ permType = "READ", key = "", range_end = "" }) => [permType.toLowerCase(), interval(atob(key), atob(range_end))])]);
+    const { perm = [] } = await v3.call("auth/role/get", { role });
+    const describe = ({ permType = "READ", key = "", range_end = "" }) => [permType.toLowerCase(), interval(atob(key), atob(range_end))];
+    found.roles.push([role, role === "root" ? [["readwrite", "*"]] : perm.map(describe)]);
   }
   return found;
 }
@@ -41,15 +43,15 @@ function interval(key, end) {
 
 export async function usersCard(space) {
   const { isEnabled, users, roles, total } = await (space === v3 ? readV3() : readV2());
-  const none = h.bind(null, "span", { class: "hint" }, "none");
+  const rows = (list, draw) => list.slice(0, MAX_ROWS).map(([name, items]) => [strong(name), items.length ? items.map(draw) : hint("none")]);
   const permission = ([access, keys]) => h("div", { class: "permission" }, badge(access, access === "read" ? "" : "warn"), h("code", null, keys));
-  const userRows = users.slice(0, MAX_ROWS).map(([name, roles]) => [h("strong", null, name), roles.length ? roles.map((role) => badge(role, "info")) : none()]);
-  const roleRows = roles.slice(0, MAX_ROWS).map(([name, permissions]) => [h("strong", null, name), permissions.length ? permissions.map(permission) : none()]);
+  const userRows = rows(users, (role) => badge(role, "info"));
+  const roleRows = rows(roles, permission);
   const tables = h("div", { class: "halves" }, table(["User", "Roles"], userRows), table(["Role", "Permissions"], roleRows));
-  const hint = `Add them with ${space === v3 ? "etcdctl" : "kvraftctl"} user add.`;
+  const advice = `Add them with ${space === v3 ? "etcdctl" : "kvraftctl"} user add.`;
   return card(
     `${space.api} API`,
     [total > MAX_ROWS ? `first ${MAX_ROWS} rows` : null, isEnabled ? badge("auth enabled", "good") : badge("auth disabled", "warn")],
-    users.length || roles.some(([name]) => name !== "root") ? tables : emptyState("users", "No users", hint),
+    users.length || roles.some(([name]) => name !== "root") ? tables : emptyState("users", "No users", advice),
   );
 }

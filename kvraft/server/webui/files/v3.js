@@ -33,13 +33,14 @@ const escapeBytes = (bytes) => bytes.replace(/[^]/g, (byte) => `\\x${hex(byte)}`
 
 /** The bytes of a key, or of a part of it, as unambiguous text. */
 export function printable(bytes) {
-  return bytes.replace(/[\0-\x1f\x7f\\]|[\x80-\xff]+/g, (part) => (/[\ufffd\\\p{C}]/u.test(textOf(part)) ? escapeBytes(part) : textOf(part)));
+  const show = (part) => (/[\ufffd\\\p{C}]/u.test(textOf(part)) ? escapeBytes(part) : textOf(part));
+  return bytes.replace(/[\0-\x1f\x7f\\]|[\x80-\xff]+/g, show);
 }
 
 /** A key that ends in a slash gets a backslash, which distinguishes it from the directory. */
 export const pathOfKey = (bytes) => printable(bytes) + (isDirectory(bytes) ? "\\" : "");
 
-export function keyOf(path) {
+function keyOf(path) {
   return utf8Bytes(path).replace(/\\x([0-9a-f]{2})|(?<=\/)\\$/g, (_, code) => (code ? String.fromCharCode(parseInt(code, 16)) : ""));
 }
 
@@ -96,7 +97,7 @@ export function checkLogin(user) {
 // --- reads ---------------------------------------------------------------------------------
 
 /** The remaining and the granted TTL of a lease; nothing without a quorum, which it needs. */
-export async function leaseTimes(lease) {
+async function leaseTimes(lease) {
   try {
     const { TTL = 0, grantedTTL } = await call("lease/timetolive", { ID: lease }, { signal: AbortSignal.timeout(1000) });
     return { ttl: Number(TTL), grantedTtl: Number(grantedTTL), readAt: Date.now() };
@@ -129,11 +130,11 @@ export async function revisions(path, node) {
 /** Call one of the member's routes that list names; see v3.py. */
 export async function names(route, message, signal) {
   const { names: rows, revision, complete } = await call(`ui/${route}`, message, { signal });
-  const entries = rows.map(([name, size, preview, modified, lease, created]) => (
-    preview === undefined
-      ? { name: printable(name), size }
-      : { name: pathOfKey(name), size, value: textOf(preview), modifiedIndex: BigInt(modified), lease: BigInt(lease), createdIndex: created && BigInt(created) }
-  ));
+  const entries = rows.map(([name, size, preview, modified, lease, created]) => {
+    if (preview === undefined) return { name: printable(name), size };
+    const [modifiedIndex, createdIndex] = [BigInt(modified), created && BigInt(created)];
+    return { name: pathOfKey(name), size, value: textOf(preview), modifiedIndex, createdIndex, lease: BigInt(lease) };
+  });
   return { entries, node: {}, complete, index: BigInt(revision) };
 }
 

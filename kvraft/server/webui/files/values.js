@@ -1,7 +1,7 @@
 // Displays values: highlighted JSON, hex dumps, previews and differences.
 
 import { isText } from "./api.js";
-import { byteSize, h } from "./dom.js";
+import { byteSize, h, hint } from "./dom.js";
 import { hex } from "./v3.js";
 
 export const MAX_FORMATTED = 65536; // characters of a value; a longer one is shown as stored
@@ -58,7 +58,7 @@ export function hexDump(bytes) {
 export function preview(value, size) {
   const start = value.length < size ? value.replace(/\ufffd{1,3}$/, "") : value; // cut within a character
   if (!isBinary(start.slice(0, 200))) return h("code", null, start.slice(0, 200));
-  return h("span", { class: "hint" }, size ? `binary, ${byteSize(size)}` : "binary");
+  return hint(size ? `binary, ${byteSize(size)}` : "binary");
 }
 
 /** The lengths of the common start and of the common end of two strings or lists. */

@@ -1,9 +1,9 @@
 // The navigation, and the views beside the overview and the keys. No watch covers their data, so
 // the current one is polled.
 
-import { ConnectionError, credentials } from "./api.js";
+import { credentials } from "./api.js";
 import { login } from "./dialog.js";
-import { badge, byId, card, emptyState, h, icon, loadingState, pageHeader, render } from "./dom.js";
+import { badge, button, byId, card, emptyState, icon, loadingState, pageHeader, render } from "./dom.js";
 import { LAYER_VIEWS } from "./layers.js";
 import { locksCard } from "./locks.js";
 import { usersCard } from "./users.js";
@@ -19,8 +19,8 @@ export class Views {
   #name = null;
   #timer = 0;
   #views = {
-    locks: { title: "Locks and elections", subtitle: "The first client in each queue holds it; the others follow in order.", content: () => this.#perApi(locksCard) },
-    users: { title: "Users and roles", subtitle: "Each API has its own. Change them on the command line.", content: () => this.#perApi(usersCard) },
+    locks: { title: "Locks and elections", subtitle: "The oldest client in a queue holds it.", content: () => this.#perApi(locksCard) },
+    users: { title: "Users and roles", subtitle: "Change them on the command line.", content: () => this.#perApi(usersCard) },
     ...LAYER_VIEWS,
   };
 
@@ -70,15 +70,17 @@ export class Views {
   }
 
   #drawNavigation() {
-    const button = ([name, { title, symbol }]) => h("button", { "data-view": name, onclick: () => (location.hash = `!${name}`) }, icon(symbol), `${title} `, badge(this.#counts[name]));
-    render(byId("layers"), Object.entries(LAYER_VIEWS).filter(([name]) => this.#counts[name]).map(button));
-    for (const item of document.querySelectorAll("nav [data-view]")) item.ariaCurrent = item.dataset.view === this.#name ? "page" : null;
+    const item = ([name, { title, symbol }]) =>
+      button([icon(symbol), `${title} `, badge(this.#counts[name])], () => (location.hash = `!${name}`), { "data-view": name });
+    render(byId("layers"), Object.entries(LAYER_VIEWS).filter(([name]) => this.#counts[name]).map(item));
+    for (const link of document.querySelectorAll("nav [data-view]")) link.ariaCurrent = link.dataset.view === this.#name ? "page" : null;
   }
 }
 
 function errorCard(error, title = "Error") {
-  if (!error.needsLogin) return card(title, "", emptyState("alert", error instanceof ConnectionError ? "No connection" : "Cannot read this view", error.message));
+  if (!error.needsLogin) return card(title, "", emptyState("alert", "Cannot read this view", error.message));
   const user = credentials[error.api]?.name;
-  const button = h("button", { onclick: () => login(error.api) }, `Log in to ${error.api}`);
-  return card(title, "", emptyState("lock", user ? `Permission denied for ${user}` : "Login required", "Log in as a user with access.", button));
+  const heading = user ? `Permission denied for ${user}` : "Login required";
+  const logIn = button(`Log in to ${error.api}`, () => login(error.api));
+  return card(title, "", emptyState("lock", heading, "Log in as a user with access.", logIn));
 }
