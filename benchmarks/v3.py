@@ -56,8 +56,9 @@ from kvraft.core.mvcc.messages import (
 from kvraft.lib.protobuf import decode, encode
 
 OPTIONS: Final = {
+    # The defaults take about five minutes on two cores, two of them for the large key space.
     "rounds": Option(3, "number of runs of each case; 0 skips throughput"),
-    "seconds": Option(1.0, "duration of one run in seconds"),
+    "seconds": Option(0.7, "duration of one run in seconds"),
     "only": Option(
         "",
         "run only cases whose name (kind:members:callers) contains all of these comma-separated "
