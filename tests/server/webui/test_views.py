@@ -140,6 +140,7 @@ def test_a_change_during_a_listing_is_not_lost(page, cluster):
     expect(page.locator("[role=gridcell]:first-child")).to_have_text(["a", "b"])
 
 
+@pytest.mark.slow
 @with_v3
 def test_locks_and_elections_have_holders_and_waiters(page, cluster):
     client, (url,) = cluster.client(), cluster.urls
