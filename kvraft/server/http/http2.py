@@ -62,8 +62,9 @@ FRAME_COST_BYTES: Final = 1000  # a frame takes as long as so many bytes (see `s
 STREAM_COST_BYTES: Final = 15_000  # and a whole small call: 75 us
 SWEEP_COST_BYTES: Final = 400  # checking the deadlines of a stream: 2 us
 # Go's client estimates the bandwidth with a ping after each response, unless one is unacknowledged.
-# That doubles the system calls of both sides. A late acknowledgment only lets its windows grow.
+# That doubles the system calls of both sides, so the acknowledgment waits.
 BANDWIDTH_PING_DELAY_S: Final = 0.01
+BANDWIDTH_PING_DELAY_BYTES: Final = 16 << 10  # sent meanwhile; from 43 KB on, its buffers grow
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 RELAYED_PREFACE: Final = PREFACE.replace(b"SM", b"RW")  # from a proxy; see `proxy.relay`
@@ -226,6 +227,7 @@ class Http2Connection(asyncio.Protocol):
         self._flush_scheduled = False
         self._parse_scheduled = False
         self._ping_timer: asyncio.TimerHandle | None = None
+        self._bytes_since_ping = 0
         self._must_declare_table = False
         self._writing_paused = False
         self._transport_bytes = 0  # its part of `port.unsent_bytes`, beside the streams'
@@ -444,6 +446,7 @@ class Http2Connection(asyncio.Protocol):
         elif kind == PING and not flags & ACK:
             if payload == _BANDWIDTH_PING and self._ping_timer is None:
                 self._ping_timer = self.port.loop.call_later(BANDWIDTH_PING_DELAY_S, self._ack_ping)
+                self._bytes_since_ping = 0
             else:
                 self._send(PING, ACK, 0, payload)
         elif kind == PING and payload == _DRAIN_PING and self.port.draining:
@@ -645,6 +648,11 @@ class Http2Connection(asyncio.Protocol):
         return True
 
     def _send_data_frame(self, stream: Stream, data: bytes) -> None:
+        if self._ping_timer is not None:
+            self._bytes_since_ping += len(data)
+            if self._bytes_since_ping > BANDWIDTH_PING_DELAY_BYTES:
+                self._ping_timer.cancel()
+                self._ack_ping()
         self._send(DATA, 0, stream.id, data)
         self._idle_frames = 0
         self._allowance -= len(data) + FRAME_COST_BYTES // 4

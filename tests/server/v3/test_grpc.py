@@ -130,6 +130,22 @@ async def test_only_the_bandwidth_ping_of_go_waits(server):
     client.send_only(frames.Frame(h2.PING, 0, 0, bandwidth))  # its timer must not leak
 
 
+async def test_a_large_response_ends_the_wait_of_the_bandwidth_ping(server, monkeypatch):
+    monkeypatch.setattr(server.port.loop, "call_later", never_call(server.port.loop.call_later))
+    client, bandwidth = server.connect(Client), bytes([2, 4, 16, 16, 9, 14, 7, 7])
+    await client.put(bytes(2 * h2.BANDWIDTH_PING_DELAY_BYTES))
+    client.send_only(frames.Frame(h2.PING, 0, 0, bandwidth))
+    client.open(RANGE, framed(mvcc.RangeRequest(b"k")))
+    await until(lambda: client.payloads(0, h2.PING) == [bandwidth])
+
+
+def never_call(call_later):
+    """Postpone the timer of the bandwidth ping beyond the test."""
+    return lambda delay_s, call, *args, **kwargs: call_later(
+        3600 if delay_s == h2.BANDWIDTH_PING_DELAY_S else delay_s, call, *args, **kwargs
+    )
+
+
 async def test_deadlines(server):
     client, now_s = server.connect(Client), server.port.loop.time()
     timeouts = "1H", "60M", "3600S", "3600000m", "2H", "soon"
