@@ -67,13 +67,14 @@ class WatchService:
         hub = self._hub
         if hub is None or self._dispatch is not None or not hub.needs_dispatch():
             return
-        self._dispatch = hub.dispatch()
+        self._dispatch = dispatch = hub.dispatch()
         # The first slice runs at once, so that events share a write with the responses.
         began_s = perf_counter()
-        if not self._backend.port.budget.full and advance(self._dispatch):
+        is_done = not self._backend.port.budget.full and advance(dispatch)
+        if is_done:
             self._dispatch = None
         self._backend.charge(began_s)
-        if self._dispatch is not None or hub.needs_dispatch():
+        if not is_done or hub.needs_dispatch():
             self._changed.set()
 
     def counts(self) -> tuple[int, int]:
