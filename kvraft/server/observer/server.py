@@ -124,7 +124,12 @@ class ObserverServer(ProxyServer):
         service = ObserverService(state, follower, metrics)
         settings, proxy_context = self._settings, proxy_context._replace(metrics=metrics)
         upstream = ObserverUpstream(
-            state, follower, proxy_context, settings.max_behind_s, enable_v3=settings.enable_v3
+            state,
+            follower,
+            proxy_context,
+            settings.max_behind_s,
+            ui=settings.ui,
+            enable_v3=settings.enable_v3,
         )
         loop = asyncio.get_running_loop()
         port = ClientPort(service, loop, build_guards(self._settings), upstream)

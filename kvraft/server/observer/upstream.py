@@ -48,6 +48,7 @@ class ObserverUpstream:
         context: ProxyContext,
         max_behind_s: int,
         *,
+        ui: str,
         enable_v3: bool = False,
     ) -> None:
         """`max_behind_s`: reads are rejected while the copy is staler than this."""
@@ -57,6 +58,7 @@ class ObserverUpstream:
         self._proxy = ReverseProxy(
             context,
             readonly=False,
+            ui=ui,
             request_factory=partial(_ReadYourWritesForwarding, state, follower),
         )
 

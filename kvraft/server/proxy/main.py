@@ -218,7 +218,9 @@ class ProxyServer(Server):
 
     def _create_port(self, proxy_context: ProxyContext) -> Port:
         readonly, enable_v3 = self._settings.proxy == "readonly", self._settings.enable_v3
-        proxy = ReverseProxy(proxy_context, readonly=readonly, enable_v3=enable_v3)
+        proxy = ReverseProxy(
+            proxy_context, readonly=readonly, enable_v3=enable_v3, ui=self._settings.ui
+        )
         port = Port(
             asyncio.get_running_loop(),
             build_guards(self._settings),

@@ -10,16 +10,19 @@ from collections.abc import Callable
 from typing import Final
 
 from kvraft.lib.go.json_encoding import go_json
+from kvraft.lib.http.guards import WEB_UI_PATH
 from kvraft.lib.program import logs
 from kvraft.server.api.probes import add_liveness_routes
 from kvraft.server.http.exchange import Exchange
-from kvraft.server.http.response import V3_PREFIXES, V3_READ_ONLY_PREFIX
-from kvraft.server.http.router import Router, respond_plain_text
+from kvraft.server.http.response import PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
+from kvraft.server.http.router import NOT_FOUND, Router, respond_plain_text
 from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext, is_forwarding_loop
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
+from kvraft.server.webui.modes import EDIT, ENTRY_PATHS, OFF, READ_ONLY_HEADER
 
 CONFIG_PATH: Final = b"/v2/config/local/proxy"
 METRICS_PATH: Final = b"/metrics"
+_UI_PREFIXES: Final = (WEB_UI_PATH, V3_READ_ONLY_PREFIX + b"ui/")
 
 _log = logs.logger("proxy")
 
@@ -33,6 +36,7 @@ class ReverseProxy:
         *,
         readonly: bool,
         enable_v3: bool = False,
+        ui: str = EDIT,
         request_factory: Callable[
             [ProxyContext, Exchange, list[str]], ForwardedRequest
         ] = ForwardedRequest,
@@ -41,6 +45,7 @@ class ReverseProxy:
         self._context = context
         self._request_factory = request_factory
         self._readonly = readonly
+        self._ui = ui
         self._v3_prefixes = (*V3_PREFIXES, V3_READ_ONLY_PREFIX) if enable_v3 else ()
         self._router: Router[Exchange] = Router()
         self._router.add(CONFIG_PATH, (b"GET",), self._show_endpoints)
@@ -67,13 +72,15 @@ class ReverseProxy:
             self._forward(exchange)
 
     def _forward(self, exchange: Exchange) -> None:
-        context = self._context
+        context, target = self._context, exchange.target
+        if not target.startswith(b"/v2/") and self._apply_ui_mode(exchange):
+            return
         if not exchange.client[0]:
             exchange.client = _client_address(exchange)
         endpoints = context.director.available()
         if is_forwarding_loop(exchange.fields, context.name):
-            target = exchange.target.decode("latin-1")
-            _log.error("proxy loop in the request for %s: an endpoint points to this proxy", target)
+            shown = target.decode("latin-1")
+            _log.error("proxy loop in the request for %s: an endpoint points to this proxy", shown)
             text = "loop detected: an endpoint points back to this proxy"
             exchange.respond_message(508, f"proxy: {text}")
         elif exchange.body_too_large:
@@ -83,6 +90,17 @@ class ReverseProxy:
             self._reject(exchange, 503, "zero endpoints currently available")
         else:
             self._request_factory(context, exchange, endpoints).start()
+
+    def _apply_ui_mode(self, exchange: Exchange) -> bool:
+        """Restrict a request for the members' web UI. Returns whether it has been rejected."""
+        path = exchange.target.partition(b"?")[0]
+        if path not in ENTRY_PATHS and not path.startswith(_UI_PREFIXES):
+            return False
+        if self._ui == OFF:
+            exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
+        elif self._ui != EDIT or self._readonly:
+            exchange.fields = [*exchange.fields, (READ_ONLY_HEADER, b"true")]
+        return self._ui == OFF
 
     @staticmethod
     def _reject(exchange: Exchange, status: int, reason: str) -> None:

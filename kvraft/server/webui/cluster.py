@@ -77,9 +77,8 @@ class ClusterStatus:
             else:
                 state = self._state(info.id) if info.id in connected else {"fault": "unreachable"}
             names = {"id": format_id(info.id), "name": info.name or format_id(info.id)}
-            members.append(
-                {**names, "clientURLs": info.client_urls, "isLearner": info.id in learners, **state}
-            )
+            urls = {"clientURLs": info.client_urls, "peerURLs": info.peer_urls}
+            members.append({**names, **urls, "isLearner": info.id in learners, **state})
         return {
             "id": format_id(member.member_id),
             "members": members,

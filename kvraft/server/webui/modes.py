@@ -1,4 +1,4 @@
-"""The values of `--ui`."""
+"""The values of `--ui`, and what a proxy needs to apply them."""
 
 from __future__ import annotations
 
@@ -8,3 +8,7 @@ OFF: Final = "off"
 READ: Final = "read"
 EDIT: Final = "edit"
 MODES: Final = (OFF, READ, EDIT)
+
+# The second is where etcd 0.4 had its dashboard, and people still look.
+ENTRY_PATHS: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
+READ_ONLY_HEADER: Final = b"x-kvraft-ui-read-only"  # a proxy asks for the UI without editing

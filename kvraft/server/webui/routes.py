@@ -22,7 +22,7 @@ from kvraft.server.api.errors import INVALID_FORM, STORE_ERRORS
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import HTML, NOT_FOUND
-from kvraft.server.webui.modes import OFF, READ
+from kvraft.server.webui.modes import ENTRY_PATHS, OFF, READ, READ_ONLY_HEADER
 
 if TYPE_CHECKING:
     from kvraft.server.running_member import RunningMember
@@ -38,8 +38,6 @@ NAMES: Final = WEB_UI_PATH + b"names/"
 CLUSTER: Final = WEB_UI_PATH + b"cluster"
 LOGIN: Final = WEB_UI_PATH + b"login"
 _INDEX: Final = "index.html"
-# The second is where etcd 0.4 had its dashboard, and people still look.
-_ENTRY_PATHS: Final = (b"/", b"/mod/dashboard", b"/mod/dashboard/")
 _CONTENT_TYPES: Final = {
     "html": HTML,
     "css": b"Content-Type: text/css; charset=utf-8\r\n",
@@ -94,7 +92,8 @@ class MemberRoutes:
         from kvraft.server.webui.cluster import ClusterStatus
 
         self._status = self._status or ClusterStatus(self._running)
-        exchange.respond(200, _NO_STORE + JSON, json.dumps(self._status.document()).encode())
+        document = {**self._status.document(), "isForwarded": bool(exchange.field(b"via"))}
+        exchange.respond(200, _NO_STORE + JSON, json.dumps(document).encode())
 
 
 def _serve_v3(api: V3Api, exchange: MemberConnection) -> None:
@@ -108,11 +107,11 @@ class WebUiRoutes:
 
     def __init__(self, port: ClientPort, mode: str) -> None:
         self._port = port
-        self._mode = mode.encode()
+        self._mode = mode
 
     def root(self, exchange: MemberConnection) -> None:
         """Serve the UI to browsers, and a 404 for all unknown paths."""
-        is_entrance = exchange.path in _ENTRY_PATHS and exchange.method == b"GET"
+        is_entrance = exchange.path in ENTRY_PATHS and exchange.method == b"GET"
         if is_entrance and b"text/html" in (exchange.field(b"accept") or b""):
             self._send(exchange, _INDEX)
         else:
@@ -127,7 +126,8 @@ class WebUiRoutes:
             exchange.respond(404, PLAIN_ERROR, NOT_FOUND)
             return
         if name == _INDEX:
-            content = content.replace(b'data-mode=""', b'data-mode="%b"' % self._mode)
+            mode = READ if exchange.field(READ_ONLY_HEADER) else self._mode
+            content = content.replace(b'data-mode=""', b'data-mode="%b"' % mode.encode())
         exchange.respond(200, _HEADERS % _CONTENT_TYPES[name.rpartition(".")[2]], content)
 
     def login(self, exchange: MemberConnection) -> None:

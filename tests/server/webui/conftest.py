@@ -40,7 +40,7 @@ def _cluster_with(name: str, **settings):
     return pytest.mark.parametrize("cluster", [settings], indirect=True, ids=[name])
 
 
-three_members = _cluster_with("3", size=3)
+three_members = _cluster_with("3", size=3, tick_ms=100)  # m1 stays the leader on a busy machine
 with_v3 = _cluster_with("v3", enable_v3=True)
 read_only_v3 = _cluster_with("read-only", enable_v3=True, ui="read")
 

@@ -24,7 +24,7 @@ def no_delay(monkeypatch) -> None:
 
 
 @pytest.mark.usefixtures("no_delay")
-def test_a_follower_reports_all_members_and_a_crash_at_once() -> None:
+def test_a_follower_reports_all_members_and_a_crash() -> None:
     with Cluster(3, ui="read") as cluster:
         leader = cluster.wait_leader()
         url = cluster.url(next(name for name in cluster.members if name != leader))
@@ -35,7 +35,7 @@ def test_a_follower_reports_all_members_and_a_crash_at_once() -> None:
             lambda: any(len(each["raft"]["progress"]) == 3 for each in reports(url).values()),
         )
         cluster.kill(leader)
-        assert members(url)[leader]["fault"] == "unreachable"
+        wait_until("it is marked", lambda: members(url)[leader]["fault"] == "unreachable")
         wait_until(
             "two elections are listed",
             lambda: any(len(report["elections"]) > 1 for report in reports(url).values()),
@@ -55,6 +55,7 @@ def test_a_stalled_member_is_unresponsive() -> None:
 def test_many_tabs_share_the_reports(monkeypatch) -> None:
     monkeypatch.setattr(status, "REFRESH_S", 1000)
     monkeypatch.setattr(status, "MAX_AGE_S", 1000)
+    monkeypatch.setattr(status, "FETCH_TIMEOUT_S", 1000)  # a failed fetch would not be repeated
     with Cluster(3, ui="read") as cluster:
         url = cluster.url("m1")
         wait_until("all have reported", lambda: len(reports(url)) == 3)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvraft.server.api.keys import TIMED_OUT
 from tests.server.webui.conftest import choose_action, click, log_in, open_key, protect, row
 
 pytestmark = pytest.mark.chromium
@@ -136,3 +137,32 @@ def test_an_edit_that_is_rejected_stays_with_the_reason(page, cluster):
     page.unroute("**/v2/keys/a?*")
     click(page, "Save")
     expect(page.locator("#value")).to_have_text("typed")
+
+
+@pytest.mark.slow
+def test_a_write_that_times_out_may_still_be_applied(page, cluster):
+    click(page, "New key")
+    page.get_by_label("Name in /").fill("a")
+    error = {"errorCode": 300, "message": "Raft Internal Error", "cause": TIMED_OUT.decode()}
+    page.route("**/v2/keys/a?*", lambda route: route.fulfill(status=500, json=error))
+    click(page, "Create")
+    expect(page.get_by_role("dialog")).to_contain_text("A write may still be applied")
+
+
+@pytest.mark.slow
+def test_the_keyboard_saves_and_keeps_the_focus(page, cluster):
+    click(page, "New key")
+    page.get_by_label("Name in /").fill("d/a")
+    page.get_by_label("Value", exact=True).press("Control+Enter")
+    expect(page).to_have_title("/d/a · kvraft")
+    click(page, "/")
+    for name in ("d/", "a"):
+        expect(page.get_by_role("gridcell", name=name, exact=True)).to_be_visible()
+        expect(page.get_by_role("grid")).to_be_focused()
+        page.keyboard.press("Enter")
+    expect(page.locator("#value")).to_be_focused()
+    click(page, "Edit")
+    page.keyboard.type("typed")
+    page.keyboard.press("Control+Enter")
+    expect(page.locator("#value")).to_have_text("typed")
+    expect(page.locator("#value")).to_be_focused()

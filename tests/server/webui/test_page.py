@@ -13,6 +13,7 @@ from tests.server.webui.conftest import (
     ROOT,
     choose_action,
     click,
+    go_to,
     log_in,
     open_key,
     protect,
@@ -317,6 +318,9 @@ def test_a_password_is_asked_for(page, cluster):
     cluster.client().set("/secret/a", "1")
     protect(page, cluster)
     reload(page)
+    expect(page.locator("#scope")).to_have_text("Log in to see all keys")
+    expect(page.get_by_role("dialog")).to_have_count(0)  # the overview needs none
+    page.get_by_role("link", name="Keys").click()
     log_in(page, "root", "wrong")
     expect(page.get_by_role("dialog")).to_contain_text("Wrong user name or password.")
     log_in(page, "root", "pw")
@@ -340,6 +344,16 @@ def test_who_may_read_one_directory_only_sees_that(page, cluster):
     red = {"value": "red"}
     assert page.request.put(f"{cluster.urls[0]}/v2/keys/app/colour", form=red, headers=ROOT).ok
     expect(page.locator("#value")).to_have_text("red")
+    expect(page.locator("#scope")).to_contain_text("Only /app/ is shown.")
+    go_to(page, "/secret")
+    expect(page.locator("#notice")).to_contain_text("Permission denied for alice")
+    with page.expect_response(re.compile("/ui/names/app/")):  # the next poll
+        page.get_by_role("link", name="Locks").click()
+    page.get_by_label("Search all names").fill("col")
+    expect(page.get_by_role("treeitem")).to_have_text(["/app/colour"])
+    expect(page.locator("#notice")).to_be_hidden()
+    page.get_by_role("link", name="Keys").click()
+    expect(page).to_have_title("/app · kvraft")
 
 
 @pytest.mark.slow
@@ -398,7 +412,7 @@ def test_nothing_that_was_read_stays_in_the_browser(page, cluster):
     page.on("requestfinished", asked.append)
     open_key(page, "a")
     expect(page.locator("#value")).to_have_text("1")
-    with page.expect_download():
+    with page.expect_request_finished(lambda request: "/v2/keys/a?recursive" in request.url):
         choose_action(page, "Export")
     keys = [request for request in asked if "/v2/keys/a" in request.url]
     assert any("recursive" in request.url for request in keys)

@@ -6,22 +6,19 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from jepsen_like.cluster.members import call, wait_until
 from kvraft.testing import Cluster
-from tests.server.webui.conftest import PATIENCE_MS, open_key, reload, row, visit
+from tests.server.webui.conftest import open_key, reload, row, visit
 
 pytestmark = pytest.mark.chromium
 expect = pytest.importorskip("playwright.sync_api").expect
 
 
-def wait_for_streams(page, count):
+def wait_for_streams(cluster, count):
     """Until the member has so many watchers."""
-    page.wait_for_function(
-        """async (count) => {
-          const answer = await fetch("/v2/stats/store", {cache: "no-store"});
-          return (await answer.json()).watchers === count;
-        }""",
-        arg=count,
-        timeout=PATIENCE_MS,
+    wait_until(
+        f"there are {count} watchers",
+        lambda: call(cluster.urls[0], "GET", "/v2/stats/store").body["watchers"] == count,
     )
 
 
@@ -35,7 +32,7 @@ def test_seven_tabs_share_one_stream(page, cluster):
         tab.bring_to_front()  # a tab in the background is drawn once a second
         open_key(tab, "a")
         expect(tab.locator("#value")).to_have_text("1")
-    wait_for_streams(page, 1)
+    wait_for_streams(cluster, 1)
     client.set("/a", "2")
     for tab in tabs:
         expect(tab.locator("#value")).to_have_text("2")
@@ -51,13 +48,13 @@ def test_a_tab_without_shared_workers_has_a_stream_while_somebody_looks(page, cl
     reload(page)
     open_key(page, "a")
     expect(page.locator("#value")).to_have_text("1")
-    wait_for_streams(page, 1)
+    wait_for_streams(cluster, 1)
     turn = """(hidden) => {
       Object.defineProperty(document, "hidden", {value: hidden, configurable: true});
       document.dispatchEvent(new Event("visibilitychange"));
     }"""
     page.evaluate(turn, True)
-    wait_for_streams(page, 0)
+    wait_for_streams(cluster, 0)
     client.set("/a", "2")
     client.set("/b", "new")
     page.evaluate(turn, False)
@@ -75,6 +72,7 @@ def test_the_keys_of_a_member_that_begins_anew_are_read_anew(page, cluster):
     open_key(page, "old")
     expect(page.locator("#value")).to_have_text("4")
     port = urlsplit(cluster.urls[0]).port
+    expect(page.locator("#cluster li")).to_contain_text("m1 leader")
     cluster.close()
     expect(page.locator("#cluster li")).to_have_text("m1 unreachable (this member)")
     with Cluster(1, ui="edit", ports=(port,)) as anew:

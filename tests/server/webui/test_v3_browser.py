@@ -156,6 +156,59 @@ def test_revisions_end_at_a_compaction(page, cluster):
     put(url, "a", "5")
     expect(page.locator("#value")).to_have_text("5")
     expect(page.locator("#notice")).to_be_hidden()
+    call(url, "v3/kv/compaction", revision=6)
+    reload(page)
+    expect(page.locator("details")).to_contain_text("A compaction has discarded older values.")
+    call(url, "v3/kv/deleterange", key=b64("a"))
+    put(url, "a", "anew")
+    expect(page.locator("#value")).to_have_text("anew")
+    expect(page.locator("details")).to_have_count(0)
+
+
+@pytest.mark.slow
+@with_v3
+def test_a_missing_key_links_to_the_directory_of_its_name(page, cluster):
+    put(cluster.urls[0], "val/a", "1")
+    go_to(page, "!v3:val")
+    page.get_by_role("link", name="Open the directory val/").click()
+    expect(page.locator("#chosen")).to_contain_text("directory with 1 key")
+
+
+@with_v3
+def test_deleting_a_directory_asks_again_after_a_write(page, cluster):
+    (url,) = cluster.urls
+    put(url, "d/a", "1")
+    go_to(page, "!v3:d/")
+    choose_action(page, "Delete")
+    expect(page.get_by_role("dialog", name="Delete d/ with 1 key in it?")).to_be_visible()
+    put(url, "d/late", "2")
+    click(page, "Delete")
+    again = page.get_by_role("dialog", name="Delete d/ with 2 keys in it?")
+    expect(again).to_contain_text("Nothing was deleted")
+    assert stored(url, "d/a")
+    put(url, "outside", "3")
+    click(page, "Delete")
+    expect(page.locator("#tree .name")).to_have_text(["outside"])
+
+
+@pytest.mark.parametrize("link", ["/a", pytest.param("!v3:a", marks=pytest.mark.slow)])
+@with_v3
+def test_an_edit_of_an_expired_key_warns_that_it_becomes_permanent(page, cluster, link):
+    cluster.client().set("/a", "1", ttl=1000)
+    call(cluster.urls[0], "v3/lease/grant", TTL=1000, ID=LEASE)
+    put(cluster.urls[0], "a", "1", LEASE)
+    go_to(page, link)
+    click(page, "Edit")
+    page.get_by_label("Value of").fill("mine")
+    expect(page.locator("#ttl")).to_be_visible()
+    cluster.advance(1001)
+    warning = page.locator(".editor").get_by_role("alert")
+    expect(warning).to_contain_text("This key has expired or was deleted.")
+    expect(page.locator("#ttl")).to_have_count(0)
+    click(page, "Keep mine")
+    expect(warning).to_contain_text("without a TTL or lease")
+    click(page, "Save")
+    expect(page.locator("#value")).to_have_text("mine")
 
 
 @pytest.mark.slow
@@ -167,6 +220,7 @@ def test_a_user_logs_in_edits_its_keys_and_outlasts_its_token(page, cluster):
     add_v3_users(url)
     call(url, "v3/auth/enable")
     go_to(page, "!v3:apps/shop/a")
+    expect(page.locator("#chosen")).to_contain_text("Log in as a user with access.")
     log_in(page, "alice", "wrong")
     expect(page.get_by_role("dialog")).to_contain_text("Wrong user name or password.")
     log_in(page, "alice", "pw")
@@ -180,6 +234,8 @@ def test_a_user_logs_in_edits_its_keys_and_outlasts_its_token(page, cluster):
     go_to(page, "!v3:secret")
     expect(page.locator("#notice")).to_contain_text("Permission denied for alice")
     expect(page.locator("#value")).to_have_count(0)
+    page.get_by_label("Search all names").fill("a")
+    expect(page.get_by_role("treeitem")).to_have_text(["apps/shop/a"])
 
 
 @pytest.mark.slow

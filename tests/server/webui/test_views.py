@@ -56,6 +56,8 @@ def test_observers_are_in_the_diagram_and_requests_in_the_charts(page, cluster):
     observer = cluster.add_observer()
     visit(page, cluster.url(observer))
     expect(node(page, observer)).to_contain_text(f"observerin syncv{__version__}")
+    expect(page.locator("#overview")).to_contain_text("as seen by m1, through a proxy")
+    expect(page.locator("#cluster")).not_to_contain_text("this member")
     expect(page.get_by_role("img", name="Requests: at most")).to_be_visible()
     cluster.client().set("/a", "x" * 100_000)
     expect(page.get_by_role("img", name=re.compile(r"Latency: at most [\d.]+ ms"))).to_be_visible()
@@ -64,6 +66,55 @@ def test_observers_are_in_the_diagram_and_requests_in_the_charts(page, cluster):
     expect(node(page, observer)).to_be_visible()
     cluster.kill(observer)
     expect(page.locator(".alarms")).to_contain_text("o1observer disconnected")
+    expect(node(page, observer)).to_contain_text("unreachable")
+
+
+@pytest.mark.slow
+@three_members
+def test_all_observers_are_counted_and_a_stalled_member_is_marked(page, cluster):
+    observer = cluster.add_observer()
+    other = next(name for name in cluster.members if name != cluster.source(observer))
+    visit(page, cluster.url(other))
+    expect(page.get_by_role("button", name="Observers 0 of 1")).to_be_visible()
+    expect(node(page, observer)).to_contain_text("in sync")
+    cluster.pause(other)
+    expect(node(page, other)).to_contain_text("unresponsive")
+    expect(node(page, observer)).to_contain_text("state unknown")
+    cluster.resume(other)
+    expect(node(page, observer)).to_contain_text("in sync")
+
+
+@pytest.mark.slow
+def test_a_learner_that_has_not_started_shows_its_peer_url(context, tmp_path):
+    with processes.Cluster(processes.KVRAFT, 1, tmp_path) as cluster, context.new_page() as page:
+        url = cluster.start().members[0].client_url
+        peer_url = f"http://127.0.0.1:{processes.free_ports(1)[0]}"
+        assert page.request.post(f"{url}/v2/members", data={"peerURLs": [peer_url]}).ok
+        visit(page, url)
+        expect(page.locator(".node.learner")).to_contain_text(f"learnernot startedpeer {peer_url}")
+        expect(page.locator(".node.leader")).to_contain_text(url)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["on", "observe"])
+@pytest.mark.parametrize("ui", ["off", "read", "edit"])
+def test_a_proxy_applies_its_own_mode(context, tmp_path, mode, ui):
+    with processes.Cluster(processes.KVRAFT, 1, tmp_path) as cluster:
+        (member,) = cluster.members
+        member.extra_flags = ("--ui=edit",)
+        cluster.start()
+        proxy = processes.Proxy(tmp_path, member.initial_cluster, f"--proxy={mode}", f"--ui={ui}")
+        try:
+            proxy.start()
+            proxy.wait_ready()
+            for path in ("/ui/cluster", "/ui/", "/"):
+                found = context.request.get(
+                    proxy.client_url + path, headers={"Accept": "text/html"}
+                )
+                assert found.status == (404 if ui == "off" else 200)
+            assert ui == "off" or f'data-mode="{ui}"' in found.text()
+        finally:
+            proxy.kill()
 
 
 @pytest.mark.slow
@@ -96,7 +147,9 @@ def test_processes_are_seen_through_a_proxy_in_the_default_mode(context, tmp_pat
 @with_v3
 def test_an_alarm_is_shown_in_every_view(page, cluster):
     demo.call(cluster.urls[0], "v3/maintenance/alarm", action="ACTIVATE", alarm="NOSPACE")
-    expect(page.locator(".alarms")).to_contain_text("NOSPACE")
+    expect(page.locator(".alarms li")).to_have_text([re.compile("NOSPACE[^`]*$")])
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Degraded")
+    expect(node(page, "m1")).to_contain_text("leader")
     go_to(page, "!users")
     expect(page.get_by_role("alert")).to_contain_text("NOSPACE")
 

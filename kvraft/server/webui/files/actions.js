@@ -54,9 +54,11 @@ function changeTtl(space, path, node) {
   return showDialog(`Change the TTL of ${cleanKey(path)}`, ttlField("TTL in seconds from now", secondsLeft(node)), "Change", { act });
 }
 
-async function deleteKey(space, path, node) {
-  const contents = isDirectory(path) ? ` with ${count(await space.countKeys(path, true), "key")} in it` : "";
-  const act = () => space.remove(path, node).then(() => ({}));
-  const title = `Delete ${displayName(space, path)}${contents}?`;
-  return showDialog(title, h("p", null, "This cannot be undone."), "Delete", { act, danger: true });
+async function deleteKey(space, path, node, warning = "") {
+  const base = isDirectory(path) ? await space.summarize(path) : node;
+  const title = `Delete ${displayName(space, path)}${isDirectory(path) ? ` with ${count(base.count, "key")} in it` : ""}?`;
+  const onError = (error) => (error.isConflict && isDirectory(path) ? error : Promise.reject(error));
+  const act = () => space.remove(path, base).then(() => ({}), onError);
+  const result = await showDialog(title, h("p", null, warning, "This cannot be undone."), "Delete", { act, danger: true });
+  return result?.isConflict ? deleteKey(space, path, node, "Nothing was deleted, because keys were written in the meantime. ") : result;
 }

@@ -1,11 +1,8 @@
 // HTTP requests to the member that serves this page, and their errors.
 
-const MESSAGES = {
-  101: "Another client has changed this key.",
-  110: "Permission denied. Log in as a user with access.",
-};
+const COMPARE_FAILED = 101;
 
-/** By API: `{name, password}`, or null before a login. They are kept until the page closes. */
+/** By API: `{name, password}`, or null before a login. They are kept until the page is reloaded or closed. */
 export const credentials = { v2: null, v3: null };
 
 /** No response, or an incomplete one. */
@@ -15,15 +12,21 @@ export class ConnectionError extends Error {}
 export class ApiError extends Error {
   constructor(status, body, api, user) {
     const text = body.message ?? `the member responded with status ${status}`;
-    super(MESSAGES[body.errorCode] ?? (body.cause ? `${text}: ${body.cause}` : text));
+    const needsLogin = status === 401 || /^etcdserver: (permission denied|user name is empty|authentication failed)/.test(text);
+    super(needsLogin ? "Permission denied. Log in as a user with access." : explain(body.errorCode, body.cause ? `${text}: ${body.cause}` : text));
     this.api = api;
     this.status = status;
     this.code = body.errorCode ?? body.code;
     this.reason = body.cause ?? "";
     this.index = body.index;
-    this.needsLogin = status === 401 || /^etcdserver: (permission denied|user name is empty|authentication failed)/.test(text);
+    this.needsLogin = needsLogin;
     this.isOutdated = this.needsLogin && user !== credentials[api]; // the user changed during the request
   }
+}
+
+function explain(code, text) {
+  if (text.includes("etcdserver: request timed out")) return "The request timed out. A write may still be applied once the cluster has a quorum.";
+  return code === COMPARE_FAILED ? "Another client has changed this key." : text;
 }
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));

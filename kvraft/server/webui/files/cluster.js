@@ -1,11 +1,16 @@
 // Polls the status of the cluster (see cluster.py), and draws the status bar.
 
 import { getJson, sleep } from "./api.js";
-import { byId, canEdit, count, h, icon, render, strong } from "./dom.js";
+import { byId, canEdit, count, h, icon, render, strong, withCode } from "./dom.js";
 
 const POLL_MS = 400; // so that a crash shows within a second
+const SLOW_MS = 1500; // as long as a member waits for another one
 const TIMEOUT_MS = 8000; // a busy member is not a lost one
 const MAX_LAG = 1000; // entries; under load, a healthy replica is a batch or two behind
+const MISSING_MS = 300000; // for which an observer that has disconnected is still shown
+const UNKNOWN = ["", "state unknown"];
+
+const seenObservers = new Map(); // by name and URLs: {observer, source: a member's ID, time}
 
 export function lagState(behind) {
   return [behind > MAX_LAG ? "warn" : "good", behind > 0 ? `${count(behind, "change")} behind` : "in sync"];
@@ -13,38 +18,75 @@ export function lagState(behind) {
 
 /** Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the first response. */
 export async function pollCluster(onStatus) {
-  let body = null;
+  let [body, fault] = [null, null];
+  const show = () => {
+    const status = body && interpret(body, fault);
+    if (status) drawStatusBar(status);
+    onStatus(status, fault !== "unreachable");
+  };
   for (; ; await sleep(POLL_MS)) {
     if (document.hidden) continue;
+    const timer = setTimeout(() => {
+      fault ??= "unresponsive";
+      show();
+    }, SLOW_MS);
     const fresh = await getJson("/ui/cluster", { user: null, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
-    body = fresh ?? body;
-    const status = body && interpret(body, fresh !== null);
-    if (status) drawStatusBar(status);
-    onStatus(status, fresh !== null);
+    clearTimeout(timer);
+    [body, fault] = fresh ? [fresh, null] : [body, "unreachable"];
+    show();
   }
 }
 
-/** Add the `leader`, the `alarm` of this member, and a `role`, `tone` and `state` for each member. */
-function interpret(body, isConnected) {
+/**
+ * Add the `leader`; the member that reports (`self`), which is `local` unless a proxy is in between; the
+ * `outage` and the `quotaAlarm`, if any; and each member's `role`, `tone`, `state` and `observers`.
+ */
+function interpret(body, ownFault) {
+  const isConnected = !ownFault;
   const members = body.members.toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   const self = members.find(({ id }) => id === body.id);
+  const local = body.isForwarded ? null : self;
   const raft = isConnected ? self?.report.raft : undefined;
   const voters = members.filter(({ isLearner }) => !isLearner);
   const leader = members.find(({ id, fault }) => id === raft?.lead && !fault);
   for (const member of members) {
-    member.role = member === leader ? "leader" : member.isLearner ? "learner" : "follower";
-    if (isConnected) [member.tone, member.state] = stateOf(member, leader);
-    else [member.tone, member.state] = member === self ? ["bad", "unreachable"] : ["", "state unknown"];
+    member.role = member === leader ? "leader" : member.isLearner ? "learner" : isConnected && !member.fault && "follower";
+    member.alarm = !isQuotaAlarm(member.report?.alarm) && member.report?.alarm;
+    [member.tone, member.state] = isConnected ? stateOf(member, leader) : member === local ? ["bad", ownFault] : UNKNOWN;
   }
-  let alarm = self?.report.alarm && `This member rejects writes: ${self.report.alarm}`;
-  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length) alarm = "No quorum: writes fail, and reads may be stale.";
-  else if (!leader) alarm = "No leader: writes wait for an election, and reads may be stale.";
-  return { ...body, members, self, leader, term: raft?.term, alarm: isConnected && alarm, isConnected };
+  addObservers(members, leader, isConnected);
+  const observerCount = members.reduce((sum, { observers, report }) => sum + observers.length + (report?.moreObservers ?? 0), 0);
+  let outage = self?.alarm && `${self.name} rejects writes: ${self.alarm}`;
+  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length) outage = "No quorum: writes fail, and reads may be stale.";
+  else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
+  const quotaAlarm = members.map(({ report }) => report?.alarm).find(isQuotaAlarm);
+  return { ...body, members, self, local, leader, observerCount, term: raft?.term, isConnected, ...(isConnected && { outage, quotaAlarm }) };
+}
+
+/** All members have the same keys, so this alarm is the cluster's. */
+const isQuotaAlarm = (text) => text?.includes("NOSPACE");
+
+/** An observer that no member lists any longer stays below its last source for a while. */
+function addObservers(members, leader, isConnected) {
+  const time = performance.now();
+  const withState = (observer, [tone, state]) => ({ ...observer, tone, state });
+  for (const member of members) {
+    const listed = member.report?.observers ?? [];
+    for (const observer of listed) seenObservers.set(`${observer.name} ${observer.clientURLs}`, { observer, source: member.id, time });
+    member.observers = listed.map((observer) => withState(observer, isConnected ? lagState(observer.behind) : UNKNOWN));
+  }
+  for (const [key, seen] of seenObservers) {
+    const source = members.find(({ id }) => id === seen.source);
+    const state = leader && source?.report ? ["bad", "unreachable"] : UNKNOWN; // without a leader, observers leave their sources
+    if (!source || source.report?.moreObservers || time - seen.time > MISSING_MS) seenObservers.delete(key);
+    else if (seen.time !== time) source.observers.push(withState({ ...seen.observer, level: 1 }, state));
+  }
 }
 
 function stateOf(member, leader) {
+  if (member.fault && member.isLearner && !member.clientURLs.length) return ["warn", "not started"];
   if (member.fault) return ["bad", member.fault];
-  if (member.report?.alarm) return ["bad", "rejects writes"];
+  if (member.alarm) return ["bad", "rejects writes"];
   if (member === leader) return ["good", "healthy"];
   if (!leader || member.report?.raft.lead === "0") return ["warn", "no leader"];
   const raft = leader.report?.raft;
@@ -54,13 +96,13 @@ function stateOf(member, leader) {
   return lagState(raft.commit - progress.match);
 }
 
-function drawStatusBar({ members, self, leader, term, alarm, isConnected }) {
+function drawStatusBar({ members, self, local, leader, term, outage, quotaAlarm, isConnected }) {
   const summary = [count(members.length, "member")];
   if (isConnected) summary.push(leader ? `leader ${leader.name}` : "no leader", `term ${term}`);
   const item = (member) => {
     const showsRole = member.tone === "good" && (member === leader || self !== leader);
-    const text = ` ${showsRole ? member.role : member.state}${member === self ? " (this member)" : ""}`;
-    return h("li", { class: member.tone }, memberLink(member, self), text);
+    const text = ` ${showsRole ? member.role : member.state}${member === local ? " (this member)" : ""}`;
+    return h("li", { class: member.tone }, memberLink(member, local), text);
   };
   const elected = leader && leader === self && self.report.elections.at(-1); // only the leader has the exact time
   render(
@@ -70,11 +112,12 @@ function drawStatusBar({ members, self, leader, term, alarm, isConnected }) {
     elected ? h("span", null, `elected ${new Date(1000 * elected.time).toLocaleString()}`) : null,
     canEdit ? null : h("span", null, "read-only: --ui=edit enables editing"),
   );
-  render(byId("alarm"), alarm ? h("p", { role: "alert", class: "banner bad" }, icon("alert"), alarm) : null);
+  const alarm = outage || quotaAlarm;
+  render(byId("alarm"), alarm ? h("p", { role: "alert", class: `banner ${outage ? "bad" : "warn"}` }, icon("alert"), withCode(alarm)) : null);
 }
 
 /** The name of a member or an observer, as a link to its own web UI. */
-export function memberLink(member, self) {
-  const url = member !== self && member.clientURLs.find((url) => /^https?:/.test(url));
+export function memberLink(member, local) {
+  const url = member !== local && member.clientURLs.find((url) => /^https?:/.test(url));
   return url ? h("a", { href: `${url}/ui/`, title: `Web UI of ${member.name}` }, member.name) : strong(member.name);
 }

@@ -1,7 +1,7 @@
 // Modal dialogs. A dialog stays open, and keeps its input, until its action succeeds.
 
 import { credentials } from "./api.js";
-import { h } from "./dom.js";
+import { h, submitOnCtrlEnter } from "./dom.js";
 import * as v2 from "./v2.js";
 import * as v3 from "./v3.js";
 
@@ -40,7 +40,8 @@ export function showDialog(title, content, submitLabel, { act = (fields) => fiel
       h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"),
       h("button", { type: "submit", class: danger ? "primary danger" : "primary" }, submitLabel),
     ];
-    const form = h("form", { onsubmit: submit }, h("h2", null, title), content, status, h("p", { class: "buttons" }, buttons));
+    const handlers = { onsubmit: submit, onkeydown: submitOnCtrlEnter };
+    const form = h("form", handlers, h("h2", null, title), content, status, h("p", { class: "buttons" }, buttons));
     const dialog = h("dialog", { "aria-label": title }, form);
     dialog.addEventListener("close", () => {
       dialog.remove();

@@ -68,6 +68,13 @@ export function throttle(ms, draw) {
   };
 }
 
+/** The `onkeydown` of a form: Enter alone does not submit a text area. */
+export function submitOnCtrlEnter(event) {
+  if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey) || !event.target.matches("input, textarea")) return;
+  event.preventDefault();
+  event.currentTarget.requestSubmit();
+}
+
 /** Have the browser save a text as a file. */
 export function saveAs(name, text) {
   const url = URL.createObjectURL(new Blob([text], { type: "application/json" }));
@@ -84,6 +91,9 @@ export const hint = (text) => h("span", { class: "hint" }, text);
 export const strong = (text) => h("strong", null, text);
 export const button = (label, onclick, attributes) => h("button", { ...attributes, onclick }, label);
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
+
+/** A message of the server, which puts commands between backticks. */
+export const withCode = (text) => h("span", null, text.split("`").map((part, at) => (at % 2 ? h("code", null, part) : part)));
 
 export const emptyState = (symbol, title, ...more) => h("div", { class: "empty" }, icon(symbol), strong(title), more);
 

@@ -2,7 +2,7 @@
 
 import { isText } from "./api.js";
 import { showDialog, withLogin } from "./dialog.js";
-import { h } from "./dom.js";
+import { h, strong, submitOnCtrlEnter } from "./dom.js";
 import { commonEnds, formatJson } from "./values.js";
 
 /** Whether to write `text`: the user must confirm invalid JSON over a JSON object or list. */
@@ -38,13 +38,15 @@ export class Editor {
     this.#area = h("textarea", {
       "aria-label": `Value of ${path}`,
       spellcheck: "false",
-      onkeydown: (event) => this.#onKey(event),
+      onkeydown: ({ key }) => {
+        if (key === "Escape") onEnd(false);
+      },
       oninput: () => this.#compare(),
     });
     this.#area.value = node.value;
     this.element = h(
       "form",
-      { class: "card editor", onsubmit: (event) => (event.preventDefault(), this.#save()) },
+      { class: "card editor", onkeydown: submitOnCtrlEnter, onsubmit: (event) => (event.preventDefault(), this.#save()) },
       this.#area,
       this.#status,
       this.#sides,
@@ -81,11 +83,6 @@ export class Editor {
     return this.#area.value.replaceAll("\n", this.#lineEnding);
   }
 
-  #onKey(event) {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) this.#save();
-    if (event.key === "Escape") this.onEnd(false);
-  }
-
   async #save() {
     if (!(await confirmValue(this.#base, this.#text))) return;
     try {
@@ -111,26 +108,19 @@ export class Editor {
         this.#base = theirs;
         this.#isConflict = false;
         take();
-        this.#status.replaceChildren();
+        this.#status.replaceChildren(...(theirs ? [] : [explanation]));
         this.#compare();
       };
       return h("button", { type: "button", onclick: resolve }, text);
     };
+    const canExpire = this.#base?.ttl !== undefined || this.#base?.lease;
+    const [cause, advice] = theirs
+      ? ["Another client changed this key.", "Keep your version, or take theirs?"]
+      : [`This key ${canExpire ? "has expired or " : ""}was deleted.`, "Saving your version creates it again, without a TTL or lease."];
+    const explanation = h("p", null, strong(cause), ` ${advice}`);
+    const choices = [resolveButton("Keep mine", () => {}), theirs && resolveButton("Take theirs", takeTheirs)];
     this.#isConflict = true;
-    this.#status.replaceChildren(
-      h(
-        "p",
-        null,
-        h("strong", null, "Another client changed this key. "),
-        theirs ? "Keep your version, or take theirs?" : "Its value was deleted.",
-      ),
-      h(
-        "p",
-        { class: "buttons" },
-        resolveButton("Keep mine", () => {}),
-        theirs ? resolveButton("Take theirs", takeTheirs) : null,
-      ),
-    );
+    this.#status.replaceChildren(explanation, h("p", { class: "buttons" }, choices));
     this.#compare();
   }
 

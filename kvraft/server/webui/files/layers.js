@@ -99,12 +99,12 @@ export const LAYER_VIEWS = {
   subnets: tableView("Subnets", "The leases of flannel's hosts.", "network", SUBNETS, ["Subnet", "Host", "Backend"], subnets),
   observers: {
     title: "Observers",
-    subtitle: "The read replicas that follow this member. The overview has those of all members.",
+    subtitle: "The read replicas that follow the member that responds. The overview has those of all members.",
     symbol: "eye",
     count: () => readObservers().then(({ observers, more }) => observers.length + more),
     async content() {
       const { observers, more } = await readObservers();
-      if (!observers.length && !more) return h("div", { class: "card" }, emptyState("eye", "No observers follow this member"));
+      if (!observers.length && !more) return h("div", { class: "card" }, emptyState("eye", "No observers follow that member"));
       return h("ul", { class: "card outline" }, observerNodes(observers, 1, observerItem), more > 0 && h("li", { class: "hint" }, `and ${more} more`));
     },
   },

@@ -23,6 +23,7 @@ import { Views } from "./views.js";
 const DRAW_MS = 200; // between redraws for incoming changes
 const DENIED_MS = 5000; // polling interval for a user who may not watch all keys
 
+const keysLink = document.querySelector("nav [data-view=keys]");
 const lost = { changes: false, member: false };
 let directories = new Directories(v2, drawKeys);
 let status = null; // of the cluster
@@ -84,10 +85,7 @@ const live = new Live({
     drawKeysSoon();
   },
   connected: (isConnected) => setConnected("changes", isConnected),
-  async denied() {
-    const { api } = directories.space;
-    await (wasPrompted[api] ? reload().then(() => sleep(DENIED_MS)) : login(api));
-  },
+  denied: () => reload().then(() => sleep(DENIED_MS)),
   missed: reload,
 });
 
@@ -101,19 +99,28 @@ function drawKeys() {
 async function reload() {
   await Promise.allSettled(directories.paths.map((path) => directories.reload(path)));
   await Promise.all([tree.load(), selection.reload()]);
+  linkToLastDirectory();
+}
+
+const directoryOf = (path) => (path === null || isDirectory(path) ? path : parentOf(path));
+
+/** The navigation leads back to the last directory that could be read. */
+function linkToLastDirectory() {
+  const directory = directoryOf(selection.path);
+  if (directories.get(directory)) keysLink.href = directories.space.link(directory);
 }
 
 function useSpace(space) {
   if (space !== directories.space) {
     directories = new Directories(space, drawKeys);
     directories.showHidden = byId("search").elements.hidden.checked;
+    keysLink.href = space.link(space.root);
     changes.clear();
     tree.use(directories);
     live.subscribe(space.api);
     repeatSearch();
   }
   document.body.dataset.api = space.api;
-  document.querySelector("nav [data-view=keys]").href = space.link(space.root);
   for (const link of byId("apis").children) link.ariaCurrent = link.textContent === space.api ? "true" : null;
   render(byId("user"), credentials[space.api] && [icon("users"), credentials[space.api].name]);
 }
@@ -158,11 +165,12 @@ async function route() {
   byId("table").hidden = !views.titleOf(view);
   views.show(view);
   drawOverview();
-  const directory = path === null || isDirectory(path) ? path : parentOf(path);
+  const directory = directoryOf(path);
   changes.show(directory, directory !== null && displayName(space, directory));
   directories.retain((each) => each === path || tree.isExpanded(each));
   if (path === null) tree.list.moveTo(null);
   await Promise.all([selection.show(directories, path), revealSelection()]);
+  linkToLastDirectory();
 }
 
 // --- start ---------------------------------------------------------------------------------
@@ -217,6 +225,7 @@ pollCluster((latest, isConnected) => {
   if (!status) return;
   recordSample(status);
   offerV3(status);
+  views.setObservers(status);
   drawOverview();
 });
 await route();

@@ -1,17 +1,15 @@
 // The overview: a diagram of members and observers, charts, alarms and elections.
 
-import { lagState, memberLink } from "./cluster.js";
-import { badge, byteSize, card, count, duration, h, hint, icon, number, pageHeader, strong, table } from "./dom.js";
+import { memberLink } from "./cluster.js";
+import { badge, byteSize, card, count, duration, h, hint, icon, number, pageHeader, strong, table, withCode } from "./dom.js";
 
 const WINDOW_S = 60; // of the charts
 const SAMPLE_S = 1;
 const MAX_ELECTIONS = 6;
-const MISSING_SAMPLES = [3, 300]; // an observer is reported after a change of source would be over, for a while
 const QUOTA_WARNING = 0.8; // as in the members' logs
 
 const samples = []; // {time, requests, latency, v2, v3}, oldest first
 const counters = new Map(); // by member ID: its last report, and the rates since the one before
-const missingObservers = new Map(); // by name: the number of samples since it was last seen
 
 /** Add a status to the charts. Each member counts its own requests, by its own clock. */
 export function recordSample({ members, self, isConnected }) {
@@ -32,21 +30,19 @@ export function recordSample({ members, self, isConnected }) {
   const rates = samples.length > 1 ? { requests, latency: requests && (1000 * seconds) / requests } : {};
   samples.push({ time, ...rates, v2: v2.bytes, v3: v3?.bytes });
   while (time - samples[0].time > WINDOW_S) samples.shift();
-  for (const [name, missed] of missingObservers) missingObservers.set(name, missed + 1);
-  for (const { name } of members.flatMap(({ report }) => report?.observers ?? [])) missingObservers.set(name, 0);
 }
 
 export function overview(status, action) {
-  const { members, self, leader, isConnected } = status;
+  const { members, self, local, leader, observerCount, isConnected } = status;
   const alarms = alarmsOf(status);
   let health = alarms.length ? badge("Degraded", "warn") : badge("Healthy", "good");
-  if (status.alarm) health = badge("Unavailable", "bad");
+  if (status.outage) health = badge("Unavailable", "bad");
   if (!isConnected) health = badge("Unknown");
-  const observers = members.reduce((sum, { report }) => sum + (report ? report.observers.length + report.moreObservers : 0), 0);
-  const facts = [count(members.length, "member"), count(observers, "observer"), self && `served by ${self.name}`];
+  const viewpoint = self && (local ? `served by ${self.name}` : `as seen by ${self.name}, through a proxy or an observer`);
+  const facts = [count(members.length, "member"), count(observerCount, "observer"), viewpoint];
   const memory = Object.entries(self?.report.memory ?? {});
-  const followers = members.filter((member) => member !== leader).map((member) => memberNode(member, self));
-  const diagram = h("ul", { class: "diagram" }, leader ? memberNode(leader, self, followers) : followers);
+  const followers = members.filter((member) => member !== leader).map((member) => memberNode(member, local));
+  const diagram = h("ul", { class: "diagram" }, leader ? memberNode(leader, local, followers) : followers);
   return [
     pageHeader(["Overview", health], facts.map((fact) => h("span", null, fact)), action),
     h(
@@ -67,30 +63,30 @@ export function overview(status, action) {
 
 // --- the diagram ---------------------------------------------------------------------------
 
-function node(title, role, [tone, state], details, children) {
-  const hasRole = tone === "good" || tone === "warn";
-  const label = hasRole && badge(role, role === "leader" ? "info" : "");
-  const heading = h("div", null, icon(role === "observer" ? "eye" : "server"), title, label);
-  const box = h("div", { class: `node ${role} ${tone}` }, heading, h("div", null, h("span", { class: "state" }, state), hint(details)));
-  return h("li", null, box, children.length ? h("ul", null, children) : null);
+/** A member or an observer, with those that follow it. */
+function node(replica, children, local) {
+  const { role = "observer", tone, state, report, version = report?.version, clientURLs, peerURLs = [] } = replica;
+  const label = role && badge(role, role === "leader" ? "info" : "");
+  const urls = [...clientURLs, ...peerURLs];
+  const lines = [
+    h("div", null, icon(role === "observer" ? "eye" : "server"), memberLink(replica, local), label),
+    h("div", null, h("span", { class: "state" }, state), hint(version && `v${version}`)),
+    h("small", { title: urls.join("\n") }, clientURLs[0] ?? (urls[0] && `peer ${urls[0]}`)),
+  ];
+  return h("li", null, h("div", { class: `node ${role || ""} ${tone}` }, lines), children.length ? h("ul", null, children) : null);
 }
 
-function memberNode(member, self, followers = []) {
-  const { role, tone, state, report } = member;
-  const more = report?.moreObservers ? [h("li", { class: "hint" }, `and ${count(report.moreObservers, "more observer")}`)] : [];
-  const children = [...followers, ...observerNodes([...(report?.observers ?? [])], 1), ...more];
-  return node(memberLink(member, self), role, [tone, state], report && `v${report.version}`, children);
+function memberNode(member, local, followers = []) {
+  const unlisted = member.report?.moreObservers;
+  const more = unlisted ? [h("li", { class: "hint" }, `and ${count(unlisted, "more observer")}`)] : [];
+  return node(member, [...followers, ...observerNodes([...member.observers], 1, node), ...more], local);
 }
 
 /** Take the observers of one level, with their descendants, from the start of a depth-first list. */
-export function observerNodes(queue, level, draw = observerNode) {
+export function observerNodes(queue, level, draw) {
   const nodes = [];
   while (queue[0]?.level === level) nodes.push(draw(queue.shift(), observerNodes(queue, level + 1, draw)));
   return nodes;
-}
-
-function observerNode(observer, children) {
-  return node(memberLink(observer), "observer", lagState(observer.behind), observer.version && `v${observer.version}`, children);
 }
 
 // --- charts --------------------------------------------------------------------------------
@@ -121,19 +117,19 @@ const percent = ({ bytes, quota }) => `${((100 * bytes) / quota).toFixed(1)}%`;
 
 // --- alarms and elections ------------------------------------------------------------------
 
-function alarmsOf({ members, self }) {
+function alarmsOf({ members, self, quotaAlarm }) {
   const unwell = members.filter(({ tone }) => tone === "bad" || tone === "warn");
   const full = Object.entries(self?.report.memory ?? {}).filter(([, { bytes, quota }]) => quota && bytes >= QUOTA_WARNING * quota);
-  const missing = [...missingObservers].filter(([, missed]) => missed >= MISSING_SAMPLES[0] && missed < MISSING_SAMPLES[1]);
+  const missing = members.flatMap(({ observers }) => observers).filter(({ tone }) => tone === "bad");
   return [
-    ...unwell.map(({ tone, name, state, report }) => [tone, name, report?.alarm || state]),
-    ...missing.map(([name]) => ["warn", name, "observer disconnected"]),
-    ...full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`]),
+    ...unwell.map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
+    ...missing.map(({ name }) => ["warn", name, "observer disconnected"]),
+    ...(quotaAlarm ? [["warn", "Quota", quotaAlarm]] : full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`])),
   ];
 }
 
 function alarmsCard(alarms, isConnected) {
-  const rows = alarms.map(([tone, subject, text]) => h("li", { class: tone }, icon("alert"), strong(subject), h("span", null, text)));
+  const rows = alarms.map(([tone, subject, text]) => h("li", { class: tone }, icon("alert"), strong(subject), withCode(text)));
   const none = h("li", { class: "good" }, icon("check"), "No alarms");
   return card("Alarms", "", h("ul", { class: "alarms" }, !isConnected ? h("li", { class: "hint" }, "Unknown") : rows.length ? rows : none));
 }

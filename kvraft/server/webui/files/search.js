@@ -18,7 +18,7 @@ export function setUpSearch(tree, { space, onClear, fail }) {
     const { signal } = (controller = new AbortController());
     try {
       const query = { text: text.value, values: values.checked, hidden: hidden.checked, limit: MAX_RESULTS };
-      const found = text.value ? await space().search(query, signal) : null;
+      const found = text.value ? await space().search(tree.top, query, signal) : null;
       if (signal.aborted) return;
       tree.showResults(found?.entries);
       byId("found").hidden = !found;

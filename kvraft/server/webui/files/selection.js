@@ -18,7 +18,9 @@ export class Selection {
   #directories;
   #node; // of a key; undefined before it is read, null if there is none
   #error = null; // of the last read
-  #revisions = [];
+  #revisions = { nodes: [] };
+  #hasNamesake = false; // a missing v3 key is also the name of a directory
+  #needsFocus = false; // the focused element has been removed
   #pendingReads = 0;
   #editor = null;
   #options = {}; // what the user has chosen for this key: isRaw, isWhole, and the index of a diff
@@ -50,10 +52,10 @@ export class Selection {
     this.path = path;
     this.#node = undefined;
     this.#editor = this.#error = null;
-    this.#revisions = [];
+    this.#revisions = { nodes: [] };
+    this.#hasNamesake = false;
     this.#options = {};
-    this.#box.replaceChildren();
-    this.draw();
+    this.#redraw();
     await this.reload();
   }
 
@@ -70,7 +72,8 @@ export class Selection {
       const needsRevisions = this.#node === undefined && !isDirectory(path);
       this.#setNode(node);
       const revisions = needsRevisions ? await space.revisions(path, node) : this.#revisions;
-      if (isCurrent()) this.#revisions = revisions;
+      const namesake = node === null && space.api === "v3" && (await space.summarize(`${path}/`).catch(() => null));
+      if (isCurrent()) [this.#revisions, this.#hasNamesake] = [revisions, namesake?.count > 0];
     } catch (error) {
       if (isCurrent()) this.fail((this.#error = error));
     } finally {
@@ -116,18 +119,30 @@ export class Selection {
 
   // --- rendering -------------------------------------------------------------------------
 
+  #redraw() {
+    this.#needsFocus = byId("chosen").contains(document.activeElement);
+    this.#box.replaceChildren();
+    this.draw();
+  }
+
   draw() {
-    if (this.path === null || this.#editor) return;
+    if (this.path === null) return;
+    if (this.#editor) return render(this.#box.querySelector(".facts"), this.#node && this.#facts(this.#node));
     const directory = isDirectory(this.path) ? this.#directories.get(this.path) : null;
     const node = isDirectory(this.path) ? directory?.node : this.#node;
     this.table.show(directory);
     const header = pageHeader(this.#breadcrumbs(), node && this.#facts(node, directory), node !== undefined && this.#buttons(node));
     render(this.#box, header, this.#content(node, directory), node === undefined || directory ? null : this.#versions());
+    if (node === undefined || !this.#needsFocus) return;
+    this.#needsFocus = false;
+    const target = directory?.entries.length ? this.table.list.box : (byId("value") ?? byId("chosen"));
+    if (document.activeElement.matches("body, #children")) target.focus({ preventScroll: true });
   }
 
   #content(node, directory) {
     if (node === undefined) return this.#error ? emptyState("alert", "Cannot read this key", this.#error.message) : loadingState();
-    if (node === null) return emptyState("file", "This key does not exist.", "It appears here if a client creates it.");
+    const namesake = this.#hasNamesake && h("a", { href: this.#space.link(`${this.path}/`) }, `Open the directory ${this.path}/`);
+    if (node === null) return emptyState("file", "This key does not exist.", namesake || "It appears here if a client creates it.");
     if (!directory) return this.#value(node);
     return directory.entries.length ? null : emptyState("folder", "No keys here yet", "Keys appear as soon as a client writes them.");
   }
@@ -202,8 +217,9 @@ export class Selection {
 
   /** Earlier values, newest first, each with its difference from the current one on request. */
   #versions() {
-    const known = [...this.history(this.path), ...this.#revisions.map((node) => ({ node }))];
-    const byIndex = new Map(known.map((event) => [event.node.modifiedIndex, event]));
+    const known = [...this.history(this.path), ...this.#revisions.nodes.map((node) => ({ node }))];
+    const first = this.#node?.version ? this.#node.createdIndex : 0; // in v2, every set creates the key anew
+    const byIndex = new Map(known.filter(({ node }) => node.modifiedIndex >= first).map((event) => [event.node.modifiedIndex, event]));
     byIndex.delete(this.#node?.modifiedIndex);
     const events = [...byIndex.values()].sort((a, b) => (a.node.modifiedIndex < b.node.modifiedIndex ? 1 : -1)).slice(0, MAX_VERSIONS);
     const row = ({ node, isDeletion, isTruncated }) => {
@@ -221,7 +237,9 @@ export class Selection {
       );
     };
     const summary = h("summary", null, `Earlier values (${events.length})`);
-    return events.length ? h("details", { class: "card" }, summary, h("ol", null, events.map(row))) : null;
+    const isCompacted = this.#revisions.isCompacted && this.#node?.version > events.length + 1;
+    const rows = [...events.map(row), ...(isCompacted ? [h("li", { class: "hint" }, "A compaction has discarded older values.")] : [])];
+    return rows.length ? h("details", { class: "card" }, summary, h("ol", null, rows)) : null;
   }
 
   // --- changes ---------------------------------------------------------------------------
@@ -247,8 +265,7 @@ export class Selection {
     const editor = new Editor(this.#space, this.path, this.#node, (isSaved) => {
       if (editor !== this.#editor) return;
       this.#editor = null;
-      this.#box.replaceChildren();
-      this.draw();
+      this.#redraw();
       if (isSaved) this.reload();
     });
     if (!editor.isEditable) {

@@ -1,7 +1,8 @@
 // The key tree, which also shows the results of a search.
 
 import { isRecent } from "./directories.js";
-import { h, icon, number } from "./dom.js";
+import { login } from "./dialog.js";
+import { button, byId, h, icon, number, render } from "./dom.js";
 import { VirtualList } from "./list.js";
 import { ancestorsOf, isDirectory, parentOf } from "./paths.js";
 
@@ -11,6 +12,7 @@ export class Tree {
   #directories;
   #expanded;
   #results = null; // the entries that a search has found
+  #isRootDenied = false;
 
   constructor(box, { open, fail }) {
     this.open = open;
@@ -24,7 +26,14 @@ export class Tree {
   use(directories) {
     this.#directories = directories;
     this.#expanded = new Set([directories.space.root]);
+    this.#isRootDenied = false;
     this.showResults(null);
+  }
+
+  /** The topmost readable directory: the root, unless the user has limited access. */
+  get top() {
+    const loaded = [...this.#expanded].filter((path) => this.#directories.get(path));
+    return loaded.sort((a, b) => a.length - b.length)[0] ?? this.#directories.space.root;
   }
 
   isExpanded(path) {
@@ -43,12 +52,13 @@ export class Tree {
   /** Read the expanded directories that are not loaded. */
   async load() {
     const directories = this.#directories;
-    const outcomes = await Promise.allSettled([...this.#expanded].map((path) => directories.load(path)));
-    const errors = outcomes.filter(({ reason }) => reason).map(({ reason }) => reason);
-    // A user who may read one directory is denied its ancestors.
-    const error = errors.find(({ needsLogin }) => !needsLogin) ?? outcomes.at(-1).reason;
+    const paths = [...this.#expanded];
+    const errors = (await Promise.allSettled(paths.map((path) => directories.load(path)))).map(({ reason }) => reason);
+    if (directories !== this.#directories) return;
+    this.#isRootDenied = errors[paths.indexOf(directories.space.root)]?.needsLogin;
     this.update();
-    if (error && directories === this.#directories) await this.fail(error);
+    const error = errors.find((error) => error && !error.needsLogin); // the selection reports its own denial
+    if (error) await this.fail(error);
   }
 
   /** Show the entries that a search has found, or with null the tree again. */
@@ -68,10 +78,10 @@ export class Tree {
         if (this.#expanded.has(path)) add(path, this.#directories.get(path)?.entries ?? [], depth + 1);
       }
     };
-    // A user with limited access starts at the topmost readable directory.
-    const [top] = [...this.#expanded].filter((path) => this.#directories.get(path)).sort((a, b) => a.length - b.length);
-    if (this.#results) add(this.#directories.space.root, this.#results, 1);
-    else if (top !== undefined) add(top, this.#directories.get(top).entries, 1);
+    const [top, { api, root }] = [this.top, this.#directories.space];
+    add(top, this.#results ?? this.#directories.get(top)?.entries ?? [], 1);
+    const logIn = button("Log in to see all keys", () => login(api), { class: "link" });
+    render(byId("scope"), this.#isRootDenied && !this.#directories.get(root) && [top !== root && `Only ${top} is shown. `, logIn]);
     this.list.setRows(rows);
   }
 

@@ -63,9 +63,12 @@ export async function list(path, { hidden }) {
   }
 }
 
-export const search = (query, signal) => names(root, { ...query, recursive: true }, signal);
+export const search = (directory, query, signal) => names(directory, { ...query, recursive: true }, signal);
 
 export const countKeys = async (path, recursive) => (await names(path, { count: true, recursive, hidden: recursive })).node.count;
+
+/** The `count` of all keys below a directory, as the `base` for `remove`. */
+export const summarize = async (path) => ({ count: await countKeys(path, true) });
 
 /** Write a key. `conditions` make the write a compare-and-swap. */
 export async function write(path, fields, conditions) {
@@ -94,4 +97,4 @@ export async function remove(path, base, recursive = true) {
 }
 
 /** v2 has no revisions: earlier values come from the event history alone. */
-export const revisions = async () => [];
+export const revisions = async () => ({ nodes: [] });

@@ -118,13 +118,14 @@ export async function read(path) {
 
 /** The versions before `node`, newest first, back to the key's creation or the last compaction. */
 export async function revisions(path, node) {
-  const found = [];
+  const nodes = [];
   try {
-    while (node?.version > 1 && found.length < MAX_REVISIONS) found.push((node = await readAt(path, node.modifiedIndex - 1n)));
+    while (node?.version > 1 && nodes.length < MAX_REVISIONS) nodes.push((node = await readAt(path, node.modifiedIndex - 1n)));
   } catch (error) {
     if (error.code !== OUT_OF_RANGE) throw error;
+    return { nodes, isCompacted: true };
   }
-  return found;
+  return { nodes };
 }
 
 /** Call one of the member's routes that list names; see v3.py. */
@@ -144,19 +145,24 @@ export async function list(path, { allowPartial }) {
   return { ...listing, isPartial: allowPartial && !listing.complete };
 }
 
-export const search = ({ text, values, limit }, signal) => names("names", { text: btoa(keyOf(text)), in_values: values, limit }, signal);
+export function search(directory, { text, values, limit }, signal) {
+  return names("names", { prefix: btoa(keyOf(directory)), text: btoa(keyOf(text)), in_values: values, limit }, signal);
+}
 
-export async function countKeys(path) {
-  return Number((await call("kv/range", { ...rangeOf(path), count_only: true, serializable: true })).count ?? 0);
+export async function summarize(path) {
+  const { count = 0, header } = await call("kv/range", { ...rangeOf(path), count_only: true, serializable: true });
+  return { count: Number(count), modifiedIndex: BigInt(header.revision) };
 }
 
 // --- writes --------------------------------------------------------------------------------
 
-/** Apply an operation if the key is still at the revision of `base`, or absent if that is null. */
+/** Apply an operation if no key at the path is newer than `base`. A single key must be at that revision, or absent for null. */
 async function compareAndSwap(path, base, operation) {
-  const compare = [{ key: rangeOf(path).key, target: "MOD", mod_revision: base?.modifiedIndex ?? 0 }];
-  const { succeeded } = await call("kv/txn", { compare, success: [operation] }, { isWrite: true });
-  if (!succeeded) throw new Error(base ? "Another client has changed this key." : `Key already exists: ${path}`);
+  const revision = isDirectory(path) ? { result: "LESS", mod_revision: base.modifiedIndex + 1n } : { mod_revision: base?.modifiedIndex ?? 0 };
+  const compare = [{ ...rangeOf(path), target: "MOD", ...revision }];
+  if ((await call("kv/txn", { compare, success: [operation] }, { isWrite: true })).succeeded) return;
+  const text = base ? `Another client has changed this key${base.lease ? ", or it has expired" : ""}.` : `Key already exists: ${path}`;
+  throw Object.assign(new Error(text), { isConflict: true });
 }
 
 /** Write `bytes`, or else the text `value`. The key keeps its lease. */
@@ -171,7 +177,4 @@ export async function create(path, value, ttl) {
   return pathOfKey(keyOf(path));
 }
 
-export function remove(path, base) {
-  if (isDirectory(path)) return call("kv/deleterange", rangeOf(path), { isWrite: true });
-  return compareAndSwap(path, base, { request_delete_range: rangeOf(path) });
-}
+export const remove = (path, base) => compareAndSwap(path, base, { request_delete_range: rangeOf(path) });

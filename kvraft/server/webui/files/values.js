@@ -45,13 +45,14 @@ export function highlight(json) {
 
 export const isBinary = (value) => !isText(value) || /[\0-\x08\x0e-\x1a]/.test(value);
 
-/** Lines as `hexdump -C` prints them. */
+/** Lines as `hexdump -C` prints them; half as long on a phone. */
 export function hexDump(bytes) {
+  const width = innerWidth > 760 ? 16 : 8;
   const line = (part, row) => {
-    const digits = [...part].map(hex).join(" ").padEnd(47);
-    return `${(16 * row).toString(16).padStart(8, "0")}  ${digits}  ${part.replace(/[^ -~]/g, ".")}`;
+    const digits = [...part].map(hex).join(" ").padEnd(3 * width - 1);
+    return `${(width * row).toString(16).padStart(8, "0")}  ${digits}  ${part.replace(/[^ -~]/g, ".")}`;
   };
-  return (bytes.match(/[^]{1,16}/g) ?? []).map(line).join("\n");
+  return (bytes.match(new RegExp(`[^]{1,${width}}`, "g")) ?? []).map(line).join("\n");
 }
 
 /** The start of a value, on one line. `size` is that of the whole value, if it is known. */

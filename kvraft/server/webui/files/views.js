@@ -16,6 +16,7 @@ const COUNT_MS = 15000; // between checks for which layers have rows
 export class Views {
   spaces = [v2];
   #counts = {};
+  #observers = {}; // by the status of the cluster: its `own` and `all`
   #name = null;
   #timer = 0;
   #views = {
@@ -59,6 +60,13 @@ export class Views {
     this.#drawNavigation();
   }
 
+  /** The view lists one member's observers. Its item counts all, and so stays if they change their source. */
+  setObservers({ self, observerCount: all }) {
+    const [last, own] = [this.#observers, self?.report.observers.length];
+    this.#observers = { own, all };
+    if (own !== last.own || all !== last.all) this.countLayers();
+  }
+
   #perApi(read) {
     return Promise.all(this.spaces.map((space) => read(space).catch((error) => errorCard(error, `${space.api} API`))));
   }
@@ -70,9 +78,11 @@ export class Views {
   }
 
   #drawNavigation() {
+    const { observers = 0 } = this.#counts;
+    const counts = { ...this.#counts, observers: observers < this.#observers.all ? `${observers} of ${this.#observers.all}` : observers };
     const item = ([name, { title, symbol }]) =>
-      button([icon(symbol), `${title} `, badge(this.#counts[name])], () => (location.hash = `!${name}`), { "data-view": name });
-    render(byId("layers"), Object.entries(LAYER_VIEWS).filter(([name]) => this.#counts[name]).map(item));
+      button([icon(symbol), `${title} `, badge(counts[name])], () => (location.hash = `!${name}`), { "data-view": name });
+    render(byId("layers"), Object.entries(LAYER_VIEWS).filter(([name]) => counts[name]).map(item));
     for (const link of document.querySelectorAll("nav [data-view]")) link.ariaCurrent = link.dataset.view === this.#name ? "page" : null;
   }
 }
