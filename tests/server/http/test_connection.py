@@ -601,7 +601,8 @@ def test_usual_requests_make_no_reference_cycles(client):
     ]
     for data in requests:
         client.round_trip(data)
-    gc.collect()
+    while gc.collect():  # finalizers of earlier tests' garbage may release more
+        pass
     gc.disable()
     try:
         for data in requests * 20:
