@@ -21,6 +21,7 @@ USAGE_ERROR: Final = 2
 # Modules of this package. Only the chosen one is imported: `plots` needs matplotlib.
 BENCHMARKS: Final = {
     "compare": "throughput, latency and memory (the default)",
+    "writer": "latency of a single writer, and its floor",
     "v3": "throughput of the v3 API, and pauses with a million keys",
     "overload": "floods and slow readers of the v3 API, and its growth at ten times the size",
     "plots": "charts of throughput and p99 by connections, members and keys",

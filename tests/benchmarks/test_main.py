@@ -20,6 +20,7 @@ SHORT_RUNS = (
         "v3 --rounds 1 --seconds 0.1 --sizes 1 --callers 2 --keys 1000",
         marks=pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING),
     ),
+    "writer --bursts 1",
     "overload --seconds 0.1 --only ping --size 100",
     "watchers --watchers 10 --seconds 0.1",
     "starting --runs 1 --keys 100 --restarts 1",
