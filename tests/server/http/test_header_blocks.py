@@ -75,14 +75,19 @@ def test_a_timeout_is_decoded_as_by_hpack(value, huffman):
     block = encoder.encode([(b"grpc-timeout", value)], huffman)
     assert decoder.decode(block) == {b"grpc-timeout": value}
     # The same bytes as a Huffman code, which is usually invalid.
-    block = decoder._timeout_name + bytes([0x80 | len(value)]) + value
+    assert_same_as_hpack(decoder, decoder._timeout_name + bytes([0x80 | len(value)]) + value)
+
+
+def assert_same_as_hpack(decoder, block):
     try:
         expected = dict(hpack.Decoder().decode(block, raw=True))
     except hpack.HPACKError:
         with pytest.raises(BlockError):
             decoder.decode(block)
     else:
-        assert decoder.decode(block) == expected
+        fields = decoder.decode(block)
+        assert fields == expected
+        fields.clear()  # must not affect the decoder's cache
 
 
 TIMEOUT_FIELD = encode_block([(b"grpc-timeout", b"1S")])
@@ -105,12 +110,4 @@ def test_blocks_that_differ_only_in_a_timeout_or_its_likeness(blocks):
     decoder = BlockDecoder()
     decoder.decode(EMPTY_TABLE)
     for block in blocks * 3:
-        try:
-            expected = dict(hpack.Decoder().decode(block, raw=True))
-        except hpack.HPACKError:
-            with pytest.raises(BlockError):
-                decoder.decode(block)
-        else:
-            fields = decoder.decode(block)
-            assert fields == expected
-            fields.clear()
+        assert_same_as_hpack(decoder, block)

@@ -160,8 +160,8 @@ def test_revisions_end_at_a_compaction(page, cluster):
     reload(page)
     expect(page.locator("details")).to_contain_text("A compaction has discarded older values.")
     call(url, "v3/kv/deleterange", key=b64("a"))
-    put(url, "a", "anew")
-    expect(page.locator("#value")).to_have_text("anew")
+    put(url, "a", "recreated")
+    expect(page.locator("#value")).to_have_text("recreated")
     expect(page.locator("details")).to_have_count(0)
 
 
