@@ -129,7 +129,7 @@ def _validate_digest(field: Any) -> None:
 
 def _validate_numbers(fields: tuple[Any, ...]) -> None:
     for field in fields:
-        if type(field) is not int or field >> 64:
+        if type(field) is not int or field >> 64:  # nonzero for negative numbers too
             raise MalformedFrame("a number is out of range")
 
 

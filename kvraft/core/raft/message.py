@@ -238,6 +238,7 @@ def from_wire(number: object, fields: Sequence[Any]) -> Message:
     values = list(fields)
     for position, value in enumerate(values):
         expected = types[position]
+        # The shift leaves 0 only for numbers from 0 to MAX_ID.
         if expected is not None and (type(value) is not expected or value >> 64):
             raise MalformedMessage(f"field {position} of kind {number} is invalid")
     if values[0] == 0 or values[1] == 0:

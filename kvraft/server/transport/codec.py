@@ -26,7 +26,7 @@ from kvraft.lib import limits as shared_limits
 from kvraft.server.transport import limits
 
 _HEADER: Final = Struct("<III")
-_HEADER_BYTES: Final = 12
+_HEADER_BYTES: Final[int] = _HEADER.size
 _ALL_BITS: Final = 0xFFFF_FFFF
 _pack_header: Final = _HEADER.pack
 _unpack_header: Final[Callable[[bytes, int], tuple[int, int, int]]] = _HEADER.unpack_from
