@@ -6,16 +6,18 @@ import argparse
 import asyncio
 import contextlib
 import gc
+import itertools
 import math
 import multiprocessing
 import os
+import queue
 import random
 import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -24,6 +26,7 @@ PROGRAM: Final = "python -m jepsen_like"
 EXAMPLE_CHARS: Final = 32  # longer examples are not aligned with their explanations
 USAGE_ERROR: Final = 2  # the exit status
 NO_VERDICT: Final = 3
+INCOMPLETE: Final = 77  # the status of a skipped test in Automake and Meson
 DEFAULT_RUNS: Final = 2000
 BAR: Final = 40  # characters
 STATUSES: Final = (
@@ -185,13 +188,19 @@ def output_directory(prefix: str) -> Iterator[Path]:
 
 
 def add_seeds(parser: argparse.ArgumentParser) -> None:
-    """Add `--seed`, `--runs` and `--jobs`, for a command that runs many seeds or repeats one."""
+    """Add the options of a command that runs many seeds or repeats one."""
     cores = multiprocessing.cpu_count()
     parser.add_argument(
-        "--seed", type=int, help="first seed; without --runs, the only one (default: 1)"
+        "--seed",
+        type=int,
+        help="first seed; without --runs or --minutes, the only one (default: 1)",
     )
-    parser.add_argument(
+    amount = parser.add_mutually_exclusive_group()
+    amount.add_argument(
         "--runs", type=natural, help=f"number of seeds to run (default: {DEFAULT_RUNS})"
+    )
+    amount.add_argument(
+        "--minutes", type=positive, help="run consecutive seeds for this many minutes"
     )
     parser.add_argument(
         "--jobs",
@@ -201,12 +210,35 @@ def add_seeds(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def seeds_of(options: argparse.Namespace) -> range:
+class Seeds:
+    """Consecutive seeds: a number of them, or as many as are taken within a time."""
+
+    def __init__(self, first: int, runs: int | None, seconds: float = math.inf) -> None:
+        self.runs = runs
+        self._first = first
+        self._seconds = seconds
+        self._began_s = time.monotonic()
+
+    def __iter__(self) -> Iterator[int]:
+        for seed in itertools.islice(itertools.count(self._first), self.runs):
+            yield seed
+            if time.monotonic() - self._began_s >= self._seconds:
+                return
+
+    def expected(self, done: int) -> int:
+        """The total number of runs; with a time limit, an estimate from those that are done."""
+        share = min(1.0, (time.monotonic() - self._began_s) / self._seconds)
+        return self.runs or math.ceil(done / share)
+
+
+def seeds_of(options: argparse.Namespace) -> Seeds:
     first = 1 if options.seed is None else options.seed
-    return range(first, first + (options.runs or (DEFAULT_RUNS if options.seed is None else 1)))
+    if options.minutes:
+        return Seeds(first, None, options.minutes * 60)
+    return Seeds(first, options.runs or (DEFAULT_RUNS if options.seed is None else 1))
 
 
-def run_seeds(run: Callable[[int], T], seeds: range, jobs: int) -> Iterator[T]:
+def run_seeds(run: Callable[[int], T], seeds: Iterable[int], jobs: int) -> Iterator[T]:
     """Run the seeds in `jobs` processes, and yield the results as they complete."""
     work = partial(_run_one, run)
     with gc_disabled():
@@ -215,7 +247,19 @@ def run_seeds(run: Callable[[int], T], seeds: range, jobs: int) -> Iterator[T]:
             return
         # forks, with the collector as it is set
         with multiprocessing.Pool(jobs, init_worker) as pool:
-            yield from pool.imap_unordered(work, seeds, chunksize=1)
+            # `imap_unordered` would take seeds long before their turn, and so exceed a time limit.
+            finished: queue.SimpleQueue[T | BaseException] = queue.SimpleQueue()
+            submitted = (
+                pool.apply_async(work, (seed,), {}, finished.put, finished.put) for seed in seeds
+            )
+            running = len(list(itertools.islice(submitted, jobs)))
+            while running:
+                result = finished.get()
+                if isinstance(result, BaseException):
+                    raise result
+                if next(submitted, None) is None:
+                    running -= 1
+                yield result
 
 
 def _run_one(run: Callable[[int], T], seed: int) -> T:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import math
+import re
 import shlex
 import sys
 from datetime import datetime
@@ -12,12 +14,21 @@ from typing import Final
 from jepsen_like.campaign import plan, runner
 from jepsen_like.faults import daemons
 from jepsen_like.mutants.registry import MUTANTS
-from jepsen_like.options import PROGRAM, USAGE_ERROR, add_seed, error_text, positive, set_help
+from jepsen_like.options import (
+    INCOMPLETE,
+    PROGRAM,
+    USAGE_ERROR,
+    add_seed,
+    error_text,
+    positive,
+    set_help,
+)
 from jepsen_like.workloads.load import WORKLOADS
 from jepsen_like.workloads.workload import LAYERS
 from kvraft import __version__
 
 DEFAULT_MINUTES: Final = 30.0
+OVERRUN: Final = 1.2  # a stage's duration is only an estimate, so a part may take this much longer
 OF_CLIENTS: Final = [name for name in WORKLOADS if name not in LAYERS]
 
 DESCRIPTION: Final = """\
@@ -29,7 +40,7 @@ all members must converge, and one order of changes must explain every response 
 
 EXAMPLES: Final = {
     "run": "run the whole matrix in half an hour",
-    "run --minutes 5 --members 3": "run as much of the matrix as fits",
+    "run --minutes 15 --part 1/2": "run one half of the matrix",
     "run --fault 'kill the leader' 'pause one' --seconds 20": "test two faults",
     "run --workload fleet confd flannel locks --minutes 10": "test the layers and locks",
     "faults": "list the names of all faults",
@@ -61,6 +72,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "(default: on, unless --fault is given)")  # fmt: skip
     add("--members", action="append", type=int, nargs="+", default=[], metavar="N",
         choices=plan.SIZES, help="test only these cluster sizes (default: 1 3 5)")  # fmt: skip
+    add("--part", type=_part, default=plan.WHOLE, metavar="K/N",
+        help="run only the K-th of N fixed shares of the stages, and skip those that have not "
+        "started when --minutes is exceeded by a fifth")  # fmt: skip
+    add("--strict", action="store_true",
+        help=f"exit with status {INCOMPLETE} instead of 0 if anything was skipped")  # fmt: skip
     add_seed(parser)
     add(
         "--out",
@@ -70,6 +86,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--mutant", default="", metavar="NAME", help="inject this known bug into all members")
     add("--keep", action="store_true", help="keep the data, logs and history of passed stages too")
+
+
+def _part(text: str) -> plan.Part:
+    match = re.fullmatch(r"([0-9]+)/([0-9]+)", text)
+    if match is None or not 1 <= int(match[1]) <= int(match[2]):
+        raise argparse.ArgumentTypeError(f"{text!r} is not K/N with K from 1 to N, such as 1/2")
+    return plan.Part(int(match[1]), int(match[2]))
 
 
 def run(options: argparse.Namespace) -> int:
@@ -91,9 +114,12 @@ def run(options: argparse.Namespace) -> int:
     sizes = [size for sizes in options.members for size in sizes] or list(plan.SIZES)
     seconds = options.minutes * 60
     mix = not options.fault if options.mix is None else options.mix
-    stages = plan.stages(faults, sizes, options.seed, 0.0 if options.seconds else seconds, mix=mix)
+    shared_s = 0.0 if options.seconds else seconds
+    stages = plan.stages(faults, sizes, options.seed, shared_s, mix=mix, part=options.part)
+    is_part = options.part != plan.WHOLE
     if not stages:
-        print("none of these faults applies to a cluster of that size", file=sys.stderr)
+        where = " in this part" if is_part else ""
+        print(f"none of these faults applies to a cluster of that size{where}", file=sys.stderr)
         return USAGE_ERROR
     out = options.out or Path("build") / f"jepsen-{datetime.now():%Y%m%d-%H%M%S}-{options.seed}"
     try:
@@ -113,6 +139,7 @@ def run(options: argparse.Namespace) -> int:
     how = runner.CampaignSettings(
         out, options.seed, seconds, options.seconds, options.mutant, workloads, options.keep,
         shlex.join(["python", "-m", "jepsen_like", *sys.argv[1:]]),
+        OVERRUN * shared_s if is_part and shared_s else math.inf,
     )  # fmt: skip
     campaign = runner.run_campaign(stages, how)
-    return runner.status(campaign, len(stages))
+    return runner.status(campaign, len(stages), strict=options.strict)

@@ -32,6 +32,21 @@ class Planned(NamedTuple):
     """Empty for the fault's own choice."""
 
 
+class Part(NamedTuple):
+    """One of several shares of the matrix, which together contain every stage exactly once."""
+
+    number: int = 1
+    total: int = 1
+
+    def contains(self, row: int, size: int) -> bool:
+        """Neighboring sizes are in different parts, so each half has nearly every fault."""
+        # The parity of the row already decides which stages have v3 clients.
+        return (row // 2 + SIZES.index(size)) % self.total == self.number - 1
+
+
+WHOLE: Final = Part()
+
+
 class UnknownNameError(ValueError):
     """An unknown name; the message suggests similar ones."""
 
@@ -54,7 +69,13 @@ def known(what: str, name: str, names: Collection[str]) -> None:
 
 
 def stages(
-    faults: Sequence[Fault], sizes: Sequence[int], seed: int, seconds: float, *, mix: bool = False
+    faults: Sequence[Fault],
+    sizes: Sequence[int],
+    seed: int,
+    seconds: float,
+    *,
+    mix: bool = False,
+    part: Part = WHOLE,
 ) -> list[Planned]:
     """Every fault on every cluster size to which it applies, shuffled.
 
@@ -66,22 +87,26 @@ def stages(
         for size in sizes
         for fault in (mixed(faults, size) if mix else faults)
         if size >= fault.smallest and (size > 1 or fault.row in ALONE_ROWS)
+        if part.contains(fault.row, size)
     ]
     injections = sum(_weight(fault) for fault, _ in pairs)
     longest_s = injections * MAX_INJECTION_S + len(pairs) * FIRST_OVERHEAD_S
     rounds = max(1, round(seconds / max(1.0, longest_s)))
     found = []
     for number in range(rounds):
-        order = [_planned(fault, size, seed + number) for fault, size in pairs]
+        order = [_planned(fault, size, seed + number, part) for fault, size in pairs]
         random.Random(f"{seed + number}/order").shuffle(order)
         found += order
     return found
 
 
-def _planned(fault: Fault | Mix, size: int, seed: int) -> Planned:
-    """Add v3 clients on either 3 or 5 members, so that each fault runs with and without them."""
+def _planned(fault: Fault | Mix, size: int, seed: int, part: Part) -> Planned:
+    """Add v3 clients on either 3 or 5 members, so that each fault runs with and without them.
+
+    If consecutive seeds take the parts in turn, the choice alternates each time a part recurs.
+    """
     config = fault.config
-    with_v3 = (seed + fault.row + SIZES.index(size)) % 2 == 0 and not config.released
+    with_v3 = (seed // part.total + fault.row + SIZES.index(size)) % 2 == 0 and not config.released
     workloads = (*(config.workloads or DEFAULT), V3) if with_v3 else ()
     return Planned(fault, size, seed, workloads)
 

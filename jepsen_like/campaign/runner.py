@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import platform
 import sys
@@ -18,7 +19,7 @@ from jepsen_like.campaign.report.result import Campaign, Stage, save
 from jepsen_like.campaign.stages import run_stage, skipped, stage_directory
 from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import Verdict
-from jepsen_like.options import commit
+from jepsen_like.options import INCOMPLETE, commit
 from jepsen_like.workloads.load import V3
 from kvraft import __version__
 
@@ -28,6 +29,7 @@ STAGES: Final = "stages"
 BAR_WIDTH: Final = 24
 REDRAW_S: Final = 0.5
 INTERRUPTED: Final = 128 + 2
+NOT_REACHED: Final = "not reached within the time limit"
 
 Runner = Callable[[Job, Path], Stage]
 
@@ -43,6 +45,8 @@ class CampaignSettings(NamedTuple):
     workloads: tuple[str, ...] = ()
     keep: bool = False
     command: str = ""
+    limit_s: float = math.inf
+    """Stages that have not started after this time are skipped."""
 
 
 def run_campaign(
@@ -76,10 +80,15 @@ def _run_all(
             campaign.stages.append(skipped(job, reasons[one.fault.name]))
             print(line(campaign.stages[-1]), flush=True)
     budget = Budget(options.seconds, able)
+    began_s = time.monotonic()
     for number, one in enumerate(able):
         load_s = options.stage_seconds or budget.next_s()
         workloads = options.workloads or one.workloads
         job = Job(one.fault, one.members, one.seed, load_s, options.mutant, workloads=workloads)
+        if time.monotonic() - began_s > options.limit_s:
+            campaign.stages.append(skipped(job, NOT_REACHED))
+            print(line(campaign.stages[-1]), flush=True)
+            continue
         with ProgressBar(number, len(able), job, sys.stderr):
             stage = run(job, stage_directory(job, options.out / STAGES))
         budget.done(load_s, stage.seconds)
@@ -89,14 +98,32 @@ def _run_all(
             print(f"    {extra}", flush=True)
 
 
-def status(campaign: Campaign, planned: int) -> int:
-    """The exit status.
+def status(campaign: Campaign, planned: int, *, strict: bool = False) -> int:
+    """The exit status. With `strict`, a campaign that skipped anything does not pass.
 
     Fewer stages than were planned: it was interrupted, which matters if nothing had failed.
     """
     if len(campaign.stages) < planned and campaign.verdict() != Verdict.FAILED:
         return INTERRUPTED
+    if strict and not_run(campaign):
+        ran = {stage.verdict for stage in formatting.ran(campaign)}
+        if ran <= {Verdict.PASSED}:
+            return INCOMPLETE
     return campaign.verdict().exit_status
+
+
+def not_run(campaign: Campaign) -> str:
+    """The stages and workloads that were skipped, grouped by reason; empty if there are none."""
+    reasons: dict[str, list[str]] = {}
+    for stage in campaign.stages:
+        name = f"'{stage.fault}' on {stage.members}"
+        if stage.verdict == Verdict.SKIPPED:
+            reasons.setdefault(stage.reason, []).append(name)
+        for check in stage.verdicts:
+            if check.verdict == Verdict.SKIPPED:
+                reasons.setdefault(check.text, []).append(f"{check.checker} of {name}")
+    text = "; ".join(f"{', '.join(names)} ({reason})" for reason, names in reasons.items())
+    return " ".join(text.split())
 
 
 def line(stage: Stage) -> str:
@@ -133,12 +160,14 @@ def summary(campaign: Campaign) -> list[str]:
     )
     injections = sum(stage.counts.get("strikes", 0) for stage in campaign.stages)
     slowest_s = max((stage.recovered_s for stage in formatting.ran(campaign)), default=0.0)
+    stages = f"{len(campaign.stages)} stages in {campaign.seconds / 60:.1f} min: {each}"
+    if missing := not_run(campaign):
+        stages += f"; not run: {missing}"
     return [
-        f"{len(campaign.stages)} stages in {campaign.seconds / 60:.1f} min: {each}",
         f"operations: {responses}; {injections} strikes",
         f"stages with v3 clients: {sum(map(_has_v3, campaign.stages))}",
         f"slowest recovery after the last fault of a stage: {slowest_s:.1f} s",
-        f"verdict: {campaign.verdict()}",
+        f"verdict: {campaign.verdict()}; {stages}",
     ]
 
 
@@ -157,9 +186,8 @@ def environment() -> dict[str, str]:
 def _save_results(campaign: Campaign, out: Path) -> None:
     save(campaign, out / RESULT)
     (out / PAGE).write_text(page.render(campaign), "utf-8")
-    for text in summary(campaign):
-        print(text)
-    print(f"result: {out / RESULT}, page: {out / PAGE}", flush=True)
+    print(f"result: {out / RESULT}, page: {out / PAGE}")
+    print(*summary(campaign), sep="\n", flush=True)
 
 
 class ProgressBar:

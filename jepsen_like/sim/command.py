@@ -1,6 +1,6 @@
 """`python -m jepsen_like sim`: run many seeds, or repeat one.
 
-A single `--seed` without `--runs` repeats exactly that run. Exit status 1 if any seed failed.
+A single `--seed` repeats exactly that run. Exit status 1 if any seed failed.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "sim": "run 2,000 seeds (several minutes)",
             "sim --seed 17": "run one seed; every run of it is identical",
             "sim --seed 1 --runs 100": "run 100 seeds",
+            "sim --seed 1 --minutes 5": "run as many seeds as fit into five minutes",
         },
     )
     add_seeds(parser)
@@ -70,7 +71,7 @@ def run(options: argparse.Namespace) -> int:
     total = Total()
     for result in run_seeds(partial(_run_one, options.safety_ms, options.v3), seeds, options.jobs):
         total.add(result)
-        total.show_progress(len(seeds))
+        total.show_progress(seeds.expected(total.done))
         if result.failure:
             report_failure(result, run_flags(result.seed, options))
     total.print_summary()
@@ -86,13 +87,13 @@ class Total:
         self._began_s = time.monotonic()
         self._faults: Counter[str] = Counter()
         self._counts: Counter[str] = Counter()
-        self._done = 0
+        self.done = 0
         self._virtual_ns = 0
         self._events = 0
         self.failed: list[int] = []
 
     def add(self, result: RunResult) -> None:
-        self._done += 1
+        self.done += 1
         self._faults.update(result.faults)
         self._counts.update(result.counts)
         self._virtual_ns += result.virtual_ns
@@ -102,7 +103,7 @@ class Total:
 
     def show_progress(self, runs: int) -> None:
         hours = self._virtual_ns / HOUR_NS
-        show_progress(self._done, runs, self._began_s, f"{hours:.1f} h simulated")
+        show_progress(self.done, runs, self._began_s, f"{hours:.1f} h simulated")
 
     def print_summary(self) -> None:
         actions = {*ACTIONS, *NAMES.values(), "start member", "lose machine"}
@@ -116,7 +117,7 @@ class Total:
         seconds = time.monotonic() - self._began_s
         failed = f" {sorted(self.failed)}" if self.failed else ""
         faults = sum(count for name, count in done.items() if not name.startswith("heal "))
-        runs = "1 run" if self._done == 1 else f"{self._done} runs"
+        runs = "1 run" if self.done == 1 else f"{self.done} runs"
         print(
             f"{self._virtual_ns / HOUR_NS:.2f} simulated hours with {faults} faults and changes, "
             f"{self._events} events, in {seconds:.0f} s at commit {commit()}"

@@ -111,9 +111,10 @@ def run(options: argparse.Namespace) -> int:
             requests += layer_run.requests
             if layer_run.failure:
                 failed.append(layer_run.seed)
-            if layer_run.failure or len(seeds) == 1:
+            if layer_run.failure or seeds.runs == 1:
                 _print_result(layer_run, options.layer)
-            show_progress(done.total(), len(seeds), began_s, f"{len(failed)} failed")
+            runs = seeds.expected(done.total())
+            show_progress(done.total(), runs, began_s, f"{len(failed)} failed")
     finally:  # also when it is interrupted
         print(
             f"{virtual_s / HOUR_S:.1f} hours of virtual time, {requests} requests, in "

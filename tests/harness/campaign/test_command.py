@@ -34,7 +34,8 @@ def exit_status(words: list[str]) -> int:
 @pytest.mark.parametrize(
     "words",
     ["", "rum", "run --minutes nan", "run --fault nix", "control --fault nix", "sim --runs 0",
-     "mutants --only nix", "replay", "check none", "report none"],
+     "mutants --only nix", "replay", "check none", "report none", "run --part 3/2",
+     "run --part 0/2", "run --part 1", "sim --runs 1 --minutes 1"],
 )  # fmt: skip
 def test_a_usage_error_has_status_2(words: str) -> None:
     assert exit_status(words.split()) == options.USAGE_ERROR
@@ -58,6 +59,27 @@ def test_a_short_run_passes(words: str) -> None:
     if words.startswith("fanout") and (reason := observers.FAULTS[0].missing()):
         pytest.skip(reason)
     assert exit_status(words.split()) == 0
+
+
+@pytest.mark.parametrize("jobs", [1, 2])
+def test_a_time_limit_ends_the_seeds_and_loses_no_result(jobs: int) -> None:
+    results = sorted(options.run_seeds(abs, options.Seeds(7, None, seconds=0.01), jobs))
+    assert results[0] == 7
+    assert results == list(range(7, 7 + len(results)))
+
+
+def test_an_error_in_a_worker_process_is_raised() -> None:
+    with pytest.raises(ValueError, match="range"):
+        list(options.run_seeds(chr, [1, -1], 2))
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("words", ["sim --safety-ms 500", "sim-layers --layer locks"])
+def test_a_simulation_with_a_time_limit_reports_its_runs(
+    words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert exit_status([*words.split(), "--seed", "5", "--minutes", "1e-9", "--jobs", "1"]) == 0
+    assert capsys.readouterr().out.splitlines()[-1].startswith("1 run")
 
 
 def test_campaigns_that_start_together_write_into_their_own_directories(

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import date, timedelta
 from pathlib import Path
 
 import pytest
 
 from jepsen_like.campaign import runner
-from jepsen_like.campaign.plan import Planned, stages
+from jepsen_like.campaign.plan import SIZES, Part, Planned, stages
 from jepsen_like.campaign.report.result import Stage, load
 from jepsen_like.campaign.testrun import Job
-from jepsen_like.check.result import Verdict
+from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.faults.fault import ROWS, parts_of
 from jepsen_like.faults.registry import BY_NAME, FAULTS
 from tests.harness.campaign.faults import FakeFault
@@ -94,3 +95,52 @@ def test_the_plan_leaves_out_no_fault() -> None:
             "two versions together",
             "the leader in a minority",
         }
+
+
+@pytest.mark.parametrize("total", [2, 3])
+def test_parts_contain_every_stage_once_whatever_their_seeds(total: int) -> None:
+    def names(seed: int, part: Part) -> list[tuple[str, int]]:
+        return [(one.fault.name, one.members) for one in stages(FAULTS, SIZES, seed, 0, part=part)]
+
+    parts = [names(7 * number, Part(number, total)) for number in range(1, total + 1)]
+    assert sorted(name for part in parts for name in part) == sorted(names(1, Part()))
+    assert max(map(len, parts)) < 1.5 * min(map(len, parts))
+
+
+@pytest.mark.parametrize("first", [date(2027, 1, 1), date(2027, 1, 28), date(2027, 2, 26)])
+def test_alternating_halves_run_every_stage_with_and_without_v3_in_a_week(first: date) -> None:
+    faults = [fault for fault in FAULTS if not fault.config.released]
+    seen = set()
+    for day in (first + timedelta(days) for days in range(7)):
+        part = Part(day.toordinal() % 2 + 1, 2)
+        found = stages(faults, SIZES, int(f"{day:%Y%m%d}"), 0, part=part)
+        seen |= {(one.fault.name, one.members, "v3" in one.workloads) for one in found}
+    assert len(seen) == 2 * len(stages(faults, SIZES, 1, 0))
+
+
+@pytest.mark.parametrize(
+    ("verdict", "status"), [(Verdict.PASSED, 77), (Verdict.FAILED, 1), (Verdict.UNKNOWN, 3)]
+)
+def test_strict_status_reports_a_skipped_stage_unless_another_is_worse(
+    verdict: str, status: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    faults = planned(FakeFault("one"), FakeFault("two", lacks="no such thing"))
+    options = runner.CampaignSettings(tmp_path, 1, 60.0)
+    campaign = runner.run_campaign(faults, options, fake_runner(verdict, []))
+    assert runner.status(campaign, 2, strict=True) == status
+    assert capsys.readouterr().out.endswith("; not run: 'two' on 3 (no such thing)\n")
+
+
+def test_strict_status_reports_a_skipped_workload(tmp_path: Path) -> None:
+    options = runner.CampaignSettings(tmp_path, 1, 60.0)
+    campaign = runner.run_campaign(planned(FakeFault()), options, fake_runner(Verdict.PASSED, []))
+    assert runner.status(campaign, 1, strict=True) == 0
+    campaign.stages[0].verdicts.append(CheckResult(Verdict.SKIPPED, "no root", "workload flannel"))
+    assert runner.status(campaign, 1, strict=True) == 77
+
+
+def test_stages_after_the_time_limit_are_skipped(tmp_path: Path) -> None:
+    options = runner.CampaignSettings(tmp_path, 1, 60.0, limit_s=-1.0)
+    campaign = runner.run_campaign(planned(FakeFault()), options, fake_runner(Verdict.PASSED, []))
+    assert [stage.reason for stage in campaign.stages] == [runner.NOT_REACHED]
+    assert runner.status(campaign, 1, strict=True) == 77
