@@ -117,7 +117,10 @@ async def test_waiting_calls_end_with_the_node() -> None:
     cluster = Cluster(3, sockets=False)
     async with cluster:
         leader = cluster.leader()
+        other = next(node for node in cluster.nodes if node is not leader)
+        assert cluster.links.hear_each_other(leader, other)
         cluster.links.isolate(leader)
+        assert not cluster.links.hear_each_other(leader, other)
         change = asyncio.ensure_future(leader.set("/a", "1"))
         read = asyncio.ensure_future(leader.get("/a", quorum=True))
         await asyncio.sleep(0.01)

@@ -6,7 +6,9 @@ The backup is verified while it is written, so success means a complete backup e
 from __future__ import annotations
 
 import json
+import logging
 import math
+import re
 import ssl
 import time
 from collections.abc import Callable, Sequence
@@ -45,6 +47,7 @@ _OMISSIONS: Final = (  # response headers, and what they say is missing
     ),
 )
 NO_QUORUM: Final = "no quorum"
+_log: Final = logging.getLogger(__name__)
 
 
 class DownloadFailed(KvraftError):
@@ -98,15 +101,32 @@ def _request_backup(endpoint: str, source: BackupSource) -> Connection:
     headers = []
     if user := source.user or unquote(urlsplit(endpoint).netloc.rpartition("@")[0]):
         headers.append(("Authorization", basic_auth(user)))
-    target = f"{path_prefix(endpoint)}/v2/admin/backup{'' if source.local else '?quorum=true'}"
-    connection = get(
-        endpoint, target, source.cap_timeout(source.timeout_s), headers, source.context
-    )
-    if (status := connection.response.status) != 200:
+    query = "" if source.local else "?quorum=true"
+    prefixes = _path_prefixes(endpoint)
+    for prefix in prefixes:
+        target = f"{prefix}/v2/admin/backup{query}"
+        connection = get(
+            endpoint, target, source.cap_timeout(source.timeout_s), headers, source.context
+        )
+        if (status := connection.response.status) == 200:
+            # The path may be a misspelled route to another cluster.
+            if prefixes[0] not in (prefix, f"{prefix}/v2"):
+                _log.warning("warning: no backup below %s; using %s", prefixes[0], target)
+            return connection
         with closing(connection):
             body = connection.read_all(BACKUP_READ_TIMEOUT_S, MAX_ERROR_BODY_BYTES)
-        raise DownloadFailed(_describe_error_response(status, body, user))
-    return connection
+        if status != 404:
+            break
+    raise DownloadFailed(_describe_error_response(status, body, user))
+
+
+def _path_prefixes(endpoint: str) -> list[str]:
+    """Return the paths below which the endpoint may serve the API, in the order to try them.
+
+    A path is a route of a reverse proxy, or a part of the API that was copied with the URL.
+    """
+    path = re.sub(r"/v2/(keys|members|stats|auth|admin)(/.*)?$", "", path_prefix(endpoint))
+    return list(dict.fromkeys((path, path.removesuffix("/v2") if path.endswith("/v2") else "")))
 
 
 class _TeeReader:

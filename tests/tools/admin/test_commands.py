@@ -36,7 +36,7 @@ from tests.cli.conftest import closed_url
 from tests.server import directories
 from tests.server.inprocess import running
 from tests.server.transport.authority import Authority
-from tests.support.scripted import Stub, answer, breaks, says, sends
+from tests.support.scripted import Stub, answer, breaks, by_path, says, sends
 
 THREE = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3"
 URLS = dict(part.split("=") for part in THREE.split(","))
@@ -586,6 +586,28 @@ def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatc
     server.act = sends(sent(saved.read_bytes()))
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", closed_url())
     assert run("backup", flag, server.url, "--out", tmp_path / "y").code == 0
+
+
+@pytest.mark.parametrize(
+    ("path", "route", "warns"),
+    [
+        ("/v2", "", False),
+        ("/v2/", "", False),
+        ("/v2/keys/app", "", False),
+        ("/v2/admin/backup", "", False),
+        ("/health", "", True),
+        ("/proxy/v2", "/proxy", False),
+        ("/proxy/v2/keys", "/proxy", False),
+        ("/v2", "/v2", False),
+    ],
+)
+def test_backup_accepts_an_endpoint_with_a_path_of_the_api(
+    run, tmp_path, saved, server, caplog, path, route, warns
+):
+    server.act = sends(by_path({f"{route}/v2/admin/backup": sent(saved.read_bytes())}))
+    assert run("backup", "--endpoint", server.url + path, "--out", tmp_path / "y").code == 0
+    assert (tmp_path / "y").read_bytes() == saved.read_bytes()
+    assert (f"no backup below {path}" in caplog.text) == warns
 
 
 def test_the_path_and_the_user_of_a_url_are_used(run, tmp_path, saved, server):
