@@ -41,7 +41,12 @@ spec:
   replicas: 3
   serviceName: kvraft-peers
   podManagementPolicy: Parallel # no member is ready by itself
-  minReadySeconds: 10 # lets a member catch up before an update stops the next one
+  # A RollingUpdate of parallel pods deletes one even while another is down, and ignores the
+  # disruption budget. rollout.sh evicts them instead.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null # removes the defaults of RollingUpdate from an existing StatefulSet
+  minReadySeconds: 10 # lets a member settle before rollout.sh stops the next one
   selector:
     matchLabels: {app.kubernetes.io/name: kvraft}
   template:

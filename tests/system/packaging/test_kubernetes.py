@@ -22,8 +22,6 @@ from jepsen_like.cluster.members import Member, call, launch, wait_until
 from jepsen_like.cluster.namespaces import Namespaces
 from tests.system.integration.support import log_of, members_of, put, value_of, wait_for_log
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-
 DIRECTORY: Final = Path(__file__).parents[3] / "packaging/kubernetes"
 NAMESPACE: Final = "store"
 # The interpreter may be installed in root's home directory, so the user may read all files.
@@ -117,6 +115,15 @@ def passes(pod: Member, probe: str) -> bool:
     return call(f"http://{pod.host}:{port}", "GET", request["path"], None, timeout_s).status == 200
 
 
+def test_only_evictions_within_the_disruption_budget_replace_pods() -> None:
+    members, budget = spec_of("StatefulSet"), spec_of("PodDisruptionBudget")
+    assert members["podManagementPolicy"] == "Parallel"  # immutable, and a quorum needs it
+    assert members["updateStrategy"] == {"type": "OnDelete", "rollingUpdate": None}
+    assert budget == {"maxUnavailable": 1, "selector": members["selector"]}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_first_start_lost_volume_new_addresses_rolling_restart_and_backup(kubelet: Kubelet) -> None:
     member_spec, backup_spec = pod_specs()
     names = [f"kvraft-{number}" for number in range(spec_of("StatefulSet")["replicas"])]

@@ -46,6 +46,12 @@ WIDGET_SPEC: Final = {
     "names": {"plural": "widgets", "kind": "Widget"},
     "versions": [{"name": "v1", "served": True, "storage": True, "schema": SCHEMA}],
 }
+KUBECONFIG: Final = """
+clusters: [{{name: test, cluster: {{server: "{url}", certificate-authority: "{ca}"}}}}]
+users: [{{name: test, user: {{client-certificate: "{key}", client-key: "{key}"}}}}]
+contexts: [{{name: test, context: {{cluster: test, user: test}}}}]
+current-context: test
+"""
 LEADER_KILLS: Final = 10
 WRITES_PER_STEP: Final = 10  # while a member is down, and again once it is back
 FIRST, LAST = "object-000000", "object-last"
@@ -65,6 +71,9 @@ class ApiServer:
         authority.cert_pem.write_to_path(ca := directory / "ca.pem")
         own = authority.issue_cert(LOCALHOST).private_key_and_cert_chain_pem
         own.write_to_path(key := directory / "server.pem")
+        admin.private_key_and_cert_chain_pem.write_to_path(admin_key := directory / "admin.pem")
+        self.kubeconfig = directory / "kubeconfig"
+        self.kubeconfig.write_text(KUBECONFIG.format(url=self.url, ca=ca, key=admin_key))
         self._flags = (
             f"--etcd-servers={','.join(member.client_url for member in cluster.members)}",
             f"--bind-address={LOCALHOST}",
