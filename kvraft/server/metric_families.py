@@ -13,6 +13,7 @@ shared between the members of one process.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
@@ -36,7 +37,7 @@ from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.lib.program.memory import nearest_limit
-from kvraft.lib.versions import BUILD
+from kvraft.lib.versions import BUILD, major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.status import status_of
 
@@ -105,6 +106,8 @@ _STREAM_TYPES: Final = {
     "etcdserverpb.Maintenance/Snapshot": "server_stream",
     "v3electionpb.Election/Observe": "server_stream",
 }
+# These wait for other clients, so their duration would fire etcd's alert on slow unary calls.
+_UNTIMED_METHODS: Final = ("v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign")
 _GRPC_CODES: Final = """
     OK Canceled Unknown InvalidArgument DeadlineExceeded NotFound AlreadyExists PermissionDenied
     ResourceExhausted FailedPrecondition Aborted OutOfRange Unimplemented Internal Unavailable
@@ -132,6 +135,9 @@ def format_families(families: Iterable[Metric]) -> bytes:
         nearest_limit().ratio,
     )
     written = generate_latest(_Families([*families, own, memory, *process_collectors().collect()]))
+    # The library appends `_total` to every counter; these two of etcd have no suffix.
+    for name in (b"etcd_server_health_success", b"etcd_server_health_failures"):
+        written = written.replace(name + b"_total", name)
     # The library writes every number as a float; etcd's are whole where they can be.
     return _ZERO_FRACTION.sub(b"\n", written)
 
@@ -164,7 +170,7 @@ def collect_families(parts: MemberParts, http: HttpMetrics) -> list[Metric]:
     families += [_renamed(family) for family in families if family.name in _ETCD_3_NAMES]
     families += _peer_network_metrics(parts)
     if http.v3 is not None:
-        families += grpc_metrics(http.v3)
+        families += [*_member_metrics(parts, http), *grpc_metrics(http.v3)]
         if parts.replica.store.v3 is not None:
             families += _mvcc_metrics(parts.replica.store.v3, http.v3.quota_bytes)
     return families
@@ -368,6 +374,41 @@ def _peer_network_metrics(parts: MemberParts) -> Iterator[Metric]:
     yield from _with_samples(failures, round_trips)
 
 
+def _member_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
+    from kvraft.server.v3.maintenance import CLUSTER_VERSION, SERVER_VERSION
+
+    for name, label, text in (
+        ("etcd_server_version", "server_version", SERVER_VERSION),
+        ("etcd_cluster_version", "cluster_version", major_minor(CLUSTER_VERSION)),
+        ("etcd_server_id", "server_id", format_id(parts.member_id)),
+    ):
+        family = GaugeMetricFamily(name, f"1, labeled with {label}.", labels=(label,))
+        family.add_metric((text,), 1)
+        yield family
+    is_learner = parts.member_id not in status_of(parts.replica).voters
+    yield _gauge("etcd_server_is_learner", "1 while this member does not vote.", is_learner)
+    yield _counter("etcd_server_health_success", "Passed checks of /health.", http.health[True])
+    yield _counter("etcd_server_health_failures", "Failed checks of /health.", http.health[False])
+
+
+def _client_requests(v3: V3Metrics) -> Metric:
+    counts: Counter[tuple[str, str]] = Counter()
+    for name, calls in v3.methods.items():
+        kind = "stream" if name in _STREAM_TYPES else "unary"
+        counts[kind, "unknown"] += calls.started - sum(calls.client_versions.values())
+        for version, count in calls.client_versions.items():
+            counts[kind, version.decode()] += count
+    family = CounterMetricFamily(
+        "etcd_server_client_requests_total",
+        "Calls by the API version that their client names.",
+        labels=("type", "client_api_version"),
+    )
+    for labels, count in counts.items():
+        if count:
+            family.add_metric(labels, count)
+    return family
+
+
 def grpc_metrics(v3: V3Metrics) -> Iterator[Metric]:
     """Yield the metrics of the v3 calls that a member or an observer serves."""
     started = CounterMetricFamily(
@@ -385,9 +426,9 @@ def grpc_metrics(v3: V3Metrics) -> Iterator[Metric]:
         for code, count in zip(_GRPC_CODES, calls.handled, strict=True):
             if count or code == "OK":  # dashboards subtract ended streams, even before the first
                 handled.add_metric((*labels, code), count)
-        if calls.started:
+        if calls.started and name not in _UNTIMED_METHODS:
             durations.add_metric(labels, *_buckets(calls.durations))
-    yield from _with_samples(started, handled, durations)
+    yield from _with_samples(started, handled, durations, _client_requests(v3))
     yield _counter(
         "etcd_network_client_grpc_received_bytes_total",
         "Bytes of v3 request messages, including the gateway's JSON.",

@@ -5,12 +5,14 @@
 #
 # Severity "page": data or availability is at risk now. "ticket": investigate during working hours.
 # The rules work with a scrape interval of up to 1m, the default of Prometheus.
+# The job is named "kvraft", or its name contains "etcd", as etcd's own alerts require. In that case
+# `go_info` identifies the targets that run etcd itself, which these rules skip.
 
 groups:
   - name: kvraft
     rules:
       - alert: KvraftDown
-        expr: up{job="kvraft"} == 0
+        expr: up{job="kvraft"} == 0 or (up{job=~".*etcd.*"} == 0 unless on (job) go_info)
         for: 1m
         labels: {severity: page}
         annotations:
@@ -42,7 +44,7 @@ groups:
           summary: "{{ $labels.instance }} rejects v3 puts: the NOSPACE alarm is raised"
 
       - alert: KvraftQuotaNearlyFull
-        expr: etcd_mvcc_db_total_size_in_bytes{job="kvraft"} / etcd_server_quota_backend_bytes{job="kvraft"} > 0.8
+        expr: etcd_mvcc_db_total_size_in_bytes{job=~"kvraft|.*etcd.*"} / etcd_server_quota_backend_bytes > 0.8 unless on (job, instance) go_info
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -137,7 +139,7 @@ groups:
           summary: "the event loop of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}"
 
       - alert: KvraftDescriptorsRunOut
-        expr: process_open_fds{job="kvraft"} / process_max_fds{job="kvraft"} > 0.8
+        expr: process_open_fds{job=~"kvraft|.*etcd.*"} / process_max_fds > 0.8 unless on (job, instance) go_info
         for: 5m
         labels: {severity: ticket}
         annotations:

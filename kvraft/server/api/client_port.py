@@ -82,7 +82,7 @@ class ClientPort(Port):
         router.add(PREFIX + b"/", METHODS, route)
         add_auth_routes(router, service, self.access, loop)
         add_member_routes(router, service)
-        add_status_routes(router, service)
+        add_status_routes(router, service, self.metrics)
         router.add(b"/metrics", (), self._show_metrics)
         add_backup_route(router, service, loop)
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvraft.lib.go.json_encoding import go_json
+from kvraft.server.api.request_metrics import HttpMetrics
 from kvraft.server.api.service import Service
 from kvraft.server.http.exchange import Exchange
 from kvraft.server.http.response import PLAIN_ERROR
@@ -31,8 +32,8 @@ def add_liveness_routes(router: Router[Any]) -> None:
     _add_checks(router, b"/livez", _LIVENESS, None)
 
 
-def add_probe_routes(router: Router[Any], service: Service) -> None:
-    router.add(b"/health", _GET, partial(_serve_health, service))
+def add_probe_routes(router: Router[Any], service: Service, metrics: HttpMetrics) -> None:
+    router.add(b"/health", _GET, partial(_serve_health, service, metrics))
     add_liveness_routes(router)
     checks: _Checks = {
         "data_corruption": str,  # corrupt data stops the member
@@ -75,10 +76,11 @@ def _serve_checks(checks: _Checks, service: Service | None, exchange: Exchange) 
         respond(True)
 
 
-def _serve_health(service: Service, exchange: Exchange) -> None:
+def _serve_health(service: Service, metrics: HttpMetrics, exchange: Exchange) -> None:
     cause = _rejection_reason(service, ignore_quota=NO_SPACE in _values(exchange, b"exclude"))
 
     def respond(is_healthy: bool) -> None:
+        metrics.health[is_healthy] += 1
         if is_healthy:
             respond_plain_text(exchange, b'{"health": "true"}')
         else:

@@ -58,7 +58,16 @@ def kind_of_get(params: Params) -> int:
 class HttpMetrics:
     """The counters of one client port."""
 
-    __slots__ = ("connections", "durations", "failed", "received", "recursive_reads", "slow", "v3")
+    __slots__ = (
+        "connections",
+        "durations",
+        "failed",
+        "health",
+        "received",
+        "recursive_reads",
+        "slow",
+        "v3",
+    )
 
     def __init__(self) -> None:
         self.received = [0] * (WATCH + 1)
@@ -66,6 +75,7 @@ class HttpMetrics:
         self.durations = [Histogram(DURATION_BUCKETS_S) for _ in self.received]
         self.failed: dict[tuple[int, int], int] = {}  # by kind and status
         self.slow = 0  # requests beyond the limit, whether they were logged or not
+        self.health = {True: 0, False: 0}  # the responses of `/health`, by verdict
         self.v3: V3Metrics | None = None
         # Brought up to date by `/metrics`.
         self.connections = 0

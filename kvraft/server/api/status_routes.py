@@ -10,6 +10,7 @@ from kvraft.lib.versions import SERVER_VERSION
 from kvraft.server.api.limits import MAX_CHANGE_BYTES
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.probes import add_probe_routes
+from kvraft.server.api.request_metrics import HttpMetrics
 from kvraft.server.api.service import Service
 from kvraft.server.http.response import JSON, NO_GRPC, PLAIN_ERROR, V3_PREFIXES
 from kvraft.server.http.router import NOT_FOUND, Router
@@ -103,12 +104,14 @@ def _parse_log_level(body: bytes) -> str:
     return level
 
 
-def add_status_routes(router: Router[MemberConnection], service: Service) -> None:
+def add_status_routes(
+    router: Router[MemberConnection], service: Service, metrics: HttpMetrics
+) -> None:
     routes = StatusRoutes(service)
     router.add(b"/version", _GET, routes.version)
     for prefix in V3_PREFIXES:
         router.add(prefix, (), routes.v3_is_off)
-    add_probe_routes(router, service)
+    add_probe_routes(router, service, metrics)
     router.add(b"/v2/stats/self", _GET, routes.self_stats)
     router.add(b"/v2/stats/leader", _GET, routes.leader)
     router.add(b"/v2/stats/observers", _GET, routes.observers)

@@ -27,6 +27,8 @@ HANDLING_BOUNDS_S: Final[tuple[float, ...]] = (
 OK: Final = 0
 CANCELED: Final = 1  # the status code of a call whose client has gone
 STATUS_CODES: Final = 17  # gRPC defines 0 to 16
+# The values of the header `client-api-version` that are counted; any other is "unknown".
+CLIENT_VERSIONS: Final[tuple[bytes, ...]] = tuple(b"3.%d" % minor for minor in range(10))
 
 
 class MethodMetrics:
@@ -38,6 +40,11 @@ class MethodMetrics:
         self.durations = Histogram(HANDLING_BOUNDS_S)
         self.received_bytes = 0
         self.sent_bytes = 0
+        self.client_versions: dict[bytes, int] = dict.fromkeys(CLIENT_VERSIONS, 0)
+
+    def count_client(self, version: bytes | None) -> None:
+        if version is not None and version in self.client_versions:
+            self.client_versions[version] += 1
 
 
 class V3Metrics(NamedTuple):

@@ -1,12 +1,16 @@
 """The metrics of the v3 API, and what etcd's standard dashboard and alerts need."""
 
 import asyncio
+import json
+import re
+import urllib.error
 import urllib.request
 
 import pytest
 
 from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code
+from kvraft.server.v3.messages import CampaignRequest
 from tests.server.test_metrics import scrape, shown, value
 from tests.server.v3.services import failure, serving
 from tests.support.loops import until
@@ -104,3 +108,47 @@ async def test_calls_and_keys_are_counted(tmp_path):
     assert "Invented" not in text
     assert 2000 < value(text, "etcd_network_client_grpc_received_bytes_total") < 2200
     assert value(text, "etcd_network_client_grpc_sent_bytes_total") > 0
+
+
+@pytest.mark.ci
+async def test_versions_id_and_health_checks_have_the_names_of_etcd(tmp_path):
+    async with serving(tmp_path, 2) as (client, other):
+
+        def get(path):
+            try:
+                with urllib.request.urlopen(client.member.url + path) as response:
+                    return json.load(response)
+            except urllib.error.HTTPError as error:
+                with error:
+                    return json.load(error)
+
+        await client.put(b"a")
+        version = (await asyncio.to_thread(get, "/version"))["etcdserver"]
+        await asyncio.to_thread(get, "/health?serializable=true")
+        await other.member.stop()
+        for _ in range(2):
+            await asyncio.to_thread(get, "/health")
+        text = await scrape_v3(client)
+    expected = {
+        f'etcd_server_version{{server_version="{version}"}}': 1,
+        'etcd_cluster_version{cluster_version="3.5"}': 1,
+        f'etcd_server_id{{server_id="{client.member.member.member_id:x}"}}': 1,
+        "etcd_server_is_learner": 0,
+        "etcd_server_health_success": 1,
+        "etcd_server_health_failures": 2,
+    }
+    assert {name: value(text, name) for name in expected} == expected
+    assert shown(text)["etcd_server_health_failures"][0] == "counter"
+
+
+async def test_calls_that_wait_for_other_clients_are_counted_but_not_timed(tmp_path):
+    async with serving(tmp_path) as (client,):
+        await client.grant(600, 7)
+        for method in ("Lock/Lock", "Election/Campaign"):
+            await client.call(method, CampaignRequest(method.encode(), 7))
+        text = await scrape_v3(client)
+    assert re.findall(r'handling_seconds_count{grpc_method="(\w+)"', text) == ["LeaseGrant"]
+    succeeded = re.findall(r'handled_total{grpc_code="OK",grpc_method="(\w+)".* 1\n', text)
+    assert succeeded == ["LeaseGrant", "Lock", "Campaign"]
+    name = 'etcd_server_client_requests_total{client_api_version="unknown",type="unary"}'
+    assert value(text, name) == 3

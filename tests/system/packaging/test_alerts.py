@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -75,17 +76,19 @@ QUIET_PROXY: Final = {
 }
 
 
-def rule_test(alert: str, case: dict[str, tuple[str, str]]) -> dict[str, object]:
+def rule_test(
+    alert: str, case: dict[str, tuple[str, str]], job: str = "kvraft", *, fires: bool = True
+) -> dict[str, object]:
     inputs = []
     for series, both in case.items():
         name, _, labels = series.removesuffix("}").partition("{")
         for instance, values in zip(("bad", "good"), both, strict=True):
-            selector = f'{name}{{job="kvraft",instance="{instance}",{labels}}}'
+            selector = f'{name}{{job="{job}",instance="{instance}",{labels}}}'
             inputs.append({"series": selector, "values": values})
     firing = {
         "expr": f'count by (instance) (ALERTS{{alertname="{alert}",alertstate="firing"}})',
         "eval_time": "15m",
-        "exp_samples": [{"labels": '{instance="bad"}', "value": 1}],
+        "exp_samples": [{"labels": '{instance="bad"}', "value": 1}] if fires else [],
     }
     return {"interval": "1m", "input_series": inputs, "promql_expr_test": [firing]}
 
@@ -94,17 +97,40 @@ def test_each_alert_has_a_case() -> None:
     assert list(CASES) == list(alerts())
 
 
-@pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool here (Debian: prometheus)")
-def test_each_alert_fires_for_the_bad_instance_only(tmp_path: Path) -> None:
-    cases = [*CASES.items(), ("KvraftProxyWithoutMembers", QUIET_PROXY)]
+def run_promtool(directory: Path, tests: list[dict[str, object]]) -> None:
+    if not shutil.which("promtool"):
+        pytest.skip("no promtool here (Debian: prometheus)")
     suite = {
         "rule_files": [str(PACKAGING / "prometheus" / "alerts.yml")],
         # Evaluations do not coincide with scrapes; if they did, a range of 1m would hold 2 samples.
         "evaluation_interval": "61s",
-        "tests": [rule_test(alert, case) for alert, case in cases],
+        "tests": tests,
     }
-    file = tmp_path / "tests.yml"
+    file = directory / "tests.yml"
     file.write_text(json.dumps(suite))
     command = ["promtool", "test", "rules", str(file)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("job", ["kvraft", "kvraft-etcd"])
+def test_each_alert_fires_for_the_bad_instance_only(job: str, tmp_path: Path) -> None:
+    cases = [*CASES.items(), ("KvraftProxyWithoutMembers", QUIET_PROXY)]
+    run_promtool(tmp_path, [rule_test(alert, case, job) for alert, case in cases])
+
+
+@pytest.mark.ci
+def test_alerts_on_common_metrics_skip_etcd_and_other_programs(tmp_path: Path) -> None:
+    tests = []
+    for alert in ("KvraftDown", "KvraftQuotaNearlyFull", "KvraftDescriptorsRunOut"):
+        tests.append(rule_test(alert, CASES[alert], "node", fires=False))
+        tests.append(rule_test(alert, {**CASES[alert], "go_info": (ONE, ONE)}, "etcd", fires=False))
+    run_promtool(tmp_path, tests)
+
+
+@pytest.mark.parametrize("page", ["monitoring.md", "production.md"])
+def test_the_manual_names_a_job_that_the_alerts_of_etcd_select(page: str) -> None:
+    text = (PACKAGING.parent / "docs/operations" / page).read_text()
+    (job,) = re.findall(r"job_name: (\S+)", text)
+    assert "etcd" in job
