@@ -51,7 +51,8 @@ _CORS_HEADERS: Final = (
     b"Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n"
     b"Access-Control-Allow-Origin: %b\r\n"
 )
-_BROWSER_HEADERS: Final = frozenset((b"origin", b"referer", b"sec-fetch-site", b"sec-fetch-mode"))
+# Not Sec-Fetch-Mode: Node's fetch sends it too, and a browser sends Sec-Fetch-Site with it.
+_BROWSER_HEADERS: Final = frozenset((b"origin", b"referer", b"sec-fetch-site"))
 
 
 def from_browser(fields: Iterable[tuple[bytes, bytes]]) -> bool:

@@ -562,6 +562,13 @@ def test_a_foreign_name_is_rejected_to_browsers_only(mark):
     assert wire.client().request(tool).status == 404
 
 
+@pytest.mark.parametrize("agent", [b"node", b"undici", b"Deno/2.9.6", b"Bun/1.5.0"])
+def test_fetch_outside_a_browser_may_use_any_name(agent):
+    fields = b"User-Agent: " + agent, b"sec-fetch-mode: cors", b"accept-language: *"
+    fetch = request(b"GET", KEY, b"", *fields, host=b"Host: kvraft.default.svc\r\n")
+    assert Wire(Guards(["kv.example"])).client().request(fetch).status == 404
+
+
 def test_random_bytes_never_break_the_server(wire, caplog, seed):
     rng = random.Random(seed)
     good = [
