@@ -53,8 +53,13 @@ class MaintenanceService:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
+    def _require_identity(self, caller: Caller) -> None:
+        """Admit any user, and any name in a trusted certificate: probes need no user."""
+        if caller.password_revision or not caller.name:
+            self._backend.store.rights(caller)
+
     async def status(self, _: EmptyRequest, call: Call) -> StatusResponse:
-        self._backend.store.rights(call.caller)  # any user
+        self._require_identity(call.caller)
         store, raft = self._backend.store, status_of(self._backend.replica)
         problems = [] if raft.leader else [errors.NO_LEADER[1]]
         problems += [f"memberID:{alarm.member_id} alarm:NOSPACE " for alarm in store.alarms]
@@ -75,7 +80,7 @@ class MaintenanceService:
         backend = self._backend
         if request.action == messages.ALARM_GET:
             await backend.read_barrier()
-            backend.store.rights(call.caller)  # any user
+            self._require_identity(call.caller)
             alarms = [alarm for alarm in backend.store.alarms if request.alarm in (0, alarm.alarm)]
             return AlarmResponse(self._backend.local_header(), alarms)
         if request.action == messages.ALARM_ACTIVATE and request.alarm > messages.NOSPACE:
@@ -121,7 +126,7 @@ class MaintenanceService:
     async def member_list(self, request: MemberListRequest, call: Call) -> MemberListResponse:
         if request.linearizable:
             await self._backend.read_barrier()
-        self._backend.store.rights(call.caller)  # any user
+        self._require_identity(call.caller)
         learners = status_of(self._backend.replica).learners
         members = [
             MemberEntry(info.id, info.name, info.peer_urls, info.client_urls, info.id in learners)
