@@ -106,13 +106,16 @@ def decide_guest(
 
 RECORD_BITS: Final = 64
 SWITCH_BIT: Final = 1
-"""The only record consulted while auth is off."""
+"""The only record consulted for a key while auth is off."""
 
 
 def record_bit(record: bytes) -> int:
     """The bit of a record, by its name."""
     return SWITCH_BIT if record == SWITCH else 2 << crc32(record) % (RECORD_BITS - 1)
 
+
+V3_AUTH_BIT: Final = record_bit(b"v3")
+"""All of v3 auth, which names the administrators while v2 auth is off."""
 
 GUEST_BITS: Final = SWITCH_BIT | record_bit(role_record(GUEST))
 """The records consulted for a request without credentials."""

@@ -230,12 +230,11 @@ def partial_protection(*, v2: bool, v3: bool) -> str:
     if v2:
         return (
             "auth is enabled for the v2 API only: any client can read and write v3 keys; "
-            "run `etcdctl auth enable` with the same root password"
+            "run `etcdctl auth enable`"
         )
     return (
-        "auth is enabled for the v3 API only: any client can read and write v2 keys, and add "
-        "a member, which receives all data; run `kvraftctl auth enable` with the same root "
-        "password, and revoke the permissions of the role guest"
+        "auth is enabled for the v3 API only: any client can read and write v2 keys; run "
+        "`kvraftctl -u root auth enable`, and revoke the permissions of the role guest"
     )
 
 

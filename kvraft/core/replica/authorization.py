@@ -3,7 +3,7 @@
 A member authorizes clients by the users and roles it has applied, and it may be far behind:
 partitioned, paused or just started. So a write carries its member's applied index and the set of
 auth records used (`auth/permission.py`). The leader appends it only if none of those records has
-changed in its log since that index, applied or not.
+changed in its log since that index, applied or not. All of v3 auth counts as one record.
 
 The entries before a write never change, so the decision is final and the log need not store the
 authorization. A leader does not search inherited entries: an authorization older than its term's
@@ -14,11 +14,12 @@ Invariant: no entry follows an auth change that its authorization did not take i
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.auth.model import RECORDS
-from kvraft.core.auth.permission import RECORD_BITS, record_bit
-from kvraft.core.store.request import Op, decode_request, op_of
+from kvraft.core.auth.permission import RECORD_BITS, V3_AUTH_BIT, record_bit
+from kvraft.core.store.request import Op, decode_request, op_of, v3_command_offset
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
 RECORD_OPS: Final = (Op.PUT_RECORD, Op.DELETE_RECORD)
 """Operations on records, users and roles among them."""
 _BELOW_RECORDS: Final = RECORDS + b"/"
+# Fields of a v3 `Command` are encoded in order. If only its two numbers precede `caller` or `auth`,
+# it is about auth or a token. So the leader need not decode the commands on keys.
+_IS_ABOUT_AUTH: Final = re.compile(rb"(?:[\x08\x10][\x80-\xff]*[\x00-\x7f])*[\x62\x6a]").match
 
 
 class Authorization(NamedTuple):
@@ -87,14 +91,18 @@ class AuthChanges:
     def appended(self, first: int, payloads: Sequence[bytes]) -> None:
         """Record the auth changes among newly appended entries, which start at index `first`."""
         for offset, payload in enumerate(payloads):
-            if op_of(payload) in RECORD_OPS:
-                self._follow_term()
-                self._record_change(first + offset, decode_request(payload)[1].path)
+            op = op_of(payload)
+            if op in RECORD_OPS:
+                record = decode_request(payload)[1].path
+                if record.startswith(_BELOW_RECORDS):
+                    self._record_change(first + offset, record_bit(record))
+            elif op == Op.V3 and _changes_v3_auth(payload):
+                self._record_change(first + offset, V3_AUTH_BIT)
 
-    def _record_change(self, index: int, record: bytes) -> None:
-        if record.startswith(_BELOW_RECORDS):
-            self._newest_change_index = index
-            self._change_index_by_bit[record_bit(record).bit_length() - 1] = index
+    def _record_change(self, index: int, bit: int) -> None:
+        self._follow_term()
+        self._newest_change_index = index
+        self._change_index_by_bit[bit.bit_length() - 1] = index
 
     def _follow_term(self) -> None:
         core = self._core
@@ -102,3 +110,18 @@ class AuthChanges:
             self._term = core.term
             self._newest_change_index = core.term_start_index - 1
             self._change_index_by_bit = [self._newest_change_index] * RECORD_BITS
+
+
+def may_change_auth(payload: bytes) -> bool:
+    """Whether a write may outdate the authorizations of later ones, so that it ends its batch."""
+    op = op_of(payload)
+    return op in RECORD_OPS or (op == Op.V3 and _changes_v3_auth(payload))
+
+
+def _changes_v3_auth(payload: bytes) -> bool:
+    if _IS_ABOUT_AUTH(payload, v3_command_offset(payload)) is None:
+        return False
+    from kvraft.core.mvcc.messages import Command  # only clusters with v3 load these
+    from kvraft.lib import protobuf
+
+    return protobuf.decode(Command, decode_request(payload)[1].value, len(payload)).auth is not None

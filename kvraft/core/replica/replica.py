@@ -43,7 +43,7 @@ from kvraft.core.raft.message import (
 )
 from kvraft.core.raft.ready import Persist
 from kvraft.core.replica import changes, limits, membership, quota
-from kvraft.core.replica.authorization import RECORD_OPS, AuthChanges, Authorization
+from kvraft.core.replica.authorization import AuthChanges, Authorization, may_change_auth
 from kvraft.core.replica.changes import ChangeReply, ChangeRequest
 from kvraft.core.replica.digests import CHECK_FRAMES, CheckFrame, CheckListener
 from kvraft.core.replica.forwarder import (
@@ -313,12 +313,13 @@ class Replica:
         self, request: Request, done: Done | CommandDone, authorizer: Authorizer | None = None
     ) -> None:
         request_id = self._next_request_id = (self._next_request_id + 1) & _MAX_UINT64
+        payload = encode_request(request_id, request)
         pending = PendingWrite(
-            encode_request(request_id, request),
+            payload,
             request.ttl_seconds is not None,
             done,
             self.clock.monotonic_ns(),
-            request.op in RECORD_OPS,
+            may_change_auth(payload),
         )
         if authorizer is not None:
             pending.set_authorizer(authorizer, self.applied_index)

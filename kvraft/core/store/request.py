@@ -228,3 +228,9 @@ def op_of(data: bytes) -> int:
         return data[_OP_OFFSETS.get(data[1], 2)]
     except IndexError:
         return 0
+
+
+def v3_command_offset(data: bytes) -> int:
+    """Return where the command begins in the payload of a `Request.v3`."""
+    marker = _OP_OFFSETS.get(data[1], 2) + 3  # after the op and the empty path
+    return marker + 1 + (1 << (data[marker] - 0xC4))  # msgpack's bin 8, 16 or 32

@@ -1,9 +1,12 @@
-"""Authenticates and authorizes requests on keys, and requests that need the root role.
+"""Authenticates and authorizes requests on keys, and requests that need an administrator.
 
 While auth is off a request costs one read of `AuthStore.guarded`. While it is on, a request without
 credentials or with a cached password is decided immediately; any other password is first checked in
 a thread. Until the member has applied everything committed before its start, it cannot know whether
 auth is on, so requests wait (etcd-2.3.8.md, sections 22.1, 22.6 and 22.7).
+
+The administrators are the users with the root role: of v2 auth if that is enabled, otherwise of v3
+auth. Enabling v2 auth needs an administrator, and enabling v3 auth beside it creates none.
 
 A write that was allowed here may be authorized again later: see `Authorizer`.
 
@@ -23,6 +26,7 @@ from kvraft.core.auth.model import GUEST, ROOT, User
 from kvraft.core.auth.permission import (
     GUEST_BITS,
     SWITCH_BIT,
+    V3_AUTH_BIT,
     PermissionVerdict,
     below,
     decide_guest,
@@ -47,8 +51,8 @@ GUEST_LOG_INTERVAL_S: Final = 1  # one log line for thousands of anonymous reque
 
 INSUFFICIENT_CREDENTIALS: Final = "Insufficient credentials"
 V3_ROOT_REQUIRED: Final = (
-    "Insufficient credentials: v3 auth is enabled, so name and password must also be those of a v3 "
-    "user with the root role"
+    "Insufficient credentials: only v3 auth is enabled, so this needs the name and password of a "
+    "v3 user with the root role"
 )
 BUSY: Final = "too many passwords are being checked or changed; try again"
 # As strict as Go: the library's own strictness differs between its versions.
@@ -120,6 +124,7 @@ class AccessControl:
         self._startup = startup
         self.passwords = Passwords(loop)
         self.auth = AuthStore(service, self.passwords)
+        self.trusts_common_name = False  # a client certificate names a v3 user
         self._guest_logged_s = -float(GUEST_LOG_INTERVAL_S)
 
     def close(self) -> None:
@@ -315,42 +320,18 @@ class AccessControl:
             self._startup.hold(run, _MessageErrorHandler(exchange))
 
     def require_root(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
-        """Call `run` if auth is off or the client has the root role; otherwise respond 401."""
-        if self.auth.guarded:
+        """Call `run` if no auth is on or the client is an administrator; otherwise respond 401."""
+        if self.auth.guarded or self._is_v3_protected():
             self.when_ready(exchange, lambda: self._require_root(exchange, run))
         else:
-            exchange.auth_records = SWITCH_BIT
+            exchange.auth_records = SWITCH_BIT | V3_AUTH_BIT
             run()
 
-    def require_v3_root(self, exchange: MemberConnection, run: Callable[[bool], None]) -> None:
-        """Like `require_root`, for the users of the v3 API; the member must have caught up.
+    def has_administrators(self) -> bool:
+        """Whether either auth is enabled; the member must have caught up."""
+        return self.auth.enabled or self._is_v3_protected()
 
-        While v3 auth is off, every client passes; `run` is told whether it may see the v3 users.
-        """
-        v3 = self._service.store.v3
-        if v3 is None or not v3.auth.users:
-            run(True)
-            return
-
-        def reject() -> None:
-            if self.is_v3_protected():
-                exchange.respond_message(401, V3_ROOT_REQUIRED)
-            else:
-                run(False)
-
-        def authorize(user: User) -> None:
-            if ROOT in (user.roles or ()):
-                run(True)
-            else:
-                reject()
-
-        if header := authorization(exchange):
-            rejections = _Rejections(reject, lambda: exchange.respond_message(503, BUSY))
-            self._authenticate(exchange, header, authorize, rejections, self._v3_user)
-        else:
-            reject()
-
-    def is_v3_protected(self) -> bool:
+    def _is_v3_protected(self) -> bool:
         v3 = self._service.store.v3
         return v3 is not None and v3.auth.is_enabled
 
@@ -361,13 +342,27 @@ class AccessControl:
             return None
         return User(name, user.password_hash, user.roles)
 
-    def identify_root(self, exchange: MemberConnection, callback: Callable[[bool], None]) -> None:
-        """Report whether the client has the root role, even while auth is off."""
+    def _cluster_user(self, name: str) -> User | None:
+        """Look a user up in the auth that names the administrators."""
+        if self._is_v3_protected() and not self.auth.enabled:
+            return self._v3_user(name)
+        return self.auth.user(name)
+
+    def identify_root(
+        self, exchange: MemberConnection, callback: Callable[[bool], None], *, v3: bool = False
+    ) -> None:
+        """Report whether the client has the root role in one API, even while its auth is off."""
         self.identify(
-            exchange, lambda user: callback(user is not None and ROOT in (user.roles or ()))
+            exchange, lambda user: callback(user is not None and ROOT in (user.roles or ())), v3=v3
         )
 
-    def identify(self, exchange: MemberConnection, callback: Callable[[User | None], None]) -> None:
+    def identify(
+        self,
+        exchange: MemberConnection,
+        callback: Callable[[User | None], None],
+        *,
+        v3: bool = False,
+    ) -> None:
         """Report the authenticated user; None without credentials or with wrong ones."""
         header = authorization(exchange)
         if not header:
@@ -376,20 +371,23 @@ class AccessControl:
         rejections = _Rejections(
             lambda: callback(None), lambda: exchange.respond_message(503, BUSY)
         )
-        self._authenticate(exchange, header, callback, rejections)
+        find_user = self._v3_user if v3 else self._cluster_user
+        self._authenticate(exchange, header, callback, rejections, find_user)
 
     def _require_root(self, exchange: MemberConnection, run: Callable[[], None]) -> None:
-        if not self.auth.enabled:
-            exchange.auth_records = SWITCH_BIT
+        if not self.has_administrators() or self._has_root_certificate(exchange):
+            exchange.auth_records = SWITCH_BIT | V3_AUTH_BIT
             run()
             return
 
         def reject_unauthorized() -> None:
-            exchange.respond_message(401, INSUFFICIENT_CREDENTIALS)
+            text = INSUFFICIENT_CREDENTIALS if self.auth.enabled else V3_ROOT_REQUIRED
+            exchange.respond_message(401, text)
 
         def authorize(user: User) -> None:
             if ROOT in (user.roles or ()):
-                exchange.auth_records = user_bits(user)
+                by_v2 = self.auth.enabled
+                exchange.auth_records = user_bits(user) if by_v2 else SWITCH_BIT | V3_AUTH_BIT
                 run()
             else:
                 _log.warning(
@@ -404,7 +402,18 @@ class AccessControl:
             reject_unauthorized()
             return
         rejections = _Rejections(reject_unauthorized, lambda: exchange.respond_message(503, BUSY))
-        self._authenticate(exchange, header, authorize, rejections)
+        self._authenticate(exchange, header, authorize, rejections, self._cluster_user)
+
+    def _has_root_certificate(self, exchange: MemberConnection) -> bool:
+        """Whether the client's certificate names an administrator; v3 users need no password."""
+        v3 = self._service.store.v3
+        if v3 is None or self.auth.enabled or not self.trusts_common_name:
+            return False
+        # A forwarded request arrives with the certificate of the proxy or observer.
+        if authorization(exchange) or exchange.field(b"x-forwarded-for") is not None:
+            return False
+        user = v3.auth.users.get(common_name(exchange.transport))
+        return user is not None and ROOT in user.roles
 
     # --- credentials --------------------------------------------------------------------
 
@@ -465,6 +474,13 @@ def _directory_path(exchange: MemberConnection, path: bytes) -> bytes:
 def client_address(transport: BaseTransport) -> str:
     peer = transport.get_extra_info("peername")
     return str(peer[0]) if peer else ""
+
+
+def common_name(transport: BaseTransport) -> str:
+    """Return the common name of the client's verified certificate; empty if there is none."""
+    certificate = transport.get_extra_info("peercert") or {}
+    subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
+    return str(subject.get("commonName", ""))
 
 
 def _reject(exchange: MemberConnection) -> None:

@@ -5,15 +5,16 @@ Slices are taken on the loop and framed in a thread, only as fast as the client 
 marks the backup as complete, so the client notices a truncated response.
 
 With `quorum` it has every write that any member acknowledged before the request; without, what this
-member has applied, which also works without a leader. While auth is off any client may take one,
-but only root gets the password hashes: otherwise they are left out, and a header says so. The same
-holds for the users of the v3 API. The file format is behind `service.Backup`.
+member has applied, which also works without a leader. An administrator's backup is complete. While
+no auth is enabled any client may take one, but only the root of each API gets that API's password
+hashes: otherwise they are left out, and a header says so. The format is behind `service.Backup`.
 """
 
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft.core.auth.model import USERS
@@ -126,34 +127,38 @@ class BackupRoute:
             if outcome is not None:
                 self._reject(exchange, outcome.cause)
             else:  # authorize again, against the newest state
-                exchange.member.access.require_root(exchange, lambda: self._authorize_v3(exchange))
+                exchange.member.access.require_root(exchange, lambda: self._select(exchange))
 
         if params.quorum:
             self._service.read_barrier(on_read_barrier)
         else:
-            self._authorize_v3(exchange)
+            self._select(exchange)
 
-    def _authorize_v3(self, exchange: MemberConnection) -> None:
-        """A backup has both key spaces, so the root of one API must not suffice."""
-        access = exchange.member.access
-        access.require_v3_root(
-            exchange, lambda v3_users: self._authorize_password_hashes(exchange, v3_users)
-        )
+    def _select(self, exchange: MemberConnection) -> None:
+        """Decide which password hashes the backup of an authorized client includes."""
+        access, store = exchange.member.access, self._service.store
+        if access.has_administrators():
+            self._start_backup(exchange, True, True)
+            return
 
-    def _authorize_password_hashes(self, exchange: MemberConnection, v3_users: bool) -> None:
-        """Start the backup; password hashes, if there are any, are included only for root."""
-        if any(name.startswith(USERS) for name in self._service.store.records()):
-            access = exchange.member.access
-            access.identify_root(
-                exchange, lambda is_root: self._start_backup(exchange, is_root, v3_users)
-            )
+        def start(v3_users: bool, passwords: bool) -> None:
+            if access.has_administrators():  # auth was enabled while a password was being checked
+                access.require_root(exchange, lambda: self._select(exchange))
+            else:
+                self._start_backup(exchange, passwords, v3_users)
+
+        def identify_v2_root(v3_users: bool) -> None:
+            if any(name.startswith(USERS) for name in self._service.store.records()):
+                access.identify_root(exchange, partial(start, v3_users))
+            else:
+                start(v3_users, True)
+
+        if store.v3 is not None and store.v3.auth.users:
+            access.identify_root(exchange, identify_v2_root, v3=True)
         else:
-            self._start_backup(exchange, True, v3_users)
+            identify_v2_root(True)
 
     def _start_backup(self, exchange: MemberConnection, passwords: bool, v3_users: bool) -> None:
-        if not v3_users and exchange.member.access.is_v3_protected():
-            self._authorize_v3(exchange)  # auth was enabled while a password was being checked
-            return
         if self._running >= MAX_BACKUPS:
             self._reject(exchange, _BUSY)
             return

@@ -91,6 +91,7 @@ class V3Api:
             rows = [(name, paths, upstream.adapt(name, paths, each)) for name, paths, each in rows]
         read_only = [(name, paths, reject_writes(name, each)) for name, paths, each in rows]
         port.open_call = partial(open_call, backend, _by_grpc_path(read_only), _by_grpc_path(rows))
+        port.access.trusts_common_name = config.trusts_common_name
         port.max_call_bytes = backend.max_message_bytes
         port.router.add(b"/version", (b"GET",), _serve_version)
         for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX):

@@ -8,7 +8,7 @@ from typing import Any, Final
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf
-from kvraft.server.api.access import client_address
+from kvraft.server.api.access import client_address, common_name
 from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
 from kvraft.server.v3.backend import Backend, message_prefix
 from kvraft.server.v3.call import Call, Method, memory_of
@@ -98,9 +98,7 @@ class GrpcCall(Call):
         # A relayed connection has the proxy's certificate, and an observer cannot forward a name.
         if self._stream.connection.preface != PREFACE or self.backend.upstream is not None:
             return ""
-        certificate = self._stream.connection.transport.get_extra_info("peercert") or {}
-        subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
-        return str(subject.get("commonName", ""))
+        return common_name(self._stream.connection.transport)
 
     def _may_have_request(self) -> bool:
         return bool(self._request_bytes or self._input)

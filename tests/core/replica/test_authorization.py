@@ -7,12 +7,14 @@ from collections.abc import Callable
 import pytest
 
 from kvraft.core.auth.model import GUEST, SWITCH, User, role_record, user_record
-from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT, record_bit, user_bits
+from kvraft.core.auth.permission import GUEST_BITS, SWITCH_BIT, V3_AUTH_BIT, record_bit, user_bits
+from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.raft.core import Role
 from kvraft.core.replica.forwarder import Forward
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
+from kvraft.lib import protobuf
 from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
 from tests.core.replica.replicas import Cluster, Completion, led_by_one
@@ -202,6 +204,37 @@ def test_members_are_changed_by_the_newest_records_only(cluster: Cluster) -> Non
     cluster.tick(5)
     assert authorizer.requests == [None, None]
     assert done.outcome.peer_urls == ("http://127.0.0.1:1",)
+
+
+ROOT_CALLER = mvcc.Caller("root", 2)
+
+
+@pytest.mark.parametrize(
+    ("fields", "outdated"),
+    [
+        ({"auth": mvcc.AuthChange(mvcc.AUTH_ENABLE)}, True),
+        ({"auth": mvcc.AuthChange(mvcc.USER_DELETE, "u" * 300), "caller": ROOT_CALLER}, True),
+        ({"auth": mvcc.AuthChange(mvcc.ROLE_ADD, role="r" * 70_000)}, True),
+        ({"token": mvcc.TokenUse(b"digest", 1, True), "caller": ROOT_CALLER}, False),
+        ({"put": mvcc.PutRequest(b"jb", b"jb"), "caller": ROOT_CALLER}, False),
+    ],
+)
+def test_a_change_of_v3_auth_outdates_only_administrative_changes(fields, outdated) -> None:
+    cluster = led_by_one(enable_v3=True)
+    cluster.tick(2)
+    cluster.isolate(3)
+    command = protobuf.encode(mvcc.Command(2 << 30, (1 << 64) - 1, **fields))
+    cluster[1].submit_v3(command, Completion(), timed=False)
+    cluster.settle()
+    administrator, writer = FakeAuthorizer(SWITCH_BIT | V3_AUTH_BIT), FakeAuthorizer(GUEST_BITS)
+    administrator.open = False
+    addition = MemberChange(ChangeKind.ADD, 0, ("http://127.0.0.1:1",))
+    cluster[3].change_membership(addition, Completion(), administrator)
+    write(cluster, 3, writer)
+    cluster.heal()
+    cluster.tick(5)
+    assert len(cluster[1].members) == (3 if outdated else 4)
+    assert writer.requests == []
 
 
 def test_a_write_keeps_its_deadline_while_it_is_reauthorized(cluster: Cluster) -> None:

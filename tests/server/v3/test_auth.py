@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import json
+import sys
+import tempfile
 from base64 import b64encode
 from functools import partial
 from http.client import HTTPConnection
@@ -10,10 +12,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from kvraft.client.client import Client as V2Client
 from kvraft.core.mvcc import errors
 from kvraft.core.mvcc import messages as mvcc
+from kvraft.lib.output_file import OutputFile
 from kvraft.server.v3 import messages as m
+from kvraft.tools.admin.download import BackupSource, download
 from tests.server.v3.services import EMPTY, failure, serving
 from tests.support.loops import PATIENCE_S, until
 
@@ -52,6 +55,7 @@ async def http(client, method, path, document=None, authorization=None):
         address = urlsplit(client.member.url).netloc
         with contextlib.closing(HTTPConnection(address, timeout=PATIENCE_S)) as connection:
             headers = {"Authorization": authorization} if authorization else {}
+            headers["Content-Type"] = "application/json"
             connection.request(method, path, document and json.dumps(document), headers)
             response = connection.getresponse()
             return response.status, response.read()
@@ -219,20 +223,92 @@ async def test_the_gateway_takes_a_token_in_the_authorization_header(tmp_path):
         assert json.loads(body)["perm"] == [permission]
 
 
-async def test_a_backup_needs_the_root_role_of_each_protected_api(tmp_path, caplog):
-    async def statuses(*credentials):
-        headers = [each and "Basic " + b64encode(each).decode() for each in credentials]
-        return [(await http(client, "GET", "/v2/admin/backup", None, h))[0] for h in headers]
+NEW_MEMBER = {"peerURLs": ["http://127.0.0.1:1"]}
+V2_ROOT = {"user": "root", "password": "other"}
+BACKUP = "/v2/admin/backup"
 
-    v2_client = partial(V2Client, timeout_s=PATIENCE_S, connect_timeout_s=PATIENCE_S)
-    async with serving(tmp_path) as [client], v2_client(client.member.url) as v2:
-        root, _ = await protect(client)
-        assert await statuses(None, b"app:secret", b"root:x", b"root:secret") == [401] * 3 + [200]
+
+async def status_as(client, credentials, method, path, document=None):
+    header = credentials and "Basic " + b64encode(credentials).decode()
+    return (await http(client, method, path, document, header))[0]
+
+
+async def enable_v2_auth(client, credentials=None):
+    assert await status_as(client, credentials, "PUT", "/v2/auth/users/root", V2_ROOT) == 201
+    assert await status_as(client, credentials, "PUT", "/v2/auth/enable") == 200
+
+
+async def assert_not_administrators(client, *candidates):
+    member = f"/v2/members/{client.id:x}"
+    for credentials in candidates:
+        for request in (
+            ("POST", "/v2/members", NEW_MEMBER),
+            ("PUT", member, NEW_MEMBER),
+            ("DELETE", member),
+            ("GET", BACKUP),
+            ("GET", f"{BACKUP}?quorum=true"),
+            ("GET", "/v2/auth/users"),
+            ("PUT", "/v2/auth/users/root", V2_ROOT),
+            ("PUT", "/v2/auth/roles/guest", {"role": "guest"}),
+            ("PUT", "/v2/auth/enable"),
+            ("DELETE", "/v2/auth/enable"),
+        ):
+            assert await status_as(client, credentials, *request) == 401, (credentials, request)
+
+
+async def assert_administrator(client, credentials):
+    """The user gets a backup with the password hashes of both APIs, and can add a member."""
+    source = BackupSource([client.member.url], credentials.decode())
+    with tempfile.NamedTemporaryFile() as file:
+        output = OutputFile(file.name, sys.stdout)
+        _, omitted = await asyncio.to_thread(download, source, output, lambda *_: None)
+    assert omitted == []
+    assert await status_as(client, credentials, "POST", "/v2/members", NEW_MEMBER) == 201
+
+
+async def test_with_only_v3_auth_its_root_is_the_administrator(tmp_path, caplog):
+    async with serving(tmp_path) as [client]:
+        assert await status_as(client, None, "PUT", "/v2/auth/users/root", V2_ROOT) == 201
+        await protect(client)
+        await assert_not_administrators(client, None, b"app:secret", b"root:x", b"root:other")
+        for path in ("/v2/members", "/v2/auth/enable", "/v2/keys/"):
+            assert await status_as(client, None, "GET", path) == 200
+        await assert_administrator(client, b"root:secret")
         await until(lambda: "auth is enabled for the v3 API only" in caplog.text)
-        await v2.auth.add_user("root", "other")
-        await v2.auth.enable()
-        assert await statuses(b"root:secret", b"root:other") == [401, 401]
-        await client.call("Auth/UserChangePassword", m.PasswordRequest("root", "other"), token=root)
-        assert await statuses(b"root:other") == [200]
-        await client.call("Auth/AuthDisable", token=await login(client, "root", "other"))
+
+
+async def test_with_both_auths_the_v2_root_is_the_administrator(tmp_path):
+    async with serving(tmp_path) as [client]:
+        await protect(client)
+        await enable_v2_auth(client, b"root:secret")
+        await assert_not_administrators(client, None, b"root:secret")
+        await assert_administrator(client, b"root:other")
+
+
+async def test_enabling_v3_auth_beside_v2_auth_gains_no_rights(tmp_path, caplog):
+    async with serving(tmp_path) as [client]:
+        await enable_v2_auth(client)
         await until(lambda: "auth is enabled for the v2 API only" in caplog.text)
+        await protect(client)
+        await assert_not_administrators(client, None, b"root:secret")
+        await assert_administrator(client, b"root:other")
+
+
+@pytest.mark.parametrize(
+    "change", [("POST", "/v2/members", NEW_MEMBER), ("PUT", "/v2/auth/roles/r", {"role": "r"})]
+)
+async def test_a_change_authorized_just_before_v3_auth_is_rejected(tmp_path, change):
+    async with serving(tmp_path) as [client]:
+        assert await status_as(client, None, "PUT", "/v2/auth/users/root", V2_ROOT) == 201
+        root, _ = await protect(client)
+        await client.call("Auth/AuthDisable", token=root)
+        running = client.member.running
+
+        def propose_auth_first(exchange):
+            running.v3.backend.submit(mvcc.Command(auth=mvcc.AuthChange(mvcc.AUTH_ENABLE)))
+            exchange.path = path.encode()
+            running.client_port.router.serve(exchange)
+
+        method, path, document = change
+        running.client_port.router.add(b"/race", (), propose_auth_first)
+        assert await status_as(client, None, method, "/race", document) == 401

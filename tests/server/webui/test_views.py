@@ -227,8 +227,8 @@ def test_the_elections_of_etcdctl_are_listed(page, cluster):
 @with_v3
 def test_users_and_roles_are_shown_to_root_of_each_api(page, cluster):
     demo.add_v3_users(cluster.urls[0])
-    demo.call(cluster.urls[0], "v3/auth/enable")
     protect(page, cluster, guest_reads=True)
+    demo.call(cluster.urls[0], "v3/auth/enable")
     page.get_by_role("link", name="Users").click()
     click(page, "Log in to v2")
     log_in(page, "alice", "pw")

@@ -1,6 +1,7 @@
 """v3 auth on a member process: client certificates as users, and the warning about an open API."""
 
-from functools import partial
+from contextlib import closing
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import grpc
@@ -28,13 +29,21 @@ def test_the_common_name_is_the_user_and_an_open_v2_api_is_reported(new_cluster,
     def post(path, **request):
         return call(member.client_url, "POST", f"/v3/{path}", None, 60, member.context, request)
 
-    def put_as(name):
+    def grpc_failure(name, method):
         files = authority.issue("client", common_name=name)
         pems = [
             Path(each).read_bytes() for each in (authority.file, files.key_file, files.cert_file)
         ]
         with Stub(member.client_url, grpc.ssl_channel_credentials(*pems)) as stub:
-            return failure(partial(stub.put, b"k"))
+            path = f"/etcdserverpb.{method}"
+            return failure(stub.channel.unary_unary(path), b"\n\1k" * (method == "KV/Put"), 60)
+
+    def backup_status(name, **headers):
+        context = authority.context(authority.issue("client", common_name=name))
+        address = member.client_url.removeprefix("https://")
+        with closing(HTTPSConnection(address, timeout=60, context=context)) as connection:
+            connection.request("GET", "/v2/admin/backup", headers=headers)
+            return connection.getresponse().status
 
     for name in ("root", "app"):
         post("auth/user/add", name=name, options={"no_password": True})
@@ -44,7 +53,13 @@ def test_the_common_name_is_the_user_and_an_open_v2_api_is_reported(new_cluster,
     assert post("kv/put", key="aw==").body["message"] == errors.USER_EMPTY[1]
     denied = errors.PERMISSION_DENIED
     expected = {"root": None, "app": denied, "stranger": denied, None: errors.USER_EMPTY}
-    assert {name: put_as(name) for name in expected} == expected
+    assert {name: grpc_failure(name, "KV/Put") for name in expected} == expected
+    # `etcdctl endpoint health` lists the alarms, and probes often have no user.
+    for method in ("Maintenance/Alarm", "Maintenance/Status", "Cluster/MemberList"):
+        assert grpc_failure("stranger", method) is None
+    assert grpc_failure("stranger", "Maintenance/Defragment") == denied
+    assert [backup_status(name) for name in expected] == [200, 401, 401, 401]
+    assert backup_status("root", **{"X-Forwarded-For": "10.0.0.1"}) == 401
 
     member.kill()
     assert WARNING in run_member(member, "--check").stdout
