@@ -2,8 +2,6 @@
 
 With KVRAFT_COMPILED=1 in the environment, mypyc compiles the modules on the request path into one
 library, which is installed next to the sources. That needs a C compiler and takes a minute.
-KVRAFT_COMPILED=core compiles only the core modules, without optimization: a quick check that they
-behave the same when compiled.
 """
 
 from __future__ import annotations
@@ -26,19 +24,20 @@ from setuptools.command.build_py import build_py
 # Relative links are dead on a package index, so the description shows the file name instead.
 LINK: Final = re.compile(r"\[([^\]]+)\]\((?!\w+://)([^)#]+)[^)]*\)")
 
-WANTED: Final = os.environ.get("KVRAFT_COMPILED") in ("1", "core")
+WANTED: Final = os.environ.get("KVRAFT_COMPILED") in ("1", "core")  # "core" is an old synonym
 ABOUT: Final = frozenset(("egg_info", "dist_info"))  # metadata commands; they build nothing
-CORE: Final = """
-    kvraft/lib/limits kvraft/core/histogram kvraft/core/ids kvraft/core/raft/*
-    kvraft/lib/go/json_encoding kvraft/lib/go/paths kvraft/core/store/* kvraft/core/storage/record
-"""
-COMPILED: Final = f"""
-    {CORE} kvraft/core/replica/* kvraft/core/storage/wal kvraft/core/auth/permission
+# Only code that runs for each request, entry or key. mypyc is a second implementation of Python
+# with bugs of its own: tests/system/packaging/test_compiled.py lists the patterns to avoid.
+COMPILED: Final = """
+    kvraft/lib/limits kvraft/lib/go/json_encoding kvraft/lib/go/paths
+    kvraft/core/histogram kvraft/core/ids kvraft/core/raft/* kvraft/core/store/*
+    kvraft/core/replica/* kvraft/core/storage/record kvraft/core/storage/wal
+    kvraft/core/auth/permission
     kvraft/lib/http/guards kvraft/lib/http/slots
     kvraft/server/commit_delay kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames
     kvraft/server/member kvraft/server/metrics kvraft/server/peer_stats
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
-    kvraft/server/transport/listener kvraft/server/transport/peer
+    kvraft/server/transport/listener
     kvraft/server/http/connection kvraft/server/http/exchange kvraft/server/http/limits
     kvraft/server/http/paused kvraft/server/http/port kvraft/server/http/response
     kvraft/server/http/router kvraft/server/http/scheduling kvraft/server/http/target
@@ -54,11 +53,23 @@ PLAIN: Final = {
     "kvraft/core/store/machine.py",  # applications subclass its exceptions; compiled classes cannot
     "kvraft/core/mvcc/messages.py",  # its annotations are read at run time
     "kvraft/core/mvcc/errors.py",  # its exception derives from an interpreted class
+    # Rarely run:
+    "kvraft/core/raft/invariants.py",
+    "kvraft/core/replica/digests.py",
+    "kvraft/core/replica/membership.py",
 }
 # Enough for the cores of most machines; each bundle takes 0.25 GB of memory to compile.
 BUNDLES: Final = 8
 # Packages that are missing at build time are typed as Any; the tests run the full type check.
 FLAGS: Final = ("--config-file=", "--ignore-missing-imports", "--follow-untyped-imports")
+
+
+def compiled_paths() -> list[str]:
+    """Return the source files of the compiled library. The tests of that build call this too."""
+    root = Path(__file__).parent
+    found = {name: glob(f"{name}.py", root_dir=root) for name in COMPILED}
+    assert all(found.values()), f"no such modules: {[name for name in found if not found[name]]}"
+    return sorted({path for each in found.values() for path in each} - PLAIN)
 
 
 def extensions(place: str) -> list[Extension]:
@@ -68,13 +79,12 @@ def extensions(place: str) -> list[Extension]:
         return []
     from mypyc.build import mypycify
 
-    core = os.environ["KVRAFT_COMPILED"] == "core"
-    names, level = (CORE.split(), "0") if core else (COMPILED, "1")
-    found = {name: glob(f"{name}.py") for name in names}
-    assert all(found.values()), f"no such modules: {[name for name in found if not found[name]]}"
-    paths = sorted({path for each in found.values() for path in each} - PLAIN)
     made = mypycify(
-        [*FLAGS, *paths], opt_level=level, debug_level="0", target_dir=place, multi_file=True
+        [*FLAGS, *compiled_paths()],
+        opt_level="1",
+        debug_level="0",
+        target_dir=place,
+        multi_file=True,
     )
     made[0].sources = bundles(made[0].sources, place)
     for extension in made:

@@ -22,6 +22,7 @@ from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestCompari
 from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
 from kvraft.lib.program.logs import logger
+from kvraft.lib.program.process import report_failure
 from kvraft.server.frames import CHECK_DIGEST_BYTES
 from kvraft.server.status import status_of
 
@@ -128,6 +129,7 @@ class CorruptionCheck:
         self._timer = asyncio.create_task(
             self._compare_regularly(interval_s), name="corruption-check"
         )
+        report_failure(self._timer, self._on_fatal)
 
     async def stop(self) -> None:
         """Stop comparing, and cancel the digest in progress."""
@@ -241,6 +243,7 @@ class CorruptionCheck:
             self._digest(number, at, view), name="corruption-digest"
         )
         self._digest_task.add_done_callback(lambda _: view.close())  # even if it has never begun
+        report_failure(self._digest_task, self._on_fatal)
 
     def leader_changed(self) -> None:
         if self._comparison is not None and not self._is_leader_in(self._comparison.term):

@@ -2,8 +2,8 @@
 
 The driver passes every input (frames, requests, ticks, finished disk jobs) to the replica, and
 schedules its work for the end of the event loop iteration. `ReadyLoop` owns the order of that work.
-This module owns ticks, pausing, stopping, outgoing snapshots, and notifying the rest of the member.
-Any exception in the Ready loop stops the member through `on_fatal`.
+This module owns ticks, pausing, stopping, and notifying the rest of the member. Any exception in
+the Ready loop or in a task of the driver stops the member through `on_fatal`.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica import limits as replica_limits
 from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
-from kvraft.errors import DataLost, StorageError
+from kvraft.errors import DataLost
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
+from kvraft.lib.program.process import report_failure
 from kvraft.server.commit_delay import CommitDelay
 from kvraft.server.disk_queue import MakeQueue
-from kvraft.server.transport.handshake import HandshakeError
-from kvraft.server.transport.snapshot import read_chunks
+from kvraft.server.snapshot_transfers import SnapshotTransfers
 
 if TYPE_CHECKING:
     from kvraft.core.replica.ready_loop import DiskJob, JobDone
@@ -104,6 +104,9 @@ class Driver:
         self._rejected_seen: object = None
         self._wal_queue = make_log_queue(self._loop, "kvraft-wal")
         self._snapshot_queue = make_queue(self._loop, "kvraft-snapshot")
+        self.transfers = SnapshotTransfers(
+            storage, self._snapshot_queue, on_received=self.receive_snapshot, on_fatal=self.fail
+        )
         self._scheduled = False
         self._stopped = False
         self._halted = False  # stopped or paused
@@ -111,7 +114,6 @@ class Driver:
         self._has_apply_backlog = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._sending_snapshots: set[int] = set()
-        self._snapshot_errors: dict[int, str] = {}  # why the last transfer failed, by member
         self._clock_differs = False
         self._skipped_command: tuple[int, str] | None = None
         self._tick_handle: asyncio.TimerHandle | None = None
@@ -220,10 +222,6 @@ class Driver:
         self._metrics.snapshots_received += 1
         self._replica.receive_snapshot(message, store)
         self.wake()
-
-    async def run_snapshot_job(self, job: Callable[[], Any]) -> Any:
-        """Run a blocking job of a snapshot transfer, in order with the others."""
-        return await self._snapshot_queue.run(job)
 
     def fail(self, error: BaseException) -> None:
         """Stop the member because its data directory or its replica cannot be trusted any more."""
@@ -379,19 +377,17 @@ class Driver:
 
         This avoids the log's thread, where a hanging name server or mount would delay writes.
         """
-        try:
-            while True:
-                await asyncio.sleep(PATHS_CHECK_S)
-                await self._snapshot_queue.run(self._storage.check_paths)
-        except StorageError as error:
-            self.fail(error)
-
-    # --- snapshots ----------------------------------------------------------------------
+        while True:
+            await asyncio.sleep(PATHS_CHECK_S)
+            await self._snapshot_queue.run(self._storage.check_paths)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        report_failure(task, self.fail)
+
+    # --- snapshots ----------------------------------------------------------------------
 
     def _start_snapshot_transfer(self, message: InstallSnapshot) -> None:
         if message.to not in self._sending_snapshots:
@@ -400,29 +396,13 @@ class Driver:
 
     async def _transfer_snapshot(self, message: InstallSnapshot) -> None:
         assert self._hub is not None
-        ok = False
         began_ns = self._stats.now_ns()
-        try:
-            chunks = read_chunks(
-                self._snapshot_queue.run, self._storage.read_snapshot(message.meta)
-            )
-            ok = await self._hub.send_snapshot(message, chunks)
-            if ok:
-                self._snapshot_errors.pop(message.to, None)
-                _log.info(
-                    "sent a snapshot at index %d to member %x", message.meta.index, message.to
-                )
-        except (OSError, TimeoutError, HandshakeError, StorageError) as error:
-            if self._snapshot_errors.get(message.to) != str(error):
-                self._snapshot_errors[message.to] = str(error)
-                _log.warning("cannot send a snapshot to member %x: %s", message.to, error)
-        finally:
-            # Also after an unexpected error: until the transfer is reported, the core sends this
-            # member nothing else.
-            self._sending_snapshots.discard(message.to)
-            self._stats.record_transfer(message.to, InstallSnapshot, began_ns, ok)
-            self._replica.core.report_snapshot(message.to, ok)
-            self.wake()
+        ok = await self.transfers.send(message, self._hub)
+        # Until the transfer is reported, the core sends this member nothing else.
+        self._sending_snapshots.discard(message.to)
+        self._stats.record_transfer(message.to, InstallSnapshot, began_ns, ok)
+        self._replica.core.report_snapshot(message.to, ok)
+        self.wake()
 
 
 async def reclaim_regularly(replica: Replica, on_fatal: Callable[[BaseException], None]) -> None:

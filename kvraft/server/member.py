@@ -9,16 +9,14 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from datetime import UTC, datetime
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvraft import __version__
 from kvraft.core.ids import format_id
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.message import InstallSnapshot
-from kvraft.core.replica import limits as replica_limits
 from kvraft.core.replica import membership, quota
 from kvraft.core.replica.outcomes import (
     Authorizer,
@@ -32,10 +30,7 @@ from kvraft.core.replica.outcomes import (
 )
 from kvraft.core.replica.replica import DISK_FULL
 from kvraft.core.storage import Identity
-from kvraft.core.store.errors import CorruptSnapshot
-from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
-from kvraft.errors import DiskFull, StorageError
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
@@ -53,7 +48,7 @@ from kvraft.server.http.listener import Listener, close_after_pending_accepts, l
 from kvraft.server.metrics import Metrics
 from kvraft.server.peer_stats import PeerStats
 from kvraft.server.status import status_of
-from kvraft.server.transport.codec import FrameEncoder, MalformedFrame
+from kvraft.server.transport.codec import FrameEncoder
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import (
     Document,
@@ -61,7 +56,6 @@ from kvraft.server.transport.listener import (
     has_stream,
     peer_protocol_factory,
 )
-from kvraft.server.transport.snapshot import acknowledge_snapshot, read_snapshot_parts
 
 if TYPE_CHECKING:
     from kvraft.core.replica.proposals import CommandDone, Done
@@ -160,8 +154,6 @@ class Member:
         self._campaign_timers: list[asyncio.TimerHandle] = []
         self._peer_servers: list[Listener] = []
         self._peer_connections: set[PeerConnection] = set()
-        self._snapshot_receiver: asyncio.Task[object] | None = None
-        self._no_space_logged = False
         self._start_time = datetime.now(UTC)
         self._leader_start_time = self._start_time
 
@@ -263,8 +255,7 @@ class Member:
             connection.abort()
         if self._driver.feeds is not None:
             self._driver.feeds.close()
-        if self._snapshot_receiver is not None:
-            await _cancel(self._snapshot_receiver)
+        await self._driver.transfers.stop_receiving()
         if self._clock_probe is not None:
             await self._clock_probe.stop()
         await self.corruption.stop()
@@ -466,63 +457,15 @@ class Member:
         received = self.metrics.received_bytes
         received[member_id] = received.get(member_id, 0) + size
 
-    async def receive_snapshot(
+    def receive_snapshot(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        if await self.receive_snapshot_parts(
-            read_snapshot_parts(reader, self.member_id, frame_from_wire)
-        ):
-            await acknowledge_snapshot(writer)
+    ) -> Coroutine[Any, Any, None]:
+        return self._driver.transfers.receive_stream(self.member_id, reader, writer)
 
-    async def receive_snapshot_parts(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
-        """Write a snapshot to disk and load it into a new store. Returns whether that succeeded.
-
-        To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
-        """
-        previous, self._snapshot_receiver = self._snapshot_receiver, asyncio.current_task()
-        if previous is not None:
-            await _cancel(previous)
-        try:
-            message, store = await self._read_snapshot(parts)
-        except DiskFull as error:
-            if not self._no_space_logged:
-                _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
-            self._no_space_logged = True
-            # The leader sends it again as soon as this transfer has ended.
-            await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
-            return False
-        except (OSError, TimeoutError, MalformedFrame, CorruptSnapshot) as error:
-            _log.warning("cannot receive a snapshot from the leader: %s", error)
-            return False
-        except StorageError as error:
-            self._driver.fail(error)
-            return False
-        finally:
-            if self._snapshot_receiver is asyncio.current_task():
-                self._snapshot_receiver = None
-        self._no_space_logged = False
-        self._driver.receive_snapshot(message, store)
-        return True
-
-    async def _read_snapshot(
+    def receive_snapshot_parts(
         self, parts: AsyncIterator[InstallSnapshot | bytes]
-    ) -> tuple[InstallSnapshot, Store]:
-        message = await anext(parts)
-        assert type(message) is InstallSnapshot, "a snapshot begins with its message"
-        run = self._driver.run_snapshot_job
-        file = await run(partial(self._storage.snapshot_writer, message.meta))
-        restorer = Restorer()
-        try:
-            async for chunk in parts:
-                assert type(chunk) is bytes, "chunks follow the message"
-                await run(partial(file.write, chunk))
-                restorer.feed(chunk)
-            store = Store(restorer.finish())
-            await run(file.seal)
-        except BaseException:
-            await run(file.abort)
-            raise
-        return message, store
+    ) -> Coroutine[Any, Any, bool]:
+        return self._driver.transfers.receive(parts)
 
     def document(self, path: str) -> Document | None:
         """Return the peer port's document at this path, for joining members and proxies."""
@@ -611,11 +554,6 @@ class Member:
             _peer_log.info("the connection with %s became active", format_id(member))
         else:
             _peer_log.warning("the connection with %s is inactive: %s", format_id(member), reason)
-
-
-async def _cancel(task: asyncio.Task[object]) -> None:
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
 
 
 def _format_timestamp(moment: datetime) -> str:

@@ -404,7 +404,7 @@ async def test_a_member_with_a_full_disk_takes_its_snapshot_when_there_is_space(
 
 
 async def test_a_transfer_that_fails_in_an_unknown_way_is_repeated(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """As when the receiver is killed, and the loop's transport says so with a RuntimeError."""
     transfers: list[object] = []
@@ -416,13 +416,13 @@ async def test_a_transfer_that_fails_in_an_unknown_way_is_repeated(
         await send_snapshot(*given)
 
     monkeypatch.setattr(hub, "send_snapshot", transfer)
-    # The loop reports what its tasks did not catch; here that is the point.
-    asyncio.get_running_loop().set_exception_handler(lambda *_: None)
     async with running(3, tmp_path, snapshot_count=20, snapshot_keep_entries=0) as cluster:
         leader, away = await cluster.leave_behind()
         await away.start()
         await cluster.settled()
         assert len(transfers) == 2
+        assert not leader.fatal
+    assert "failed unexpectedly: RuntimeError('the handler is closed')" in caplog.text
 
 
 async def send(target: Running, message: InstallSnapshot, chunks: list[bytes]) -> None:
@@ -620,6 +620,19 @@ async def test_a_broken_replica_ends_the_member(
         await until(lambda: any(member.leads for member in others))
         await leader.stop()
         await asked  # a write may have come through before the first tick, say
+
+
+async def test_an_unexpected_error_in_a_background_task_stops_the_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def broken(_storage: Storage) -> None:
+        raise KeyError("unexpected")
+
+    async with running(1, tmp_path) as cluster:
+        member = await cluster.leader()
+        monkeypatch.setattr(Storage, "check_paths", broken)
+        await until(lambda: bool(member.fatal))
+        assert repr(member.fatal[0]) == "KeyError('unexpected')"
 
 
 async def test_the_status_of_all_members_agrees(tmp_path: Path) -> None:

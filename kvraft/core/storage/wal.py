@@ -118,7 +118,7 @@ def parse_hex_pair(name: str, suffix: str) -> tuple[int, int] | None:
 
 def segment_names(names: Iterable[str]) -> list[SegmentName]:
     """The segments among the names of a directory, in their order."""
-    pairs = (parse_hex_pair(name, SUFFIX) for name in names)
+    pairs = [parse_hex_pair(name, SUFFIX) for name in names]
     return sorted(SegmentName(*pair) for pair in pairs if pair is not None)
 
 

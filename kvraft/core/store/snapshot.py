@@ -215,7 +215,8 @@ def with_v3(chunks: Iterable[bytes], store: MvccStore) -> Iterator[bytes]:
     try:
         for chunk in chunks:
             if unpackb(chunk)[0] == _V3_CHUNK:
-                yield from (_pack([_V3_CHUNK, section]) for section in sections)
+                for section in sections:
+                    yield _pack([_V3_CHUNK, section])
             else:
                 yield chunk
     finally:
@@ -223,8 +224,8 @@ def with_v3(chunks: Iterable[bytes], store: MvccStore) -> Iterator[bytes]:
 
 
 def _record_chunks(records: Iterable[tuple[bytes, bytes]], max_rows: int) -> Iterator[bytes]:
-    rows = ((len(name) + len(value), (name, value)) for name, value in records)
-    for group in _group_rows(rows, max_rows):
+    rows = [(len(name) + len(value), (name, value)) for name, value in records]
+    for group in _group_rows(iter(rows), max_rows):
         yield _pack([RECORDS_CHUNK, group])
 
 

@@ -135,8 +135,7 @@ def configure(
     logging.logThreads = False
     logging.logProcesses = False
     logging.logMultiprocessing = False
-    new = logging.StreamHandler(stream or sys.stderr)
-    new.setFormatter(formatter or LineFormatter())
+    new = LineHandler(stream or sys.stderr, formatter or LineFormatter())
     new.addFilter(RepeatFilter())
     for name in (ROOT, *_LIBRARIES):
         log = logging.getLogger(name)
@@ -232,6 +231,33 @@ def formatter_for(log_format: str, to_journal: bool) -> LineFormatter:
     if log_format == "json":
         return JsonFormatter()
     return JournalFormatter() if to_journal else LineFormatter()
+
+
+class LineHandler(logging.StreamHandler["TextIO | Outputs"]):
+    """Writes records, and a short form of those that cannot be formatted.
+
+    `logging` would print `--- Logging error ---` instead, and lose the cause of a failure.
+    """
+
+    def __init__(self, stream: TextIO | Outputs, formatter: LineFormatter) -> None:
+        super().__init__(stream)
+        self.setFormatter(formatter)
+        self._formatter = formatter
+
+    def handleError(self, record: logging.LogRecord) -> None:
+        failure = sys.exception()
+        try:
+            text = record.getMessage()
+        except Exception:
+            text = str(record.msg)
+        error = record.exc_info[1] if record.exc_info else None
+        if error is not None:
+            text += f": {type(error).__name__}"
+        text += f" (cannot log the details: {type(failure).__name__})"
+        line = LogLine(record.levelno, record.name.rpartition(".")[2], text)
+        with suppress(Exception):  # there is nowhere else to report it
+            self.stream.write(self._formatter.format_line(line, record.created) + "\n")
+            self.flush()
 
 
 class RepeatFilter(logging.Filter):

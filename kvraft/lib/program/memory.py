@@ -33,7 +33,9 @@ _CGROUPS: Final = {
     "memory": ("sys/fs/cgroup/memory", "memory.limit_in_bytes", ("total_rss", "total_shmem")),
 }
 _UNLIMITED_BYTES: Final = 1 << 62  # cgroup v1 shows no limit as a number above this
+_RESERVE_BYTES: Final = 4 << 20  # for the last log line; Python allocates in arenas of 1 MiB
 
+_reserve: list[bytes] = []  # address space only: its pages are never touched
 _log = logs.logger("etcdserver")
 
 
@@ -111,6 +113,7 @@ def report_exhaustion(error: BaseException) -> None:
 def exit_if_exhausted(error: BaseException | None) -> None:
     if is_exhaustion(error):
         try:
+            _reserve.clear()
             _log.critical("out of memory, exiting: %s", ADVICE)
         finally:
             os._exit(1)
@@ -118,6 +121,7 @@ def exit_if_exhausted(error: BaseException | None) -> None:
 
 def exit_on_exhaustion(loop: asyncio.AbstractEventLoop) -> None:
     """Exit after a failed allocation in any callback, task or thread."""
+    _reserve[:] = [bytes(_RESERVE_BYTES)]
     loop_handler, thread_hook = loop.get_exception_handler(), threading.excepthook
 
     def on_loop_error(failed: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

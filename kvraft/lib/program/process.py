@@ -20,6 +20,7 @@ from kvraft.lib.files import PosixFiles, descriptor_identity, fill_standard_stre
 from kvraft.lib.program.logs import LineFormatter, LogLine, formatter_for
 
 if TYPE_CHECKING:
+    import asyncio
     from types import FrameType
 
 T = TypeVar("T")
@@ -54,6 +55,16 @@ def event_loop_runner() -> Callable[[Coroutine[Any, Any, T]], T]:
 
         return asyncio.run
     return uvloop.run
+
+
+def report_failure(task: asyncio.Task[None], on_fatal: Callable[[BaseException], None]) -> None:
+    """Pass a task's exception to `on_fatal`; asyncio would let the process run on without it."""
+
+    def on_done(done: asyncio.Task[None]) -> None:
+        if not done.cancelled() and (error := done.exception()) is not None:
+            on_fatal(error)
+
+    task.add_done_callback(on_done)
 
 
 def log_formatter(log_format: str, environ: Mapping[str, str]) -> LineFormatter:

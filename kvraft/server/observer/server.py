@@ -18,6 +18,7 @@ from kvraft import __version__
 from kvraft.core.raft.message import from_wire
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import logs
+from kvraft.lib.program.process import report_failure
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.driver import reclaim_regularly
@@ -146,7 +147,7 @@ class ObserverServer(ProxyServer):
 
     def _start_following(self) -> None:
         self._follower_task = asyncio.create_task(self._follow())
-        self._follower_task.add_done_callback(self._on_task_done)
+        report_failure(self._follower_task, self._on_fatal)
 
     async def _follow(self) -> None:
         try:

@@ -16,6 +16,7 @@ from typing import Final
 
 from kvraft.lib.clock import Clock
 from kvraft.lib.program import logs
+from kvraft.lib.program.process import report_failure
 from kvraft.server.proxy.director import Director
 
 PROBE_AFTER_MS: Final = 500  # a request waits this long before its member is probed
@@ -150,7 +151,7 @@ class HealthChecker:
     def start(self) -> None:
         """Start probing the endpoints that keep requests waiting."""
         self._probe_loop_task = asyncio.create_task(self._probe_regularly())
-        self._probe_loop_task.add_done_callback(self._on_task_done)
+        report_failure(self._probe_loop_task, self._on_fatal)
 
     async def stop(self) -> None:
         """Cancel the probe loop and all probes in flight."""
@@ -183,7 +184,7 @@ class HealthChecker:
         if task is None:
             task = self._probes[endpoint] = asyncio.create_task(self._run_probe(endpoint))
             task.add_done_callback(lambda _: self._probes.pop(endpoint))
-            task.add_done_callback(self._on_task_done)
+            report_failure(task, self._on_fatal)
         return task
 
     async def _run_probe(self, endpoint: str) -> None:
@@ -193,7 +194,3 @@ class HealthChecker:
         elif self._director.mark_responsive(endpoint):
             _log.info("endpoint %s is responding again", endpoint)
         self.pending.record_probe(endpoint, responded)
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._on_fatal(error)

@@ -29,7 +29,7 @@ from kvraft.lib.net.tls import TlsError
 from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
-from kvraft.lib.program.process import start_refused
+from kvraft.lib.program.process import report_failure, start_refused
 from kvraft.lib.quoting import quote
 from kvraft.server.api.member_connection import ForwardingConnection
 from kvraft.server.bootstrap import addresses, process_kind, proxy_state
@@ -144,7 +144,7 @@ class ProxyServer(Server):
         first_refresh = asyncio.Event()
         refreshing = self._keep_refreshing(self._upstream, self._health, first_refresh)
         self._refresh_task = asyncio.create_task(refreshing)
-        self._refresh_task.add_done_callback(self._on_task_done)
+        report_failure(self._refresh_task, self._on_fatal)
         try:
             async with asyncio.timeout(FIRST_REFRESH_S):
                 await first_refresh.wait()
@@ -312,10 +312,6 @@ class ProxyServer(Server):
             _main_log.warning("proxy: %s", error)
             return
         self._saved_peer_urls = found.peer_urls
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._on_fatal(error)
 
 
 async def _is_alive(upstream: Pool, endpoint: str) -> bool:

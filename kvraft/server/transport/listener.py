@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 from urllib.parse import unquote_to_bytes
@@ -346,16 +347,12 @@ class PeerConnection(asyncio.Protocol):
         if rest:
             reader.feed_data(rest)
         writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
-        self._task = asyncio.create_task(self._receive_snapshot(reader, writer))
+        self._task = asyncio.create_task(self._port.receive_snapshot(reader, writer))
+        self._task.add_done_callback(partial(self._end_snapshot, writer))
 
-    async def _receive_snapshot(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        try:
-            await self._port.receive_snapshot(reader, writer)
-        finally:
-            self._connections.discard(self)
-            writer.close()
+    def _end_snapshot(self, writer: asyncio.StreamWriter, _task: asyncio.Task[None]) -> None:
+        self._connections.discard(self)
+        writer.close()
 
 
 def peer_protocol_factory(

@@ -18,6 +18,7 @@ from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect, connect_streams
 from kvraft.lib.net.tls import remote_alert
+from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import (
     STATUS_REMOVED,
@@ -176,6 +177,9 @@ class Peer:
                     DNS_CACHE.mark_stale(server_address(url).host)
                     if error.status == STATUS_REMOVED:
                         self._on_removed(self.member_id)
+            except Exception as error:  # this task must not end: nothing else reconnects
+                report_exhaustion(error)
+                self._report_failure(f"{url}: unexpected error: {error!r}")
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)
 
     async def _stay_connected(self, url: str) -> None:

@@ -280,3 +280,22 @@ def test_a_problem_is_logged_when_it_begins(caplog):
         problems.update(*now)
     assert caplog.messages == ["a", "b", "100 %s", "b"]
     assert {record.levelno for record in caplog.records} == {logging.ERROR}
+
+
+def test_the_cause_is_logged_if_its_traceback_cannot_be_formatted(stream, monkeypatch, capsys):
+    def fail(*_):
+        raise MemoryError
+
+    monkeypatch.setattr(LineFormatter, "formatException", fail)
+    logger("etcdserver").critical("cannot reach %s", "http://u:secret@a", exc_info=KeyError(1))
+    ((letter, package, text),) = _lines(stream)
+    assert (letter, package) == ("C", "etcdserver")
+    assert text.startswith("cannot reach http://")
+    assert text.endswith(": KeyError (cannot log the details: MemoryError)")
+    assert "secret" not in text
+    assert capsys.readouterr().err == ""
+
+
+def test_a_line_with_wrong_arguments_is_logged_without_them(stream):
+    logs.LineHandler(stream, LineFormatter()).emit(_record("raft", "term %d", "x"))
+    assert _lines(stream) == [("E", "raft", "term %d (cannot log the details: TypeError)")]

@@ -7,7 +7,7 @@ import gc
 
 import pytest
 
-from kvraft.server.transport import limits
+from kvraft.server.transport import limits, peer
 from kvraft.server.transport.handshake import STREAM_PATH
 from kvraft.server.transport.peer import _StreamProtocol, dial
 from tests.server.transport.members import (
@@ -77,6 +77,18 @@ async def test_a_connection_that_is_cut_is_opened_again(port: Port) -> None:
             assert len(port.member.frames) == round_
             port.cut()
             await until(lambda: not dialler.peer.connected)
+
+
+async def test_an_unexpected_error_is_reported_and_dialling_continues(port, monkeypatch) -> None:
+    def fail_once(*_):
+        monkeypatch.setattr(peer, "dial", dial)
+        raise UnicodeError("label too long")
+
+    monkeypatch.setattr(peer, "dial", fail_once)
+    async with dialling(port.url) as dialler:
+        await until(lambda: dialler.peer.connected)
+        reason = f"{port.url}: unexpected error: UnicodeError('label too long')"
+        assert dialler.states[0] == (False, reason)
 
 
 async def test_a_rejected_member_retries_and_reports_why() -> None:

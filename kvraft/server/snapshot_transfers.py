@@ -1,0 +1,151 @@
+"""The snapshot transfers of one member, as the leader that sends and as the follower that receives.
+
+`transport/snapshot.py` has the wire format. A transfer can be canceled at any point, and must then
+clean up. mypyc miscompiles such code, so this module is never compiled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.core.replica import limits as replica_limits
+from kvraft.core.store.errors import CorruptSnapshot
+from kvraft.core.store.snapshot import Restorer
+from kvraft.core.store.store import Store
+from kvraft.errors import DiskFull, StorageError
+from kvraft.lib.program.logs import logger
+from kvraft.lib.program.memory import report_exhaustion
+from kvraft.server.frames import frame_from_wire
+from kvraft.server.transport.codec import MalformedFrame
+from kvraft.server.transport.handshake import HandshakeError
+from kvraft.server.transport.snapshot import acknowledge_snapshot, read_chunks, read_snapshot_parts
+
+if TYPE_CHECKING:
+    from kvraft.core.storage import Storage
+    from kvraft.core.storage.datadir import SnapshotWriter
+    from kvraft.server.disk_queue import DiskQueue
+    from kvraft.server.transport.hub import PeerLinks
+
+_log = logger("etcdserver")
+
+
+class SnapshotTransfers:
+    """Sends stored snapshots to other members, and stores and loads those that arrive."""
+
+    def __init__(
+        self,
+        storage: Storage,
+        disk: DiskQueue,
+        *,
+        on_received: Callable[[InstallSnapshot, Store], None],
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
+        """`on_received` gets each snapshot that is complete and durable."""
+        self._storage = storage
+        self._disk = disk
+        self._on_received = on_received
+        self._on_fatal = on_fatal
+        self._send_errors: dict[int, str] = {}  # why the last transfer failed, by member
+        self._receiver: asyncio.Task[object] | None = None
+        self._no_space_logged = False
+
+    async def send(self, message: InstallSnapshot, links: PeerLinks) -> bool:
+        """Send the stored snapshot that the message describes. Returns whether that succeeded."""
+        try:
+            chunks = read_chunks(self._disk.run, self._storage.read_snapshot(message.meta))
+            if not await links.send_snapshot(message, chunks):
+                return False
+        except (OSError, TimeoutError, HandshakeError, StorageError) as error:
+            if self._send_errors.get(message.to) != str(error):
+                self._send_errors[message.to] = str(error)
+                _log.warning("cannot send a snapshot to member %x: %s", message.to, error)
+            return False
+        except Exception as error:
+            self._report_unexpected(error)
+            return False
+        self._send_errors.pop(message.to, None)
+        _log.info("sent a snapshot at index %d to member %x", message.meta.index, message.to)
+        return True
+
+    async def receive_stream(
+        self, member_id: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        """Receive a snapshot for this member on a connection, and acknowledge it."""
+        if await self.receive(read_snapshot_parts(reader, member_id, frame_from_wire)):
+            try:
+                await acknowledge_snapshot(writer)
+            except (OSError, TimeoutError) as error:
+                _log.warning("cannot acknowledge a snapshot from the leader: %s", error)
+
+    async def receive(self, parts: AsyncIterator[InstallSnapshot | bytes]) -> bool:
+        """Write a snapshot to disk and load it into a new store. Returns whether that succeeded.
+
+        To limit memory, a newer snapshot cancels the previous one, which its sender has abandoned.
+        """
+        previous, self._receiver = self._receiver, asyncio.current_task()
+        try:
+            if previous is not None:
+                await _cancel(previous)
+            message, store = await self._read(parts)
+        except DiskFull as error:
+            if not self._no_space_logged:
+                _log.error("no space for a snapshot from the leader: %s; waiting for space", error)
+            self._no_space_logged = True
+            # The leader sends it again as soon as this transfer has ended.
+            await asyncio.sleep(replica_limits.SNAPSHOT_RETRY_S)
+            return False
+        except (OSError, TimeoutError, MalformedFrame, CorruptSnapshot) as error:
+            _log.warning("cannot receive a snapshot from the leader: %s", error)
+            return False
+        except Exception as error:
+            self._report_unexpected(error)
+            return False
+        finally:
+            if self._receiver is asyncio.current_task():
+                self._receiver = None
+        self._no_space_logged = False
+        self._on_received(message, store)
+        return True
+
+    async def stop_receiving(self) -> None:
+        """Cancel the incoming transfer, if there is one, and remove its file."""
+        if self._receiver is not None:
+            await _cancel(self._receiver)
+
+    async def _read(
+        self, parts: AsyncIterator[InstallSnapshot | bytes]
+    ) -> tuple[InstallSnapshot, Store]:
+        message = await anext(parts)
+        assert type(message) is InstallSnapshot, "a snapshot begins with its message"
+        run, meta, restorer = self._disk.run, message.meta, Restorer()
+        # The job that creates the file also runs if this task is canceled while it waits for it.
+        files: list[SnapshotWriter] = []
+        try:
+            await run(lambda: files.append(self._storage.snapshot_writer(meta)))
+            async for chunk in parts:
+                assert type(chunk) is bytes, "chunks follow the message"
+                await run(partial(files[0].write, chunk))
+                restorer.feed(chunk)
+            store = Store(restorer.finish())
+            await run(files[0].seal)
+        except BaseException:
+            await run(lambda: files[0].abort() if files else None)
+            raise
+        return message, store
+
+    def _report_unexpected(self, error: Exception) -> None:
+        """Stop the member for a failed disk or a broken invariant; else only the transfer fails."""
+        if isinstance(error, StorageError | AssertionError):
+            self._on_fatal(error)
+        else:
+            report_exhaustion(error)
+            _log.error("a snapshot transfer failed unexpectedly: %r", error, exc_info=error)
+
+
+async def _cancel(task: asyncio.Task[object]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
