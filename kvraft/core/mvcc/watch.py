@@ -15,7 +15,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from kvraft.core.mvcc import messages
+from kvraft.core.mvcc import errors, messages
 from kvraft.core.mvcc.index import interval_end, prefix_end
 from kvraft.core.mvcc.keyspace import KeySpace
 from kvraft.core.mvcc.messages import (
@@ -298,7 +298,9 @@ class WatchSession:
             self._next_id += 1
         watcher = Watcher(self, request.watch_id or self._next_id, request, keyspace)
         start, end = watcher.interval
-        if end is not None and end <= start:
+        if request.start_revision < 0:
+            reason = errors.COMPACTED[1]
+        elif end is not None and end <= start:
             reason = "mvcc: watcher range is empty"
         elif watcher.id in self._watchers:
             reason = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -311,7 +313,6 @@ class WatchSession:
         if not request.watch_id:
             self._next_id += 1
         created = WatchResponse(header, watcher.id, created=True)
-        watcher.next_revision = max(watcher.next_revision, 1)
         if watcher.next_revision < keyspace.compacted:
             return [created, _compacted(watcher, keyspace)]
         self._watchers[watcher.id] = watcher

@@ -46,6 +46,7 @@ def test_automatic_ids_skip_those_in_use_and_rejections_take_none(watched: Watch
     assert [watched.create(b"a", watch_id=n).watch_id for n in (1, 0, 0)] == [1, 0, 2]
     for response, reason in [
         (watched.create(b"a", b"a"), "range is empty"),
+        (watched.create(b"a", start_revision=-1), "required revision has been compacted"),
         (watched.create(b"a", watch_id=2), "duplicate watch ID"),
         (watched.create(b"a", b"b" * (MAX_WATCH_KEY_BYTES * 5 // 4)), "too many watchers"),
     ]:
