@@ -108,6 +108,10 @@ def grpc_status(code: int, message: str) -> bytes:
     return encode_block(fields)
 
 
+# Not a reset: gRPC clients resume a watch after Unavailable, but give it up after CANCEL.
+_STALLED: Final = grpc_status(14, "kvraft: the client has stopped reading this call's responses")
+
+
 class _ConnectionError(Exception):
     """The client has violated the protocol or a limit."""
 
@@ -166,6 +170,13 @@ class Stream:
         self.queued_bytes += change
         self.connection.held_bytes += change
         self.connection.port.unsent_bytes += change
+
+    def has_room_for(self, size: int) -> bool:
+        """Whether the port's total allows more input; for little, the limit of streams applies."""
+        connection = self.connection
+        return self.buffered_bytes + size <= SMALL_INPUT_BYTES or not connection.exceeds(
+            connection.port.buffered_bytes, MAX_BUFFERED_BODY_BYTES
+        )
 
     def consumed(self, size: int) -> None:
         if self.is_open:
@@ -282,7 +293,7 @@ class Http2Connection(asyncio.Protocol):
     def is_heavy(self) -> bool:
         return len(self._streams) > HEAVY_STREAMS or self.held_bytes > HEAVY_BYTES
 
-    def _exceeds(self, total: int, limit: int) -> bool:
+    def exceeds(self, total: int, limit: int) -> bool:
         """Whether a total of the port leaves no room for this connection."""
         return total > PRESSURE_THRESHOLD * limit and (total > limit or self.is_heavy())
 
@@ -324,7 +335,8 @@ class Http2Connection(asyncio.Protocol):
 
     def _check_stream(self, now_s: float, stall_s: int, stream: Stream) -> None:
         if stream.queue and now_s - stream.progress_s > stall_s:
-            self._reset(stream, CANCEL)
+            stream.trailers = _STALLED
+            self.send_trailers(stream)
         elif stream.handler is not None:
             stream.handler.check_deadline(now_s)
 
@@ -555,7 +567,7 @@ class Http2Connection(asyncio.Protocol):
     def _open_stream(self, stream: Stream, ended: bool) -> None:
         headers, open_call = stream.headers, self.port.open_call
         self._active_s = self.port.now_s
-        is_full = self._exceeds(self.port.stream_count, MAX_PORT_STREAMS - 1)
+        is_full = self.exceeds(self.port.stream_count, MAX_PORT_STREAMS - 1)
         if is_full or len(self._streams) >= MAX_STREAMS or self._final_stream >= 0:
             self._count_reset()
             self._send(RST_STREAM, 0, stream.id, _uint32(REFUSED_STREAM))
@@ -598,9 +610,7 @@ class Http2Connection(asyncio.Protocol):
         stream.receive_window -= frame_bytes
         if stream.input_ended or stream.receive_window < 0:
             self._reset(stream, STREAM_CLOSED if stream.input_ended else FLOW_CONTROL_ERROR)
-        elif self._exceeds(self.port.buffered_bytes, MAX_BUFFERED_BODY_BYTES) and (
-            stream.buffered_bytes + len(data) > SMALL_INPUT_BYTES  # else the streams' limit applies
-        ):
+        elif not stream.has_room_for(len(data)):
             self._reset(stream, ENHANCE_YOUR_CALM)
         else:
             stream.input_ended = ended

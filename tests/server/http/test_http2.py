@@ -307,12 +307,14 @@ def test_a_client_that_does_not_read_is_not_served(client):
 
 
 @pytest.mark.parametrize(("others_bytes", "stall_s"), [(0, 300), (MAX_UNSENT_BYTES, 2)])
-def test_a_stalled_stream_is_reset(client, others_bytes, stall_s):
+def test_a_stalled_stream_ends_with_a_status_that_clients_retry(client, others_bytes, stall_s):
     client.send(initial_window(0))
     client.calls[1].stream.write([b"x"])
     client.port.unsent_bytes += others_bytes
     assert wait(client, stall_s) == []
-    assert wait(client, 1) == [reset(1)]
+    status, closing = wait(client, 1)
+    assert (status.flags & h2.END_STREAM, status.payload["grpc-status"]) == (h2.END_STREAM, "14")
+    assert (closing, client.calls[1].events) == (reset(1, h2.NO_ERROR), ["reset"])
     client.port.unsent_bytes -= others_bytes
 
 
