@@ -1,7 +1,8 @@
 """The JSON mapping of Protocol Buffers, for the messages of `protobuf.py`.
 
 Output has the field names of the .proto file, base64 for bytes, strings for 64-bit integers and
-names for enums, and omits default values. Input may also use camelCase, numbers and null.
+names for enums, and omits default values. Input may also use camelCase, null, arrays for bytes, and
+integers in any notation of JSON, quoted or not: all that etcd 3.4 or 3.5 accepts.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import json
 import re
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Generator
+from decimal import Decimal, InvalidOperation
 from functools import cache
 from typing import Any, Final
 
@@ -17,10 +19,19 @@ from kvraft.lib import protobuf
 from kvraft.lib.protobuf import DecodeError, FieldSchema, M, TooManyFields, schema_of
 
 _URL_SAFE: Final = str.maketrans("-_", "+/")
-_INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
+_NUMBER: Final = re.compile(r" *-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})? *")
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
-_DECODER: Final = json.JSONDecoder()
+_DECODER: Final = json.JSONDecoder(parse_float=Decimal)  # a float would round a lease ID
+
+
+class TrailingData(DecodeError):
+    """The input begins with valid documents. The rest is invalid, or still incomplete."""
+
+    def __init__(self, reason: str, messages: list[Any], rest: bytes) -> None:
+        super().__init__(reason)
+        self.messages = messages
+        self.rest = rest
 
 
 def encode_in_slices(
@@ -88,12 +99,23 @@ def decode_all(message: type[M], data: bytes, max_fields: int) -> list[M]:
         if field_count + len(messages) > max_fields:  # a document may be a bare `null`
             raise TooManyFields("the message has too many fields")
         try:
-            document, at = _DECODER.raw_decode(text, at)
-        except (ValueError, RecursionError) as error:
-            raise DecodeError(f"invalid JSON: {error}") from None
-        messages.append(_decode_message(message, document, protobuf.MAX_DEPTH))
-        at = _skip_blanks(text, at)
+            document, end = _parse_document(text, at)
+            messages.append(_decode_message(message, document, protobuf.MAX_DEPTH))
+        except DecodeError as error:
+            if messages:
+                raise TrailingData(str(error), messages, text[at:].encode()) from None
+            raise
+        at = _skip_blanks(text, end)
     return messages
+
+
+def _parse_document(text: str, at: int) -> tuple[Any, int]:
+    try:
+        return _DECODER.raw_decode(text, at)
+    except InvalidOperation:
+        raise DecodeError("invalid JSON: an exponent is too large") from None
+    except (ValueError, RecursionError) as error:
+        raise DecodeError(f"invalid JSON: {error}") from None
 
 
 def _skip_blanks(text: str, at: int) -> int:
@@ -147,17 +169,20 @@ def _decode_value(field: FieldSchema, value: Any, depth_left: int) -> Any:
         return value
     if value in field.enum:
         return field.enum.index(value)
-    if type(value) is str and _INTEGER.fullmatch(value):
-        value = int(value)
+    if type(value) is str and _NUMBER.fullmatch(value):
+        value = Decimal(value)
     lowest = 0 if kind == protobuf.UINT64 else -(1 << 63)
-    if type(value) is not int or not lowest <= value < lowest + (1 << 64):
+    in_range = type(value) in (int, Decimal) and lowest <= value < lowest + (1 << 64)
+    if not in_range or value != int(value):
         wanted = f"one of {', '.join(field.enum)}" if field.enum else "a 64-bit integer"
         raise DecodeError(f"field {field.name} must be {wanted}")
-    return value
+    return int(value)
 
 
 def _decode_base64(field: FieldSchema, value: Any) -> bytes:
     """Accept both alphabets, with or without padding; ignore line breaks, as Go does."""
+    if type(value) is list and all(type(item) is int and 0 <= item < 256 for item in value):
+        return bytes(value)
     if type(value) is str and value.isascii():
         text = value.replace("\n", "").replace("\r", "").translate(_URL_SAFE)
         try:

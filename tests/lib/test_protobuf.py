@@ -96,6 +96,23 @@ def test_other_forms_of_input():
     ]
 
 
+@pytest.mark.parametrize("number", ["60.0", "6e1", "600E-1", '"6e+1"', '"60.0"', '" 60"'])
+def test_integers_may_be_written_in_any_notation(number):
+    (message,) = from_json(b'{"signed":%b}' % number.encode())
+    assert (type(message.signed), message.signed) == (int, 60)
+
+
+def test_large_integers_with_a_fraction_are_not_rounded():
+    sent = b'{"ID":1.8446744073709551615e19,"colors":[1.0],"data":[97,255]}'
+    assert from_json(sent) == [Sample(id=(1 << 64) - 1, colors=[1], data=b"a\xff")]
+
+
+def test_documents_before_an_incomplete_one_are_returned():
+    with pytest.raises(protobuf_json.TrailingData) as caught:
+        from_json(b'{"ID":1}\n{"ID":')
+    assert (caught.value.messages, caught.value.rest) == ([Sample(id=1)], b'{"ID":')
+
+
 @pytest.mark.parametrize(
     "data",
     "08 0880 08ffffffffffffffffffff01 0000 0a00 2000 2202ff 2a01ff 3a010801 320180 5900 57".split(),
@@ -109,7 +126,8 @@ def test_invalid_binary_input(data):
     "text",
     """{ [] 1 {}x {"signed":1.5} {"signed":true} {"signed":"9223372036854775808"} {"ID":-1}
     {"is_set":1} {"data":"a"} {"data":"é"} {"data":1} {"text":1} {"text":"\\ud800"} {"colors":0}
-    {"colors":["GREEN"]} {"colors":[[]]} {"child":[]}""".split(),
+    {"colors":["GREEN"]} {"colors":[[]]} {"child":[]} {"signed":1e999999999} {"signed":1e-99999999}
+    {"signed":1e9999999999999999999} {"signed":NaN} {"signed":"NaN"} {"data":[256]}""".split(),
 )
 def test_invalid_json_input(text):
     with pytest.raises(DecodeError):

@@ -45,7 +45,8 @@ if TYPE_CHECKING:
     from kvraft.server.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # a message may exceed a write's limit by it, as in etcd
-MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a full transaction has about 2,500
+MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a transaction without nesting has 2,500
+MIN_TXN_FIELDS: Final = 40_000  # 64 nested transactions of 64 puts in both branches have 33,000
 FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-txn-ops is raised
 MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory
 ITERATION_S: Final = 0.004  # of v3 work that uses up the budget of an event loop iteration
@@ -128,6 +129,10 @@ class Backend:
         store = self.replica.store.v3
         assert store is not None, "calls are admitted only once v3 is enabled"
         return store
+
+    def max_fields_of(self, request: Any) -> int:
+        """Return how many fields a request of this class may have."""
+        return max(self.max_fields, MIN_TXN_FIELDS) if request is TxnRequest else self.max_fields
 
     def header(self, revision: int) -> ResponseHeader:
         member = self.member

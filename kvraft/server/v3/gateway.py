@@ -15,7 +15,7 @@ from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.server.api.access import client_address
-from kvraft.server.http.response import JSON
+from kvraft.server.http.response import JSON, STATUS_TEXT
 from kvraft.server.v3.call import Call, Method, memory_of
 from kvraft.server.v3.grpc import encode_message, message_too_large
 
@@ -95,10 +95,14 @@ class GatewayCall(Call):
                 raise message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
             self.method.metrics.received_bytes += len(body)
             request = self.method.request
+            max_fields = self.backend.max_fields_of(request)
             if exchange.content_type == BINARY_REQUEST:
-                requests = [protobuf.decode(request, body, self.backend.max_fields)]
+                requests = [protobuf.decode(request, body, max_fields)]
             else:
-                requests = protobuf_json.decode_all(request, body, 2 * self.backend.max_fields)
+                try:
+                    requests = protobuf_json.decode_all(request, body, 2 * max_fields)
+                except protobuf_json.TrailingData as trailing:
+                    requests = trailing.messages  # as etcd
             self._requests = deque(requests or [request()])
             self._request_bytes = memory_of(self._requests[0], len(body))
             exchange.port.buffered_bytes += self._request_bytes
@@ -190,7 +194,8 @@ def _error_body(error: RpcError) -> bytes:
 def _stream_error_line(error: RpcError, status: int) -> bytes:
     """Has the fields of both versions of grpc-gateway."""
     fields = {"grpc_code": error.code, "http_code": status, "message": error.message}
-    return _compact_json({"error": {**fields, "code": error.code}}) + b"\n"
+    fields |= {"http_status": STATUS_TEXT[status].decode(), "code": error.code}
+    return _compact_json({"error": fields}) + b"\n"
 
 
 def _compact_json(document: object) -> bytes:

@@ -97,6 +97,11 @@ async def test_invalid_bodies(server):
         await server.released()
 
 
+async def test_data_after_a_valid_request_is_ignored(server):
+    response = await server.connect(Client).request(post(b"lease/grant", b'{"TTL":6e1}\0'))
+    assert (response.status, response.document["TTL"]) == (200, "60")
+
+
 async def test_foreign_hosts_and_origins_are_rejected(server):
     server.port.guards = Guards(["member.test"])
     client = server.connect(Client)
@@ -170,7 +175,7 @@ async def test_a_slow_watcher_misses_nothing_and_is_told_of_a_stop(server):
     lines = parse_response(bytes(watcher.sent)).body.splitlines(keepends=True)
     assert all(b"%x\r\n%b\r\n" % (len(line), line) in watcher.sent for line in lines)
     stopped = {"grpc_code": 14, "http_code": 503, "message": errors.STOPPED[1], "code": 14}
-    assert json.loads(lines[-1]) == {"error": stopped}
+    assert json.loads(lines[-1]) == {"error": {**stopped, "http_status": "Service Unavailable"}}
 
 
 async def test_a_large_response_waits_for_its_reader(server):
