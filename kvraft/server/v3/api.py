@@ -225,7 +225,8 @@ def _maintenance_methods(admin: MaintenanceService) -> Iterator[_Row]:
         ("Cluster/MemberList", "cluster/member/list", member_list),
     ):
         yield f"etcdserverpb.{name}", paths, method
-    yield "grpc.health.v1.Health/Check", "", Method(mvcc.EmptyRequest, admin.health, is_public=True)
+    health = Method(messages.HealthRequest, admin.health, is_public=True)
+    yield "grpc.health.v1.Health/Check", "", health
     for name, path, advice in _NOT_SERVED:
         message = f"kvraft does not serve {name.partition('/')[2]}: {advice}"
         yield f"etcdserverpb.{name}", path, _failing(Code.UNIMPLEMENTED, message)

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from kvraft.core.mvcc.errors import Code, RpcError
+from kvraft.core.mvcc.errors import TOO_MANY_REQUESTS, Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf
 from kvraft.server.api.access import client_address, common_name
 from kvraft.server.http.http2 import GRPC_HEADERS, PREFACE, READ_ONLY_PREFACE, Stream, grpc_status
 from kvraft.server.v3.backend import Backend, message_prefix
 from kvraft.server.v3.call import Call, Method, memory_of
+from kvraft.server.v3.compression import decompress
 
 MAX_QUEUED_BYTES: Final = 16 << 10  # of a stream's responses, before its method has to wait
 
@@ -59,6 +60,7 @@ class GrpcCall(Call):
         super().__init__(backend, method, token, has_leader, timeout)
         self.share = stream.connection.share
         self._stream = stream
+        self._encoding = headers.get(b"grpc-encoding", b"")
         self._request_bytes = 0  # of the decoded request, until the method asks for the next
         self._input: bytes | bytearray = b""  # a frame that is one message needs no buffer
         self._last_input_s = backend.port.now_s
@@ -110,8 +112,7 @@ class GrpcCall(Call):
             self._request_bytes = 0
         if len(buffer) >= _PREFIX_BYTES:
             size = buffer[1] << 24 | buffer[2] << 16 | buffer[3] << 8 | buffer[4]
-            if buffer[0]:
-                raise RpcError(Code.UNIMPLEMENTED, "grpc: compressed messages are not supported")
+            is_compressed = buffer[0] != 0
             if size > self.backend.max_message_bytes:
                 raise message_too_large(size, self.backend.max_message_bytes)
             end = _PREFIX_BYTES + size
@@ -125,8 +126,13 @@ class GrpcCall(Call):
                 self.method.metrics.received_bytes += end
                 self._has_request = True
                 self._last_input_s = self.backend.port.now_s
-                request = protobuf.decode(self.method.request, data, self.backend.max_fields)
-                if memory := memory_of(request, size):
+                if is_compressed:
+                    data = decompress(self._encoding, data, self.backend.max_message_bytes)
+                    if not self._stream.has_room_for(len(data)):
+                        raise RpcError(*TOO_MANY_REQUESTS)
+                message = self.method.request
+                request = protobuf.decode(message, data, self.backend.max_fields_of(message))
+                if memory := memory_of(request, len(data)):
                     self._request_bytes = memory
                     self._stream.count_input(memory)
                 return request

@@ -26,6 +26,7 @@ from kvraft.server.status import status_of
 from kvraft.server.v3.messages import (
     HashKvRequest,
     HashKvResponse,
+    HealthRequest,
     HealthResponse,
     MemberEntry,
     MemberListRequest,
@@ -134,7 +135,9 @@ class MaintenanceService:
         ]
         return MemberListResponse(header_at(0), members)
 
-    async def health(self, _: EmptyRequest, __: Call) -> HealthResponse:
+    async def health(self, request: HealthRequest, _: Call) -> HealthResponse:
+        if request.service:
+            raise RpcError(Code.NOT_FOUND, "unknown service")
         return HealthResponse(1)
 
 

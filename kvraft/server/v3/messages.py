@@ -55,6 +55,10 @@ class MoveLeaderRequest(NamedTuple):
     target_id: Annotated[int, Field("targetID", unsigned=True)] = 0
 
 
+class HealthRequest(NamedTuple):
+    service: str = ""  # empty means the whole server
+
+
 class HealthResponse(NamedTuple):
     """Of grpc.health.v1; the only response without a header."""
 

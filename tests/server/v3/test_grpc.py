@@ -1,6 +1,8 @@
 """gRPC calls of a real member, frame by frame."""
 
 import asyncio
+import gzip
+import zlib
 from urllib.parse import unquote
 
 import pytest
@@ -11,11 +13,11 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.server.http import http2 as h2
-from kvraft.server.http.limits import MAX_UNSENT_BYTES
+from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_BYTES, Share
 from kvraft.server.v3.backend import MAX_LONG_JOBS
 from kvraft.server.v3.call import MAX_CALLS
-from kvraft.server.v3.messages import CampaignRequest, LeaderRequest
+from kvraft.server.v3.messages import CampaignRequest, HealthRequest, LeaderRequest
 from tests.server.http import frames
 from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
@@ -85,7 +87,7 @@ async def test_invalid_calls(server):
     too_large = "grpc: received message larger than max (2097153 vs. 2097152)"
     for path, body, flags, expected in [
         ("/a.B/C", GET, 0, (12, "unknown method /a.B/C")),
-        (RANGE, b"\1" + GET[1:], 0, (12, "grpc: compressed messages are not supported")),
+        ("/grpc.health.v1.Health/Check", framed(HealthRequest("x")), 1, (5, "unknown service")),
         (PUT, b"\0" + (2097153).to_bytes(4), 0, (8, too_large)),
         (WATCH, CREATE + b"\0" + (2097153).to_bytes(4), 0, (8, too_large)),
         (PUT, framed(mvcc.PutRequest(b"k", bytes(2097152 - 7))), 1, errors.REQUEST_TOO_LARGE),
@@ -99,6 +101,61 @@ async def test_invalid_calls(server):
     ]:
         assert await client.status(client.open(path, body, flags)) == expected
         await server.released()
+
+
+def compressed(data):
+    return b"\1" + framed(data)[1:]
+
+
+@pytest.mark.parametrize(("name", "module"), [("gzip", gzip), ("deflate", zlib)])
+async def test_requests_may_be_compressed(server, name, module):
+    client = server.connect(Client)
+    put = compressed(module.compress(protobuf.encode(mvcc.PutRequest(b"k", b"v" * 5000))))
+    assert await client.status(client.open(PUT, put, grpc_encoding=name)) == OK
+    stream = client.open(RANGE, GET, grpc_encoding=name)
+    assert await client.status(stream) == OK
+    assert client.messages(stream, mvcc.RangeResponse)[0].kvs[0].value == b"v" * 5000
+
+
+async def test_invalid_compressed_requests_are_rejected(server):
+    client, valid = server.connect(Client), gzip.compress(GET[5:])
+    too_large = gzip.compress(bytes(server.backend.max_message_bytes + 1))
+    for name, data, code, text in [
+        ("identity", valid, 13, "compressed flag set"),
+        ("snappy", valid, 12, '"snappy"'),
+        ("gzip", GET[5:], 13, "incorrect header"),
+        ("gzip", valid[:-1], 13, "truncated"),
+        ("gzip", valid + b"x", 13, "other data follows"),
+        ("gzip", too_large, 8, "after decompression larger than max"),
+    ]:
+        status = await client.status(client.open(RANGE, compressed(data), grpc_encoding=name))
+        assert (status[0], text in status[1]) == (code, True)
+
+
+async def test_decompressed_requests_count_towards_the_limit_of_the_port(server):
+    client = server.connect(Client)
+    small = compressed(gzip.compress(protobuf.encode(LeaderRequest(bytes(10_000)))))
+    client.open("/v3electionpb.Election/Observe", small, grpc_encoding="gzip")
+    await until(lambda: server.port.buffered_bytes == 10_003)
+    server.port.buffered_bytes += MAX_BUFFERED_BODY_BYTES
+    status = await client.status(client.open(RANGE, small, grpc_encoding="gzip"))
+    server.port.buffered_bytes -= MAX_BUFFERED_BODY_BYTES
+    assert status == errors.TOO_MANY_REQUESTS
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("count", "size"), [(20, 100), (64, 64)])
+async def test_nested_transactions_may_use_their_whole_allowance(server, count, size):
+    def nested(number):
+        puts = [mvcc.PutRequest(b"%d/%d" % (number, n), b"v") for n in range(size)]
+        branch = [mvcc.RequestOp(request_put=put) for put in puts]
+        return mvcc.RequestOp(request_txn=mvcc.TxnRequest((), branch, branch))
+
+    client = server.connect(Client)
+    txn = mvcc.TxnRequest((), [nested(number) for number in range(count)])
+    assert await client.status(client.open(TXN, framed(txn))) == OK
+    last = mvcc.RangeRequest(b"%d/%d" % (count - 1, size - 1))
+    assert server.backend.store.get(last).kvs[0].value == b"v"
 
 
 async def test_messages_are_independent_of_frames(server):
