@@ -54,6 +54,7 @@ V3_ROOT_REQUIRED: Final = (
     "Insufficient credentials: only v3 auth is enabled, so this needs the name and password of a "
     "v3 user with the root role"
 )
+_NO_COMMON_NAME: Final = "\0"  # as in etcd, such a client is an unknown user, not an anonymous one
 BUSY: Final = "too many passwords are being checked or changed; try again"
 # As strict as Go: the library's own strictness differs between its versions.
 _BASE64: Final = re.compile(
@@ -480,7 +481,7 @@ def common_name(transport: BaseTransport) -> str:
     """Return the common name of the client's verified certificate; empty if there is none."""
     certificate = transport.get_extra_info("peercert") or {}
     subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
-    return str(subject.get("commonName", ""))
+    return str(subject.get("commonName") or _NO_COMMON_NAME) if certificate else ""
 
 
 def _reject(exchange: MemberConnection) -> None:

@@ -52,11 +52,11 @@ def test_the_common_name_is_the_user_and_an_open_v2_api_is_reported(new_cluster,
     wait_for_log(member, WARNING)
     assert post("kv/put", key="aw==").body["message"] == errors.USER_EMPTY[1]
     denied = errors.PERMISSION_DENIED
-    expected = {"root": None, "app": denied, "stranger": denied, None: errors.USER_EMPTY}
+    expected = {"root": None, "app": denied, "stranger": denied, None: denied}
     assert {name: grpc_failure(name, "KV/Put") for name in expected} == expected
     # `etcdctl endpoint health` lists the alarms, and probes often have no user.
     for method in ("Maintenance/Alarm", "Maintenance/Status", "Cluster/MemberList"):
-        assert grpc_failure("stranger", method) is None
+        assert [grpc_failure(name, method) for name in ("stranger", None)] == [None, None]
     assert grpc_failure("stranger", "Maintenance/Defragment") == denied
     assert [backup_status(name) for name in expected] == [200, 401, 401, 401]
     assert backup_status("root", **{"X-Forwarded-For": "10.0.0.1"}) == 401
