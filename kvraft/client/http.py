@@ -29,7 +29,13 @@ from kvraft.lib.http.pool import Dial, Pool, Stream
 from kvraft.lib.http.redirect import redirect_url
 from kvraft.lib.net.addresses import host_header, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
-from kvraft.lib.net.tls import default_context, is_certificate_rejected, is_not_tls, remote_alert
+from kvraft.lib.net.tls import (
+    default_context,
+    is_certificate_rejected,
+    is_not_tls,
+    openssl_error_text,
+    remote_alert,
+)
 
 MAX_REDIRECTS: Final = 5  # of one request; a proxy or standby needs one
 MAX_ORIGINS: Final = 64  # servers whose Host header is cached; a cluster has a few
@@ -200,7 +206,7 @@ def error_text(error: BaseException) -> str:
     if alert := remote_alert(cause):
         return alert
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return f"cannot verify the server's certificate: {cause.verify_message}"
+        return f"cannot verify the server's certificate: {openssl_error_text(cause)}"
     if is_not_tls(cause):
         return "the server does not use TLS; try an http:// URL"
     if isinstance(cause, ssl.SSLError):

@@ -26,7 +26,7 @@ from kvraft.lib.http.message import (
 from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect
-from kvraft.lib.net.tls import remote_alert
+from kvraft.lib.net.tls import openssl_error_text, remote_alert
 
 MAX_UNREAD_BYTES: Final = 256 << 10  # buffered for a slow reader of a stream; then reading pauses
 POOL_SWEEP_S: Final = 0.5  # between checks of the deadlines, which are whole seconds
@@ -401,7 +401,7 @@ def _describe_dial_error(error: BaseException, address: ServerAddress) -> str:
     if alert := remote_alert(error):
         return alert
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"tls: cannot verify the certificate of {address.host}: {error.verify_message}"
+        return f"tls: cannot verify the certificate of {address.host}: {openssl_error_text(error)}"
     if isinstance(error, TimeoutError) and not error.errno:
         return "timeout"
     if isinstance(error, OSError) and error.strerror and not isinstance(error, ssl.SSLError):

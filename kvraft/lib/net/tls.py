@@ -240,9 +240,20 @@ def is_not_tls(error: BaseException) -> bool:
 def openssl_error_text(error: OSError) -> str:
     """Return the human-readable part of an OpenSSL error."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message
+        return error.verify_message + _wildcard_advice(error)
     code = getattr(error, "reason", None)
     return code.replace("_", " ").lower() if code else str(error.strerror or error)
+
+
+def _wildcard_advice(error: ssl.SSLCertVerificationError) -> str:
+    """Return advice if the error is about a host that Go's wildcards match, but not OpenSSL's."""
+    found = re.search(r"^Hostname mismatch.* '([^.]+\.(.+))'", error.verify_message)
+    if found is None or ("." in found[2] and "_" not in found[1]):
+        return ""
+    return (
+        f" (OpenSSL ignores the wildcard *.{found[2]} for a name with an underscore or only two "
+        f"labels; add DNS:{found[1]} to the certificate's subjectAltName, or use another name)"
+    )
 
 
 def describe_tls_error(error: OSError, host: str) -> str:
@@ -255,7 +266,7 @@ def describe_tls_error(error: OSError, host: str) -> str:
         if error.verify_code in _EXPIRED:
             return "x509: certificate has expired or is not yet valid"
         if error.verify_code in _WRONG_NAME:
-            return f"x509: certificate is not valid for {host}"
+            return f"x509: certificate is not valid for {host}{_wildcard_advice(error)}"
         return f"x509: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
         text = (error.reason or str(error)).lower().replace("_", " ")

@@ -173,7 +173,7 @@ def _suggested_sources(error: Exception) -> list[str]:
 
 def _describe_failure(error: Exception) -> str:
     if isinstance(error, HandshakeError) and error.status == _STATUS_NOT_FOUND:
-        return "the member's version does not support observers"
+        return f"{error}. An old member does not support observers"
     if isinstance(error, TimeoutError):
         return "timed out: the source is unreachable or stale"
     return str(error) or type(error).__name__

@@ -31,6 +31,13 @@ VERIFY_HEADER: Final = "X-Raft-Verify"
 _match_pair: Final = re.compile(rb"(\d{1,20})-(\d{1,20})").fullmatch
 _WHOLE_FRAMES_HEADER: Final = b"X-Raft-Frames"
 """In a 101 response: this member reads all fields. The first release does not send it."""
+# What a server responds if a proxy has removed the upgrade, or a proxy that forbids it.
+_NOT_UPGRADED_STATUSES: Final = (200, 400, 403, 404, 405, 426, 501)
+_UPGRADE_ADVICE: Final = (
+    "; the URL is not a peer port, or a proxy drops the Upgrade header: forward TCP instead, or "
+    "for nginx set `proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; "
+    "proxy_set_header Connection upgrade;`"
+)
 
 
 class Hello(NamedTuple):
@@ -152,7 +159,8 @@ class HandshakeParser:
         if self._response.complete:
             reason = self._response.body.decode("utf-8", "replace").strip()
             status = self._parser.get_status_code()
-            raise HandshakeError(f"rejected with status {status}: {reason}", status)
+            advice = _UPGRADE_ADVICE if status in _NOT_UPGRADED_STATUSES else ""
+            raise HandshakeError(f"rejected with status {status}: {reason}{advice}", status)
         return None
 
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from kvraft.lib.net.addresses import ServerAddress, server_address
 from kvraft.lib.net.dns_cache import DNS_CACHE
 from kvraft.lib.net.sockets import connect, connect_streams
-from kvraft.lib.net.tls import remote_alert
+from kvraft.lib.net.tls import openssl_error_text, remote_alert
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import (
@@ -237,7 +237,7 @@ def context_for(url: str, source: ContextSource | None) -> ssl.SSLContext | None
 def describe_failure(error: BaseException) -> str:
     """Describe a connection failure, in words that are stable across attempts."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"cannot verify the member's certificate: {error.verify_message}"
+        return f"cannot verify the member's certificate: {openssl_error_text(error)}"
     if text := remote_alert(error):
         return text
     if isinstance(error, ssl.SSLError) and error.reason:

@@ -248,7 +248,7 @@ class Tls:
         try:
             _decode_certificate(self.files, both_roles=False, host=to_tls_server_name(host))
         except ssl.SSLCertVerificationError as error:
-            return error.verify_message
+            return openssl_error_text(error)
         return ""
 
     def problems(self, now_s: float) -> list[str]:

@@ -67,6 +67,13 @@ def test_a_refusal_carries_its_reason() -> None:
         HandshakeParser().feed(head + body)
 
 
+@pytest.mark.parametrize(("status", "advises"), [(404, True), (400, True), (412, False)])
+def test_a_lost_upgrade_is_reported_with_the_proxy_settings(status: int, advises: bool) -> None:
+    with pytest.raises(HandshakeError) as caught:
+        HandshakeParser().feed(b"HTTP/1.1 %d No\r\nContent-Length: 0\r\n\r\n" % status)
+    assert ("proxy_set_header Upgrade $http_upgrade" in str(caught.value)) == advises
+
+
 def test_a_refusal_may_come_in_pieces() -> None:
     reader = HandshakeParser()
     assert reader.feed(b"HTTP/1.1 410 Gone\r\nContent-Length: 4\r\n\r\nre") is None

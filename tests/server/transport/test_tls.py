@@ -16,8 +16,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from kvraft.lib.net.tls import TlsError
+from kvraft.lib.net.tls import TlsError, describe_tls_error
 from kvraft.server.transport.limits import CERTIFICATE_NOTICE_S
+from kvraft.server.transport.peer import describe_failure
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 from tests.server.transport.authority import EXPIRED, FAR, LONG_AGO, OUTDATED, Authority
 
@@ -421,3 +422,26 @@ def test_without_files_a_member_can_still_dial_with_the_systems_roots() -> None:
     assert context is tls.client_context()
     assert context.check_hostname
     assert context.verify_mode is ssl.CERT_REQUIRED
+
+
+@pytest.mark.parametrize(
+    ("pattern", "host", "advises"),
+    [("*.peers", "a.peers", True), ("*.b.c", "a_1.b.c", True), ("*.b.c", "a.x.c", False)],
+)
+def test_a_wildcard_that_only_go_matches_is_explained(authority, pattern, host, advises) -> None:
+    tls = load(authority.issue("peer", pattern), peer=True)
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = tls.client_context().wrap_bio(to_client, to_server, server_hostname=host)
+    server = tls.server_context().wrap_bio(to_server, to_client, server_side=True)
+    for side in (client, server):
+        with pytest.raises(ssl.SSLWantReadError):
+            side.do_handshake()
+    with pytest.raises(ssl.SSLCertVerificationError) as caught:
+        client.do_handshake()
+    error = caught.value
+    for text in (
+        describe_failure(error),
+        describe_tls_error(error, host),
+        tls.hostname_error(host),
+    ):
+        assert (f"add DNS:{host} to the certificate's subjectAltName" in text) == advises
