@@ -6,12 +6,12 @@ fail in the same order as in etcdctl: endpoints, files, password.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, TextIO
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, TextIO, TypeVar
 
 from kvraft.client import options
 from kvraft.lib.cli.errors import ConfigError
-from kvraft.lib.cli.flags import Flags
+from kvraft.lib.cli.flags import BOOL, DURATION, Flags
 
 if TYPE_CHECKING:
     import ssl
@@ -25,6 +25,14 @@ if TYPE_CHECKING:
 MAX_CONNECT_TIMEOUT_S: Final = (
     30  # for one connection, unless a flag sets less; the same as etcdctl
 )
+# The flags that `options` does not resolve, with their own variable and etcdctl 3's.
+_VARIABLES: Final = {
+    "no-sync": ("ETCDCTL_NO_SYNC",),
+    "timeout": ("ETCDCTL_TIMEOUT", "ETCDCTL_DIAL_TIMEOUT"),
+    "total-timeout": ("ETCDCTL_TOTAL_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"),
+}
+
+T = TypeVar("T")
 
 
 class Context:
@@ -44,6 +52,7 @@ class Context:
     ) -> None:
         self.flags = flags
         self.environ = environ
+        self._tls_variables = environ
         self.stdin = stdin
         self.stdout = stdout
         self.stderr = stderr
@@ -60,12 +69,26 @@ class Context:
     @property
     def total_timeout_s(self) -> float:
         """The value of --total-timeout. If it is not positive, every request times out at once."""
-        return self.flags.seconds("total-timeout")
+        return self._option("total-timeout", self.flags.seconds, DURATION)
+
+    @property
+    def syncs_endpoints(self) -> bool:
+        return not self._option("no-sync", self.flags.boolean, BOOL)
+
+    def _option(self, name: str, flag: Callable[[str], T], parse: Callable[[str], T]) -> T:
+        """Return a flag's value if it is given, else its variable's. Raises ConfigError."""
+        for variable in () if name in self.flags.given else _VARIABLES[name]:
+            if text := self.environ.get(variable):
+                try:
+                    return parse(text)
+                except ValueError:
+                    raise ConfigError(f"{variable}: invalid value {text!r} for --{name}") from None
+        return flag(name)
 
     @property
     def api(self) -> Session:
         """The session, synchronized unless --no-sync. Raises Failure with the complete message."""
-        return self.session(synchronised=not self.flags.boolean("no-sync"))
+        return self.session(synchronised=self.syncs_endpoints)
 
     def session(self, *, synchronised: bool) -> Session:
         """Return the session with the cluster; the first call creates it."""
@@ -77,7 +100,7 @@ class Context:
             self._session = Session(
                 transport,
                 endpoints,
-                timeout_s=self.flags.seconds("timeout"),
+                timeout_s=self._option("timeout", self.flags.seconds, DURATION),
                 total_timeout_s=max(self.total_timeout_s, 0.0),
                 credentials=self.credentials(),
                 report=self._report if self.flags.boolean("debug") else None,
@@ -104,13 +127,18 @@ class Context:
             _, urls = options.endpoints(self.flags.text, self.environ)
         except LookupError as error:
             raise ConfigError(error.args[0]) from None
+        self.select_tls_variables(urls)
         return [parse_endpoint(url) for url in urls]
+
+    def select_tls_variables(self, urls: Sequence[str]) -> None:
+        """Use only the TLS variables that apply to these endpoints."""
+        self._tls_variables = options.for_endpoints(self.environ, urls)
 
     def tls_files(self) -> TlsFiles:
         """Return the paths of the TLS files, each from its flag or else its variable."""
         from kvraft.lib.cli.tls import TlsFiles
 
-        return TlsFiles(*options.tls_files(self.flags.text, self.environ))
+        return TlsFiles(*options.tls_files(self.flags.text, self._tls_variables))
 
     @property
     def transport(self) -> Transport:
@@ -118,7 +146,7 @@ class Context:
         if self._transport is None:
             from kvraft.lib.cli.http import Transport
 
-            if any(options.tls_files(self.flags.text, self.environ)):
+            if any(options.tls_files(self.flags.text, self._tls_variables)):
                 self._tls_context()  # reject bad files even if they will not be needed
             limit = min(self.total_timeout_s, MAX_CONNECT_TIMEOUT_S)
             self._transport = Transport(self._tls_context, limit if limit > 0 else None)
@@ -134,13 +162,18 @@ class Context:
     def credentials(self) -> str | None:
         """Return the `name:password` of --username. Prompts once for an omitted password."""
         if self._credentials is None:
-            given = self.flags.text("username")
-            if given and ":" not in given:
-                from kvraft_cli.terminal import read_password
-
-                given = f"{given}:{read_password('Password: ', self.stdin.buffer, self.prompts)}"
-            self._credentials = given
+            given = options.user(self.flags.text, self.environ)
+            self._credentials = self._add_password(given) if given and ":" not in given else given
         return self._credentials or None
+
+    def _add_password(self, name: str) -> str:
+        if not (self.flags.text("username") or self.stdin.isatty()):
+            # Piped input is a value or a file, which a variable must not turn into a password.
+            self.stderr.write(f"warning: not logging in as {name}: ETCDCTL_PASSWORD is not set\n")
+            return ""
+        from kvraft_cli.terminal import read_password
+
+        return f"{name}:{read_password('Password: ', self.stdin.buffer, self.prompts)}"
 
     def client(self) -> Client:
         """Create an asyncio client with the same endpoints, user, TLS files and timeout.
@@ -159,7 +192,7 @@ class Context:
                 password=password if colon else None,
                 tls=tls,
                 timeout_s=self.total_timeout_s,
-                sync_endpoints=not self.flags.boolean("no-sync"),
+                sync_endpoints=self.syncs_endpoints,
             )
         except ValueError as error:
             raise ConfigError(str(error)) from None

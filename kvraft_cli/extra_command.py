@@ -303,6 +303,7 @@ def side_login(context: Context, settings: Settings, side: str) -> Login:
 
     Prompts for an omitted password.
     """
+    context.select_tls_variables(getattr(settings, side).split(","))
     given = getattr(settings, f"{side}_user")
     if given is None:
         given = context.credentials()
@@ -328,7 +329,7 @@ def split_user(given: str | None) -> tuple[str | None, str | None]:
 def connect(context: Context, *, only_given: bool = False) -> Client:
     """Create a client from the global options. `only_given` disables endpoint synchronization."""
     urls = ",".join(map(str, context.endpoints()))
-    sync = not (only_given or context.flags.boolean("no-sync"))
+    sync = context.syncs_endpoints and not only_given
     return _make_client(context, urls, global_login(context), "--endpoints", sync=sync)
 
 

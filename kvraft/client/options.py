@@ -1,12 +1,13 @@
-"""Resolves etcdctl's flags and environment variables to endpoints and TLS files.
+"""Resolves etcdctl's flags and environment variables to endpoints, TLS files and credentials.
 
 `kvraftctl` and `kvraft backup` parse their command lines differently, but both resolve them here.
+A flag overrides its variables, and etcdctl 2's name overrides etcdctl 3's; but see `PRECEDENCE`.
 Every `kvraftctl` command loads this module, so it imports as little as possible.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from kvraft.client.codec import without_downgrades
@@ -18,6 +19,7 @@ PRECEDENCE: Final = (
     ("endpoint", "ETCDCTL_ENDPOINT"),
     ("peers", "ETCDCTL_PEERS"),
 )
+_V3_TLS_VARIABLES: Final = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
 
 FlagValue = Callable[[str], str]
 """Returns the value of a flag, given its long name; empty if the flag is not set."""
@@ -31,7 +33,8 @@ def endpoints(flag: FlagValue, environ: Mapping[str, str]) -> tuple[str, list[st
     domain = flag("discovery-srv") or environ.get("ETCDCTL_DISCOVERY_SRV", "")
     if domain and (urls := look_up_service(domain)):
         # If the domain offers both schemes, never send a password in clear text.
-        return "--discovery-srv", without_downgrades(urls, urls) if flag("username") else urls
+        has_user = user(flag, environ)
+        return "--discovery-srv", without_downgrades(urls, urls) if has_user else urls
     for name, variable in PRECEDENCE:
         for origin, text in ((f"--{name}", flag(name)), (variable, environ.get(variable))):
             if text:
@@ -42,9 +45,26 @@ def endpoints(flag: FlagValue, environ: Mapping[str, str]) -> tuple[str, list[st
 def tls_files(flag: FlagValue, environ: Mapping[str, str]) -> list[str]:
     """Return the paths of the CA bundle, the certificate and the key; empty where none is set."""
     return [
-        flag(f"{name}-file") or environ.get(f"ETCDCTL_{name.upper()}_FILE", "")
-        for name in ("ca", "cert", "key")
+        flag(f"{name}-file") or environ.get(f"ETCDCTL_{name.upper()}_FILE") or environ.get(v3, "")
+        for name, v3 in _V3_TLS_VARIABLES.items()
     ]
+
+
+def for_endpoints(environ: Mapping[str, str], urls: Sequence[str]) -> Mapping[str, str]:
+    """Drop etcdctl 3's TLS variables unless a URL is https: they may be another cluster's."""
+    if any(url.strip().lower().startswith("https:") for url in urls):
+        return environ
+    return {name: text for name, text in environ.items() if name not in _V3_TLS_VARIABLES.values()}
+
+
+def user(flag: FlagValue, environ: Mapping[str, str]) -> str:
+    """Return `name:password`, only the name if no password is set, or nothing."""
+    from_variable = environ.get("ETCDCTL_USERNAME") or environ.get("ETCDCTL_USER", "")
+    given, password = flag("username") or from_variable, environ.get("ETCDCTL_PASSWORD")
+    # The password of the variables' user is never sent for another user.
+    if given and password and ":" not in given and from_variable in ("", given):
+        return f"{given}:{password}"
+    return given
 
 
 def look_up_service(domain: str) -> list[str]:

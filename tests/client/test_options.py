@@ -1,4 +1,4 @@
-"""The order in which flags, variables and DNS name the endpoints."""
+"""The order in which flags, variables and DNS name the endpoints and the other settings."""
 
 import pytest
 from hypothesis import given
@@ -11,6 +11,7 @@ from kvraft.lib.cli.flags import parse
 from kvraft.lib.net.srv import SrvRecord
 from kvraft_cli.context import Context
 from kvraft_cli.table import GLOBAL_FLAGS
+from tests.cli.conftest import Stream
 
 NAMES = (
     ("flag", "endpoints"),
@@ -77,3 +78,51 @@ def test_service_records(failing, monkeypatch):
     if failing:
         del expected[failing == "etcd-client"]
     assert options.look_up_service("d.e") == expected
+
+
+def context_of(*words, stdin=None, **variables):
+    environ = {f"ETCDCTL_{name}": value for name, value in variables.items()}
+    return Context(parse(GLOBAL_FLAGS, words).flags, environ, stdin or Stream(), Stream(), Stream())
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "expected"),
+    [
+        ((), {"USERNAME": "a:1"}, "a:1"),
+        ((), {"USER": "a:1"}, "a:1"),
+        ((), {"USER": "a", "PASSWORD": "1:2"}, "a:1:2"),
+        ((), {"USERNAME": "a:1", "USER": "b:2", "PASSWORD": "3"}, "a:1"),
+        ((), {"PASSWORD": "1"}, None),
+        (("-u", "a:1"), {"USERNAME": "b:2"}, "a:1"),
+        (("-u", "a"), {"PASSWORD": "1"}, "a:1"),
+        (("-u", "a"), {"USER": "b", "PASSWORD": "2"}, "a:typed"),
+    ],
+)
+def test_credentials_come_from_the_flag_or_the_variables(words, variables, expected):
+    assert context_of(*words, stdin=Stream(b"typed\n"), **variables).credentials() == expected
+
+
+def test_a_user_variable_does_not_consume_piped_input():
+    context = context_of(stdin=Stream(b"value\n"), USER="root")
+    assert context.credentials() is None
+    assert context.stdin.read() == "value\n"
+    assert "ETCDCTL_PASSWORD is not set" in context.stderr.text()
+
+
+@pytest.mark.parametrize(
+    ("scheme", "expected"), [("https", ("ca", "old", "flag")), ("http", ("", "old", "flag"))]
+)
+def test_tls_variables_of_etcdctl_3_apply_to_https_endpoints(scheme, expected):
+    variables = {"CACERT": "ca", "CERT": "new", "CERT_FILE": "old", "KEY": "key"}
+    context = context_of("-C", f"{scheme}://a:1", "--key-file", "flag", **variables)
+    context.endpoints()
+    assert context.tls_files() == expected
+
+
+def test_timeouts_and_no_sync_have_variables():
+    assert context_of(COMMAND_TIMEOUT="1m").total_timeout_s == 60
+    assert context_of(COMMAND_TIMEOUT="1m", TOTAL_TIMEOUT="9s").total_timeout_s == 9
+    assert context_of("--total-timeout=5s", TOTAL_TIMEOUT="9s").total_timeout_s == 5
+    assert not context_of(NO_SYNC="true").syncs_endpoints
+    with pytest.raises(ConfigError, match="ETCDCTL_DIAL_TIMEOUT: invalid value 'x' for --timeout"):
+        context_of(DIAL_TIMEOUT="x").session(synchronised=False)

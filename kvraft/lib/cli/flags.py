@@ -130,7 +130,7 @@ def parse(flags: Sequence[Flag], words: Sequence[str], *, anywhere: bool = False
         error = str(invalid)
     except ValueError:
         error = f"invalid value for flag -{name}"
-    return Parsed(Flags(values), scanner.arguments, error, _two_forms(flags, seen))
+    return Parsed(Flags(values, seen), scanner.arguments, error, _two_forms(flags, seen))
 
 
 def _two_forms(flags: Sequence[Flag], seen: set[str]) -> str | None:

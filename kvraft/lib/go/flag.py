@@ -8,7 +8,7 @@ since scripts match them. Daemons build on this in `program/flags.py`, kvraftctl
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final
 
 _TRUE: Final = frozenset(("1", "t", "T", "TRUE", "true", "True"))
@@ -88,8 +88,9 @@ class FlagScanner:
 class Flags:
     """The values of flags by name, with one accessor for each type."""
 
-    def __init__(self, values: dict[str, object]) -> None:
+    def __init__(self, values: dict[str, object], given: Container[str] = ()) -> None:
         self._values = values
+        self.given = given  # the names on the command line, if the parser records them
 
     def boolean(self, name: str) -> bool:
         value = self._values[name]

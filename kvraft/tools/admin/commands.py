@@ -95,7 +95,7 @@ Save a cluster's keys, users and roles to a file, or copy a data directory.
   Copy a data directory with new IDs, as etcdctl does; start it with --force-new-cluster:
     kvraft backup --data-dir /var/lib/kvraft --backup-dir /backup/kvraft
 
-The ETCDCTL_* variables apply as in kvraftctl.
+The ETCDCTL_* variables apply as in kvraftctl, such as ETCDCTL_USERNAME and ETCDCTL_PASSWORD.
 Proxy variables such as http_proxy are ignored.
 """
 _VERIFY_HELP: Final = """\
@@ -137,7 +137,11 @@ def backup(argv: list[str]) -> int:
         ("--timeout", f"time limit for a member to respond (default: {BACKUP_READ_TIMEOUT_S}s)"),
         ("--total-timeout", "time limit for the whole download (default: none)"),
     ):
-        parser.add_argument(name, type=_parse_duration, metavar="DURATION", help=text)
+        # Not etcdctl 3's variables: their few seconds are meant for small requests.
+        default = os.environ.get(f"ETCDCTL_{name[2:].upper().replace('-', '_')}") or None
+        parser.add_argument(
+            name, type=_parse_duration, default=default, metavar="DURATION", help=text
+        )
     parser.add_argument(
         "--local", action="store_true", help="save the member's local state, without a quorum"
     )
@@ -295,10 +299,11 @@ def _backup_online(
         return str(getattr(flags, name.replace("-", "_"), ""))
 
     endpoints = _resolve_endpoints(parser, flag)
-    tls_files = options.tls_files(flag, os.environ)
+    tls_files = options.tls_files(flag, options.for_endpoints(os.environ, endpoints))
     context = command_context(*tls_files) if any(tls_files) else None
     output, report = _prepare_output(flags.out)
-    user = flags.username
+    # A user in a URL is more specific than a variable.
+    user = options.user(flag, {} if any("@" in url for url in endpoints) else os.environ)
     if user and ":" not in user:
         user = f"{user}:{_read_password(user)}"
     show_progress = sys.stderr.isatty()

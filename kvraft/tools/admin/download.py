@@ -170,7 +170,7 @@ def _describe_error_response(status: int, body: bytes, user: str) -> str:
     if status == 401 and user:
         return (
             f"{text}; the name or password is wrong, or the user lacks the role root; if both the "
-            "v2 and the v3 API have auth, the same name and password must exist in both"
+            "v2 and the v3 API have auth, use a v2 user"
         )
     if status == 401:
         return f"{text}; auth is enabled: use --user root"

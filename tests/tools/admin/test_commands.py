@@ -581,6 +581,22 @@ def test_tls_flags_and_variables_are_those_of_kvraftctl(run, tmp_path, saved, mo
         assert run("backup", "--no-sync", "--timeout", "1m", "--out", "y").code == 0
 
 
+@pytest.mark.parametrize("user", [{"USERNAME": "root:p"}, {"USER": "root", "PASSWORD": "p"}])
+def test_backup_reads_the_variables_of_etcdctl_2_and_3(run, tmp_path, saved, monkeypatch, user):
+    authority = Authority(tmp_path)
+    client = authority.issue("client")
+    files = {"CACERT": authority.file, "CERT": client.cert_file, "KEY": client.key_file}
+    for name, value in (files | user).items():
+        monkeypatch.setenv(f"ETCDCTL_{name}", str(value))
+    with Stub(lambda _: sent(saved.read_bytes()), authority.server_context(ask=True)) as stub:
+        for url in (stub.url, stub.url.replace("//", "//web:w@")):
+            assert run("backup", "--endpoint", url, "--out", tmp_path / "y").code == 0
+        users = [base64.b64decode(seen.headers["authorization"][6:]) for seen in stub.seen]
+        assert users == [b"root:p", b"web:w"]
+        monkeypatch.setenv("ETCDCTL_TOTAL_TIMEOUT", "1ns")
+        assert "timeout exceeded" in run("backup", "-C", stub.url, "--out", tmp_path / "y").err
+
+
 @pytest.mark.parametrize("flag", ["--endpoints", "--endpoint", "--peers"])
 def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatch, flag):
     server.act = sends(sent(saved.read_bytes()))
