@@ -29,7 +29,8 @@ _HINT = '"kvraft dev" starts a development cluster; "kvraft --help" lists all fl
 def main(argv: list[str] | None = None) -> None:
     """Entry point of the `kvraft` command; exits the process."""
     words = _as_flags(sys.argv[1:] if argv is None else argv)
-    if words == ["--version"]:  # a fast path: scripts call it often
+    may_be_v3 = os.environ.get("ETCD_ENABLE_V3") or os.environ.get("ETCD_CONFIG_FILE")
+    if words == ["--version"] and not may_be_v3:  # a fast path: scripts call it often
         sys.stdout.write(version_text())
         sys.exit()
     if words and words[0] in TOOLS:
@@ -76,11 +77,14 @@ def _serve(words: list[str]) -> NoReturn:
         try:
             outputs = logs.Outputs(outcome.log_outputs)
         except OSError as error:
-            sys.exit(f"kvraft: cannot open --log-outputs {error.filename}: {error.strerror}")
+            problem = f"kvraft: cannot open --log-outputs {error.filename}: {error.strerror}"
+            if "log-outputs" not in outcome.from_environment:
+                sys.exit(problem)
+            print(f"{problem}; logging to standard error", file=sys.stderr)
     logs.configure(outcome.log_level, outcome.log_package_levels, outputs, formatter)
     logs.emit(outcome.lines)
     log = logs.logger("etcdmain")
-    for line in version_text().splitlines():
+    for line in version_text(v3=outcome.enable_v3).splitlines():
         log.info("%s", line)
     process.prepare()
     from kvraft.server import lifecycle

@@ -16,6 +16,9 @@ SERVER_VERSION: Final = "2.3.8"
 CLUSTER_VERSION: Final = "2.3.0"
 """The version that all members agree on: the release without its patch level."""
 
+V3_SERVER_VERSION: Final = "3.5.33"
+"""The version that is reported with `--enable-v3`; 3.5 is the last series that serves both APIs."""
+
 FLEET_VERSION: Final = "1.0.0"
 """The version that a fleet machine reports; fleetctl warns if it is newer than its own."""
 
@@ -49,11 +52,15 @@ def major_minor(version: str) -> str:
     return ".".join(version.split(".")[:2])
 
 
-def version_text() -> str:
+def server_version(*, v3: bool) -> str:
+    return V3_SERVER_VERSION if v3 else SERVER_VERSION
+
+
+def version_text(*, v3: bool = False) -> str:
     """The text of `--version`; tools read its first line only."""
     python = sys.implementation.name
     return (
-        f"etcd Version: {SERVER_VERSION}\n"
+        f"etcd Version: {server_version(v3=v3)}\n"
         f"kvraft Version: {__version__} ({BUILD} build)\n"
         f"Python Version: {_PYTHONS.get(python, python)} {sys.version.split()[0]}\n"
         f"OS/Arch: {sys.platform}/{os.uname().machine}\n"

@@ -24,12 +24,13 @@ from kvraft.lib.net.urls import parse_address
 from kvraft.lib.program import daemon, logs, process
 from kvraft.lib.program.daemon import Server, Shutdown
 from kvraft.lib.program.process import ExitStatus, StartRefused, start_refused
-from kvraft.lib.versions import SERVER_VERSION
+from kvraft.lib.versions import server_version
 from kvraft.server.bootstrap import addresses, process_kind, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.certificates import Certificates
 from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import open_member
+from kvraft.server.bootstrap.optional_ports import without_unusable_ports
 from kvraft.server.bootstrap.process_kind import ProcessKind
 from kvraft.server.disk_queue import AdaptiveQueue, ThreadQueue
 from kvraft.server.monitoring_port import MonitoringPort
@@ -55,6 +56,8 @@ async def run(settings: ServerSettings) -> ExitStatus:
 async def _start(settings: ServerSettings, shutdown: Shutdown) -> Server:
     """Start in the mode of the data directory, or else of the flags. Raises StartRefused."""
     mode, lines = process_kind.detect_kind(PosixFiles(), settings.data_dir)
+    logs.emit(lines)
+    settings, lines = await without_unusable_ports(settings)
     logs.emit(lines)
     if mode is ProcessKind.PROXY or (mode is ProcessKind.EMPTY and settings.proxy != "off"):
         return await _start_proxy(settings, shutdown)
@@ -107,7 +110,8 @@ class MemberServer(Server):
         """Serve peers and clients. Raises OSError if another process listens there."""
         version = self.member.cluster_version
         shown = "to_be_decided" if version is None else version.rpartition(".")[0]
-        _log.info("starting server... [version: %s, cluster version: %s]", SERVER_VERSION, shown)
+        own = server_version(v3=self._running.v3 is not None)
+        _log.info("starting server... [version: %s, cluster version: %s]", own, shown)
         await self._running.start()
         self._monitoring.serve = self._running.client_port.serve
         if self._collector is not None:

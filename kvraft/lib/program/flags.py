@@ -74,10 +74,16 @@ class Flag(NamedTuple):
 class FlagSet(Flags):
     """The flags of one program, and their current values."""
 
-    def __init__(self, flags: Iterable[Flag]) -> None:
+    def __init__(self, flags: Iterable[Flag], *, allow_empty: bool = False) -> None:
+        """`allow_empty`: `--flag=` selects the default, if it is not valid and not a boolean."""
+        self._allow_empty = allow_empty
         self._flags = {flag.name: flag for flag in flags}
         super().__init__({flag.name: flag.default for flag in self._flags.values()})
         self.given: set[str] = set()
+        self.variables: dict[str, str] = {}
+        """The environment variable of each flag that has its value from one."""
+        self.invalid: dict[str, str] = {}
+        """The errors of the variables that `read_environment` has tolerated, by flag."""
         self.lines: list[LogLine] = []
 
     def names(self) -> list[str]:
@@ -110,21 +116,35 @@ class FlagSet(Flags):
             notice = f'flag "-{name}" is no longer supported - ignoring.'
             self.lines.append(LogLine(logging.WARNING, "flags", notice))
         else:
-            self._values[name] = flag.read(text)
+            try:
+                self._values[name] = flag.read(text)
+            except FlagValueError:
+                if text or flag.boolean or not self._allow_empty:
+                    raise
+                self.unset(name)
+                return
         self.given.add(name)
+
+    def unset(self, name: str) -> None:
+        self._values[name] = self._flags[name].default
+        self.given.discard(name)
 
     def fields(self, names: Iterable[str], **others: object) -> dict[str, Any]:
         """Return keyword arguments for a settings class: the flags in `names`, plus `others`."""
         values = {name.replace("-", "_"): value for name, value in self._values.items()}
         return {name: values[name] for name in names if name in values} | others
 
-    def read_environment(self, environ: Mapping[str, str], prefix: str) -> None:
+    def read_environment(
+        self, environ: Mapping[str, str], prefix: str, tolerated: Collection[str] = ()
+    ) -> None:
         """Fill flags from variables named `<prefix>_<FLAG>`; empty ones count as unset.
 
-        Raises `FlagValueError` for the first invalid value, after all have been read.
+        Raises `FlagValueError` for the first invalid value, after all have been read. For the
+        flags in `tolerated`, the error is recorded in `invalid` instead.
         """
         settings = [name for name, flag in sorted(self._flags.items()) if not flag.action]
         by_variable = {self.variable(prefix, name): self._resolve(name) for name in settings}
+        tolerated = {self.variable(prefix, name) for name in tolerated}
         shadowed = {variable for variable, name in by_variable.items() if name in self.given}
         used: set[str] = set()
         first_error: FlagValueError | None = None
@@ -133,13 +153,17 @@ class FlagSet(Flags):
             if not text or variable in shadowed:
                 continue
             used.add(variable)
+            self.variables[name] = variable
             if not self._flags[name].quiet:
                 self._add_log_line(f"recognized and used environment variable {variable}={text}")
             try:
                 self.set(name, text)
             except FlagValueError as error:
                 reason = f"invalid value {quote(text)} for {variable}: {error}"
-                first_error = first_error or FlagValueError(reason)
+                if variable in tolerated:
+                    self.invalid[name] = reason
+                else:
+                    first_error = first_error or FlagValueError(reason)
         for variable in environ:
             if variable in shadowed:
                 self._add_log_line(

@@ -5,6 +5,8 @@ etcd ignores unknown keys. Here they are errors, since a misspelled one could le
 
 from __future__ import annotations
 
+import logging
+import os
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from typing import Final
@@ -16,9 +18,12 @@ from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Node, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
 from kvraft.lib.program.flags import FlagSet, FlagValueError
+from kvraft.lib.program.logs import LogLine
 from kvraft.lib.program.process import start_refused
 from kvraft.lib.quoting import quote
+from kvraft.server.bootstrap import etcd3_flags, server_flags
 from kvraft.server.bootstrap.etcd3_flags import IGNORED
+from kvraft.server.bootstrap.process_kind import ProcessKind
 
 MAX_BYTES: Final = 1 << 20  # etcd's sample has 4 KB
 MAX_VALUES: Final = 10_000  # bounds the expansion of aliases; there are some 200 keys
@@ -28,6 +33,9 @@ _NANOSECOND_KEYS: Final = ("corrupt-check-time", "watch-progress-notify-interval
 _TLS_KEYS: Final = """
     auto-tls ca-file cert-file client-cert-auth client-cert-file client-key-file key-file
     trusted-ca-file
+""".split()
+_TLS_FILES: Final = """
+    ca-file cert-file trusted-ca-file peer-ca-file peer-cert-file peer-trusted-ca-file
 """.split()
 _SECTIONS: Final = {
     f"{side}-transport-security": {
@@ -40,6 +48,74 @@ _SECTIONS: Final = {
     for side, prefix in (("client", ""), ("peer", "peer-"))
 } | {"socket-options": {key: f"socket-{key}" for key in ("reuse-address", "reuse-port")}}
 _RENAMED: Final = {"experimental-snapshot-catch-up-entries": "snapshot-catchup-entries"}
+
+
+def replace(command_line: FlagSet, environ: Mapping[str, str]) -> FlagSet | None:
+    """Return the flags of the file; as in etcd, it replaces the command line and the variables.
+
+    `--enable-v3` is kept, so that a file of etcd can be used as it is. Returns None if
+    ETCD_CONFIG_FILE is a leftover, which earlier releases ignored. Raises StartRefused.
+    """
+    path = command_line.text("config-file") or environ["ETCD_CONFIG_FILE"]
+    flags = server_flags.new_flag_set()
+    flags.set("config-file", path)
+    etcd3_flags.read_environment(flags, {"ETCD_ENABLE_V3": environ.get("ETCD_ENABLE_V3", "")})
+    for name in command_line.given & {"check", "enable-v3"}:
+        flags.set(name, str(command_line.boolean(name)))
+    ignored = [f"--{name}" for name in sorted(command_line.given - flags.given)]
+    variables = (flags.variable("ETCD", name) for name in flags.names() if name not in flags.given)
+    ignored += filter(environ.get, variables)
+    may_be_leftover = command_line.text("data-dir") and not command_line.text("config-file")
+    if may_be_leftover and not os.path.exists(path):
+        leftover = f"cannot find {path}"
+    else:
+        load(path, flags)
+        leftover = _check_data_dir(flags, command_line, environ)
+    if leftover:
+        text = f"ignoring ETCD_CONFIG_FILE: {leftover}"
+        command_line.lines.append(LogLine(logging.WARNING, "etcdmain", text))
+        return None
+    text = f"reading the configuration from {path}"
+    text += f", and ignoring {', '.join(ignored)}" if ignored else ""
+    flags.lines = [LogLine(logging.WARNING if ignored else logging.INFO, "etcdmain", text)]
+    return flags
+
+
+def _check_data_dir(file: FlagSet, command_line: FlagSet, environ: Mapping[str, str]) -> str:
+    """Ensure that the file overrides neither `--data-dir` nor a directory in use with a new one.
+
+    Returns the reason for ignoring ETCD_CONFIG_FILE, or "" if the file applies. Raises StartRefused
+    if ignoring it could abandon data or TLS.
+    """
+
+    def replaced(name: str) -> str:
+        return command_line.text(name) or environ.get(file.variable("ETCD", name), "")
+
+    is_variable = not command_line.text("config-file")
+    name = command_line.text("name")
+    if "name" not in command_line.given:
+        name = environ.get("ETCD_NAME") or name
+    without_file = replaced("data-dir") or (f"{name}.etcd" if is_variable else "")
+    with_file = file.text("data-dir") or f"{file.text('name')}.etcd"
+    if not without_file or os.path.realpath(without_file) == os.path.realpath(with_file):
+        return ""
+    is_used = _has_data(with_file)
+    if not command_line.text("data-dir") and (is_used or not _has_data(without_file)):
+        return ""
+    conflict = (
+        f"{file.text('config-file')} selects the data directory {with_file}, "
+        f"but the other settings select {without_file}"
+    )
+    loses_tls = any(file.text(name) and not replaced(name) for name in _TLS_FILES)
+    if is_variable and not is_used and not loses_tls:
+        return conflict
+    source = "unset ETCD_CONFIG_FILE" if is_variable else "remove --config-file"
+    raise start_refused(f"{conflict}; name the same directory in both, or {source}")
+
+
+def _has_data(data_dir: str) -> bool:
+    kinds = (ProcessKind.MEMBER, ProcessKind.PROXY)
+    return any(os.path.exists(os.path.join(data_dir, kind.value)) for kind in kinds)
 
 
 def load(path: str, flags: FlagSet) -> None:

@@ -1,13 +1,15 @@
 """The flags of etcd 3.4 to 3.6 that kvraft ignores or rejects, and the names of its cipher suites.
 
 A flag may be ignored only if that weakens no protection and changes no address. Any other flag
-without an implementation is rejected, unless its value asks for nothing.
+without an implementation is rejected, unless its value asks for nothing. Variables are treated more
+leniently, since earlier releases ignored them: one fails the start only if ignoring it would leave
+something unprotected.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from kvraft.lib.program.flags import (
@@ -103,6 +105,12 @@ _ADOPTED: Final = """
 """.split()
 # The first also applies to v2, and the second has its own hint at --enable-v3.
 _ADOPTED_WITHOUT_HINT: Final = ("quota-backend-bytes", "auto-compaction-retention")
+NAMES: Final = frozenset((*IGNORED, *REJECTED, *RENAMED, *_ADOPTED, *_ADOPTED_WITHOUT_HINT))
+"""The flags of etcd 3 that neither etcd 2.3 nor kvraft 0.3 has."""
+
+_URL_FLAGS: Final = """
+    listen-client-urls listen-metrics-urls listen-peer-urls initial-advertise-peer-urls join
+""".split()
 
 
 def compatibility_flags() -> Iterator[Flag]:
@@ -121,21 +129,76 @@ def needs_etcd3(argv: Sequence[str]) -> bool:
     """True if neither etcd 2.3 nor kvraft 0.3 can start with this command line."""
     names = {word.lstrip("-").partition("=")[0] for word in argv if word.startswith("-")}
     names |= {name.removeprefix("experimental-") for name in names}.intersection(IGNORED)
-    return not names.isdisjoint((*IGNORED, *REJECTED, *RENAMED, *_ADOPTED, *_ADOPTED_WITHOUT_HINT))
+    return not names.isdisjoint(NAMES)
+
+
+def read_environment(flags: FlagSet, environ: Mapping[str, str]) -> None:
+    """Read the variables; `check` decides on invalid ones of etcd 3. Raises FlagValueError."""
+    flags.read_environment(environ, "ETCD", (*NAMES, "enable-v3"))
+    if environ.get("ETCD_TLS_MIN_VERSION", "").upper() in ("TLS1.0", "TLS1.1"):
+        flags.invalid.pop("tls-min-version", None)  # the default is stricter
+
+
+def ignore_variable(flags: FlagSet, name: str, reason: str) -> bool:
+    """Unset an unusable flag with a warning, if it comes from a variable that protects nothing."""
+    if name not in flags.variables or _protects(flags, name):
+        return False
+    flags.unset(name)
+    text = f"ignoring {flags.variables[name]}: {reason}"
+    flags.lines.append(LogLine(logging.WARNING, "flags", text))
+    return True
+
+
+def _protects(flags: FlagSet, name: str) -> bool:
+    """Whether a flag restricts something that this configuration uses."""
+    if name in ("cipher-suites", "tls-min-version"):
+        return _uses_tls(flags)
+    prefix = "peer-" if name.startswith("peer-") else ""
+    has_certificate = bool(flags.text(f"{prefix}cert-file"))
+    if name.endswith("auto-tls"):
+        return _listens_with_tls(flags, prefix) and not has_certificate
+    if name.endswith(("-crl-file", "-allowed-cn", "-allowed-hostname")):
+        return _listens_with_tls(flags, prefix)
+    if name == "discovery-endpoints":  # each member would bootstrap a cluster of its own
+        others = {"initial-cluster", "discovery", "discovery-srv", "join"}
+        return flags.boolean("enable-v3") and flags.given.isdisjoint(others)
+    return False
+
+
+def _listens_with_tls(flags: FlagSet, prefix: str) -> bool:
+    urls = flags.items("listen-peer-urls" if prefix else "listen-client-urls")
+    if flags.text(f"{prefix}cert-file"):
+        if flags.given & {f"{prefix}addr", f"{prefix}bind-addr"}:  # these have no scheme
+            return True
+        urls += () if prefix else flags.items("listen-metrics-urls")
+    return any(url.startswith("https:") for url in urls)
+
+
+def _uses_tls(flags: FlagSet) -> bool:
+    """Whether there is a TLS file, or an https URL of this process or of its peers."""
+    urls = [
+        flags.text("initial-cluster"),
+        *(url for name in _URL_FLAGS for url in flags.items(name)),
+    ]
+    files = ("cert-file", "ca-file", "trusted-ca-file")
+    return any("https:" in url for url in urls) or any(
+        flags.text(prefix + name) for prefix in ("", "peer-") for name in files
+    )
 
 
 def check(flags: FlagSet, is_etcd3: bool) -> None:
     """Raise StartRefused for unsupported flags, and log what differs from etcd 3."""
     problems = [
-        f"--{name} is not supported: {advice}"
-        for names, limit, advice in _UNSUPPORTED
-        for name in names.split()
-        if (
-            flags.text(name) not in ("", limit)
-            if isinstance(limit, str)
-            else flags.number(name) > limit
-        )
+        reason for name, reason in flags.invalid.items() if not ignore_variable(flags, name, reason)
     ]
+    for names, limit, advice in _UNSUPPORTED:
+        for name in names.split():
+            if isinstance(limit, str):
+                is_requested = flags.text(name) not in ("", limit)
+            else:
+                is_requested = flags.number(name) > limit
+            if is_requested and not ignore_variable(flags, name, advice):
+                problems.append(f"--{name} is not supported: {advice}")
     wants_no_gateway = flags.text("enable-grpc-gateway").lower() in ("0", "f", "false")
     if wants_no_gateway and flags.boolean("enable-v3"):
         problems.append(
@@ -159,16 +222,14 @@ def check(flags: FlagSet, is_etcd3: bool) -> None:
             "users; to restrict it, run `kvraftctl auth enable` and revoke the guest role's access",
         )
     has_etcd3_flags = ignored or wants_no_v2 or flags.given.intersection((*REJECTED, *_ADOPTED))
-    if not (has_etcd3_flags or flags.boolean("enable-v3")):
-        return
-    if "enable-v3" not in flags.given:
+    if has_etcd3_flags and "enable-v3" not in flags.given:
         log(
             logging.WARNING,
             "these are settings of etcd 3, but v3 clients such as Kubernetes need --enable-v3; "
             "--enable-v3=false hides this hint",
         )
     requires_certificate = is_etcd3 or flags.boolean("client-cert-auth") or flags.text("ca-file")
-    if flags.text("trusted-ca-file") and not requires_certificate:
+    if has_etcd3_flags and flags.text("trusted-ca-file") and not requires_certificate:
         log(
             logging.WARNING,
             "unlike in etcd 3, --trusted-ca-file alone admits clients without a certificate; "

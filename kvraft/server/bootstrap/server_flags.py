@@ -132,7 +132,7 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             _text(
                 "config-file",
                 "YAML configuration file in etcd's format; other flags and variables are then "
-                "ignored, except --check and --enable-v3",
+                "ignored, except --check and --enable-v3; --data-dir must agree with it",
             ),
             _text("name", "Member name, unique in the cluster", DEFAULT_NAME),
             _text("data-dir", "Data directory"),
@@ -201,8 +201,8 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
             ),
             _text(
                 "initial-cluster",
-                "Initial members, as name=url,name=url; if unset, only this member with the "
-                "default peer URLs",
+                "Initial members, as name=url,name=url; if unset, only this member, with the "
+                "default peer URLs or, with --enable-v3, the advertised ones",
             ),
             _choice(
                 "initial-cluster-state",
@@ -253,8 +253,8 @@ _GROUPS: Final[tuple[tuple[str, tuple[Flag, ...]], ...]] = (
         (
             _boolean(
                 "enable-v3",
-                "Also serve etcd's v3 API, once all members have this flag; earlier releases "
-                "cannot open the data after that",
+                "Also serve etcd's v3 API, once all members have this flag, or a majority of a "
+                "new cluster; releases before 0.4.0 cannot open the data after that",
             ),
             Flag(
                 "quota-backend-bytes",
@@ -467,7 +467,7 @@ def new_flag_set() -> FlagSet:
     known += (
         Flag(name, flags.read_text, "", boolean=True, ignored=True) for name in _IGNORED_FLAGS
     )
-    return FlagSet(known)
+    return FlagSet(known, allow_empty=True)
 
 
 def help_text() -> str:

@@ -1,8 +1,8 @@
 """Parses a command line and an environment into the settings of a member or proxy, or an `Exit`.
 
-`parse` prints nothing, starts nothing and reads only `--config-file`, so every user error is easy
-to test. It returns complete `ServerSettings`, or an `Exit` with the status and all output. The
-checks that apply only to a new member, and must not fail a restart, are `check_new_cluster` and
+`parse` prints nothing, starts nothing and reads files only for `--config-file`, so every user error
+is easy to test. It returns complete `ServerSettings`, or an `Exit` with the status and all output.
+The checks that apply only to a new member, and must not fail a restart, are `check_new_cluster` and
 `check_joining`.
 
 The messages and exit codes are etcd 2.3's: 2 for a syntax error, 1 for invalid settings.
@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
@@ -77,8 +78,8 @@ class ServerSettings(NamedTuple):
     URL lists are sorted. `initial_cluster` is empty if the members have to be discovered. 0 means
     "no limit" in `max_*` and `proxy_*_timeout_ms`, and "off" in `slow_request_ms` and
     `corrupt_check_interval_s`. `given` names the flags set on the command line or in the
-    environment. `check` means: validate the settings and start nothing. `lines` are messages about
-    the settings, to be logged in order once logging is set up.
+    environment, and `from_environment` the latter. `check` means: validate the settings and start
+    nothing. `lines` are messages about the settings, to be logged in order once logging is set up.
     """
 
     name: str
@@ -132,6 +133,7 @@ class ServerSettings(NamedTuple):
     enable_v3: bool = False
     quota_bytes: int = 0  # of the v2 keys; 0: none
     v3: V3Config = V3Config()
+    from_environment: frozenset[str] = frozenset()
 
     @property
     def election_ticks(self) -> int:
@@ -163,15 +165,12 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> ServerSettings | E
         if left:
             raise _flag_error(f"'{left[0]}' is not a valid flag.")
         if flags.boolean("version"):
-            return Exit(0, stdout=version_text(), lines=tuple(flags.lines))
-        try:
-            if path := flags.text("config-file") or environ.get("ETCD_CONFIG_FILE"):
-                flags = _read_config_file(path, flags, environ)
-            else:
-                flags.read_environment(environ, "ETCD")
-        except FlagValueError as error:
-            raise start_refused(str(error)) from None
-        return _build_settings(flags, bool(path) or etcd3_flags.needs_etcd3(argv))
+            lines = tuple(flags.lines)
+            with suppress(StartRefused):
+                flags = _read_sources(flags, environ)
+            return Exit(0, stdout=version_text(v3=flags.boolean("enable-v3")), lines=lines)
+        flags = _read_sources(flags, environ)
+        return _build_settings(flags, etcd3_flags.needs_etcd3(argv))
     except StartRefused as error:
         lines = (*flags.lines, *error.lines)
         return Exit(1, lines=lines, log_format=_log_format(flags))
@@ -251,29 +250,26 @@ def format_cluster(cluster: Mapping[str, Iterable[str]]) -> str:
 # --- from flags to settings ------------------------------------------------------------
 
 
-def _read_config_file(path: str, command_line: FlagSet, environ: Mapping[str, str]) -> FlagSet:
-    """Return the flags of the file; as in etcd, it replaces the command line and the variables.
+def _read_sources(flags: FlagSet, environ: Mapping[str, str]) -> FlagSet:
+    """Complete a command line with the variables, or return the flags that replace it."""
+    if flags.text("config-file") or environ.get("ETCD_CONFIG_FILE"):
+        from kvraft.server.bootstrap import config_file  # it loads the YAML parser
 
-    `--enable-v3` is kept, so that a file of etcd can be used as it is.
-    """
-    from kvraft.server.bootstrap import config_file  # it loads the YAML parser
-
-    flags = server_flags.new_flag_set()
-    flags.set("config-file", path)
-    flags.read_environment({"ETCD_ENABLE_V3": environ.get("ETCD_ENABLE_V3", "")}, "ETCD")
-    for name in command_line.given & {"check", "enable-v3"}:
-        flags.set(name, str(command_line.boolean(name)))
-    ignored = [f"--{name}" for name in sorted(command_line.given - flags.given)]
-    variables = (flags.variable("ETCD", name) for name in flags.names() if name not in flags.given)
-    ignored += filter(environ.get, variables)
-    text = f"reading the configuration from {path}"
-    text += f", and ignoring {', '.join(ignored)}" if ignored else ""
-    flags.lines = [LogLine(logging.WARNING if ignored else logging.INFO, "etcdmain", text)]
-    config_file.load(path, flags)
+        if (from_file := config_file.replace(flags, environ)) is not None:
+            return from_file
+        environ = {name: text for name, text in environ.items() if name != "ETCD_CONFIG_FILE"}
+    try:
+        etcd3_flags.read_environment(flags, environ)
+    except FlagValueError as error:
+        raise start_refused(str(error)) from None
     return flags
 
 
-def _build_settings(flags: FlagSet, is_etcd3: bool) -> ServerSettings:
+def _build_settings(flags: FlagSet, has_etcd3_flags: bool) -> ServerSettings:
+    for name in ("initial-cluster", "auto-compaction-retention"):
+        if not flags.text(name):  # unlike an empty name or token, on which paths and IDs depend
+            flags.unset(name)
+    is_etcd3 = has_etcd3_flags or flags.boolean("enable-v3") or bool(flags.text("config-file"))
     etcd3_flags.check(flags, is_etcd3)
     _check_bootstrap_flags(flags)
     peer_tls, client_tls = _has_tls(flags, "peer-"), _has_tls(flags, "")
@@ -284,7 +280,10 @@ def _build_settings(flags: FlagSet, is_etcd3: bool) -> ServerSettings:
     _check_advertised(flags)
     heartbeat_ms, election_ms = _timing(flags)
     name = flags.text("name")
-    cluster = _initial_cluster(flags, name)
+    cluster = _initial_cluster(flags, name, advertise_peer)
+    is_default = flags.given.isdisjoint(("initial-advertise-peer-urls", "peer-addr"))
+    if is_default and _has_v3_defaults(flags) and len(cluster.get(name, ())) == 1:
+        advertise_peer = advertise_peer[:1]  # etcd 3 has no port 7001
     if flags.boolean("experimental-v3demo"):
         raise start_refused("flag -experimental-v3demo is not supported: use --enable-v3")
     for url in (*listen_peer, *listen_client):
@@ -319,6 +318,7 @@ def _build_settings(flags: FlagSet, is_etcd3: bool) -> ServerSettings:
         quota_bytes=flags.number("quota-backend-bytes"),
         v3=_v3_config(flags),
         given=frozenset(flags.given),
+        from_environment=frozenset(flags.variables),
     )
     return ServerSettings(**fields, lines=tuple(flags.lines))
 
@@ -342,7 +342,8 @@ def _v3_config(flags: FlagSet) -> V3Config:
         trusts_common_name=flags.boolean("client-cert-auth"),
     )
     if config.max_request_bytes > MAX_V3_REQUEST_BYTES:
-        raise _flag_error(f"--max-request-bytes must be at most {MAX_V3_REQUEST_BYTES}.")
+        _reject(flags, f"must be at most {MAX_V3_REQUEST_BYTES}", "max-request-bytes")
+        return _v3_config(flags)
     retention = flags.text("auto-compaction-retention").strip() or "0"
     by_revision = flags.text("auto-compaction-mode") == "revision"
     try:
@@ -351,20 +352,29 @@ def _v3_config(flags: FlagSet) -> V3Config:
         return config._replace(keep_history_s=parse_seconds(retention, "h"))
     except (ValueError, FlagValueError):
         wanted = "a number of revisions" if by_revision else "hours, or a duration such as 30m"
-        raise _flag_error(
-            f"--auto-compaction-retention must be {wanted}, not {quote(retention)}."
-        ) from None
+        _reject(flags, f"must be {wanted}, not {quote(retention)}", "auto-compaction-retention")
+        return config
+
+
+def _reject(flags: FlagSet, problem: str, name: str) -> None:
+    """Raise StartRefused for a flag of etcd 3, or unset it if its variable may be ignored."""
+    reason = f"--{name} {problem}"
+    if not etcd3_flags.ignore_variable(flags, name, reason):
+        raise _flag_error(f"{reason}.")
 
 
 def _check_bootstrap_flags(flags: FlagSet) -> None:
-    if len(flags.given & {"initial-cluster", "discovery", "discovery-srv"}) > 1:
+    if (
+        sum(bool(flags.text(name)) for name in ("initial-cluster", "discovery", "discovery-srv"))
+        > 1
+    ):
         raise _flag_error(
             "multiple discovery or bootstrap flags are set. "
             'Choose one of "initial-cluster", "discovery" or "discovery-srv".'
         )
     if flags.items("join"):
         for name in ("discovery", "discovery-srv", "proxy"):
-            if name in flags.given and flags.text(name) != "off":
+            if flags.text(name) not in ("", "off"):
                 raise _flag_error(f"cannot use --join together with --{name}; remove one of them.")
         if not flags.given & {"initial-advertise-peer-urls", "peer-addr"}:
             raise _flag_error(
@@ -397,11 +407,12 @@ def _tls_files(flags: FlagSet, prefix: str, is_etcd3: bool) -> TlsFiles:
     versions = {"TLS1.2": TLSVersion.TLSv1_2, "TLS1.3": TLSVersion.TLSv1_3}
     lowest, highest = (versions[flags.text(f"tls-{end}-version")] for end in ("min", "max"))
     if lowest > highest:
-        raise _flag_error("--tls-min-version must not exceed --tls-max-version.")
+        _reject(flags, "must not exceed --tls-max-version", "tls-min-version")
+        lowest = highest
     suites = flags.items("cipher-suites")
     if suites and not any(suites):
         if highest == TLSVersion.TLSv1_2:
-            raise _flag_error("--cipher-suites needs a suite of TLS 1.2 other than RC4 and 3DES.")
+            _reject(flags, "needs a suite of TLS 1.2 other than RC4 and 3DES", "cipher-suites")
         if lowest < highest and not prefix:
             text = "--cipher-suites has no usable suite of TLS 1.2, so only TLS 1.3 is offered"
             flags.lines.append(LogLine(logging.WARNING, "flags", text))
@@ -462,13 +473,19 @@ def _timing(flags: FlagSet) -> tuple[int, int]:
     return heartbeat_ms, election_ms
 
 
-def _initial_cluster(flags: FlagSet, name: str) -> dict[str, tuple[str, ...]]:
+def _has_v3_defaults(flags: FlagSet) -> bool:
+    """Whether a member derives its initial cluster and its peer URLs from each other."""
+    is_member = flags.text("proxy") == "off"
+    return (is_member and flags.boolean("enable-v3")) or bool(flags.text("config-file"))
+
+
+def _initial_cluster(
+    flags: FlagSet, name: str, advertised: tuple[str, ...]
+) -> dict[str, tuple[str, ...]]:
     if flags.text("discovery") or flags.text("discovery-srv"):
         return {}
     if "initial-cluster" not in flags.given:
-        urls: tuple[str, ...] = server_flags.DEFAULT_PEER_URLS
-        if flags.text("config-file"):  # as in etcd 3, whose sample file relies on it
-            urls = flags.items("initial-advertise-peer-urls")
+        urls = advertised if _has_v3_defaults(flags) else server_flags.DEFAULT_PEER_URLS
         return {} if flags.items("join") else {name: urls}
     try:
         return parse_cluster(flags.text("initial-cluster"))
@@ -547,7 +564,7 @@ def _check_own_urls(settings: ServerSettings, resolve: Callable[[str], str]) -> 
     ]
     if "initial-cluster" not in settings.given:
         texts.append("forgot to set --initial-cluster flag?")
-    if advertised == server_flags.DEFAULT_PEER_URLS:
+    if set(advertised) <= set(server_flags.DEFAULT_PEER_URLS):
         texts.append("forgot to set --initial-advertise-peer-urls flag?")
     raise StartRefused(*(LogLine(logging.INFO, "etcdmain", text) for text in texts))
 

@@ -52,6 +52,7 @@ from kvraft.server.bootstrap.certificates import (
     proxy_peer_urls,
 )
 from kvraft.server.bootstrap.initial_state import may_bootstrap
+from kvraft.server.bootstrap.optional_ports import without_unusable_ports
 from kvraft.server.bootstrap.process_kind import ProcessKind, find_held_lock, name_warning
 from kvraft.server.bootstrap.running_cluster import JoinError
 from kvraft.server.transport import limits as transport_limits
@@ -125,7 +126,8 @@ def examine(settings: ServerSettings) -> Iterator[Finding]:
     """Yield all findings, each as soon as it is known; takes some seconds."""
     process.raise_descriptor_limit()
     kind = yield from _check_process_kind(settings)
-    for line in settings.lines:
+    settings, port_lines = asyncio.run(without_unusable_ports(settings))
+    for line in (*settings.lines, *port_lines):
         if line.level > NOTICE:
             yield warning(f"{line.text}.")
     if kind is ProcessKind.PROXY:

@@ -2,22 +2,25 @@
 
 import json
 import logging
+import os
 import re
 import signal
 import ssl
 import subprocess
 import sys
 import time
+from functools import partial
 from ssl import TLSVersion
 
 import pytest
 
 from jepsen_like.cluster.members import free_ports, release_ports
 from kvraft.lib.net.tls import TlsError
+from kvraft.lib.versions import V3_SERVER_VERSION
 from kvraft.server.api.password import BCRYPT_COST
-from kvraft.server.bootstrap import server_flags, settings
+from kvraft.server.bootstrap import etcd3_flags, server_flags, settings
 from kvraft.server.transport.tls import Tls
-from tests.server.bootstrap.helpers import parsed, shown
+from tests.server.bootstrap.helpers import parsed, refusal, shown
 from tests.server.transport.authority import Authority
 
 SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
@@ -112,29 +115,142 @@ def test_invalid_files(config, text, error):
     assert re.search(error, rejection(config(text)))
 
 
+CLIENT_TLS = "listen-client-urls=https://[::]:1 advertise-client-urls=https://a:1"
+PEER_TLS = "listen-peer-urls=https://[::]:2"
+
+
+def variables_of(given):
+    pairs = (word.split("=", 1) for word in given.split())
+    return {"ETCD_" + name.upper().replace("-", "_"): value for name, value in pairs}
+
+
 @pytest.mark.parametrize(
-    ("given", "error"),
+    ("given", "error", "needed_with"),
     [
-        ("auto-tls=true", "generates no certificates"),
-        ("enable-v3=true enable-grpc-gateway=false", "gateway is always served"),
-        ("peer-crl-file=/crl", "revoked certificates"),
-        ("client-cert-allowed-hostname=a", "use a CA that signs no others"),
-        ("auth-token=jwt,sign-method=RS256", "use simple"),
-        (f"bcrypt-cost={BCRYPT_COST + 1}", f"hashed with cost {BCRYPT_COST}"),
-        ("discovery-password=secret", "no v3 discovery"),
-        ("tls-min-version=TLS1.1", "expected one of TLS1.2, TLS1.3"),
-        ("tls-min-version=TLS1.3 tls-max-version=TLS1.2", "must not exceed"),
-        ("cipher-suites=AES256-SHA", "unknown cipher suite 'AES256-SHA'"),
-        ("cipher-suites=TLS_RSA_WITH_RC4_128_SHA tls-max-version=TLS1.2", "other than RC4"),
-        ("config-file=/no/such/file", "No such file"),
+        ("auto-tls=true", "generates no certificates", CLIENT_TLS),
+        ("peer-auto-tls=true", "generates no certificates", PEER_TLS),
+        ("enable-grpc-gateway=false enable-v3=true", "gateway is always served", ""),
+        ("peer-crl-file=/crl", "revoked certificates", PEER_TLS),
+        ("client-crl-file=/crl", "revoked certificates", "cert-file=/c bind-addr=10.0.0.1:1"),
+        ("client-cert-allowed-hostname=a", "use a CA that signs no others", CLIENT_TLS),
+        ("auth-token=jwt,sign-method=RS256", "use simple", None),
+        (f"bcrypt-cost={BCRYPT_COST + 1}", f"hashed with cost {BCRYPT_COST}", None),
+        ("discovery-password=secret", "no v3 discovery", None),
+        ("discovery-endpoints=http://a:1", "no v3 discovery", "enable-v3=true"),
+        ("tls-min-version=1.3", "expected one of TLS1.2, TLS1.3", PEER_TLS),
+        ("tls-min-version=TLS1.3 tls-max-version=TLS1.2", "must not exceed", CLIENT_TLS),
+        ("cipher-suites=AES256-SHA", "unknown cipher suite 'AES256-SHA'", CLIENT_TLS),
+        ("cipher-suites=TLS_RSA_WITH_RC4_128_SHA tls-max-version=TLS1.2", "than RC4", PEER_TLS),
+        ("config-file=/no/such/file", "No such file", ""),
+        ("log-level=warning", "expected one of", None),
+        ("quota-backend-bytes=8GB", "parse error", None),
+        ("max-request-bytes=33554432 enable-v3=true", "must be at most", None),
+        ("auto-compaction-retention=soon enable-v3=true", "must be hours", None),
     ],
 )
-def test_rejected_flags_and_their_variables(given, error):
-    pairs = [word.split("=", 1) for word in given.split()]
-    variables = {"ETCD_" + name.upper().replace("-", "_"): value for name, value in pairs}
-    for text in (rejection(*(f"--{word}" for word in given.split())), rejection(environ=variables)):
-        assert error in text
-        assert "secret" not in text
+def test_an_unusable_variable_fails_the_start_only_if_it_protects(given, error, needed_with):
+    """`needed_with`: the settings with which it does. A flag always fails the start."""
+    texts = [rejection(*(f"--{word}" for word in given.split()))]
+    if needed_with is not None:
+        texts.append(rejection(environ=variables_of(f"{given} {needed_with}")))
+    if needed_with != "":
+        environ = variables_of(given if needed_with else f"{given} {CLIENT_TLS} {PEER_TLS}")
+        warning = f"W | flags: ignoring {next(iter(environ))}: "
+        (line,) = (line for line in shown(parsed(environ=environ)) if line.startswith(warning))
+        texts.append(line)
+    assert all(error in text and "secret" not in text for text in texts)
+
+
+@pytest.mark.parametrize("value", ["true", "x y", "99999999999"])
+def test_no_variable_of_etcd_3_fails_a_start_without_tls(value):
+    for name in etcd3_flags.NAMES - {"config-file"} | {"enable-v3"}:
+        assert parsed(environ=dict.fromkeys(variables_of(f"{name}="), value))
+    assert parsed(environ=variables_of(f"tls-min-version=TLS1.1 {PEER_TLS}"))
+    assert "ETCD_SNAPSHOT_COUNT" in rejection(environ={"ETCD_SNAPSHOT_COUNT": "x y"})
+
+
+@pytest.mark.parametrize(
+    ("source", "other", "with_data", "text", "expected"),
+    [
+        ("variable", "flag", "", "data-dir: f", "d"),
+        ("variable", "flag", "d", "name: f", "d"),
+        ("variable", "flag", "d", None, "d"),
+        ("variable", "flag", "f", "data-dir: f", None),
+        ("variable", "flag", "d", "data-dir: f\nclient-transport-security: {cert-file: c}", None),
+        ("variable", "flag", "d", "data-dir: ./d/", "./d/"),
+        ("variable", "variable", "", "data-dir: f", "f"),
+        ("variable", "variable", "d", "data-dir: f", "d"),
+        ("variable", "variable", "d f", "data-dir: f", "f"),
+        ("variable", "name", "d.etcd", "data-dir: f", "d.etcd"),
+        ("flag", "flag", "", "data-dir: f", None),
+        ("flag", "variable", "", "data-dir: f", "f"),
+        ("flag", "variable", "d", "data-dir: f", None),
+    ],
+)
+def test_the_file_never_silently_selects_another_data_directory(
+    tmp_path, monkeypatch, source, other, with_data, text, expected
+):
+    monkeypatch.chdir(tmp_path)
+    for name in with_data.split():
+        (tmp_path / name / "member").mkdir(parents=True)
+    if text is not None:
+        (tmp_path / "etcd.yml").write_text(text)
+    words = {"flag": ["--data-dir=d"], "name": ["--name=d"], "variable": []}[other]
+    environ = {"ETCD_DATA_DIR": "d"} if other == "variable" else {}
+    if source == "flag":
+        words.append("--config-file=etcd.yml")
+    else:
+        environ["ETCD_CONFIG_FILE"] = "etcd.yml"
+    if expected is None:
+        assert "directory f, but the other settings select d;" in rejection(*words, environ=environ)
+    else:
+        found = parsed(*words, environ=environ)
+        assert found.data_dir == expected
+        assert ("ignoring ETCD_CONFIG_FILE" in shown(found)[0]) == expected.startswith("d")
+
+
+@pytest.mark.parametrize(
+    ("words", "url"),
+    [
+        ("--initial-advertise-peer-urls=http://10.0.0.1:2380", "http://10.0.0.1:2380"),
+        ("--initial-cluster=s1=http://localhost:2380", "http://localhost:2380"),
+    ],
+)
+def test_with_v3_the_initial_cluster_and_the_peer_url_imply_each_other(words, url):
+    found = parsed("--name=s1", words, environ={"ETCD_ENABLE_V3": "true"})
+    assert found.initial_cluster == {"s1": found.initial_advertise_peer_urls} == {"s1": (url,)}
+    assert refusal(settings.check_new_cluster, parsed("--name=s1", words), str)
+
+
+def test_v3_changes_no_default_that_works_without_it():
+    both = "--initial-cluster=default=http://localhost:2380,default=http://localhost:7001"
+    for words in ([], [both], ["--proxy=on", "--initial-advertise-peer-urls=http://a:1"]):
+        assert parsed("--enable-v3", *words)[:13] == parsed(*words)[:13]
+
+
+def test_an_empty_flag_is_unset():
+    base = ["--enable-v3", "--initial-cluster=default=http://a:1"]
+    unset = parsed(*base)._replace(given=None)
+    flags = server_flags.new_flag_set()
+    for name in {*flags.names()} - {"name", "initial-cluster", "initial-cluster-token"}:
+        if not flags.is_boolean(name):
+            assert parsed(*base, f"--{name}=")._replace(given=None, lines=unset.lines) == unset
+    assert parsed("--initial-cluster=").initial_cluster == parsed().initial_cluster
+    assert parsed("--initial-cluster=", "--discovery-srv=", "--discovery=http://a/b").discovery
+    assert parsed("--join=http://a:1", "--initial-advertise-peer-urls=http://b:1", "--discovery=")
+    assert parsed("--snapshot-count=", environ={"ETCD_SNAPSHOT_COUNT": "7"}).snapshot_count == 7
+    assert "invalid boolean value" in rejection("--client-cert-auth=")
+
+
+def test_the_version_is_that_of_the_api(config):
+    for words, environ, version in [
+        ([], {}, "2.3.8"),
+        (["--enable-v3"], {}, V3_SERVER_VERSION),
+        ([], {"ETCD_ENABLE_V3": "true", "ETCD_SNAPSHOT_COUNT": "x"}, V3_SERVER_VERSION),
+        ([config("enable-v3: true")], {}, V3_SERVER_VERSION),
+    ]:
+        text = settings.parse([*words, "--version"], environ).stdout
+        assert text.startswith(f"etcd Version: {version}\n")
 
 
 def test_tuning_flags_share_one_line_and_defaults_are_accepted():
@@ -152,7 +268,7 @@ def test_tuning_flags_share_one_line_and_defaults_are_accepted():
     [
         ("--enable-v2 --trusted-ca-file=/ca", []),
         ("--log-level=WARN --enable-v3=false", []),
-        ("--enable-v3 --trusted-ca-file=/ca", ["add --client-cert-auth"]),
+        ("--enable-v3 --trusted-ca-file=/ca", []),
         ("--pre-vote", ["need --enable-v3"]),
         ("--enable-v2=false", ["v2 API is always served", "need --enable-v3"]),
         ("--enable-v3 --cipher-suites=TLS_RSA_WITH_RC4_128_SHA", ["only TLS 1.3"]),
@@ -172,6 +288,9 @@ peer-transport-security: {<<: *tls, cert-file: /p}"""
         is_open = more == "--debug"
         assert found.client_tls.client_cert_auth == found.peer_tls.client_cert_auth != is_open
         assert ("add --client-cert-auth" in "".join(shown(found))) == is_open
+    for more, environ in [(["--enable-v3"], {}), ([], {"ETCD_ENABLE_V3": "true"})]:
+        found = parsed(*words.split(), *more, environ=environ)
+        assert found.client_tls.client_cert_auth is found.peer_tls.client_cert_auth is True
     assert not parsed(config(text), "--enable-v3").v3.trusts_common_name
 
 
@@ -224,6 +343,18 @@ def test_tls_restrictions_apply_in_both_directions(tmp_path, words, client_max, 
         else:
             with pytest.raises(ssl.SSLError):
                 handshake(*pair)
+
+
+@pytest.mark.ci
+def test_variables_of_etcd_3_reach_the_process(tmp_path):
+    command = [sys.executable, "-m", "kvraft"]
+    environ = os.environ | variables_of(f"enable-v3=true log-outputs={tmp_path}/no/log")
+    run = partial(subprocess.run, env=environ, capture_output=True, text=True, timeout=60)
+    assert run([*command, "--version"]).stdout.startswith(f"etcd Version: {V3_SERVER_VERSION}")
+    (tmp_path / "file").touch()
+    log = run([*command, f"--data-dir={tmp_path}/file"]).stderr  # it fails after the log is set up
+    assert "logging to standard error" in log
+    assert f"etcd Version: {V3_SERVER_VERSION}" in log
 
 
 def test_the_command_line_of_kubeadm_starts_a_member(tmp_path):
