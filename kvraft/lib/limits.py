@@ -29,4 +29,4 @@ RESERVED_DESCRIPTORS: Final = 150  # kept for peers, log and snapshots; what etc
 ACCEPT_SLACK: Final = 3072  # accepted but not yet counted: the backlog and TLS handshakes
 
 # --- supervised commands -----------------------------------------------------------------
-GRACE_S: Final = 10.0  # from SIGTERM to SIGKILL for a supervised command, as `docker stop`
+GRACE_S: Final = 10.0  # to SIGKILL after a crash of a command or its owner, as `docker stop`

@@ -1,7 +1,7 @@
 """`lock`: runs a command on one machine at a time.
 
-The lock is held until all of the command's processes are gone. The supervisor knows when the lock
-can expire, and stops them before that even if this process is killed or suspended.
+The supervisor knows when the lock can expire, and stops all of the command's processes before that,
+even if this process is killed or suspended.
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from kvraft.client.lock import LOCKS
 from kvraft.client.lock_queue import queue_nodes
 from kvraft.client.operations import rewrite
 from kvraft.client.refresher import RETRY_PAUSE_S
-from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 from kvraft.lib.program.supervisor import (
     DEADLINE_POLL_S,
@@ -53,8 +52,9 @@ KILL_TTL_DIVISOR: Final = 30  # SIGKILL has TTL/30 to take effect before the loc
 LOCK_LOST_GRACE_S: Final = 2  # until SIGKILL if the key was deleted: the next holder may be running
 
 EPILOG: Final = """\
-COMMAND starts once the lock is acquired, and the lock is held until all of its processes are gone.
-Signals are forwarded. On SIGTERM, or if the lock is lost, all processes get SIGTERM, then SIGKILL.
+COMMAND starts once the lock is acquired. When it exits, the lock is released, and its background
+processes keep running. Signals are forwarded. On SIGTERM, all processes get SIGTERM, and the lock
+is held until they are gone. If the lock is lost, they get SIGTERM, then SIGKILL.
 KVRAFT_FENCE is set to a fencing token that increases from holder to holder.
 
 examples:
@@ -89,8 +89,8 @@ def add_arguments(parser: Parser) -> None:
     add_value(parser, "--claim", "VALUE", "lock the key NAME itself, and set it to this value")
     ttl = "time until the lock of a machine that is down expires (default: 30s)"
     add_value(parser, "--ttl", "DURATION", ttl, partial(parse_ttl, lowest=1), 30)
-    grace = f"time from SIGTERM to SIGKILL (default: {GRACE_S:g}s)"
-    add_value(parser, "--kill-after", "DURATION", grace, duration_parser(0), GRACE_S)
+    grace = "time from SIGTERM to SIGKILL (default: no limit while the lock is held)"
+    add_value(parser, "--kill-after", "DURATION", grace, duration_parser(0), math.inf)
 
 
 def parse_ttl(text: str, lowest: float = 0) -> int:

@@ -1,7 +1,7 @@
 """Runs the command of `-exec`, usually while kvraft-confd is pid 1 of a container.
 
 kvraft-confd forwards its signals to the command, and sends another signal when files have changed.
-It exits after the command's last process, with the command's status.
+It exits with the command's status.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ file.
 
 from __future__ import annotations
 
+import math
 import signal
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -16,7 +17,6 @@ from kvraft.client.requests import url_list
 from kvraft.layers.confd.logger import LEVELS
 from kvraft.layers.confd.toml import Table, TomlError
 from kvraft.lib.go.durations import parse_seconds
-from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program.flags import (
     Exit,
     Flag,
@@ -69,7 +69,7 @@ Not in confd:
   -explain FILE             list the keys that are available to this resource's template
   -exec COMMAND             with -watch, start COMMAND once all files exist, and exit when it exits
   -exec-signal SIGNAL       signal to send to COMMAND when files change, such as HUP
-  -exec-kill-after DURATION time from SIGTERM to SIGKILL for its processes (default: 10s)
+  -exec-kill-after DURATION time from SIGTERM to SIGKILL for its processes (default: no limit)
 """
 
 
@@ -107,7 +107,7 @@ class ConfdSettings(NamedTuple):
     explain: str = ""
     exec: str = ""
     exec_signal: int = 0
-    exec_kill_after: float = GRACE_S
+    exec_kill_after: float = math.inf
 
 
 # The names of flags in the settings file; the others are given on the command line only.

@@ -1,11 +1,12 @@
-"""Runs the command of `kvraftctl lock` or `kvraft-confd -exec`, and stops all that it starts.
+"""Runs the command of `kvraftctl lock` or `kvraft-confd -exec`, and can stop all that it starts.
 
     owner ─┬─ supervisor ── command ── ...
            └─ relay
 
-The *supervisor* adopts orphans and exits after the last process of the command. It is in a session
-of its own, so it still stops them if the owner, or the owner's process group, is killed or
-suspended. If the supervisor is killed, the owner kills them.
+The *supervisor* adopts orphans. If the command exits normally, the supervisor exits too and leaves
+them running: the command's job may be to start a service. After a signal or a deadline, it stops
+them all and exits after the last one. It is in a session of its own, so it still stops them if the
+owner, or the owner's process group, is killed or suspended. If it is killed, the owner kills them.
 
 The *command* stays in the owner's process group, and inherits what the owner inherited:
 descriptors, terminal, environment, signal mask and ignored signals. So a signal to that group, such
@@ -30,11 +31,10 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
+from kvraft.lib.limits import GRACE_S
 from kvraft.lib.program import process_tree
 
-LEFTOVER_GRACE_S: Final = (
-    2.0  # for processes that outlive a command: a `tee` still writes its last lines
-)
+LEFTOVER_GRACE_S: Final = 2.0  # after an interrupted command, a `tee` still writes its last lines
 DEADLINE_POLL_S: Final = 1.0  # between checks of a deadline: timers pause while a machine sleeps
 GROUP_SIGNAL_S: Final = 5.0  # two processes note one signal within this time, even under load
 MAX_SUPERVISOR_MESSAGE_BYTES: Final = 4096  # a message is a word and a few numbers
@@ -50,6 +50,7 @@ FORWARDED: Final[Collection[int]] = (
 """All signals but those that the kernel sends about the owner's own actions."""
 FATAL: Final = {*FORWARDED} - _SUSPENDING_SIGNALS - {signal.SIGCONT, signal.SIGURG, signal.SIGWINCH}
 """The forwarded signals that terminate a process by default."""
+_INTERRUPTS: Final = {signal.SIGINT, signal.SIGQUIT}  # unlike SIGHUP, they never mean "reload"
 _SHELL: Final = b"/bin/sh"
 _CANNOT_RUN: Final = 126  # exit codes, as in shells
 _NOT_FOUND: Final = 127
@@ -65,7 +66,10 @@ class Supervisor:
     """
 
     def __init__(self, name: str, command: Sequence[bytes], grace_s: float) -> None:
-        """`name` begins the messages on stderr; `grace_s` is the time from SIGTERM to SIGKILL."""
+        """`name` begins the messages on stderr; `grace_s` is the time from SIGTERM to SIGKILL.
+
+        If that is infinite, GRACE_S still applies after a crash of the command or of the owner.
+        """
         self.pid = 0
         self.expired = False  # whether the command was stopped because of its deadline
         self._name = name
@@ -100,7 +104,7 @@ class Supervisor:
         _send(self._channel, "send", pid, number)
 
     def poll(self) -> int | None:
-        """The command's exit code or negated signal, once all of its processes are gone."""
+        """The command's exit code or negated signal, once no process is left to wait for."""
         while self._status is None and _readable([self._channel], 0):
             if not self._read_report():
                 process_tree.kill_all(os.getpid())
@@ -130,6 +134,9 @@ class Supervisor:
                     handler = signal.signal(number, signal.SIG_DFL)
                     signal.raise_signal(number)
                     signal.signal(number, handler)
+            case ["leftovers"]:  # the relay knows of signals that have not been forwarded yet
+                if not _send(self._relay, "leftovers"):
+                    _send(self._channel, "leftovers", [])
             case ["exited", status, expired]:
                 self._status, self.expired = status, expired
             case _:
@@ -161,8 +168,8 @@ class _Command:
         self._words = list(words)
         self._owner = b"%d" % os.getpid()
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
-        self._ignored = {n for n in _CATCHABLE_SIGNALS if signal.getsignal(n) == signal.SIG_IGN}
-        self._ignored -= _IGNORED_BY_PYTHON
+        self.ignored = {n for n in _CATCHABLE_SIGNALS if signal.getsignal(n) == signal.SIG_IGN}
+        self.ignored -= _IGNORED_BY_PYTHON
 
     def execute(self, name: str, variables: Mapping[str, str]) -> NoReturn:
         """Replace this process, as execvp(3) does."""
@@ -172,7 +179,7 @@ class _Command:
             environ = self._environ() | {k.encode(): v.encode() for k, v in variables.items()}
             signal.set_wakeup_fd(-1)
             for number in _CATCHABLE_SIGNALS:
-                signal.signal(number, signal.SIG_IGN if number in self._ignored else signal.SIG_DFL)
+                signal.signal(number, signal.SIG_IGN if number in self.ignored else signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
             program = shutil.which(program) or program
             try:
@@ -223,9 +230,12 @@ class _Tree:
         self._terminated: set[int] = set()  # the processes that have had SIGTERM
         self._suspended_by = 0  # the signal, until the owner is notified or the command continues
         self._suspend_requested = False
+        self._received: set[int] = set()  # the signals that the owner has received
+        self._leftovers_reported = False
+        self._detached = False  # whether the remaining processes are left running
 
     def supervise(self) -> None:
-        """Handle the owner's requests until the last process is gone."""
+        """Handle the owner's requests until the last process is gone or detached."""
         process_tree.adopt_orphans()
         while not self._main_pid:
             if not self._handle_request():
@@ -236,14 +246,19 @@ class _Tree:
         catch_signals([signal.SIGCHLD])
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
         sources = [wakeups, self._owner]
-        while self._reap():
+        while self._reap() and not self._detached:
             self._report_suspension()
+            if self._status is not None and not self._leftovers_reported:
+                self._leftovers_reported = True
+                self._report("leftovers")
             ready = _readable(sources, self._enforce_deadlines())
             if wakeups in ready:
                 wakeups.recv(MAX_SUPERVISOR_MESSAGE_BYTES)
             if self._owner in ready and not self._handle_request():
                 sources.remove(self._owner)
+                self._limit_grace()
                 self._terminate()
+                self._grace_kill_s = min(self._grace_kill_s, _now() + self._grace_s)
         self._report("exited", self._status, self._expired)
         self._resume_owner()
 
@@ -257,6 +272,9 @@ class _Tree:
                     self._deadline_term_s, self._deadline_kill_s = term_s, kill_s
             case ["forward", number, group_signaled_s]:
                 self._forward(number, group_signaled_s)
+            case ["leftovers", group_signals]:
+                self._received.update(group_signals)
+                self._handle_leftovers()
             case ["send", pid, number]:
                 if pid in self._all_pids():
                     process_tree.send(pid, number)
@@ -281,7 +299,26 @@ class _Tree:
         os.write(gate_writer, b".")
         self._report("started", self._main_pid)
 
+    def _handle_leftovers(self) -> None:
+        """Detach the processes that have outlived the command, unless a signal has ended it."""
+        assert self._status is not None
+        if self._terminated:
+            return
+        fatal = self._received & FATAL - self._command.ignored
+        if fatal & {signal.SIGTERM, *_INTERRUPTS} or self._status < 0 or (fatal and self._status):
+            self._leftover_term_s = _now() + LEFTOVER_GRACE_S
+            if not fatal:
+                self._limit_grace()
+        else:
+            self._detached = True
+
+    def _limit_grace(self) -> None:
+        """After a crash, nobody is there to follow up with SIGKILL."""
+        if math.isinf(self._grace_s):
+            self._grace_s = GRACE_S
+
     def _forward(self, number: int, group_signaled_s: float) -> None:
+        self._received.add(number)
         # The owner may have been suspended before it could forward the signal that suspended it.
         recent = number in _SUSPENDING_SIGNALS or _now() - group_signaled_s < GROUP_SIGNAL_S
         to_group = recent and group_signaled_s > self._started_s
@@ -289,10 +326,10 @@ class _Tree:
             self._suspend_requested = number != signal.SIGCONT
         if number == signal.SIGTERM and not self._terminated:
             self._terminate(to_group)
-        else:
-            self._signal(
-                [self._main_pid] if self._status is None else self._all_pids(), number, to_group
-            )
+        elif self._status is None:
+            self._signal([self._main_pid], number, to_group)
+        elif self._terminated or self._leftover_term_s < math.inf:  # not those that may be detached
+            self._signal(self._all_pids(), number, to_group)
 
     def _reap(self) -> bool:
         """Collect the status changes of all children; return False if no child is left."""
@@ -303,7 +340,6 @@ class _Tree:
                 self._suspended_by = os.WSTOPSIG(status) if os.WIFSTOPPED(status) else 0
                 if os.WIFEXITED(status) or os.WIFSIGNALED(status):
                     self._status = os.waitstatus_to_exitcode(status)
-                    self._leftover_term_s = _now() + LEFTOVER_GRACE_S
                 elif os.WIFCONTINUED(status):
                     self._resume_owner()
         except ChildProcessError:
@@ -383,10 +419,11 @@ def _relay(owner: socket.socket, supervisor: socket.socket) -> None:
         signal.signal(number, lambda number, _: received_s.update({number: _now()}))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
     while message := _receive(owner):
+        if message == ["leftovers"]:
+            _send(supervisor, "leftovers", list(received_s.copy()))
+            continue
         number = message[0]
-        if (
-            number in _SUSPENDING_SIGNALS and signal.SIGCONT in received_s
-        ):  # SIGCONT discards pending stops
+        if number in _SUSPENDING_SIGNALS and signal.SIGCONT in received_s:  # it discards stops
             received_s[number] = received_s[signal.SIGCONT]
         _send(supervisor, "forward", number, received_s.pop(number, -math.inf))
 

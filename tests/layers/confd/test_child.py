@@ -182,6 +182,25 @@ def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
     assert not is_alive(pid)
 
 
+@pytest.mark.ci
+def test_a_service_keeps_running_after_the_command_exits(start):
+    process = start("setsid sleep 1000 >/dev/null 2>&1 & echo $!", stdout=subprocess.PIPE)
+    service = int(process.communicate()[0])
+    assert (process.returncode, is_alive(service)) == (0, True)
+    os.kill(service, signal.SIGKILL)
+
+
+@pytest.mark.slow
+def test_sigterm_waits_for_a_program_that_needs_14_seconds(start, tmp_path):
+    (tmp_path / "program").write_text(
+        "trap 'sleep 14; exit 4' TERM; echo; while :; do sleep 0.05 & wait; done"
+    )
+    with (process := start("sh program", stdout=subprocess.PIPE)).stdout as output:
+        output.readline()
+        process.terminate()
+        assert process.wait() == 4
+
+
 def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
     process = start(
         "sh -c 'exit 5'", preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN)

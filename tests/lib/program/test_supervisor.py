@@ -1,4 +1,4 @@
-"""The supervisor, through `kvraftctl lock`: no process outlives the lock, and none notices it."""
+"""The supervisor, through `kvraftctl lock`: which processes it stops, and when."""
 
 import fcntl
 import os
@@ -20,13 +20,14 @@ from kvraft.lib.program.process_tree import (
     parent,
     send,
 )
-from kvraft_cli.commands.lock import EXIT_LOCK_LOST
-from tests.cli.test_lock import Machines
+from kvraft_cli.commands.lock import EXIT_LOCK_HELD, EXIT_LOCK_LOST
+from tests.cli.test_lock import PLACES, Machines
 from tests.cli.test_main import PROGRAM_WORDS, environment
 
 # A daemon in a session of its own, whose parent has exited. It prints its process id.
 DAEMON = "(setsid sh -c '{}echo $$; exec sleep 1000' &)"
 STUBBORN = DAEMON.format('trap "" TERM; ')
+IDLE = "while :; do sleep 0.05 & wait; done"
 # Prints its process id, then the number of each signal in the order of delivery.
 LISTENER = """\
 import os, signal
@@ -57,6 +58,13 @@ os.setsid = lambda setsid=os.setsid: (time.sleep(0.2), setsid())
 supervisor = Supervisor("owner", [b"sh", b"-c", sys.argv[1].encode()], 1000)
 supervisor.start({})
 sys.stdin.read()
+"""
+# Runs `kvraftctl` with a default grace period that ends at once.
+NO_GRACE = """\
+from kvraft.lib import limits
+limits.GRACE_S = 0
+from kvraft_cli.main import main
+main()
 """
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
@@ -153,11 +161,82 @@ def test_the_command_is_stopped_before_the_lock_of_a_frozen_wrapper_expires(mach
     assert process.wait() == EXIT_LOCK_LOST
 
 
-def test_processes_that_outlive_the_command_are_stopped(machines):
-    process, daemon = script(machines, f"{DAEMON.format('')}; exit 3")
-    assert "left processes running" in process.communicate()[1]
-    assert process.returncode == 3
+@pytest.mark.ci
+@pytest.mark.parametrize("code", [0, 3])
+def test_a_service_keeps_running_after_the_command_exits(machines, code):
+    process, service = script(machines, f"{DAEMON.format('')}; exit {code}")
+    assert process.wait() == code
+    assert machines.places() == []
+    assert is_alive(service)
+    send(service, signal.SIGKILL)
+    assert process.communicate() == ("", "")
+
+
+@pytest.mark.ci
+def test_a_service_keeps_running_after_a_signal_that_the_command_handles(machines):
+    process, service = script(machines, f"trap 'exit 0' USR1; {DAEMON.format('')}; {IDLE}")
+    process.send_signal(signal.SIGUSR1)
+    assert process.wait() == 0
+    assert is_alive(service)
+    send(service, signal.SIGKILL)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("trap", "number", "status"),
+    [("", signal.SIGUSR1, -signal.SIGUSR1), ("trap 'exit 0' INT;", signal.SIGINT, 0)],
+)
+def test_a_signal_that_ends_the_command_stops_its_processes(machines, trap, number, status):
+    process, daemon = script(
+        machines,
+        f"{trap} {DAEMON.format('')}; {IDLE}",
+        process_group=0,
+        preexec_fn=lambda: signal.signal(number, signal.SIG_DFL),
+    )
+    wait_until("the adoption", lambda: parent(parent(daemon)) == process.pid)
+    os.killpg(process.pid, number)
+    assert process.wait() == status
     assert not is_alive(daemon)
+
+
+def script_without_grace(machines, text, *flags):
+    words = ("--endpoints", machines.url, "lock", *flags, "x", "--", "sh", "-c", text)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    process = subprocess.Popen([sys.executable, "-c", NO_GRACE, *words], env=environment(), **pipes)
+    machines.started.append(process)
+    return process, int(process.stdout.readline())
+
+
+@pytest.mark.ci
+def test_sigterm_waits_for_a_command_that_stops_slowly(machines):
+    text = f"trap 'echo stopping; read line; exit 4' TERM; echo $$; {IDLE}"
+    process, _ = script_without_grace(machines, text)
+    process.terminate()
+    assert process.stdout.readline() == "stopping\n"
+    assert machines.lock("--try", "x", "--", "true").wait() == EXIT_LOCK_HELD
+    process.communicate("done\n")
+    assert process.returncode == 4
+
+
+@pytest.mark.ci
+def test_a_lost_lock_kills_a_command_that_ignores_sigterm(machines):
+    process, daemon = script(machines, f"{STUBBORN}; sleep 1000", "--ttl", "3")
+    process.terminate()
+    machines.client.delete(PLACES, recursive=True)
+    assert process.wait() == EXIT_LOCK_LOST
+    assert not is_alive(daemon)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("victim", ["owner", "command"])
+def test_the_default_grace_period_applies_after_a_crash(machines, victim):
+    text = f"{STUBBORN}; read line; kill -KILL $$"
+    process, daemon = script_without_grace(machines, text, "--ttl", "1d")
+    if victim == "owner":
+        process.kill()
+    else:
+        print(file=process.stdin, flush=True)
+    wait_until("the daemon is gone", lambda: not is_alive(daemon))
 
 
 def test_each_signal_arrives_once(machines):
