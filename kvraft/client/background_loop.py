@@ -33,6 +33,7 @@ class BackgroundLoop:
     def __init__(self, name: str) -> None:
         self.closed = False
         self.close_callbacks: list[Callable[[], Awaitable[None]]] = []
+        self.abandon_callbacks: list[Callable[[], None]] = []
         self._name = name
         self._pid = 0  # of the process that started the thread
         # Concurrent first calls each start a thread. Only the first one listed here keeps running.
@@ -106,6 +107,13 @@ class BackgroundLoop:
         # One caller only: a signal handler could interrupt a join while that holds its lock.
         if next(self._close_counter) == 0 and _gevent() is None:
             self._loop_threads[0][1].join()
+
+    def abandon(self) -> None:
+        """Close a loop that the application has not closed, after the `abandon_callbacks`."""
+        if not self.closed:
+            for function in self.abandon_callbacks:
+                function()
+        self.close()
 
     def _in_loop_thread(self) -> bool:
         return bool(self._loop_threads) and asyncio._get_running_loop() is self._loop_threads[0][0]
@@ -261,7 +269,7 @@ class _AtExit:
         if self._called:
             _AtExit.closing = True
             for loop in _RUNNING_LOOPS.copy():
-                loop.close()
+                loop.abandon()
 
 
 _RUNNING_LOOPS: Final[set[BackgroundLoop]] = set()

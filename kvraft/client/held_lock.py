@@ -99,6 +99,10 @@ class LockBase:
         return self._holder is not None and not fork_error_text(self._pid)
 
     @property
+    def _owns_keys(self) -> bool:
+        return self._held
+
+    @property
     def held(self) -> bool:
         """Whether the lock is guaranteed to be held now, according to the local clock."""
         return self.remaining_s() > 0

@@ -162,6 +162,10 @@ class Lease:
         except ClientError as error:
             log.warning("lease: cannot delete its keys; they will expire: %s", error)
 
+    @property
+    def _owns_keys(self) -> bool:
+        return bool(self._keys)
+
     def _close(self) -> Awaitable[None]:
         """Mark all keys as lost, and delete them; see `KeyOwner`."""
         self.lost_keys.update(dict.fromkeys(self._keys, "the client was closed"))

@@ -52,7 +52,7 @@ class Portal:
     def __init__(self, name: str = "kvraft-portal") -> None:
         self._loop = BackgroundLoop(name)
         # At exit the loop closes itself, later than a finalizer would.
-        weakref.finalize(self, self._loop.close).atexit = False
+        weakref.finalize(self, self._loop.abandon).atexit = False
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
@@ -103,6 +103,13 @@ class Portal:
         The callbacks run in the portal's thread, and not at all if that thread never started.
         """
         self._loop.close_callbacks.append(function)
+
+    def on_abandon(self, function: Callable[[], None]) -> None:
+        """Register a function to run first if garbage collection or exit closes the portal.
+
+        It runs in an arbitrary thread.
+        """
+        self._loop.abandon_callbacks.append(function)
 
     def close(self) -> None:
         """Run the close callbacks, cancel the pending calls, and stop the thread.

@@ -135,6 +135,10 @@ class KeyOwner(Protocol):
     def _close(self) -> Awaitable[None]:
         """Notify the holder at once; the result deletes the keys, and raises no ClientError."""
 
+    @property
+    def _owns_keys(self) -> bool:
+        """Whether it holds keys, as opposed to waiting for a lock."""
+
 
 class KeyOwners:
     """One client's active locks, claims, elections and leases. Each adds and removes itself."""
@@ -142,6 +146,7 @@ class KeyOwners:
     def __init__(self) -> None:
         self._active: set[KeyOwner] = set()
         self.closed = False
+        self._abandoned = False
 
     def add(self, owner: KeyOwner) -> None:
         """Register an owner. Raises RuntimeError once closing has begun."""
@@ -152,7 +157,12 @@ class KeyOwners:
     def discard(self, owner: KeyOwner) -> None:
         self._active.discard(owner)
 
+    def abandon(self) -> None:
+        """Make `close` leave held keys to expire: a job may claim a key for an hour and exit."""
+        self._abandoned = True
+
     async def close(self) -> None:
-        """Close all owners in parallel, which deletes their keys."""
+        """Close the owners in parallel, which deletes their keys."""
         self.closed = True
-        await asyncio.gather(*(owner._close() for owner in list(self._active)))
+        owners = [owner for owner in self._active if not (self._abandoned and owner._owns_keys)]
+        await asyncio.gather(*(owner._close() for owner in owners))

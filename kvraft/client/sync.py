@@ -123,10 +123,10 @@ class SyncAuth(SyncProxy[Auth]):
 class SyncClient(SyncKeyOperations, PortalOwner):
     """A blocking client of a cluster; the arguments are those of `Client`.
 
-    Threads and signal handlers may share a client. Close it, or use it in a `with`; otherwise it is
-    closed at exit, or once neither it nor any of its locks, leases, watches and mappings is
-    referenced. After a fork, the child needs its own client. The callbacks of `scan`, `rewrite` and
-    `claim` run in the client's thread.
+    Threads and signal handlers may share a client. `close`, or the end of a `with`, releases its
+    locks and leases. Otherwise it stops at exit, or once neither it nor any of its locks, leases,
+    watches and mappings is referenced, and their keys expire. After a fork, the child needs its own
+    client. The callbacks of `scan`, `rewrite` and `claim` run in the client's thread.
     """
 
     def __init__(
@@ -179,6 +179,7 @@ class SyncClient(SyncKeyOperations, PortalOwner):
         self._client = client
         self.auth = SyncAuth(portal, client.auth)
         portal.on_close(client.close)
+        portal.on_abandon(client._key_owners.abandon)
 
     @property
     def endpoints(self) -> list[str]:

@@ -119,6 +119,7 @@ class SyncNode(SyncMember, _StartOnEnter):
         super().__init__(portal, Node(data_dir, **settings))
         portal.on_close(self.node.stop)
         portal.on_close(self.node._key_owners.close)
+        portal.on_abandon(self.node._key_owners.abandon)
         self._own_portal(portal)
 
 
@@ -149,8 +150,13 @@ class SyncCluster(SyncProxy[Cluster], _StartOnEnter):
         async def release() -> None:
             await asyncio.gather(*(node._key_owners.close() for node in cluster.nodes))
 
+        def abandon() -> None:
+            for node in cluster.nodes:
+                node._key_owners.abandon()
+
         portal.on_close(cluster.stop)
         portal.on_close(release)
+        portal.on_abandon(abandon)
         self._own_portal(portal)
 
     start = blocking(Cluster.start)

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from kvraft.client.errors import KeyNotFound
 from kvraft.client.sync import SyncClient
 from tests.client.conftest import raised_in_fork
 
@@ -110,7 +109,7 @@ def test_an_embedded_node_under_gevent(tmp_path: Path) -> None:
 
 
 def test_interpreter_shutdown(url: str, root: str, tmp_path: Path) -> None:
-    """A thread outlives the main thread, an atexit handler follows, and then locks are released."""
+    """A thread outlives the main thread, and an atexit handler follows."""
     program = """
         import asyncio, atexit, threading
         url, root, data = sys.argv[1:]
@@ -136,8 +135,77 @@ def test_interpreter_shutdown(url: str, root: str, tmp_path: Path) -> None:
         threading.Thread(target=work).start()
     """
     assert output_of(program, url, root, tmp_path) == ["1", "1", "True", "True", "2"]
-    with SyncClient(url) as client, pytest.raises(KeyNotFound):
-        client.get(f"{root}/claim")
+
+
+JOB = """
+    import gc, os, threading
+    target, root, end = sys.argv[1:]
+    store = kvraft.SyncClient(target) if "://" in target else kvraft.SyncNode(target)
+    getattr(store, "start", int)()
+    print(store.claim(root + "/claim", str(os.getpid()), ttl=3600).try_acquire())
+    print(store.lock(root + "/lock", ttl=3600).try_acquire())
+    store.lease(3600).set(root + "/leased", "1")
+    if end == "close":
+        store.close()
+    if end == "collect":
+        del store
+        gc.collect()
+        assert threading.active_count() == 1
+"""
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("end", ["exit", "collect", "close"])
+def test_keys_of_a_job_stay_unless_it_closes_its_client(url: str, root: str, end: str) -> None:
+    assert output_of(JOB, url, root, end) == ["True", "True"]
+    with SyncClient(url) as client:
+        assert client.lock(f"{root}/lock").try_acquire() == (end == "close")
+        keys = {node.key for node in client.get(root).node.nodes}
+        assert keys == (set() if end == "close" else {f"{root}/claim", f"{root}/leased"})
+
+
+@pytest.mark.ci
+def test_keys_of_an_embedded_node_stay_after_exit(tmp_path: Path) -> None:
+    assert output_of(JOB, tmp_path, "/job", "exit") == ["True", "True"]
+    assert output_of(JOB, tmp_path, "/job", "exit") == ["False", "False"]
+
+
+@pytest.mark.ci
+def test_keys_of_an_asynchronous_job_stay_after_exit(url: str, root: str) -> None:
+    program = """
+        import asyncio
+        url, root = sys.argv[1:]
+
+        async def main():
+            client = kvraft.Client(url)
+            print(await client.claim(root + "/claim", "me", ttl=3600).try_acquire())
+            await client.lease(3600).set(root + "/leased", "1")
+
+        asyncio.run(main())
+    """
+    assert output_of(program, url, root) == ["True"]
+    with SyncClient(url) as client:
+        assert len(client.get(root).node.nodes) == 2
+
+
+@pytest.mark.ci
+def test_a_waiting_thread_leaves_the_queue_at_exit(url: str, root: str) -> None:
+    program = """
+        import contextlib, threading, time
+        url, root = sys.argv[1:]
+        client = kvraft.SyncClient(url)
+
+        def wait():
+            with contextlib.suppress(RuntimeError):
+                client.lock("x", directory=root, ttl=3600).acquire()
+
+        threading.Thread(target=wait, daemon=True).start()
+        while len(client.get(root + "/x").node.nodes) < 2:
+            time.sleep(0.01)
+    """
+    with SyncClient(url) as client, client.lock("x", directory=root) as lock:
+        output_of(program, url, root)
+        assert [node.key for node in client.get(f"{root}/x").node.nodes] == [lock.key]
 
 
 def test_a_fork_does_not_hold_or_release_the_lock_of_its_parent(url: str, root: str) -> None:
