@@ -27,6 +27,7 @@ from kvraft.lib.go.flag import is_flag
 from kvraft.lib.quoting import without_credentials
 from kvraft_cli.help_text import align_columns
 from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, Group
+from kvraft_cli.usage_errors import V3_FLAGS
 
 _HINTS_BY_ERROR_CODE = {
     100: f"`{PROGRAM} ls DIRECTORY` lists the existing keys",
@@ -46,16 +47,6 @@ _SYNONYMS: Final = {
     **dict.fromkeys(("health", "status"), "cluster-health"),
     "create": "mk",
     "version": "--version",
-}
-# What etcdctl 3 calls our flags.
-_V3_FLAGS: Final = {
-    "--cacert": "--ca-file",
-    "--cert": "--cert-file",
-    "--key": "--key-file",
-    "--user": "--username",
-    "--prefix": "--recursive",
-    "--dial-timeout": "--timeout",
-    "--command-timeout": "--total-timeout",
 }
 _V3_FORMAT: Final = "(-w|--write-out)=(table|simple|fields|json)"
 # Never treated as typos: `member promote` resembles `member remove`.
@@ -110,14 +101,14 @@ def usage_hint(usage: Usage, words: Sequence[str]) -> str:
         return f"{PROGRAM} version {__version__}\n"
     if usage.topic is Topic.COMMANDS:
         return _extra_commands()
-    if not (usage.unknown or usage.problem):
+    if not usage.code:
         return ""
     translated = _suggest_from_v3(words)
     if translated:
         return translated
     if usage.unknown:
         return _suggest_command(usage.unknown, words)
-    return _suggest_flag_order(words) or f"hint: {usage.problem}\n"
+    return _suggest_flag_order(words)
 
 
 def _suggest_from_v3(words: Sequence[str]) -> str:
@@ -162,7 +153,7 @@ def _translate_v3_flags(words: Sequence[str]) -> Iterator[str]:
         if remaining and re.fullmatch(_V3_FORMAT, f"{word}={remaining[0]}"):
             remaining.pop(0)
         elif not re.fullmatch(f"{_V3_FORMAT}|--keys-only|--skip-hash-check", word):
-            yield _V3_FLAGS.get(name, name) + equals + value
+            yield V3_FLAGS.get(name, name) + equals + value
 
 
 def _extra_commands() -> str:
@@ -177,7 +168,7 @@ def _extra_commands() -> str:
 def _suggest_command(unknown: str, words: Sequence[str]) -> str:
     """Suggest an existing command for an unknown one; empty if none is similar."""
     if unknown in _V3_ONLY:
-        return f"hint: {unknown} exists only in etcdctl 3\n"
+        return ""
     arguments = parse(GLOBAL_FLAGS, words).arguments
     group = _find_command(arguments[0])
     if isinstance(group, Group):

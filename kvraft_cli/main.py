@@ -1,6 +1,6 @@
 """The entry point of `kvraftctl`: finds the command, runs it, and prints why it failed.
 
-As with etcdctl, usage errors go to stdout and exit with code 0.
+Usage errors have the exit codes of etcdctl 3 in v2 mode. etcdctl 2.3.8 reports success for them.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import os
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 
-from kvraft.lib.cli.errors import SUCCESS, Failure, Topic, Usage
-from kvraft.lib.cli.flags import HELP, Command, Flags, Parsed, parse, rearrange
+from kvraft.lib.cli.errors import Failure, Topic, Usage
+from kvraft.lib.cli.flags import HELP, Command, Flag, Flags, Parsed, parse, rearrange
 from kvraft.lib.cli.process import run_and_exit
 from kvraft_cli.table import COMMANDS, EXTRA_COMMANDS, GLOBAL_FLAGS, PROGRAM, VERSION, Group
 
@@ -19,6 +19,11 @@ if TYPE_CHECKING:
 
 
 HELP_NAMES: Final = ("help", "h")
+# `get`, `watch`, `user add` and others exist in both versions, so they would succeed unnoticed.
+_API_3_WARNING: Final = (
+    "warning: ETCDCTL_API=3 has no effect: this etcdctl is kvraftctl, which uses the keys and "
+    "users of the v2 API; for v3, use etcdctl 3\n"
+)
 MakeContext = Callable[[Flags], "Context"]
 
 
@@ -38,22 +43,26 @@ def run(words: Sequence[str], stdin: TextIO, stdout: TextIO, stderr: TextIO) -> 
     def make_context(flags: Flags) -> Context:
         from kvraft_cli.context import Context
 
+        if PROGRAM == "etcdctl" and os.environ.get("ETCDCTL_API") == "3":
+            stderr.write(_API_3_WARNING)
+            stderr.flush()
         contexts.append(Context(flags, os.environ, stdin, stdout, stderr))
         return contexts[-1]
 
     try:
         return dispatch(words, make_context)
     except Usage as usage:
-        outputs = [(stdout, usage.text)]
+        outputs = [(stderr if usage.code else stdout, usage.text)]
         if stderr.isatty():
             from kvraft_cli.hints import usage_hint
 
             # a pager overwrites earlier output, but not what follows its first text
-            outputs.insert(stdout.isatty(), (stderr, usage_hint(usage, words)))
+            is_paged = not (usage.code or stdout.isatty())
+            outputs.insert(0 if is_paged else 1, (stderr, usage_hint(usage, words)))
         for stream, text in outputs:
             stream.write(text)
             stream.flush()
-        return SUCCESS
+        return usage.code
     except Failure as failure:
         stdout.flush()
         stderr.write(failure.text)
@@ -72,11 +81,7 @@ def dispatch(words: Sequence[str], make_context: MakeContext) -> int:
 
     Raises Usage for help and usage errors, and Failure when the command fails.
     """
-    parsed = parse(GLOBAL_FLAGS, words)
-    if parsed.two_forms:
-        raise Usage(f"{parsed.two_forms}\n{_application_help()}")
-    if parsed.error:
-        raise Usage(f"Incorrect Usage.\n\n{_application_help()}", problem=parsed.error)
+    parsed = _parse_options(GLOBAL_FLAGS, words, "")
     if parsed.flags.boolean("version") and not parsed.wants_help:
         raise Usage(f"etcdctl version {VERSION}\n", topic=Topic.VERSION)
     if parsed.wants_help or not parsed.arguments:
@@ -84,27 +89,22 @@ def dispatch(words: Sequence[str], make_context: MakeContext) -> int:
     name, *rest = parsed.arguments
     if name in HELP_NAMES:
         raise _help_output(rest)
-    command = _find_command((*COMMANDS, *EXTRA_COMMANDS), name)
+    command = _find_command(None, name)
     if isinstance(command, Group):
         return _run_group(command, rest, make_context, parsed.flags)
     return _run_command(command, None, rest, make_context, parsed.flags)
 
 
 def _run_group(group: Group, words: Sequence[str], make_context: MakeContext, flags: Flags) -> int:
-    parsed = parse((HELP,), words)
-    name, *rest = parsed.arguments or [""]
-    if parsed.two_forms or parsed.error or parsed.wants_help or not parsed.arguments:
+    parsed = _parse_options((HELP,), words, group.name)
+    if parsed.wants_help or not parsed.arguments:
         from kvraft_cli.help_text import group_help
 
-        text = group_help(group)
-        if parsed.two_forms:
-            raise Usage(f"{parsed.two_forms}\n\n{text}")
-        if parsed.error:
-            raise Usage(f"Incorrect Usage.\n\n{text}", problem=parsed.error)
-        raise Usage(text)
+        raise Usage(group_help(group))
+    name, *rest = parsed.arguments
     if name in HELP_NAMES:
         raise _help_output(rest, group)
-    return _run_command(_find_command(group.commands, name), group, rest, make_context, flags)
+    return _run_command(_find_command(group, name), group, rest, make_context, flags)
 
 
 def _run_command(
@@ -126,15 +126,23 @@ def _run_command(
 
 
 def _parse_command(command: Command, group: Group | None, words: Sequence[str]) -> Parsed:
-    parsed = parse((*command.flags, HELP), rearrange(words))
-    if not (parsed.error or parsed.two_forms or parsed.wants_help):
-        return parsed
-    from kvraft_cli.help_text import command_help
+    path = f"{group.name} {command.name}" if group else command.name
+    parsed = _parse_options((*command.flags, HELP), rearrange(words), path)
+    if parsed.wants_help:
+        from kvraft_cli.help_text import command_help
 
-    text = command_help(command, group)
-    if parsed.error:
-        raise Usage(f"Incorrect Usage.\n\n{text}", problem=parsed.error)
-    raise Usage(f"{parsed.two_forms}\n\n{text}" if parsed.two_forms else text)
+        raise Usage(command_help(command, group))
+    return parsed
+
+
+def _parse_options(flags: Sequence[Flag], words: Sequence[str], command: str) -> Parsed:
+    """Parse the options of a command, or the global ones. Raises Usage if one is bad."""
+    parsed = parse(flags, words)
+    if problem := parsed.error or parsed.two_forms:
+        from kvraft_cli.usage_errors import bad_option
+
+        raise bad_option(problem, command)
+    return parsed
 
 
 def _help_output(words: Sequence[str], group: Group | None = None) -> Usage:
@@ -149,7 +157,7 @@ def _help_output(words: Sequence[str], group: Group | None = None) -> Usage:
     name = parsed.arguments[0]
     if name in HELP_NAMES:
         return Usage(help_text.command_help(help_text.HELP_COMMAND, group))
-    command = _find_command(group.commands if group else (*COMMANDS, *EXTRA_COMMANDS), name)
+    command = _find_command(group, name)
     if isinstance(command, Group):
         return Usage(help_text.short_group_help(command))
     if command in EXTRA_COMMANDS:
@@ -159,13 +167,16 @@ def _help_output(words: Sequence[str], group: Group | None = None) -> Usage:
     return Usage(help_text.command_help(command, group))
 
 
-def _find_command(commands: Sequence[Command | Group], name: str) -> Command | Group:
-    """Look up a command by name. Raises Usage if there is none."""
+def _find_command(group: Group | None, name: str) -> Command | Group:
+    """Look up a command of a group, or of the program. Raises Usage if there is none."""
+    commands: Sequence[Command | Group] = group.commands if group else (*COMMANDS, *EXTRA_COMMANDS)
     for command in commands:
         if command.name == name:
             return command
     if name:
-        raise Usage(f"No help topic for '{name}'\n", unknown=name)
+        from kvraft_cli.usage_errors import unknown_command
+
+        raise unknown_command(name, group.name if group else "")
     from kvraft_cli import help_text
 
     raise Usage(help_text.overview(COMMANDS))

@@ -84,14 +84,12 @@ def test_a_command_of_another_group_is_not_suggested(typed):
 @pytest.mark.parametrize("typed", ["member promote 1", "compaction 3", "lease grant 5"])
 def test_a_command_of_etcdctl_3_is_not_taken_for_a_typo(typed):
     """`promote` resembles `remove`."""
-    assert told(*typed.split()).endswith(" exists only in etcdctl 3\n")
+    assert told(*typed.split()) == ""
 
 
-def test_other_flags_are_named():
-    assert told("ls", "--bogus") == "hint: flag provided but not defined: -bogus\n"
-    assert told("watch", "-w", "/a") == "hint: flag provided but not defined: -w\n"
-    assert told("--bogus") == "hint: flag provided but not defined: -bogus\n"
-    assert told(*"--bogus ls --debug".split()) == "hint: flag provided but not defined: -bogus\n"
+@pytest.mark.parametrize("typed", ["ls --bogus", "watch -w /a", "--bogus", "--bogus ls --debug"])
+def test_other_flags_get_no_hint(typed):
+    assert told(*typed.split()) == ""
 
 
 def test_a_long_line_is_cut():

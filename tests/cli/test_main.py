@@ -63,7 +63,7 @@ def test_text_is_utf8_in_any_locale(locale):
     assert second.body == b"value=%C3%A9%00%0A"
     assert third.target.startswith("/v2/keys/%FF")
     told = finished(b"bo\xffgus\xc3\xa9", **locale)
-    assert told == (0, b"No help topic for 'bo\xffgus\xc3\xa9'\n", b"")
+    assert told == (3, b"", b"No help topic for 'bo\xffgus\xc3\xa9'\nsee: kvraftctl --help\n")
 
 
 def test_a_reader_that_goes_away_ends_it_by_signal():
@@ -129,7 +129,8 @@ def on_terminal(*words, prompt=b"", typed=b""):
 
 def test_hints_on_a_terminal():
     hint = f"hint: did you mean `{PROGRAM} get /k`?\n"
-    assert on_terminal("gett", "/k") == (0, f"No help topic for 'gett'\n{hint}")
+    error = f"No help topic for 'gett'\nsee: {PROGRAM} --help\n"
+    assert on_terminal("gett", "/k") == (3, error + hint)
 
 
 def test_passwords_are_not_shown_while_typed():
@@ -177,20 +178,14 @@ def test_help_names_the_command_that_was_typed(name, shown):
 
 
 APPLICATION = application_help(COMMANDS)
-WRONG = "Incorrect Usage.\n\n"
 GET = command_help(next(command for command in COMMANDS if command.name == "get"))
 ENABLE = command_help(AUTH.commands[0], AUTH)
 TEXTS = {
     "|help|h|--help|-h|--help get|help --help=0|--": APPLICATION,
-    "--bogus|--output|-o|--timeout 5|--no-sync=x|--debug --x get /a|-=5": WRONG + APPLICATION,
     "--version|-v|--version get /x|-v bogus|-version=true": "etcdctl version 2.3.8\n",
     "help get|h get|get -h|get --help|get /x -h|--debug help get": GET,
-    "get --bogus /k|get /k --debug|get -o json /k|get ---x": WRONG + GET,
     "auth|auth -h|auth --help|auth help|auth h|auth -h enable": group_help(AUTH),
-    "auth --bogus enable": WRONG + group_help(AUTH),
     "auth enable -h|auth help enable|auth h enable|auth enable --help": ENABLE,
-    "auth enable --bogus": WRONG + ENABLE,
-    "auth bogus|auth help bogus": "No help topic for 'bogus'\n",
 }
 
 
@@ -204,7 +199,7 @@ def said(*words):
 @pytest.mark.parametrize(
     ("line", "text"), [(line, text) for lines, text in TEXTS.items() for line in lines.split("|")]
 )
-def test_help_version_and_mistakes(line, text):
+def test_help_and_version(line, text):
     assert said(*line.split()) == text
 
 
@@ -237,12 +232,61 @@ def test_the_layout_of_the_application_help():
     assert APPLICATION.endswith("\n   \n")
 
 
-def test_two_forms():
-    text = "Cannot use two forms of the same flag: o output\n"
-    assert said("-o", "json", "--output", "simple", "get", "/x") == text + APPLICATION
-    text = "Cannot use two forms of the same flag: h help\n"
-    assert said("get", "-h", "--help") == f"{text}\n{GET}"
-    assert said("auth", "-h", "--help") == f"{text}\n{group_help(AUTH)}"
+@pytest.mark.parametrize(
+    "line",
+    (
+        "--bogus|--output|-o|--timeout 5|--no-sync=x|--debug --x get /a|-=5|get --bogus /k"
+        "|get ---x|set --ttl soon k v|auth --bogus enable|auth enable --bogus|help --bogus"
+        "|-o json --output simple get /x|get -h --help|auth -h --help"
+    ).split("|"),
+)
+def test_a_bad_option_exits_with_1(line):
+    code, out, err = kvraftctl(*line.split())
+    assert (code, out) == (1, "")
+    assert err.startswith("Incorrect Usage: ")
+    assert err.endswith(" --help\n")
+
+
+@pytest.mark.parametrize("line", ["bogus", "help bogus", "auth bogus", "auth help bogus"])
+def test_an_unknown_command_exits_with_3(line):
+    code, out, err = kvraftctl(*line.split())
+    assert (code, out) == (3, "")
+    assert err.startswith("No help topic for 'bogus'\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "advice"),
+    [
+        ("snapshot save f", 3, "use `kvraft backup --out FILE`"),
+        ("put a b", 3, "use `kvraftctl set`"),
+        ("endpoint health", 3, "use `kvraftctl cluster-health`"),
+        ("defrag", 3, "use etcdctl 3 with members that have --enable-v3"),
+        ("member promote 1", 3, "use etcdctl 3"),
+        ("role grant-permission r read /a", 3, "use `kvraftctl role grant ROLE"),
+        ("--cacert f ls", 1, "use --ca-file"),
+        ("get a --prefix", 1, "use --recursive"),
+        ("member list -w table", 1, "use --output"),
+        ("get a --rev=3", 1, "use etcdctl 3"),
+        ("get a --endpoints=http://h:1", 1, "--endpoints is a global option"),
+    ],
+)
+def test_a_script_for_etcdctl_3_fails_and_logs_what_to_use(line, code, advice):
+    ran = kvraftctl(*line.split())
+    assert (ran.code, ran.out) == (code, "")
+    assert advice in ran.err
+
+
+@pytest.mark.parametrize(
+    ("name", "api", "warns"),
+    [("etcdctl", "3", True), ("etcdctl", "2", False), ("kvraftctl", "3", False)],
+)
+def test_a_link_named_etcdctl_warns_about_api_3(monkeypatch, name, api, warns):
+    monkeypatch.setattr(main, "PROGRAM", name)
+    monkeypatch.setenv("ETCDCTL_API", api)
+    with Stub(lambda _: SET) as stub:
+        ran = kvraftctl("--no-sync", "--endpoints", stub.url, "get", "/k")
+    assert (ran.code, ran.out) == (0, "é\n")
+    assert ("ETCDCTL_API=3 has no effect" in ran.err) == warns
 
 
 def test_help_can_be_declined():

@@ -2,7 +2,7 @@
 
     Failure                 the complete text for stderr, and the exit code
     +-- ConfigError         flags, variables or files from which no client can be made
-    Usage                   text for stdout instead of running a command; not a failure
+    Usage                   help, or the error for an unknown command or a bad option
     RequestError            `text` is the bare reason
     +-- ApiError            the server's own error object
     +-- BadResponse         not a response of an etcd server
@@ -22,10 +22,11 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-SUCCESS: Final = 0  # usage errors too
+SUCCESS: Final = 0
 BAD_ARGUMENTS: Final = 1
 BAD_CONNECTION: Final = 2  # the cluster sync could not connect to any endpoint
 OWN_USAGE: Final = 2  # bad arguments of a command that etcdctl does not have
+UNKNOWN_COMMAND: Final = 3
 SERVER_ERROR: Final = 4
 UNHEALTHY: Final = 5
 
@@ -167,10 +168,10 @@ class Topic(Enum):
 
 
 class Usage(Exception):
-    """Text for stdout instead of running a command.
+    """Text to print instead of running a command.
 
-    The rest is for hints: `unknown` is the unknown command, `problem` is the error in the flags,
-    and `topic` is set if the text is about the whole program.
+    It is an error if `unknown` names an unknown command, or `problem` an error in the flags.
+    `topic` is set if the text is about the whole program.
     """
 
     def __init__(
@@ -181,3 +182,4 @@ class Usage(Exception):
         self.unknown = unknown
         self.problem = problem
         self.topic = topic
+        self.code = UNKNOWN_COMMAND if unknown else BAD_ARGUMENTS if problem else SUCCESS
