@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import time
 from collections.abc import Iterable
@@ -26,7 +27,8 @@ from kvraft_cli.extra_command import (
     with_error_prefix,
 )
 from kvraft_cli.mirror import store_io
-from kvraft_cli.mirror.status import find_hidden, omitted_data
+from kvraft_cli.mirror.hidden_keys import plan_hidden, read_hidden
+from kvraft_cli.mirror.status import omitted_data
 from kvraft_cli.mirror.tree import Difference, DifferenceKind, Entry, Tree, compare
 
 if TYPE_CHECKING:
@@ -37,7 +39,7 @@ EPILOG: Final = """\
 SOURCE and TARGET are comma-separated client URLs, and are used exactly as given. Both trees are
 read with quorum reads at about the same time, so a write in flight can appear as a difference.
 Indices, users and roles are not compared. The hidden keys of fleet, locks, elections and discovery
-are compared; add others with --hidden.
+count only if sync would copy them; --hidden compares these or others in full.
 
   - /key "value"           only in the source
   + /key "value"           only in the target
@@ -79,19 +81,23 @@ async def run(context: Context, settings: Settings) -> int:
         ) as target,
     ):
         roots = [settings.prefix, *settings.hidden]
-        if not settings.no_auto_hidden:
-            for side, client in (("SOURCE", source), ("TARGET", target)):
-                roots += await with_error_prefix(side, find_hidden(client, roots))
+        auto_hidden = not settings.no_auto_hidden
+        hidden = (
+            await with_error_prefix("SOURCE", read_hidden(source, roots)) if auto_hidden else {}
+        )
+        plan = await with_error_prefix("TARGET", plan_hidden(hidden, target, roots))
         for root in roots:
             ours, theirs = await _read_trees(source, target, root)
             if not (ours or theirs or root == "/"):
                 argument = "--prefix" if root == settings.prefix else "--hidden"
                 raise CommandFailed(f"{argument}: neither SOURCE nor TARGET has a key {root}")
             read.append((ours, theirs))
-        omitted = [] if settings.quiet else await omitted_data(source, target, roots)
+        omitted = plan.describe_skipped()
+        if not settings.quiet:
+            omitted += await omitted_data(source, target, roots, auto_hidden=auto_hidden)
     tolerance_s = float("inf") if settings.ignore_ttl else settings.tolerance
     found = (each for trees in read for each in compare(*trees, tolerance_s))
-    count = _print_differences(context, settings, found)
+    count = _print_differences(context, settings, itertools.chain(found, plan.missing))
     if not settings.quiet:
         context.stdout.flush()
         for text in omitted:

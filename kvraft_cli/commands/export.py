@@ -29,7 +29,8 @@ from kvraft_cli.extra_command import (
 )
 from kvraft_cli.json_stream import NotStreamable
 from kvraft_cli.mirror.export_file import ExportHeader, KeyRecord, encode, records_of, sort_records
-from kvraft_cli.mirror.status import find_hidden, omitted_data
+from kvraft_cli.mirror.hidden_keys import find_hidden
+from kvraft_cli.mirror.status import omitted_data
 from kvraft_cli.mirror.store_io import RecordListing
 from kvraft_cli.mirror.tree import REPLACEMENT_CHAR
 from kvraft_cli.terminal import Progress
@@ -72,10 +73,11 @@ async def run(context: Context, settings: Settings) -> int:
         if output.is_stdout and not sys.stdout:  # the context has /dev/null in its place
             raise CommandFailed("standard output is closed; redirect it, or pass --output FILE")
         async with connect(context) as client:
+            roots = [settings.key, *settings.hidden]
             if not settings.no_auto_hidden:
-                settings.hidden += await find_hidden(client, (settings.key, *settings.hidden))
-            header, records = await _read_export(client, settings, progress)
-            omitted = await omitted_data(client, None, (settings.key, *settings.hidden))
+                roots += await find_hidden(client, roots)
+            header, records = await _read_export(client, settings, roots, progress)
+            omitted = await omitted_data(client, None, roots)
         lines = encode(header, _with_progress(records, progress))
         if output.is_stdout and context.stdout.isatty():
             progress.close()  # the bar would cover the first line
@@ -91,7 +93,7 @@ async def run(context: Context, settings: Settings) -> int:
 
 
 async def _read_export(
-    client: Client, settings: Settings, progress: Progress
+    client: Client, settings: Settings, roots: list[str], progress: Progress
 ) -> tuple[ExportHeader, list[KeyRecord]]:
     try:
         version = str((await client.version()).get("etcdserver", ""))
@@ -99,7 +101,7 @@ async def _read_export(
         version = ""  # a gateway may forward only the keys API
     index, taken_s = 0, 0.0
     records: dict[str, KeyRecord] = {}
-    for key in (settings.key, *settings.hidden):
+    for key in roots:
         try:
             found, found_index = await _read_records(client, key, progress)
         except KeyNotFound:
@@ -116,6 +118,7 @@ async def _read_export(
                 record = record._replace(ttl_s=record.ttl_s + late_s)
             records.setdefault(record.key, record)
     program = f"kvraftctl {__version__}"
+    # The header lists only the hidden keys that the user named: an import may overwrite those.
     header = ExportHeader(settings.key, tuple(settings.hidden), index, taken_s, version, program)
     return header, sort_records(records.values())
 

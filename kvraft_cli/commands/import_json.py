@@ -39,6 +39,7 @@ from kvraft_cli.extra_command import (
 )
 from kvraft_cli.mirror import store_io
 from kvraft_cli.mirror.export_file import BadExport, ExportHeader, read
+from kvraft_cli.mirror.hidden_keys import plan_hidden, without_skipped
 from kvraft_cli.mirror.importer import Importer, MissingKey, entries_of, rebase_key, without_expired
 from kvraft_cli.mirror.tree import Entry, Tree, is_hidden, parents_of, sort_key
 from kvraft_cli.terminal import Progress
@@ -99,8 +100,14 @@ def add_arguments(parser: Parser) -> None:
 
 async def run(context: Context, settings: Settings) -> int:
     header, wanted, expired = _load_export(settings, context.stdin.buffer)
-    roots = _listing_roots(header, settings, wanted)
     async with connect(context) as client:
+        keys = (header.key, *header.hidden, settings.prefix)
+        named = [rebase_key(key, header.key, settings.to) for key in keys]
+        plan = await plan_hidden(wanted, client, named)
+        wanted = without_skipped(wanted, plan, named)
+        for text in () if settings.quiet else plan.describe_skipped("--prefix"):
+            print_line(context.stderr, f"not imported: {text}")
+        roots = _listing_roots(header, settings, wanted)
         existing = await _read_existing(client, roots, wanted)
         # the keys that have another value on the server
         conflicts = [

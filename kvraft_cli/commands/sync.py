@@ -38,13 +38,8 @@ from kvraft_cli.extra_command import (
     with_error_prefix,
 )
 from kvraft_cli.mirror.engine import Mirror, MirrorSettings
-from kvraft_cli.mirror.status import (
-    DIFFERENCE_MEANING,
-    KNOWN_HIDDEN_KEYS,
-    find_hidden,
-    omitted_data,
-    undetectable_data,
-)
+from kvraft_cli.mirror.hidden_keys import HiddenPlan, create_missing, plan_hidden, read_hidden
+from kvraft_cli.mirror.status import DIFFERENCE_MEANING, omitted_data, undetectable_data
 from kvraft_cli.mirror.tree import Difference, DifferenceKind
 
 if TYPE_CHECKING:
@@ -66,8 +61,9 @@ A key that is deleted or expires in the source while sync runs is also removed f
 directory is removed with everything that the target has in it. Other keys that exist only in the
 target are kept, unless you pass --delete. Keys outside the prefix are never changed.
 
-Hidden keys (`_name`) cannot be listed. Those of fleet, locks, elections and discovery are copied;
-add others with --hidden. Users and roles are not copied; the final report lists the missing ones.
+Hidden keys (`_name`) cannot be listed. Those of fleet, locks, elections and discovery are copied at
+the end, unless the target has its own. Only those that --hidden names are followed, overwritten or
+deleted. Users and roles are not copied; the final report lists the missing ones.
 
 A TTL refresh produces no event, so while sync runs, copies expire --grace seconds later than their
 originals. Indices (modifiedIndex, X-Etcd-Index) are not preserved: a client that has stored an
@@ -138,11 +134,6 @@ async def run(context: Context, settings: Settings) -> int:
             with suppress(KeyNotFound, NotADirectory):  # name the side that we may not read
                 await with_error_prefix(side, client.get(settings.prefix, quorum=True))
         roots = [settings.prefix, *settings.hidden]
-        if not settings.no_auto_hidden:
-            hidden = await with_error_prefix("SOURCE", find_hidden(source, roots))
-            # There may be too many discovery tokens to watch each: `_settle` adds their keys.
-            is_live = not (settings.once or settings.dry_run)
-            roots += [key for key in hidden if key in KNOWN_HIDDEN_KEYS or not is_live]
         mirror_settings = MirrorSettings(
             roots=tuple(roots),
             delete_extra=settings.delete,
@@ -158,15 +149,24 @@ async def run(context: Context, settings: Settings) -> int:
             raise CommandFailed(f"--prefix: neither SOURCE nor TARGET has a key {settings.prefix}")
         _show_survey(context, mirror, found)
         if settings.dry_run:
-            omitted = await omitted_data(source, target, roots)
+            plan = await _plan_hidden(source, target, settings)
+            omitted = plan.describe_skipped() + await omitted_data(
+                source, target, roots, auto_hidden=not settings.no_auto_hidden
+            )
             for text in omitted + await undetectable_data(source, settings.prefix):
                 print_line(context.stdout, f"not copied: {text}")
-            _show_plan(context, settings, found)
+            _show_plan(context, settings, found + plan.missing)
             return 0
         if mirror.status.target_keys:
             _check_no_foreign_keys(settings, found)
         del found  # there may be very many
         return await _SyncRun(context, settings, mirror, source, target).run()
+
+
+async def _plan_hidden(source: Client, target: Client, settings: Settings) -> HiddenPlan:
+    roots = [settings.prefix, *settings.hidden]
+    wanted = {} if settings.no_auto_hidden else await read_hidden(source, roots)
+    return await plan_hidden(wanted, target, roots)
 
 
 # --- before anything is written ---------------------------------------------------------
@@ -227,8 +227,6 @@ def _show_survey(context: Context, mirror: Mirror, found: Sequence[Difference]) 
             f"kvraftctl sync: warning: {plural(status.replaced, 'key')} with invalid UTF-8, "
             "which the API replaces with U+FFFD: those copies will not be exact",
         )
-    if hidden := [key for key in mirror.roots if key in KNOWN_HIDDEN_KEYS]:
-        print_line(context.stdout, f"including the hidden keys {', '.join(hidden)}")
 
 
 def _show_plan(context: Context, settings: Settings, found: Sequence[Difference]) -> None:
@@ -311,9 +309,12 @@ class _SyncRun:
         mirror = self._mirror
         try:
             async with asyncio.timeout(FINISH_TIMEOUT_S if self._stop_requested.is_set() else None):
-                found = await self._settle()
+                found = await mirror.settle(SETTLE_ROUNDS)
                 before = mirror.status.source_index
-                omitted = await omitted_data(self._source, self._target, mirror.roots)
+                auto_hidden = not self._settings.no_auto_hidden
+                omitted = await self._copy_hidden() + await omitted_data(
+                    self._source, self._target, mirror.roots, auto_hidden=auto_hidden
+                )
                 after = await mirror.source_index()
                 await mirror.wait_drained()  # a key may have expired at the source just now
                 identical, lines = mirror.status.verdict(found, before, after, not omitted)
@@ -325,15 +326,23 @@ class _SyncRun:
             problem = describe_error(error)
         return False, [f"NOT VERIFIED: {problem}; run the same command again to resume"]
 
-    async def _settle(self) -> list[Difference]:
-        """Settle the mirror, including well-known hidden keys that appeared while it ran."""
-        while True:
-            found = await self._mirror.settle(SETTLE_ROUNDS)
-            if self._settings.no_auto_hidden:
-                return found
-            if not (hidden := await find_hidden(self._source, self._mirror.roots)):
-                return found
-            self._mirror.include(hidden)
+    async def _copy_hidden(self) -> list[str]:
+        """Copy the well-known hidden keys; return descriptions of those that were not copied.
+
+        They are never overwritten, so they are copied last, when they have their final values.
+        """
+        plan = await _plan_hidden(self._source, self._target, self._settings)
+        if count := len(plan.missing):
+            await create_missing(self._target, plan.missing)
+            plan = await _plan_hidden(self._source, self._target, self._settings)
+            self._mirror.status.writes += max(0, count - len(plan.missing))
+        omitted = plan.describe_skipped()
+        if plan.missing:
+            omitted.append(
+                f"{plural(len(plan.missing), 'hidden key')} (first: {plan.missing[0].key}); "
+                "stop all writes to the source, and check the permissions at the target"
+            )
+        return omitted
 
     @contextmanager
     def _handling_signals(self) -> Iterator[None]:

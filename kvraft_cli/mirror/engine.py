@@ -177,10 +177,6 @@ class Mirror:
     def roots(self) -> list[str]:
         return [root.key for root in self._roots]
 
-    def include(self, keys: Iterable[str]) -> None:
-        """Add roots after `begin`. They are not watched: each check reads and copies them."""
-        self._roots += map(_Root, keys)
-
     async def wait_drained(self) -> None:
         """Wait until nothing is pending. Raises the error that ended the mirror."""
         await self._wait_until(lambda: not self._writer.pending)

@@ -6,19 +6,17 @@ applications are requested by name; everything else that a copy omits is reporte
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from kvraft.client.errors import ClientError, KeyNotFound, NotADirectory
-from kvraft.client.tree import is_within
-from kvraft_cli.mirror.tree import Difference, is_hidden
+from kvraft.client.errors import ClientError
+from kvraft_cli.mirror.hidden_keys import find_hidden
+from kvraft_cli.mirror.tree import Difference
 
 if TYPE_CHECKING:
     from kvraft.client.client import Client
-    from kvraft.client.model import KeyNode
 
 DIFFERENCE_MEANING: Final = "keys that still differ between the clusters"
 MAX_LISTED: Final = 10  # keys that the verdict lists
@@ -110,40 +108,16 @@ class MirrorStatus:
         ]
 
 
-# Of fleet, elections, the discovery service, and locks (python-etcd's too).
-KNOWN_HIDDEN_KEYS: Final = ("/_coreos.com", "/_elections", "/_etcd", "/_locks")
-_DISCOVERY: Final = "/_etcd/registry"  # each token in it has a hidden `_config` with its size
-
-
-async def find_hidden(client: Client, roots: Sequence[str]) -> list[str]:
-    """Find the well-known hidden keys that exist below these roots, but in no listing of them."""
-
-    def is_omitted(key: str) -> bool:
-        above = [root for root in roots if is_within(key, root)]
-        return bool(above) and all(is_hidden(key, root) for root in above)
-
-    tokens = [root for root in roots if posixpath.dirname(root) == _DISCOVERY]
-    if any(is_within(_DISCOVERY, root) for root in roots):
-        registry = await _lookup(client, _DISCOVERY)
-        tokens = [token.key for token in registry.nodes] if registry else []
-    candidates = [*KNOWN_HIDDEN_KEYS, *(f"{token}/_config" for token in tokens)]
-    return [key for key in candidates if is_omitted(key) and await _lookup(client, key)]
-
-
-async def _lookup(client: Client, key: str) -> KeyNode | None:
-    try:
-        return (await client.get(key, quorum=True)).node
-    except (KeyNotFound, NotADirectory):
-        return None
-
-
-async def omitted_data(source: Client, target: Client | None, roots: Sequence[str]) -> list[str]:
+async def omitted_data(
+    source: Client, target: Client | None, roots: Sequence[str], *, auto_hidden: bool = False
+) -> list[str]:
     """Describe the detectable data that a copy of these roots omits, each with its fix.
 
-    A copy of one directory is not expected to include the rest of the cluster.
+    A copy of one directory is not expected to include the rest of the cluster. With `auto_hidden`,
+    the caller reports on the well-known hidden keys.
     """
     found = []
-    if hidden := await find_hidden(source, roots):
+    if not auto_hidden and (hidden := await find_hidden(source, roots)):
         found.append(f"the hidden keys {_format_names(hidden)}; add --hidden KEY")
     if "/" in roots:
         found += await _omitted_auth(source, target)

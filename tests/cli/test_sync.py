@@ -67,14 +67,94 @@ def test_well_known_hidden_keys_are_compared_and_copied(source, target):
     assert "not copied: the hidden keys /_coreos.com, /_elections, /_etcd, /_locks, " in ran.out
     assert (ran.code, "safe to switch" in ran.out) == (0, False)
     assert kvraftctl("diff", "--no-auto-hidden", *urls).code == 0
-    for sides in (urls, urls[::-1]):
-        ran = kvraftctl("diff", *sides)
-        assert (ran.code, [key for key in KNOWN if key not in ran.out]) == (1, [])
+    for words, code in ((["diff"], 1), (["sync", "--dry-run"], 0)):
+        ran = kvraftctl(*words, *urls)
+        assert (ran.code, [key for key in KNOWN if key not in ran.out]) == (code, [])
     *_, omitted, _, verdict = kvraftctl("sync", "--once", *urls).out.splitlines()
     assert omitted.startswith("not copied: any other hidden keys")
     assert verdict.endswith("it is safe to switch")
     assert has_known(target)
     assert kvraftctl("diff", *urls).code == 0
+
+
+OWN = {"/_coreos.com/fleet/job/a": "mine", "/_elections/b/1": "mine", "/_locks/a/9": "mine"}
+
+
+def set_own(member):
+    for key, value in OWN.items():
+        member.client.set(key, value)
+
+
+def hidden_files(member):
+    tops = ("/_coreos.com", "/_elections", "/_locks")
+    return {key: value for top in tops for key, value in member.keys(top).items() if value}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("flags", ["--once", "--once --merge --delete", "--until-idle .1 --delete"])
+def test_sync_keeps_the_hidden_keys_of_the_target(source, target, flags):
+    set_known(source)
+    set_own(target)
+    ran = kvraftctl("sync", *flags.split(), source.url, target.url)
+    assert ran.code == 0, ran
+    assert hidden_files(target) == OWN
+    assert target.client.get("/_etcd/registry/token/_config/size").value == "x"
+    assert "not copied: the hidden keys /_locks, since the target has its own" in ran.out
+    assert "safe to switch" not in ran.out
+    ran = kvraftctl("diff", source.url, target.url)
+    assert (ran.code, "not compared: the hidden keys /_locks" in ran.err) == (0, True)
+
+
+@pytest.mark.ci
+def test_a_lock_that_is_acquired_at_the_target_during_sync_is_kept(source, target):
+    set_known(source)
+    writer = target.at_next_write(lambda: (set_own(target), interrupt()))
+    ran = kvraftctl("sync", "--delete", source.url, target.url)
+    writer.join()
+    assert (ran.code, hidden_files(target)) == (0, OWN)
+
+
+@pytest.mark.ci
+def test_directories_of_released_locks_are_no_difference(source, target):
+    target.client.lock("theirs").acquire().release()
+    source.client.set("/_locks/held/1", "x", ttl=300)
+    ran = kvraftctl("sync", "--once", source.url, target.url)
+    assert (ran.code, "it is safe to switch" in ran.out) == (0, True)
+    assert target.client.get("/_locks/held/1").node.ttl
+    source.client.lock("ours").acquire().release()
+    assert kvraftctl("diff", source.url, target.url).code == 0
+
+
+@pytest.mark.ci
+def test_hidden_keys_that_are_named_are_merged_and_deleted(source, target):
+    set_known(source)
+    set_own(target)
+    words = ("--hidden", "/_locks", source.url, target.url)
+    assert kvraftctl("sync", "--once", "--merge", "--delete", *words).code == 0
+    assert target.keys("/_locks") == source.keys("/_locks")
+    assert target.client.get("/_coreos.com/fleet/job/a").value == "mine"
+    assert kvraftctl("diff", *words).code == 0
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("export_flags", "import_flags", "value"),
+    [
+        ("", "", "mine"),
+        ("", "--overwrite", "mine"),
+        ("--hidden /_coreos.com", "--overwrite", "x"),
+        ("", "--overwrite --prefix /_coreos.com", "x"),
+    ],
+)
+def test_an_import_overwrites_only_hidden_keys_that_are_named(
+    source, target, export_flags, import_flags, value
+):
+    set_known(source)
+    set_own(target)
+    exported = source.ctl("export", *export_flags.split()).out.encode()
+    ran = target.ctl("import-json", *import_flags.split(), "-", typed=exported)
+    assert ran.code == 0, ran
+    assert hidden_files(target) == OWN | {"/_coreos.com/fleet/job/a": value}
 
 
 def test_the_size_of_a_single_discovery_token_is_copied(source, target):
