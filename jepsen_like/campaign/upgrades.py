@@ -4,7 +4,8 @@ Three members of an old package are upgraded as the manual describes: followers 
 last, each after the previous one is healthy. Clients write throughout, and fail over when their
 member is down. No acknowledged write may be lost, and no client may wait longer than one leader
 change takes. For comparison the leader is also stopped before and after the upgrade. The table
-shows the longest wait of a client in each of these three phases.
+shows the longest wait of a client in each of these three phases. From 0.4.0 on, v3 clients use
+keys, leases and watches meanwhile.
 
 The packages are built from their commits and cached. `now` is the latest commit; its Debian package
 is tested if it is in `dist`.
@@ -27,10 +28,12 @@ from jepsen_like.cluster import packages
 from jepsen_like.cluster.connection import ConnectionLostError, NotSentError, get_once
 from jepsen_like.cluster.deadline import Deadline
 from jepsen_like.cluster.packages import RELEASED, TODAY, NotBuiltError, Package
+from jepsen_like.cluster.released import WITHOUT_V3
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault
 from jepsen_like.faults.processes import stop
 from jepsen_like.options import NO_VERDICT
+from jepsen_like.workloads.load import V3
 from jepsen_like.workloads.steady import Steady
 from jepsen_like.workloads.workload import always
 
@@ -125,7 +128,8 @@ def run(options: argparse.Namespace) -> int:
     for one, other in itertools.product(old, new):
         if programs.keys() >= {one, other}:
             fault = Fault(f"upgrade from {one}", 28, steps.heal, MEMBERS)
-            job = Job(fault, MEMBERS, options.seed, SECONDS, workloads=WORKLOADS)
+            workloads = WORKLOADS if one.startswith(WITHOUT_V3) else (*WORKLOADS, V3)
+            job = Job(fault, MEMBERS, options.seed, SECONDS, workloads=workloads)
             make = partial(UpgradeRun, old=programs[one], new=programs[other])
             runs.append(partial(experiment.run_job, make, job, other, keep=options.keep))
     return experiment.status(experiment.run_all(runs, options))

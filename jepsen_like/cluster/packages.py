@@ -37,10 +37,10 @@ class Package(NamedTuple):
 
 
 # The first release cannot be compiled.
-RELEASED: Final = (
-    Package("eae3917", "plain"),
-    Package("1cd5379", "plain"),
-    Package("1cd5379", "compiled"),
+RELEASED: Final = tuple(
+    Package(commit, kind)
+    for commit in released.RELEASES.values()
+    for kind in (("plain",) if commit == released.COMMIT else ("plain", "compiled"))
 )
 TODAY: Final = (Package(NOW, "plain"), Package(NOW, "compiled"), Package(NOW, "deb"))
 

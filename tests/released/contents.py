@@ -16,11 +16,11 @@ SOON_GONE = "/soon"
 """A key that had an hour to live when the data was made."""
 
 
-def ask(url, method, path, form=None, document=None):
-    """One request as root; the answer's JSON, or None for an empty one."""
+def ask(url, method, path, form=None, document=None, token=""):
+    """Send a request as root, or with a v3 token; returns the response's JSON, or None."""
     target = urllib.parse.urlsplit(url)
     credentials = base64.b64encode(f"root:{ROOT_PASSWORD}".encode()).decode()
-    headers = {"Authorization": f"Basic {credentials}"}
+    headers = {"Authorization": token or f"Basic {credentials}"}
     body = None
     if form is not None:
         headers["Content-Type"] = "application/x-www-form-urlencoded"

@@ -1,7 +1,7 @@
 """Format 2 adds the v3 key space: the way there from format 1, and every way to copy its data.
 
-`format-2.tar.xz` has a data directory and a backup that later versions must open. It was made by
-`python -m tests.released.test_format_2`, and must never be made again.
+`format-2.tar.xz` has a data directory and a backup from before v3 auth, which later versions must
+open. It was made by `python -m tests.released.test_format_2`, and must never be made again.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ ALL_KEYS: Final = {"key": b"\0", "range_end": b"\0"}
 YEARS_S: Final = 2_000_000_000
 
 
-def call(member: Member, path: str, **fields: Any) -> Any:
+def call(member: Member, path: str, token: str = "", **fields: Any) -> Any:
     document = json.loads(json.dumps(fields, default=lambda raw: b64encode(raw).decode()))
-    return ask(member.client_url, "POST", f"/v3/{path}", document=document)
+    return ask(member.client_url, "POST", f"/v3/{path}", document=document, token=token)
 
 
 def fill(member: Member) -> None:
@@ -52,17 +52,18 @@ def fill(member: Member) -> None:
     call(member, "maintenance/alarm", action="ACTIVATE", memberID=7, alarm="NOSPACE")
 
 
-def contents(member: Member) -> list[Any]:
+def contents(member: Member, token: str = "") -> list[Any]:
+    get = partial(call, member, token=token)
     found = [
-        *(call(member, "kv/range", revision=revision, **ALL_KEYS) for revision in (0, 38)),
-        *(call(member, "lease/timetolive", ID=lease, keys=True) for lease in (1, -2, 3)),
-        call(member, "maintenance/hash"),
-        call(member, "maintenance/alarm"),
+        *(get("kv/range", revision=revision, **ALL_KEYS) for revision in (0, 38)),
+        *(get("lease/timetolive", ID=lease, keys=True) for lease in (1, -2, 3)),
+        get("maintenance/hash"),
+        get("maintenance/alarm"),
     ]
     for response in found:
         response["header"] = response["header"].get("revision")
         response.pop("TTL", None)
-    size = call(member, "maintenance/status")["dbSize"]
+    size = get("maintenance/status")["dbSize"]
     return [*found, size, ask(member.client_url, "GET", "/v2/keys/beside")["node"]["value"]]
 
 

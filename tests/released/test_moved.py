@@ -24,8 +24,11 @@ def run(program, cwd=ROOT):
 
 
 @pytest.mark.released
-def test_every_module_of_the_last_release_can_be_imported():
-    listing = released.git("ls-tree", "-r", "--name-only", "59d648a2", "kvraft", "kvraft_cli")
+@pytest.mark.ci
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_every_module_of_a_release_can_be_imported(release):
+    commit = released.RELEASES[release]
+    listing = released.git("ls-tree", "-r", "--name-only", commit, "kvraft", "kvraft_cli")
     paths = [path for path in listing.stdout.decode().split() if path.endswith(".py")]
     names = {path[:-3].removesuffix("/__init__").replace("/", ".") for path in paths} - DELETED
     assert len(names) > 400

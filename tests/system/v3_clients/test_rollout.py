@@ -28,7 +28,7 @@ PODS: Final = "/api/v1/namespaces/default/pods"
 STATEFUL_SET: Final = "/apis/apps/v1/namespaces/default/statefulsets/kvraft"
 BUDGET: Final = "/apis/policy/v1/namespaces/default/poddisruptionbudgets/kvraft"
 NAMES: Final = ["kvraft-0", "kvraft-1", "kvraft-2"]
-LAST_WITH_ROLLING_UPDATE: Final = "af418de3"
+LAST_WITH_ROLLING_UPDATE: Final = released.RELEASES["0.4.0"]
 
 
 class Kubernetes:

@@ -1,0 +1,155 @@
+"""The v3 keys, leases, users and tokens of 0.4.0, in its data and during a rolling upgrade.
+
+`af418de3/data.tar.xz` has a data directory and a backup that this commit wrote, with what its
+server and `kvraft verify` reported. It was made by `python -m tests.released.test_v3_upgrade`, and
+must never be made again.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import tarfile
+import tempfile
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from jepsen_like.cluster import released
+from jepsen_like.cluster.members import KVRAFT, Cluster, Member
+from tests.released.contents import ROOT_PASSWORD
+from tests.released.test_format_2 import V3, YEARS_S, call, contents, fill
+from tests.released.test_released import Start, kvraft_, start  # noqa: F401
+from tests.released.test_upgrade import compared, led_by, restart
+
+COMMIT: Final = released.RELEASES["0.4.0"]
+ARCHIVE: Final = Path(__file__).with_name(COMMIT) / "data.tar.xz"
+PASSWORDS: Final = {"root": ROOT_PASSWORD, "app": "battery staple"}
+APP_KEYS: Final = {"key": b"app/", "range_end": b"app0"}
+
+
+def log_in(member: Member, name: str) -> str:
+    return str(call(member, "auth/authenticate", name=name, password=PASSWORDS[name])["token"])
+
+
+def fill_with_auth(member: Member) -> None:
+    fill(member)
+    call(member, "maintenance/alarm", action="DEACTIVATE", memberID=7, alarm="NOSPACE")
+    for name, password in PASSWORDS.items():
+        call(member, "auth/role/add", name=name)
+        call(member, "auth/user/add", name=name, password=password)
+        call(member, "auth/user/grant", user=name, role=name)
+    call(member, "auth/role/grant", name="app", perm={"permType": "READWRITE", **APP_KEYS})
+    call(member, "auth/enable")
+
+
+def write_as_app(member: Member, token: str, key: str) -> None:
+    """Write a key with a new lease, and check that the user may write nowhere else."""
+    lease = call(member, "lease/grant", token, TTL=YEARS_S)["ID"]
+    call(member, "kv/put", token, key=f"app/{key}".encode(), lease=lease)
+    assert call(member, "lease/keepalive", token, ID=lease)["result"]["TTL"] == str(YEARS_S)
+    with pytest.raises(AssertionError, match="permission denied"):
+        call(member, "kv/put", token, key=b"other")
+    assert "user name is empty" in str(member.call("POST", "/v3/lease/leases").body)
+
+
+def contents_with_auth(member: Member) -> list[Any]:
+    token = log_in(member, "root")
+    users = [call(member, "auth/user/get", token, name=name)["roles"] for name in PASSWORDS]
+    role = call(member, "auth/role/get", token, role="app")["perm"]
+    return [*contents(member, token), users, role]
+
+
+def digests(command: tuple[str, ...], place: Path) -> list[str]:
+    found = []
+    for name in ("m1.data", "all.backup"):
+        report = subprocess.check_output([*command, "verify", place / name], text=True)
+        found += re.findall(r"digest +(\w{64})", report)
+    assert len(found) == 2
+    return found
+
+
+@pytest.fixture
+def stored(tmp_path: Path) -> Path:
+    with tarfile.open(ARCHIVE) as packed:
+        packed.extractall(tmp_path / "stored", filter="tar")
+    return tmp_path / "stored"
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("source", ["m1.data", "all.backup"])
+def test_released_data_keeps_its_keys_leases_and_users(
+    source: str,
+    stored: Path,
+    start: Start,  # noqa: F811
+) -> None:
+    expected, data_dir = json.loads((stored / "expected.json").read_text()), stored / source
+    if source == "all.backup":
+        assert digests(KVRAFT, stored) == expected["digests"]
+        kvraft_("restore", stored / source, "--data-dir", data_dir := stored / "restored")
+    member = start(data_dir, V3)
+    assert contents_with_auth(member) == expected["contents"]
+    write_as_app(member, log_in(member, "app"), "new")
+
+
+@pytest.mark.slow
+@pytest.mark.released
+@pytest.mark.timeout(300)
+def test_a_cluster_with_v3_auth_is_upgraded_member_by_member(tmp_path: Path) -> None:
+    """Each version leads both, and accepts the tokens that the other has issued."""
+    released.unpack(tmp_path / "old", COMMIT)
+    with Cluster(released.command(tmp_path / "old"), 3, tmp_path) as cluster:
+        members, written = cluster.members, []
+        for member in members:
+            member.extra_flags = (V3, "--corrupt-check-interval=1", "--snapshot-count=20")
+        cluster.start()
+        fill_with_auth(members[0])
+        tokens = [log_in(members[0], "app")]
+
+        def all_work() -> None:
+            tokens[1:] = [log_in(cluster.leader(), "app")]
+            for member in members:
+                for token in tokens:
+                    write_as_app(member, token, key := str(len(written)))
+                    written.append(key)
+            first, *others = map(contents_with_auth, members)
+            assert others == [first, first]
+
+        for upgraded, leaders in enumerate((members[1:], members[:2], members)):
+            restart(members[upgraded])
+            cluster.wait_ready()
+            led_by(cluster, leaders, all_work)
+        compared(members)
+        for member in members:
+            assert call(member, "kv/range", tokens[0], **APP_KEYS)["count"] == str(len(written))
+
+
+def make_archive() -> None:
+    with tempfile.TemporaryDirectory() as name:
+        released.unpack((place := Path(name)) / "old", COMMIT)
+        command = released.command(place / "old")
+        with Cluster(command, 1, place) as cluster:
+            (member,) = cluster.members
+            member.extra_flags = (V3, "--snapshot-count=90")
+            cluster.start()
+            fill_with_auth(member)
+            for number in range(8):  # users and tokens are both in the snapshot and in the log
+                write_as_app(member, log_in(member, "app"), str(number))
+            token = log_in(member, "root")
+            call(member, "auth/role/grant", token, name="app", perm={"key": b"readable"})
+            found = contents_with_auth(member)
+            member.terminate()
+        assert list(member.data_dir.glob("member/snap/*.snap"))
+        backup = ("backup", "--data-dir", member.data_dir, "--out", place / "all.backup")
+        subprocess.run([*command, *backup], check=True)
+        expected = {"contents": found, "digests": digests(command, place)}
+        (place / "expected.json").write_text(json.dumps(expected))
+        with tarfile.open(ARCHIVE, "x:xz") as packed:
+            for part in ("m1.data", "all.backup", "expected.json"):
+                packed.add(place / part, part)
+
+
+if __name__ == "__main__":
+    make_archive()
