@@ -58,6 +58,7 @@ class GrpcCall(Call):
         token = headers.get(b"token") or headers.get(b"authorization", b"")
         has_leader, timeout = headers.get(b"hasleader"), headers.get(b"grpc-timeout")
         super().__init__(backend, method, token, has_leader, timeout)
+        method.metrics.count_client(headers.get(b"client-api-version"))
         self.share = stream.connection.share
         self._stream = stream
         self._encoding = headers.get(b"grpc-encoding", b"")

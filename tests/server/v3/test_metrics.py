@@ -150,5 +150,18 @@ async def test_calls_that_wait_for_other_clients_are_counted_but_not_timed(tmp_p
     assert re.findall(r'handling_seconds_count{grpc_method="(\w+)"', text) == ["LeaseGrant"]
     succeeded = re.findall(r'handled_total{grpc_code="OK",grpc_method="(\w+)".* 1\n', text)
     assert succeeded == ["LeaseGrant", "Lock", "Campaign"]
-    name = 'etcd_server_client_requests_total{client_api_version="unknown",type="unary"}'
-    assert value(text, name) == 3
+
+
+async def test_calls_are_counted_by_known_client_versions(tmp_path):
+    async with serving(tmp_path) as (client,):
+        for version in ("3.5", "3.5", "3.4", "invented"):
+            await client.call("Lease/LeaseLeases", **{"client-api-version": version})
+        await client.watch(b"a")
+        text = await scrape_v3(client)
+    pattern = r'etcd_server_client_requests_total{client_api_version="(.*)",type="(.*)"} (.*)'
+    assert sorted(re.findall(pattern, text)) == [
+        ("3.4", "unary", "1"),
+        ("3.5", "unary", "2"),
+        ("unknown", "stream", "1"),
+        ("unknown", "unary", "1"),
+    ]
