@@ -13,7 +13,7 @@ from difflib import get_close_matches
 from typing import Final
 
 from kvraft import __version__
-from kvraft.client.options import PRECEDENCE
+from kvraft.client.options import PRECEDENCE, user
 from kvraft.lib.cli.errors import (
     INVALID_JSON,
     ApiError,
@@ -240,7 +240,7 @@ def failure_hint(failure: Failure, words: Sequence[str], environ: Mapping[str, s
     if failure.text == f"{_INSUFFICIENT_CREDENTIALS}\n" or (
         isinstance(reason, ApiError) and reason.code == _UNAUTHORIZED
     ):
-        return _login_hint(parse(GLOBAL_FLAGS, words).flags.text("username").partition(":")[0])
+        return _login_hint(user(parse(GLOBAL_FLAGS, words).flags.text, environ).partition(":")[0])
     if isinstance(reason, ApiError) and reason.code in _HINTS_BY_ERROR_CODE:
         return f"hint: {_HINTS_BY_ERROR_CODE[reason.code]}\n"
     if isinstance(reason, ClusterUnavailable):
