@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.campaign import plan, runner
+from jepsen_like.cluster import builds
 from jepsen_like.faults import daemons
 from jepsen_like.mutants.registry import MUTANTS
 from jepsen_like.options import (
@@ -77,6 +78,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "started when --minutes is exceeded by a fifth")  # fmt: skip
     add("--strict", action="store_true",
         help=f"exit with status {INCOMPLETE} instead of 0 if anything was skipped")  # fmt: skip
+    add("--build", choices=(builds.COMPILED, builds.PLAIN),
+        help=f"build of the members (default: compiled, if {builds.COMPILED_TREE} is current); "
+        "mutants and failpoints around functions always use the plain build")  # fmt: skip
     add_seed(parser)
     add(
         "--out",
@@ -93,6 +97,20 @@ def _part(text: str) -> plan.Part:
     if match is None or not 1 <= int(match[1]) <= int(match[2]):
         raise argparse.ArgumentTypeError(f"{text!r} is not K/N with K from 1 to N, such as 1/2")
     return plan.Part(int(match[1]), int(match[2]))
+
+
+def _choose_build(requested: str | None) -> str | None:
+    """The members' build; None if the requested one is unavailable. Prints the reason."""
+    if requested == builds.PLAIN:
+        return requested
+    reason = builds.missing_compiled()
+    if not reason:
+        return builds.COMPILED
+    if requested:
+        print(f"{reason}; run `make jepsen` to build it, or use --build plain", file=sys.stderr)
+        return None
+    print(f"{reason}, so the plain build runs; `make jepsen` builds and tests the compiled one")
+    return builds.PLAIN
 
 
 def run(options: argparse.Namespace) -> int:
@@ -121,6 +139,9 @@ def run(options: argparse.Namespace) -> int:
         where = " in this part" if is_part else ""
         print(f"none of these faults applies to a cluster of that size{where}", file=sys.stderr)
         return USAGE_ERROR
+    build = _choose_build(options.build)
+    if build is None:
+        return USAGE_ERROR
     out = options.out or Path("build") / f"jepsen-{datetime.now():%Y%m%d-%H%M%S}-{options.seed}"
     try:
         out.mkdir(parents=True, exist_ok=True)
@@ -133,13 +154,14 @@ def run(options: argparse.Namespace) -> int:
         )
         return USAGE_ERROR
     print(
-        f"kvraft {__version__}, seed {options.seed}, {len(stages)} stages, results in {out}",
+        f"kvraft {__version__}, {build} build, seed {options.seed}, {len(stages)} stages, "
+        f"results in {out}",
         flush=True,
     )
     how = runner.CampaignSettings(
         out, options.seed, seconds, options.seconds, options.mutant, workloads, options.keep,
         shlex.join(["python", "-m", "jepsen_like", *sys.argv[1:]]),
-        OVERRUN * shared_s if is_part and shared_s else math.inf,
+        OVERRUN * shared_s if is_part and shared_s else math.inf, build,
     )  # fmt: skip
     campaign = runner.run_campaign(stages, how)
     return runner.status(campaign, len(stages), strict=options.strict)

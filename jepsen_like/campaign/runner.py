@@ -19,6 +19,7 @@ from jepsen_like.campaign.report.result import Campaign, Stage, save
 from jepsen_like.campaign.stages import run_stage, skipped, stage_directory
 from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import Verdict
+from jepsen_like.cluster.builds import PLAIN
 from jepsen_like.options import INCOMPLETE, commit
 from jepsen_like.workloads.load import V3
 from kvraft import __version__
@@ -47,6 +48,8 @@ class CampaignSettings(NamedTuple):
     command: str = ""
     limit_s: float = math.inf
     """Stages that have not started after this time are skipped."""
+    build: str = ""
+    """The members' build. Stages that patch production functions run the plain one regardless."""
 
 
 def run_campaign(
@@ -58,7 +61,7 @@ def run_campaign(
     began_s = time.monotonic()
     campaign = Campaign(
         options.command, options.seed, datetime.now(UTC).isoformat("T", "seconds"), 0.0,
-        environment(), [],
+        environment() | ({"build": options.build} if options.build else {}), [],
     )  # fmt: skip
     try:
         _run_all(planned, options, run_one, campaign)
@@ -84,7 +87,11 @@ def _run_all(
     for number, one in enumerate(able):
         load_s = options.stage_seconds or budget.next_s()
         workloads = options.workloads or one.workloads
-        job = Job(one.fault, one.members, one.seed, load_s, options.mutant, workloads=workloads)
+        build = PLAIN if options.mutant or one.fault.config.wraps_calls else options.build
+        job = Job(
+            one.fault, one.members, one.seed, load_s, options.mutant, workloads=workloads,
+            build=build,
+        )  # fmt: skip
         if time.monotonic() - began_s > options.limit_s:
             campaign.stages.append(skipped(job, NOT_REACHED))
             print(line(campaign.stages[-1]), flush=True)
@@ -134,6 +141,7 @@ def line(stage: Stage) -> str:
     return (
         f"{head} {outcomes}  available {stage.availability:6.1%}  "
         f"longest gap {stage.longest_gap_s:4.1f} s  recovered {stage.recovered_s:4.1f} s"
+        f"{f'  {stage.build} build' if stage.build else ''}"
         f"{'  with v3' if _has_v3(stage) else ''}"
     )
 
@@ -161,6 +169,7 @@ def summary(campaign: Campaign) -> list[str]:
     injections = sum(stage.counts.get("strikes", 0) for stage in campaign.stages)
     slowest_s = max((stage.recovered_s for stage in formatting.ran(campaign)), default=0.0)
     stages = f"{len(campaign.stages)} stages in {campaign.seconds / 60:.1f} min: {each}"
+    stages += f"; builds: {formatting.builds(campaign)}"
     if missing := not_run(campaign):
         stages += f"; not run: {missing}"
     return [

@@ -76,6 +76,7 @@ def again(job: Job) -> str:
         *(("--mix",) if isinstance(job.fault, Mix) else ()),
         *("--members", str(job.members), "--seed", str(job.seed)),
         *("--seconds", f"{job.seconds:.0f}"),
+        *(("--build", job.build) if job.build else ()),
         *(("--mutant", job.mutant) if job.mutant else ()),
         *(("--workload", *job.workloads) if job.workloads else ()),
     ]
@@ -127,6 +128,7 @@ def _fill_in(stage: Stage, test_run: TestRun) -> None:
     began_ns, ended_ns = test_run.began_ns or test_run.ended_ns, test_run.ended_ns
     ends = perf.acknowledged(operations, began_ns, ended_ns)
     recoveries = perf.recoveries_s(ends, test_run.healed_ns)
+    stage.build = test_run.build
     stage.strikes = test_run.fault_context.injections
     stage.counts = perf.counts(operations)
     stage.counts["strikes"] = sum(injection.until_s > injection.at_s for injection in stage.strikes)

@@ -60,6 +60,8 @@ class Job(NamedTuple):
     """The command line of the server under test."""
     workloads: tuple[str, ...] = ()
     """Empty for the fault's own choice."""
+    build: str = ""
+    """The members' build; empty to leave it to the environment."""
 
 
 class TestRun:
@@ -73,7 +75,13 @@ class TestRun:
         self._foreign = job.server != KVRAFT
         self.work = plan_workloads(job.workloads, job.fault.config)
         self.cluster = ProcessCluster(
-            job.members, directory, self._flags(), self.work.config, job.server, mutant=job.mutant
+            job.members,
+            directory,
+            self._flags(),
+            self.work.config,
+            job.server,
+            mutant=job.mutant,
+            build=job.build,
         )
         self.fault_context = FaultContext(self.cluster, self.recorder, self._rng("fault"))
         self.context = Context(
@@ -85,6 +93,8 @@ class TestRun:
             resuming_streams=not self._foreign,
         )
         self.load = Load(self.context, f"{self._seed()}/load")
+        self.build = ""
+        """The build that the members have reported."""
         self.began_ns = 0
         self.ended_ns = 0
         self.healed_ns: list[int] = []
@@ -116,6 +126,7 @@ class TestRun:
         try:
             self.cluster.start(self.cluster.servers())
             await asyncio.to_thread(self.cluster.wait_ready)
+            self.build = await asyncio.to_thread(self.cluster.verify_build)
             async with asyncio.TaskGroup() as group:
                 self._watch_all(group)
                 guard = group.create_task(self._guard(group))

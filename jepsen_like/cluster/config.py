@@ -45,6 +45,8 @@ class ClusterConfig(NamedTuple):
     """The number of observers; clients send requests to them as well."""
     workloads: tuple[str, ...] = ()
     """Workload names; empty for `workloads.load.DEFAULT`."""
+    wraps_calls: bool = False
+    """The fault arms failpoints around production functions, which only the plain build has."""
 
     def needs(self) -> list[str]:
         """The capabilities that such a cluster requires of the machine; see `probes`."""
@@ -59,3 +61,4 @@ class ClusterConfig(NamedTuple):
 
 
 HARNESSED: Final = ClusterConfig(harnessed=True, flags=("--snapshot-count=100",))
+WITH_WRAPPED_CALLS: Final = HARNESSED._replace(wraps_calls=True)

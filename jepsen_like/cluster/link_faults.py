@@ -26,6 +26,7 @@ from kvraft.server.transport.codec import RecordDecoder, record_header
 _REPLAYED_FRAMES: Final = 64  # how far back a repeated frame may come from
 _REPLAYED_BYTES: Final = 1 << 20
 _OVERTAKEN_S: Final = (0.0, 0.2)  # how much longer an overtaken or repeated frame takes
+_PARTS_BEFORE_STALL: Final = 2  # the message and one chunk; at least the end marker follows
 _UNKNOWN_KIND: Final = 99
 _DEEP: Final = 5000
 
@@ -58,6 +59,8 @@ class Rule(NamedTuple):
     """A transfer breaks in the middle."""
     snapshot_flip: float = 0.0
     """One bit of a transfer's content is flipped."""
+    snapshot_stall: bool = False
+    """A transfer stops after its first chunk. Its connection stays open until the fault ends."""
 
     @property
     def timed(self) -> bool:
@@ -107,6 +110,7 @@ class FaultyLink:
         """Nothing more is taken."""
         self.swallowed = False
         """Something was taken in silence that will never arrive."""
+        self.stalled = False
 
     # --- in -----------------------------------------------------------------------------
 
@@ -199,6 +203,9 @@ class FaultyLink:
                 self._cut_at = self._rng.choice((0, 1, 1, 2))
             if self._applies(rule.snapshot_flip, "snapshot_flip"):
                 self._flip_at = 1
+        if rule.snapshot_stall and self._parts >= _PARTS_BEFORE_STALL:
+            self.swallowed = self.stalled = True
+            return
         if self._parts == self._cut_at:
             self._break_off(part[: len(part) // 2], now_s)
             return

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final
 
 from jepsen_like.base import Closing, Violation
-from jepsen_like.cluster import released
+from jepsen_like.cluster import builds, released
 from jepsen_like.cluster.clocks import Clocks
 from jepsen_like.cluster.config import ClusterConfig, DiskMode, NetworkMode
 from jepsen_like.cluster.connection import ConnectionLostError, NotSentError, Response, get_once
@@ -64,8 +64,12 @@ class ProcessCluster(Closing):
         kind: Sequence[str] = KVRAFT,
         *,
         mutant: str = "",
+        build: str = "",
     ) -> None:
-        """`kind` is the command line of a server; `mutant` is injected into all members."""
+        """`kind` is the command line of a server; `mutant` is injected into all members.
+
+        Without a `build`, members import kvraft from wherever the caller's environment finds it.
+        """
         self.directory = directory
         self.config = config
         self.members: list[Member] = []
@@ -89,6 +93,7 @@ class ProcessCluster(Closing):
         self._kind = tuple(kind)
         self._flags = (*flags, *config.flags)
         self._mutant = mutant
+        self._build = build
         self._starts: list[int] = []
         self._statuses: dict[int, int] = {}
         self._undo = contextlib.ExitStack()
@@ -203,6 +208,8 @@ class ProcessCluster(Closing):
             member.peer_url = self.network.peer_url(number)
         if self.clocks is not None:
             member.environment = self.clocks.environment(number)
+        if self._build:
+            member.environment |= builds.environment(self._build)
         self.members.append(member)
         self._starts.append(0)
         return number
@@ -227,6 +234,13 @@ class ProcessCluster(Closing):
         """Until every running member serves and knows a leader. Blocks."""
         for number in self.running():
             self.members[number].wait_ready()
+
+    def verify_build(self) -> str:
+        """Check that the running members have the requested build, and return its name. Blocks."""
+        if self._build:
+            for number in set(self.present) - set(self.programs):
+                builds.verify(self.members[number], self._build)
+        return self._build
 
     async def kill(self, numbers: Iterable[int]) -> None:
         """End processes by SIGKILL, all in the same moment; those that are down stay down."""

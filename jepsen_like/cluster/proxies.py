@@ -75,6 +75,10 @@ class Proxies(Closing):
         """Break the connections of these links now; how many there were."""
         return int(self._request({"do": "hang up", "links": list(links)})["broken"])
 
+    def stalled(self) -> list[Link]:
+        """The links on which a snapshot transfer is stalled now."""
+        return [(sender, to) for sender, to in self._request({"do": "stalled"})["links"]]
+
     def counts(self) -> dict[str, int]:
         counts: dict[str, int] = self._request({"do": "counts"})["counts"]
         return counts

@@ -106,6 +106,10 @@ class Proxy:
             connection.abort()
         return len(affected)
 
+    def stalled(self) -> list[tuple[int | None, int]]:
+        """The link of each open connection whose snapshot transfer is stalled."""
+        return [each.link for each in self._open if each.stalled]
+
     def member_at(self, urls: str) -> int | None:
         """The member that advertises one of these URLs."""
         for url in urls.split(","):
@@ -153,12 +157,16 @@ class ProxiedConnection:
         """The calling and the called member."""
         return self._sender, self._to
 
+    @property
+    def stalled(self) -> bool:
+        return self._faulty_link is not None and self._faulty_link.stalled
+
     def rule_changed(self) -> None:
         rule = self._proxy.rule(*self.link)
         if self._faulty_link is not None:
             self._faulty_link.changed(rule, asyncio.get_running_loop().time())
             self._dropped |= self._faulty_link.swallowed
-        if self._dropped and not rule.silent:
+        if self._dropped and not (rule.silent or rule.snapshot_stall):
             self.abort()
         self._wake.set()
 
@@ -301,6 +309,8 @@ async def run_command(proxy: Proxy, command: dict[str, Any]) -> dict[str, Any]:
         case "refuse":
             await proxy.refuse(set(command["members"]))
             return {}
+        case "stalled":
+            return {"links": proxy.stalled()}
         case "counts":
             return {"counts": dict(proxy.counts)}
         case unknown:

@@ -137,6 +137,7 @@ ROWS: Final[dict[int, tuple[str, str]]] = {
     28: ("mixed versions", ""),
     29: ("observers killed, paused, partitioned, or without a source", ""),
     30: ("fleet, confd, flannel and locks: the store or their daemons fail", ""),
+    31: ("faults during a snapshot transfer", ""),
 }
 
 

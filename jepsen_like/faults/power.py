@@ -10,7 +10,7 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from jepsen_like.cluster.config import HARNESSED
+from jepsen_like.cluster.config import HARNESSED, WITH_WRAPPED_CALLS
 from jepsen_like.faults import steps
 from jepsen_like.faults.fault import Fault, FaultContext
 from jepsen_like.faults.steps import Victims, everybody, leader, majority, one
@@ -128,7 +128,7 @@ def _losing(
 
 
 def _recovering(name: str, victims: Victims) -> Fault:
-    return Fault(name, 3, partial(cut_in_recovery, victims=victims), 1, HARNESSED)
+    return Fault(name, 3, partial(cut_in_recovery, victims=victims), 1, WITH_WRAPPED_CALLS)
 
 
 ALL: Final = ("nothing",)
@@ -143,5 +143,5 @@ FAULTS: Final = (
     _losing("torn writes of one", 7, one, PARTLY),
     _losing("torn writes of a majority", 7, majority, PARTLY, 3),
     _losing("torn writes of everybody", 7, everybody, PARTLY),
-    Fault("power cut while a name is changed", 8, cut_between_steps, 1, HARNESSED),
+    Fault("power cut while a name is changed", 8, cut_between_steps, 1, WITH_WRAPPED_CALLS),
 )

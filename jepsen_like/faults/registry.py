@@ -19,6 +19,7 @@ from jepsen_like.faults import (
     partition,
     power,
     processes,
+    transfers,
     worker,
 )
 from jepsen_like.faults.fault import ROWS, Fault
@@ -38,6 +39,7 @@ KINDS: Final = (
     processes,
     foreign_peers,
     links,
+    transfers,
     worker,
 )
 FAULTS: Final[tuple[Fault, ...]] = tuple(

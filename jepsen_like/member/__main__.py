@@ -3,6 +3,9 @@
 Runs the production server in this process, on a disk that loses unsynced data, with failpoints
 around its steps and a control socket (`control.py`). `--arm` sets a failpoint from the start,
 because recovery may be over before the first command arrives on the socket.
+
+Compiled code calls its functions directly, so patches would have no effect on it. The compiled
+build therefore has only the failpoints around disk calls, and rejects the others and all mutants.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import os
 import random
 import sys
 import time
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from jepsen_like.member import wrapped_calls
@@ -21,8 +25,8 @@ from jepsen_like.member.failpoints import FailpointAction, Failpoints, parse_act
 from jepsen_like.member.file_failpoints import WatchedFiles
 from jepsen_like.sim.lossy_files import Faults, LossyFiles
 from kvraft import main
-from kvraft.core.storage import Files, PosixFiles
-from kvraft.core.storage.wal import Wal
+from kvraft.core.storage import Files, PosixFiles, datadir
+from kvraft.lib.versions import BUILD
 from kvraft.server import lifecycle
 from kvraft.server.bootstrap import initial_state, replica_builder
 from kvraft.server.bootstrap import settings as server_settings
@@ -57,10 +61,14 @@ class Harness:
 
     def install(self, segment_bytes: int, kept_entries: int) -> None:
         """Put disk and failpoints under the production code, and these sizes into it."""
+        for module in (datadir, initial_state, lifecycle, replica_builder):
+            if not str(module.__file__).endswith(".py"):
+                raise SystemExit(f"cannot patch {module.__name__}: it is compiled")
         _inject_files(self.files)
         _cut_segments_at(segment_bytes)
         _keep_entries(kept_entries)
-        wrapped_calls.install(self.points)
+        if BUILD == "plain":
+            wrapped_calls.install(self.points)
         run = lifecycle.run
 
         async def running(settings: Any) -> Any:
@@ -109,12 +117,9 @@ def _inject_files(files: Files) -> None:
 
 
 def _cut_segments_at(size_bytes: int) -> None:
-    original = Wal.__init__
-
-    def init(wal: Wal, *args: Any, **kwargs: Any) -> None:
-        original(wal, *args, **{**kwargs, "segment_bytes": size_bytes})
-
-    Wal.__init__ = init  # type: ignore[method-assign, assignment]
+    for name in ("create", "open"):
+        sized = partial(getattr(datadir.Storage, name), segment_bytes=size_bytes)
+        setattr(datadir.Storage, name, staticmethod(sized))
 
 
 def _keep_entries(number: int) -> None:
@@ -130,6 +135,8 @@ def _apply_mutant(name: str) -> None:
     from jepsen_like.mutants.mutant import apply_patches
     from jepsen_like.mutants.registry import by_name
 
+    if BUILD != "plain":
+        raise SystemExit("cannot inject a mutant into the compiled build; use the plain build")
     try:
         apply_patches(by_name(name).patches)
     except KeyError:

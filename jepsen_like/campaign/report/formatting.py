@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
@@ -96,3 +97,9 @@ def slowest_recovery_s(stage: Stage) -> float:
 
 def ran(campaign: Campaign) -> list[Stage]:
     return [stage for stage in campaign.stages if stage.verdict != Verdict.SKIPPED]
+
+
+def builds(campaign: Campaign) -> str:
+    """The number of stages on each build, as the members reported it."""
+    counts = Counter(stage.build for stage in campaign.stages if stage.build)
+    return ", ".join(f"{counts[name]} {name}" for name in sorted(counts)) or "not checked"

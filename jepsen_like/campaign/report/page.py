@@ -242,6 +242,8 @@ def _stage(stage: Stage) -> Iterator[str]:
 
 def _facts(stage: Stage) -> Iterator[tuple[str, str]]:
     yield "seed", str(stage.seed)
+    if stage.build:
+        yield "build", stage.build
     if stage.again:
         yield "again", stage.again
     if stage.kept:

@@ -44,6 +44,8 @@ class Stage:
     """Directory with data, logs and history, where they were kept."""
     again: str = ""
     """The command line that repeats it."""
+    build: str = ""
+    """The build that the members reported, plain or compiled; empty if it was not checked."""
 
 
 @dataclass

@@ -92,6 +92,7 @@ def _end(campaign: Campaign) -> Iterator[str]:
     yield ""
     yield f"{len(campaign.stages)} stages in {formatting.duration(campaign.seconds)}: {ended}"
     yield f"operations: {operations}; seed {campaign.seed}"
+    yield f"builds: {formatting.builds(campaign)}"
     yield f"verdict: {campaign.verdict()}"
 
 

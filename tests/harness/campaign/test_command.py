@@ -19,6 +19,7 @@ from jepsen_like.campaign.plan import Planned
 from jepsen_like.campaign.report.result import Campaign
 from jepsen_like.campaign.stages import run_test
 from jepsen_like.campaign.testrun import Job, TestRun
+from jepsen_like.cluster import builds
 from jepsen_like.faults import observers
 from tests.harness.campaign.faults import FakeFault
 
@@ -97,6 +98,32 @@ def test_campaigns_that_start_together_write_into_their_own_directories(
         exit_status(["run", "--minutes", "1", "--seed", str(seed)])
     assert [place.name.rpartition("-")[2] for place in places] == ["7", "8"]
     assert all(place.is_dir() for place in places)
+
+
+@pytest.mark.parametrize(
+    ("words", "missing", "chosen"),
+    [
+        ("", "", ["compiled"]),
+        ("", "it is outdated", ["plain"]),
+        ("--build plain", "", ["plain"]),
+        ("--build compiled", "it is outdated", []),
+    ],
+)
+def test_a_campaign_prefers_a_current_compiled_build(
+    words, missing, chosen, tmp_path, monkeypatch, capsys
+) -> None:
+    seen = []
+
+    def run_campaign(stages: list[Planned], how: runner.CampaignSettings) -> Campaign:
+        seen.append(how.build)
+        return Campaign("", how.seed, "", 0.0, {}, [])
+
+    monkeypatch.setattr(builds, "missing_compiled", lambda: missing)
+    monkeypatch.setattr(runner, "run_campaign", run_campaign)
+    status = exit_status(["run", "--fault", "kill one", "--out", str(tmp_path), *words.split()])
+    assert seen == chosen
+    assert (status == options.USAGE_ERROR) == (not chosen)
+    assert ("make jepsen" in "".join(capsys.readouterr())) == bool(missing)
 
 
 @pytest.mark.parametrize(

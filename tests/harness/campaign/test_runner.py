@@ -11,6 +11,7 @@ import pytest
 from jepsen_like.campaign import runner
 from jepsen_like.campaign.plan import SIZES, Part, Planned, stages
 from jepsen_like.campaign.report.result import Stage, load
+from jepsen_like.campaign.stages import again
 from jepsen_like.campaign.testrun import Job
 from jepsen_like.check.result import CheckResult, Verdict
 from jepsen_like.faults.fault import ROWS, parts_of
@@ -144,3 +145,21 @@ def test_stages_after_the_time_limit_are_skipped(tmp_path: Path) -> None:
     campaign = runner.run_campaign(planned(FakeFault()), options, fake_runner(Verdict.PASSED, []))
     assert [stage.reason for stage in campaign.stages] == [runner.NOT_REACHED]
     assert runner.status(campaign, 1, strict=True) == 77
+
+
+@pytest.mark.parametrize(
+    ("fault", "mutant", "build"),
+    [
+        ("kill one", "", "compiled"),
+        ("sync fails", "", "compiled"),
+        ("kill one", "no sync", "plain"),
+        ("kill between two steps of a round", "", "plain"),
+    ],
+)
+def test_only_stages_that_patch_functions_fall_back_to_the_plain_build(
+    fault: str, mutant: str, build: str, tmp_path: Path
+) -> None:
+    seen: list[Job] = []
+    options = runner.CampaignSettings(tmp_path, 1, 60.0, mutant=mutant, build="compiled")
+    runner.run_campaign([Planned(BY_NAME[fault], 3, 1)], options, fake_runner(Verdict.PASSED, seen))
+    assert f"--build {build}" in again(seen[0])

@@ -178,6 +178,14 @@ def test_frame_faults_only_delay_a_snapshot() -> None:
     assert link.faulty_link.due(link.now_s + 1) == Due(b"".join(PIECES), breaks=False)
 
 
+def test_a_stalled_snapshot_delivers_its_first_chunk_and_stays_open() -> None:
+    link = Link(snapshot=True)
+    for piece in PIECES:
+        link.faulty_link.take(piece, Rule(snapshot_stall=True), link.now_s)
+    assert link.faulty_link.stalled
+    assert link.faulty_link.due(link.now_s + 1000) == Due(b"".join(PIECES[:2]), breaks=False)
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_a_snapshot_can_be_cut(seed: int) -> None:
     link = Link(seed, snapshot=True)

@@ -1,0 +1,42 @@
+"""The plain and the compiled build of this checkout, and which of them a member runs."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from jepsen_like.cluster.members import Member
+from jepsen_like.cluster.released import PACKAGES, ROOT
+
+PLAIN: Final = "plain"
+COMPILED: Final = "compiled"
+COMPILED_TREE: Final = Path("build/compiled")
+_REPORTED: Final = re.compile(rb'^kvraft_info\{.*\bbuild="(\w+)"', re.MULTILINE)
+
+
+def missing_compiled(root: Path = ROOT) -> str:
+    """The reason why the compiled build cannot be used; empty if it is current."""
+    stamp = root / COMPILED_TREE / ".ready"
+    if not stamp.exists():
+        return f"there is no compiled build in {COMPILED_TREE}"
+    sources = [path for package in PACKAGES for path in (root / package).rglob("*.py")]
+    newest = max(root / "setup.py", *sources, key=os.path.getmtime)
+    if os.path.getmtime(newest) > os.path.getmtime(stamp):
+        return f"the compiled build in {COMPILED_TREE} is older than {newest.relative_to(root)}"
+    return ""
+
+
+def environment(build: str) -> dict[str, str]:
+    """The variables that make Python import this build, whatever its working directory is."""
+    paths = [ROOT / COMPILED_TREE, ROOT] if build == COMPILED else [ROOT]
+    return {"PYTHONSAFEPATH": "1", "PYTHONPATH": os.pathsep.join(map(str, paths))}
+
+
+def verify(member: Member, build: str) -> None:
+    """Raise RuntimeError unless the running member reports this build in its metrics."""
+    match = _REPORTED.search(member.call("GET", "/metrics").body)
+    reported = match[1].decode() if match else "unknown"
+    if reported != build:
+        raise RuntimeError(f"{member.name} reports build {reported!r}, expected {build!r}")
