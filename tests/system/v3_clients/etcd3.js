@@ -12,7 +12,12 @@ const checks = {
     const seen = [];
     watcher.on("put", (kv, old) => seen.push(`${kv.key}: ${old?.value} -> ${kv.value}`));
     const deleted = once(watcher, "delete");
-    for (const [key, value] of [["w/a", 1], ["other", 2], ["w/a", 3]]) await client.put(key).value(value);
+    for (const [key, value] of [
+      ["w/a", 1],
+      ["other", 2],
+      ["w/a", 3],
+    ])
+      await client.put(key).value(value);
     await client.delete().key("w/a");
     assert.equal(`${(await deleted)[1].value}`, "3");
     assert.deepEqual(seen, ["w/a: undefined -> 1", "w/a: 1 -> 3"]);
@@ -34,8 +39,14 @@ const checks = {
   },
 
   async stm() {
-    const increment = (tx) => tx.get("n").number().then((n) => tx.put("n").value((n ?? 0) + 1));
-    await Promise.all(Array.from({ length: 10 }, () => client.stm({ retries: 10 }).transact(increment)));
+    const increment = (tx) =>
+      tx
+        .get("n")
+        .number()
+        .then((n) => tx.put("n").value((n ?? 0) + 1));
+    await Promise.all(
+      Array.from({ length: 10 }, () => client.stm({ retries: 10 }).transact(increment)),
+    );
     assert.equal(await client.get("n").number(), 10);
   },
 

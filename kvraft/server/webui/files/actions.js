@@ -12,13 +12,19 @@ import { exportKey, importFile, renameKey } from "./transfer.js";
 export function menuActions(space, path, node) {
   const isV2 = space.api === "v2";
   const canChange = canEdit && node && path !== space.root;
-  const copy = (text) => async () => copyText(text).then(() => ({ text: "Copied to the clipboard." }));
+  const copy = (text) => async () =>
+    copyText(text).then(() => ({ text: "Copied to the clipboard." }));
   return [
     isV2 && canChange && isText(node.value ?? "") && ["TTL", () => changeTtl(space, path, node)],
     isV2 && canChange && ["Rename or copy", () => renameKey(cleanKey(path))],
-    isV2 && canEdit && isDirectory(path) && ["Import", () => chooseFile().then((file) => file && importFile(file))],
+    isV2 &&
+      canEdit &&
+      isDirectory(path) && ["Import", () => chooseFile().then((file) => file && importFile(file))],
     isV2 && node && ["Export", () => exportKey(cleanKey(path))],
-    ...Object.entries(shellCommands(space.api, path)).map(([program, text]) => [`Copy as ${program}`, copy(text)]),
+    ...Object.entries(shellCommands(space.api, path)).map(([program, text]) => [
+      `Copy as ${program}`,
+      copy(text),
+    ]),
     canChange && ["Delete", () => deleteKey(space, path, node)],
   ].filter(Boolean);
 }
@@ -27,19 +33,35 @@ export function menuActions(space, path, node) {
 export const displayName = (space, path) => (space.api === "v2" ? cleanKey(path) : path || "v3");
 
 function ttlField(label, value) {
-  const attributes = { name: "ttl", inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A positive integer", autocomplete: "off" };
+  const attributes = {
+    name: "ttl",
+    inputmode: "numeric",
+    pattern: "0*[1-9][0-9]*",
+    title: "A positive integer",
+    autocomplete: "off",
+  };
   return h("label", null, `${label} (empty: no expiry)`, h("input", { ...attributes, value }));
 }
 
 export function createKey(space, directory) {
-  const hint = space.api === "v2" ? "End the name with a slash to create an empty directory." : "A key with a TTL gets a lease of its own.";
+  const hint =
+    space.api === "v2"
+      ? "End the name with a slash to create an empty directory."
+      : "A key with a TTL gets a lease of its own.";
   const content = [
-    h("label", null, `Name in ${displayName(space, directory)}`, h("input", { name: "name", required: true, autocomplete: "off" })),
+    h(
+      "label",
+      null,
+      `Name in ${displayName(space, directory)}`,
+      h("input", { name: "name", required: true, autocomplete: "off" }),
+    ),
     h("label", null, "Value", h("textarea", { name: "value", rows: 4 })),
     ttlField("TTL in seconds"),
     h("p", { class: "hint" }, hint),
   ];
-  const act = async ({ name, value, ttl }) => ({ path: await space.create(directory + name, value, ttl) });
+  const act = async ({ name, value, ttl }) => ({
+    path: await space.create(directory + name, value, ttl),
+  });
   return showDialog("New key", content, "Create", { act });
 }
 
@@ -51,14 +73,32 @@ function changeTtl(space, path, node) {
     await space.write(path, { ...content, ...(ttl && { ttl }) }, conditions);
     return {};
   };
-  return showDialog(`Change the TTL of ${cleanKey(path)}`, ttlField("TTL in seconds from now", secondsLeft(node)), "Change", { act });
+  return showDialog(
+    `Change the TTL of ${cleanKey(path)}`,
+    ttlField("TTL in seconds from now", secondsLeft(node)),
+    "Change",
+    { act },
+  );
 }
 
 async function deleteKey(space, path, node, warning = "") {
   const base = isDirectory(path) ? await space.summarize(path) : node;
   const title = `Delete ${displayName(space, path)}${isDirectory(path) ? ` with ${count(base.count, "key")} in it` : ""}?`;
-  const onError = (error) => (error.isConflict && isDirectory(path) ? error : Promise.reject(error));
+  const onError = (error) =>
+    error.isConflict && isDirectory(path) ? error : Promise.reject(error);
   const act = () => space.remove(path, base).then(() => ({}), onError);
-  const result = await showDialog(title, h("p", null, warning, "This cannot be undone."), "Delete", { act, danger: true });
-  return result?.isConflict ? deleteKey(space, path, node, "Nothing was deleted, because keys were written in the meantime. ") : result;
+  const result = await showDialog(
+    title,
+    h("p", null, warning, "This cannot be undone."),
+    "Delete",
+    { act, danger: true },
+  );
+  return result?.isConflict
+    ? deleteKey(
+        space,
+        path,
+        node,
+        "Nothing was deleted, because keys were written in the meantime. ",
+      )
+    : result;
 }

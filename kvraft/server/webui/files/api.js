@@ -12,8 +12,14 @@ export class ConnectionError extends Error {}
 export class ApiError extends Error {
   constructor(status, body, api, user) {
     const text = body.message ?? `the member responded with status ${status}`;
-    const needsLogin = status === 401 || /^etcdserver: (permission denied|user name is empty|authentication failed)/.test(text);
-    super(needsLogin ? "Permission denied. Log in as a user with access." : explain(body.errorCode, body.cause ? `${text}: ${body.cause}` : text));
+    const needsLogin =
+      status === 401 ||
+      /^etcdserver: (permission denied|user name is empty|authentication failed)/.test(text);
+    super(
+      needsLogin
+        ? "Permission denied. Log in as a user with access."
+        : explain(body.errorCode, body.cause ? `${text}: ${body.cause}` : text),
+    );
     this.api = api;
     this.status = status;
     this.code = body.errorCode ?? body.code;
@@ -25,7 +31,8 @@ export class ApiError extends Error {
 }
 
 function explain(code, text) {
-  if (text.includes("etcdserver: request timed out")) return "The request timed out. A write may still be applied once the cluster has a quorum.";
+  if (text.includes("etcdserver: request timed out"))
+    return "The request timed out. A write may still be applied once the cluster has a quorum.";
   return code === COMPARE_FAILED ? "Another client has changed this key." : text;
 }
 
@@ -44,8 +51,13 @@ export async function receive(promise) {
 }
 
 /** A v2 request has the credentials of `user`; a v3 request has that user's `token`. */
-export async function request(method, url, { api = "v2", user = credentials[api], token, body, signal } = {}) {
-  const authorization = api === "v3" ? token : user && `Basic ${btoa(utf8Bytes(`${user.name}:${user.password}`))}`;
+export async function request(
+  method,
+  url,
+  { api = "v2", user = credentials[api], token, body, signal } = {},
+) {
+  const authorization =
+    api === "v3" ? token : user && `Basic ${btoa(utf8Bytes(`${user.name}:${user.password}`))}`;
   const headers = authorization ? { Authorization: authorization } : {};
   // `no-store` also keeps a second tab from waiting for the first tab's response.
   const response = await receive(fetch(url, { method, headers, body, signal, cache: "no-store" }));

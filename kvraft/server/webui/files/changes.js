@@ -25,8 +25,17 @@ export class Changes {
   constructor(box, open) {
     this.open = open;
     this.title = h("h2", null);
-    this.filter = h("input", { type: "search", placeholder: "Filter", "aria-label": "Filter changes", oninput: () => this.#draw() });
-    this.pause = h("button", { "aria-pressed": "false", onclick: () => this.#togglePause() }, "Pause");
+    this.filter = h("input", {
+      type: "search",
+      placeholder: "Filter",
+      "aria-label": "Filter changes",
+      oninput: () => this.#draw(),
+    });
+    this.pause = h(
+      "button",
+      { "aria-pressed": "false", onclick: () => this.#togglePause() },
+      "Pause",
+    );
     this.list = h("ol", { tabindex: "0", "aria-label": "Recent changes" });
     box.append(h("header", null, this.title, this.filter, this.pause), this.list);
   }
@@ -62,13 +71,19 @@ export class Changes {
   #draw() {
     if (this.#directory === null) return;
     const text = this.filter.value;
-    const matches = ({ path, node }) => path.startsWith(this.#directory) && (path.includes(text) || node.value?.includes(text));
-    const rows = this.#events.filter(matches).slice(-MAX_ROWS).reverse().map((event) => this.#row(event));
+    const matches = ({ path, node }) =>
+      path.startsWith(this.#directory) && (path.includes(text) || node.value?.includes(text));
+    const rows = this.#events
+      .filter(matches)
+      .slice(-MAX_ROWS)
+      .reverse()
+      .map((event) => this.#row(event));
     render(this.list, rows.length ? rows : h("li", { class: "hint" }, "No changes yet."));
   }
 
   #row({ action, path, node, prevNode, isDeletion, time }) {
-    const value = (of) => (isDirectory(path) ? hint("directory") : preview(of.value ?? "", of.size));
+    const value = (of) =>
+      isDirectory(path) ? hint("directory") : preview(of.value ?? "", of.size);
     return h(
       "li",
       { title: `index ${node.modifiedIndex}` },

@@ -13,7 +13,10 @@ const UNKNOWN = ["", "state unknown"];
 const seenObservers = new Map(); // by name and URLs: {observer, source: a member's ID, time}
 
 export function lagState(behind) {
-  return [behind > MAX_LAG ? "warn" : "good", behind > 0 ? `${count(behind, "change")} behind` : "in sync"];
+  return [
+    behind > MAX_LAG ? "warn" : "good",
+    behind > 0 ? `${count(behind, "change")} behind` : "in sync",
+  ];
 }
 
 /** Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the first response. */
@@ -30,7 +33,10 @@ export async function pollCluster(onStatus) {
       fault ??= "unresponsive";
       show();
     }, SLOW_MS);
-    const fresh = await getJson("/ui/cluster", { user: null, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
+    const fresh = await getJson("/ui/cluster", {
+      user: null,
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    }).catch(() => null);
     clearTimeout(timer);
     [body, fault] = fresh ? [fresh, null] : [body, "unreachable"];
     show();
@@ -43,24 +49,49 @@ export async function pollCluster(onStatus) {
  */
 function interpret(body, ownFault) {
   const isConnected = !ownFault;
-  const members = body.members.toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const members = body.members.toSorted((a, b) =>
+    a.name.localeCompare(b.name, "en", { numeric: true }),
+  );
   const self = members.find(({ id }) => id === body.id);
   const local = body.isForwarded ? null : self;
   const raft = isConnected ? self?.report.raft : undefined;
   const voters = members.filter(({ isLearner }) => !isLearner);
   const leader = members.find(({ id, fault }) => id === raft?.lead && !fault);
   for (const member of members) {
-    member.role = member === leader ? "leader" : member.isLearner ? "learner" : isConnected && !member.fault && "follower";
+    member.role =
+      member === leader
+        ? "leader"
+        : member.isLearner
+          ? "learner"
+          : isConnected && !member.fault && "follower";
     member.alarm = !isQuotaAlarm(member.report?.alarm) && member.report?.alarm;
-    [member.tone, member.state] = isConnected ? stateOf(member, leader) : member === local ? ["bad", ownFault] : UNKNOWN;
+    [member.tone, member.state] = isConnected
+      ? stateOf(member, leader)
+      : member === local
+        ? ["bad", ownFault]
+        : UNKNOWN;
   }
   addObservers(members, leader, isConnected);
-  const observerCount = members.reduce((sum, { observers, report }) => sum + observers.length + (report?.moreObservers ?? 0), 0);
+  const observerCount = members.reduce(
+    (sum, { observers, report }) => sum + observers.length + (report?.moreObservers ?? 0),
+    0,
+  );
   let outage = self?.alarm && `${self.name} rejects writes: ${self.alarm}`;
-  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length) outage = "No quorum: writes fail, and reads may be stale.";
+  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length)
+    outage = "No quorum: writes fail, and reads may be stale.";
   else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
   const quotaAlarm = members.map(({ report }) => report?.alarm).find(isQuotaAlarm);
-  return { ...body, members, self, local, leader, observerCount, term: raft?.term, isConnected, ...(isConnected && { outage, quotaAlarm }) };
+  return {
+    ...body,
+    members,
+    self,
+    local,
+    leader,
+    observerCount,
+    term: raft?.term,
+    isConnected,
+    ...(isConnected && { outage, quotaAlarm }),
+  };
 }
 
 /** All members have the same keys, so this alarm is the cluster's. */
@@ -72,14 +103,23 @@ function addObservers(members, leader, isConnected) {
   const withState = (observer, [tone, state]) => ({ ...observer, tone, state });
   for (const member of members) {
     const listed = member.report?.observers ?? [];
-    for (const observer of listed) seenObservers.set(`${observer.name} ${observer.clientURLs}`, { observer, source: member.id, time });
-    member.observers = listed.map((observer) => withState(observer, isConnected ? lagState(observer.behind) : UNKNOWN));
+    for (const observer of listed)
+      seenObservers.set(`${observer.name} ${observer.clientURLs}`, {
+        observer,
+        source: member.id,
+        time,
+      });
+    member.observers = listed.map((observer) =>
+      withState(observer, isConnected ? lagState(observer.behind) : UNKNOWN),
+    );
   }
   for (const [key, seen] of seenObservers) {
     const source = members.find(({ id }) => id === seen.source);
     const state = leader && source?.report ? ["bad", "unreachable"] : UNKNOWN; // without a leader, observers leave their sources
-    if (!source || source.report?.moreObservers || time - seen.time > MISSING_MS) seenObservers.delete(key);
-    else if (seen.time !== time) source.observers.push(withState({ ...seen.observer, level: 1 }, state));
+    if (!source || source.report?.moreObservers || time - seen.time > MISSING_MS)
+      seenObservers.delete(key);
+    else if (seen.time !== time)
+      source.observers.push(withState({ ...seen.observer, level: 1 }, state));
   }
 }
 
@@ -113,11 +153,23 @@ function drawStatusBar({ members, self, local, leader, term, outage, quotaAlarm,
     canEdit ? null : h("span", null, "read-only: --ui=edit enables editing"),
   );
   const alarm = outage || quotaAlarm;
-  render(byId("alarm"), alarm ? h("p", { role: "alert", class: `banner ${outage ? "bad" : "warn"}` }, icon("alert"), withCode(alarm)) : null);
+  render(
+    byId("alarm"),
+    alarm
+      ? h(
+          "p",
+          { role: "alert", class: `banner ${outage ? "bad" : "warn"}` },
+          icon("alert"),
+          withCode(alarm),
+        )
+      : null,
+  );
 }
 
 /** The name of a member or an observer, as a link to its own web UI. */
 export function memberLink(member, local) {
   const url = member !== local && member.clientURLs.find((url) => /^https?:/.test(url));
-  return url ? h("a", { href: `${url}/ui/`, title: `Web UI of ${member.name}` }, member.name) : strong(member.name);
+  return url
+    ? h("a", { href: `${url}/ui/`, title: `Web UI of ${member.name}` }, member.name)
+    : strong(member.name);
 }

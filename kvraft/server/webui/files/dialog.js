@@ -13,7 +13,12 @@ const pendingLogins = {};
  * Show a dialog. Resolves with the result of `act` on the field values, or null if the user cancels.
  * If `act` fails, the dialog shows the error. `act` may report progress, and returns null if it did nothing.
  */
-export function showDialog(title, content, submitLabel, { act = (fields) => fields, danger = false } = {}) {
+export function showDialog(
+  title,
+  content,
+  submitLabel,
+  { act = (fields) => fields, danger = false } = {},
+) {
   return new Promise((resolve) => {
     const status = h("p", { role: "alert" });
     const report = (text, tone = "") => {
@@ -41,7 +46,14 @@ export function showDialog(title, content, submitLabel, { act = (fields) => fiel
       h("button", { type: "submit", class: danger ? "primary danger" : "primary" }, submitLabel),
     ];
     const handlers = { onsubmit: submit, onkeydown: submitOnCtrlEnter };
-    const form = h("form", handlers, h("h2", null, title), content, status, h("p", { class: "buttons" }, buttons));
+    const form = h(
+      "form",
+      handlers,
+      h("h2", null, title),
+      content,
+      status,
+      h("p", { class: "buttons" }, buttons),
+    );
     const dialog = h("dialog", { "aria-label": title }, form);
     dialog.addEventListener("close", () => {
       dialog.remove();
@@ -69,25 +81,47 @@ export async function withLogin(act) {
 export function login(api) {
   const current = credentials[api]?.name;
   const content = [
-    h("p", null, current ? `Permission denied for ${current}.` : `The ${api} API of this cluster requires a user name and a password.`),
-    h("label", null, "User", h("input", { name: "name", required: true, autocomplete: "username" })),
-    h("label", null, "Password", h("input", { name: "password", type: "password", autocomplete: "current-password" })),
+    h(
+      "p",
+      null,
+      current
+        ? `Permission denied for ${current}.`
+        : `The ${api} API of this cluster requires a user name and a password.`,
+    ),
+    h(
+      "label",
+      null,
+      "User",
+      h("input", { name: "name", required: true, autocomplete: "username" }),
+    ),
+    h(
+      "label",
+      null,
+      "Password",
+      h("input", { name: "password", type: "password", autocomplete: "current-password" }),
+    ),
   ];
   const act = async (user) => {
     if (!(await { v2, v3 }[api].checkLogin(user))) throw new Error("Wrong user name or password.");
     return (credentials[api] = user);
   };
-  pendingLogins[api] ??= showDialog("Authentication required", content, "Log in", { act }).finally(() => {
-    pendingLogins[api] = null;
-    wasPrompted[api] = true;
-    dispatchEvent(new Event("login"));
-  });
+  pendingLogins[api] ??= showDialog("Authentication required", content, "Log in", { act }).finally(
+    () => {
+      pendingLogins[api] = null;
+      wasPrompted[api] = true;
+      dispatchEvent(new Event("login"));
+    },
+  );
   return pendingLogins[api];
 }
 
 /** A file that the user chooses; null if none. */
 export function chooseFile() {
   return new Promise((resolve) => {
-    h("input", { type: "file", onchange: ({ target }) => resolve(target.files[0]), oncancel: () => resolve(null) }).click();
+    h("input", {
+      type: "file",
+      onchange: ({ target }) => resolve(target.files[0]),
+      oncancel: () => resolve(null),
+    }).click();
   });
 }

@@ -38,8 +38,10 @@ function mix(state, words) {
   let [a, b, c, d, e, f, g, h] = state;
   for (let round = 0; round < BLOCK; round++) {
     const chosen = (e & f) ^ (~e & g);
-    const first = h + (rotated(e, 6) ^ rotated(e, 11) ^ rotated(e, 25)) + chosen + ROUNDS[round] + words[round];
-    const second = (rotated(a, 2) ^ rotated(a, 13) ^ rotated(a, 22)) + ((a & b) ^ (a & c) ^ (b & c));
+    const first =
+      h + (rotated(e, 6) ^ rotated(e, 11) ^ rotated(e, 25)) + chosen + ROUNDS[round] + words[round];
+    const second =
+      (rotated(a, 2) ^ rotated(a, 13) ^ rotated(a, 22)) + ((a & b) ^ (a & c) ^ (b & c));
     [h, g, f, e, d, c, b, a] = [g, f, e, (d + first) | 0, c, b, a, (first + second) | 0];
   }
   for (const [place, word] of [a, b, c, d, e, f, g, h].entries()) state[place] += word;

@@ -45,7 +45,8 @@ class Directory {
   #countDescendant(name, rest, change, { modifiedIndex }) {
     const entry = this.#find(name);
     if (!entry) {
-      if (change > 0) this.#put(name, { size: 1, modifiedIndex: this.isV3 ? undefined : modifiedIndex });
+      if (change > 0)
+        this.#put(name, { size: 1, modifiedIndex: this.isV3 ? undefined : modifiedIndex });
     } else if (this.isV3 || !rest.slice(0, -1).includes("/")) {
       if (entry.size !== null) entry.size += change;
       if (this.isV3 && entry.size === 0) this.#remove(name);
@@ -124,7 +125,10 @@ export class Directories {
       throw error;
     };
     const options = { hidden: this.showHidden, allowPartial: !this.#loaded.has(path) };
-    loading.promise = this.space.list(path, options).then(store, discard).finally(() => isLatest() && this.#loading.delete(path));
+    loading.promise = this.space
+      .list(path, options)
+      .then(store, discard)
+      .finally(() => isLatest() && this.#loading.delete(path));
     this.#loading.set(path, loading);
     return loading.promise;
   }
@@ -145,7 +149,9 @@ export class Directories {
 
   apply(events) {
     for (const event of events) {
-      const inside = isDirectory(event.path) ? this.paths.filter((path) => path.startsWith(event.path)) : [];
+      const inside = isDirectory(event.path)
+        ? this.paths.filter((path) => path.startsWith(event.path))
+        : [];
       for (const path of [...ancestorsOf(event.path, this.space.root), ...inside]) {
         this.#loaded.get(path)?.apply(event);
         this.#loading.get(path)?.events.push(event);

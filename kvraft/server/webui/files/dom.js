@@ -11,23 +11,29 @@ const nodesOf = (children) => children.flat(2).filter((child) => child != null &
 
 /** An element with attributes, handlers (`onclick`), a `style` and children; null and false are left out. */
 export function h(tag, properties, ...children) {
-  const element = SVG_TAGS.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
+  const element = SVG_TAGS.has(tag)
+    ? document.createElementNS("http://www.w3.org/2000/svg", tag)
+    : document.createElement(tag);
   for (const [name, value] of Object.entries(properties ?? {})) {
     if (name.startsWith("on")) element[name] = value;
-    else if (value !== false && value != null) setAttribute(element, name, value === true ? "" : value);
+    else if (value !== false && value != null)
+      setAttribute(element, name, value === true ? "" : value);
   }
   element.append(...nodesOf(children));
   return element;
 }
 
 function setAttribute(element, name, value) {
-  if (name === "style") element.style.cssText = value; // the Content-Security-Policy rejects the attribute
+  if (name === "style")
+    element.style.cssText = value; // the Content-Security-Policy rejects the attribute
   else element.setAttribute(name, value);
 }
 
 /** Update the children of `parent` in place, so that focus, selected text and open menus survive. */
 export function render(parent, ...children) {
-  const wanted = nodesOf(children).map((child) => (child instanceof Node ? child : new Text(child)));
+  const wanted = nodesOf(children).map((child) =>
+    child instanceof Node ? child : new Text(child),
+  );
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
   for (const [index, next] of wanted.entries()) {
     const current = parent.childNodes[index];
@@ -70,7 +76,12 @@ export function throttle(ms, draw) {
 
 /** The `onkeydown` of a form: Enter alone does not submit a text area. */
 export function submitOnCtrlEnter(event) {
-  if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey) || !event.target.matches("input, textarea")) return;
+  if (
+    event.key !== "Enter" ||
+    !(event.ctrlKey || event.metaKey) ||
+    !event.target.matches("input, textarea")
+  )
+    return;
   event.preventDefault();
   event.currentTarget.requestSubmit();
 }
@@ -85,22 +96,34 @@ export function saveAs(name, text) {
 // --- components ----------------------------------------------------------------------------
 
 /** One of the symbols in index.html. */
-export const icon = (name) => h("svg", { class: `icon ${name}`, "aria-hidden": "true" }, h("use", { href: `#icon-${name}` }));
+export const icon = (name) =>
+  h("svg", { class: `icon ${name}`, "aria-hidden": "true" }, h("use", { href: `#icon-${name}` }));
 
 export const hint = (text) => h("span", { class: "hint" }, text);
 export const strong = (text) => h("strong", null, text);
-export const button = (label, onclick, attributes) => h("button", { ...attributes, onclick }, label);
+export const button = (label, onclick, attributes) =>
+  h("button", { ...attributes, onclick }, label);
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
 
 /** A message of the server, which puts commands between backticks. */
-export const withCode = (text) => h("span", null, text.split("`").map((part, at) => (at % 2 ? h("code", null, part) : part)));
+export const withCode = (text) =>
+  h(
+    "span",
+    null,
+    text.split("`").map((part, at) => (at % 2 ? h("code", null, part) : part)),
+  );
 
-export const emptyState = (symbol, title, ...more) => h("div", { class: "empty" }, icon(symbol), strong(title), more);
+export const emptyState = (symbol, title, ...more) =>
+  h("div", { class: "empty" }, icon(symbol), strong(title), more);
 
 export const loadingState = () => h("div", { class: "empty loading" }, "Loading …");
 
 export function pageHeader(title, subtitle, ...actions) {
-  const parts = [h("h1", null, title), h("div", { class: "buttons" }, actions), h("p", { class: "facts" }, subtitle)];
+  const parts = [
+    h("h1", null, title),
+    h("div", { class: "buttons" }, actions),
+    h("p", { class: "facts" }, subtitle),
+  ];
   return h("header", { class: "page" }, parts);
 }
 
@@ -109,9 +132,23 @@ export function card(title, note, ...content) {
 }
 
 export function table(columns, rows) {
-  const body = rows.map((row) => h("tr", null, row.map((cell, at) => h("td", { "data-label": columns[at] }, h("div", null, cell)))));
-  const head = h("tr", null, columns.map((title) => h("th", { scope: "col" }, title)));
-  return h("div", { class: "scroll", tabindex: 0 }, h("table", null, h("thead", null, head), h("tbody", null, body)));
+  const body = rows.map((row) =>
+    h(
+      "tr",
+      null,
+      row.map((cell, at) => h("td", { "data-label": columns[at] }, h("div", null, cell))),
+    ),
+  );
+  const head = h(
+    "tr",
+    null,
+    columns.map((title) => h("th", { scope: "col" }, title)),
+  );
+  return h(
+    "div",
+    { class: "scroll", tabindex: 0 },
+    h("table", null, h("thead", null, head), h("tbody", null, body)),
+  );
 }
 
 // --- numbers -------------------------------------------------------------------------------
@@ -123,11 +160,17 @@ export const count = (amount, noun) => `${number(amount)} ${noun}${amount === 1 
 
 export function byteSize(size) {
   const power = Math.min(3, Math.floor(Math.log2(size || 1) / 10));
-  return power ? `${(size / 1024 ** power).toFixed(1)} ${["KiB", "MiB", "GiB"][power - 1]}` : count(size, "byte");
+  return power
+    ? `${(size / 1024 ** power).toFixed(1)} ${["KiB", "MiB", "GiB"][power - 1]}`
+    : count(size, "byte");
 }
 
 /** A number of seconds in the largest unit that leaves at least two of it. */
 export function duration(seconds) {
-  const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"]].find(([size]) => seconds >= 2 * size) ?? [1, "s"];
+  const [size, unit] = [
+    [86400, "d"],
+    [3600, "h"],
+    [60, "min"],
+  ].find(([size]) => seconds >= 2 * size) ?? [1, "s"];
   return `${Math.max(0, Math.floor(seconds / size))} ${unit}`;
 }

@@ -12,8 +12,14 @@ export async function confirmValue(node, text) {
     JSON.parse(text);
     return true;
   } catch (error) {
-    const warning = h("p", null, `The current value is valid JSON, but the new value is not: ${error.message}`);
-    return (await showDialog("Save invalid JSON?", warning, "Save anyway", { danger: true })) !== null;
+    const warning = h(
+      "p",
+      null,
+      `The current value is valid JSON, but the new value is not: ${error.message}`,
+    );
+    return (
+      (await showDialog("Save invalid JSON?", warning, "Save anyway", { danger: true })) !== null
+    );
   }
 }
 
@@ -46,7 +52,11 @@ export class Editor {
     this.#area.value = node.value;
     this.element = h(
       "form",
-      { class: "card editor", onkeydown: submitOnCtrlEnter, onsubmit: (event) => (event.preventDefault(), this.#save()) },
+      {
+        class: "card editor",
+        onkeydown: submitOnCtrlEnter,
+        onsubmit: (event) => (event.preventDefault(), this.#save()),
+      },
       this.#area,
       this.#status,
       this.#sides,
@@ -116,9 +126,15 @@ export class Editor {
     const canExpire = this.#base?.ttl !== undefined || this.#base?.lease;
     const [cause, advice] = theirs
       ? ["Another client changed this key.", "Keep your version, or take theirs?"]
-      : [`This key ${canExpire ? "has expired or " : ""}was deleted.`, "Saving your version creates it again, without a TTL or lease."];
+      : [
+          `This key ${canExpire ? "has expired or " : ""}was deleted.`,
+          "Saving your version creates it again, without a TTL or lease.",
+        ];
     const explanation = h("p", null, strong(cause), ` ${advice}`);
-    const choices = [resolveButton("Keep mine", () => {}), theirs && resolveButton("Take theirs", takeTheirs)];
+    const choices = [
+      resolveButton("Keep mine", () => {}),
+      theirs && resolveButton("Take theirs", takeTheirs),
+    ];
     this.#isConflict = true;
     this.#status.replaceChildren(explanation, h("p", { class: "buttons" }, choices));
     this.#compare();
@@ -137,7 +153,12 @@ function difference(theirs, mine) {
   const shown = (title, text) => {
     const last = text.length - end;
     const marked = h("mark", null, text.slice(start, last));
-    return h("div", null, h("h2", null, title), h("pre", null, text.slice(0, start), marked, text.slice(last)));
+    return h(
+      "div",
+      null,
+      h("h2", null, title),
+      h("pre", null, text.slice(0, start), marked, text.slice(last)),
+    );
   };
   return [shown("Theirs", theirs), shown("Mine", mine)];
 }

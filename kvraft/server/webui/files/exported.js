@@ -9,7 +9,18 @@ const isKey = (key) => typeof key === "string" && KEY.test(key);
 
 // In the order in which `kvraftctl export` writes them.
 const HEAD_FIELDS = ["kvraft_export", "key", "hidden", "etcd_index", "time", "server", "program"];
-const FIELDS = [...HEAD_FIELDS, "dir", "value", "ttl", "expiration", "modified_index", "created_index", "end", "count", "sha256"];
+const FIELDS = [
+  ...HEAD_FIELDS,
+  "dir",
+  "value",
+  "ttl",
+  "expiration",
+  "modified_index",
+  "created_index",
+  "end",
+  "count",
+  "sha256",
+];
 
 /** The same bytes as `kvraftctl export` writes, so that the digest survives reformatting. */
 function lines(documents) {
@@ -17,12 +28,23 @@ function lines(documents) {
     .map((document) => `${JSON.stringify(document, FIELDS)}\n`)
     .join("")
     .replace(/("time":\d+),/, "$1.0,")
-    .replace(/[\x85\u2028\u2029]/g, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
+    .replace(
+      /[\x85\u2028\u2029]/g,
+      (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`,
+    );
 }
 
 /** Encode nodes, each directory before its contents, as an export file. */
 export function encode(key, { nodes, index, readAt }) {
-  const head = { kvraft_export: FORMAT, key, hidden: [], etcd_index: index, time: readAt / 1000, server: "", program: "web page" };
+  const head = {
+    kvraft_export: FORMAT,
+    key,
+    hidden: [],
+    etcd_index: index,
+    time: readAt / 1000,
+    server: "",
+    program: "web page",
+  };
   const text = lines([head, ...nodes.map(record)]);
   return text + lines([{ end: true, count: nodes.length, sha256: sha256(text) }]);
 }
@@ -30,27 +52,40 @@ export function encode(key, { nodes, index, readAt }) {
 function record({ key, dir, value, ttl, expiration, modifiedIndex, createdIndex }) {
   const content = dir ? { dir } : { value };
   const lifetime = expiration && { ttl: ttl ?? 0, expiration };
-  return { key, ...content, ...lifetime, modified_index: modifiedIndex, created_index: createdIndex };
+  return {
+    key,
+    ...content,
+    ...lifetime,
+    modified_index: modifiedIndex,
+    created_index: createdIndex,
+  };
 }
 
 /** `{key, nodes, isChanged}` of a file; an error names the line. */
 export function decode(bytes) {
   const found = [...documentsOf(textOf(bytes))];
   const head = found.shift();
-  if (head?.document.kvraft_export !== FORMAT) throw new Error("This is not a `kvraftctl export` file, or its format is newer.");
+  if (head?.document.kvraft_export !== FORMAT)
+    throw new Error("This is not a `kvraftctl export` file, or its format is newer.");
   const end = found.pop()?.document;
   if (!end?.end) throw new Error("The file is truncated. Export or copy it again.");
   const { key, time } = head.document;
-  if (key !== "/" && !isKey(key)) throw new Error(`Line ${head.number} of the file names no key. Export it again.`);
+  if (key !== "/" && !isKey(key))
+    throw new Error(`Line ${head.number} of the file names no key. Export it again.`);
   const nodes = found.map(({ number, document }) => {
     const one = node(document, number);
     // Write nothing outside the key that the header names.
-    if (one.key !== key && !isBelow(one.key, key)) throw new Error(`Line ${number} of the file is not in ${key}: ${one.key}`);
+    if (one.key !== key && !isBelow(one.key, key))
+      throw new Error(`Line ${number} of the file is not in ${key}: ${one.key}`);
     return { ...one, readAt: time * 1000 };
   });
   const asRead = [head, ...found].map(({ source }) => `${source}\n`).join("");
   const asWritten = lines([head, ...found].map(({ document }) => document));
-  return { key, nodes, isChanged: [asWritten, asRead].every((text) => end.sha256 !== sha256(text)) };
+  return {
+    key,
+    nodes,
+    isChanged: [asWritten, asRead].every((text) => end.sha256 !== sha256(text)),
+  };
 }
 
 /** Each JSON object, with its text and the number of its first line. They may span lines, or be the items of an array. */

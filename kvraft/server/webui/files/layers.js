@@ -13,7 +13,11 @@ const MAX_INVALID = 5; // listed of the keys that do not fit into a table
 
 /** Each value below a directory: `{key, names, value}` with the names that lead to it. */
 async function values(directory) {
-  return (await readValues(directory)).map(({ key, value }) => ({ key, value, names: key.slice(directory.length + 1).split("/") }));
+  return (await readValues(directory)).map(({ key, value }) => ({
+    key,
+    value,
+    names: key.slice(directory.length + 1).split("/"),
+  }));
 }
 
 /**
@@ -38,15 +42,26 @@ function parseObject(text) {
   }
 }
 
-const pairs = (metadata) => Object.entries(metadata ?? {}).map(([name, value]) => `${name}=${value}`).join(", ");
+const pairs = (metadata) =>
+  Object.entries(metadata ?? {})
+    .map(([name, value]) => `${name}=${value}`)
+    .join(", ");
 
 async function machines(invalid) {
   const found = (await values(`${FLEET}/machines`)).filter(({ names }) => names[1] !== "metadata");
-  return rowsOf(found, 2, invalid, ([id], { PublicIP, Metadata }) => [id.slice(0, 8), PublicIP, pairs(Metadata)]);
+  return rowsOf(found, 2, invalid, ([id], { PublicIP, Metadata }) => [
+    id.slice(0, 8),
+    PublicIP,
+    pairs(Metadata),
+  ]);
 }
 
 async function units(invalid) {
-  const [jobs, states, hosts] = await Promise.all([values(`${FLEET}/job`), values(`${FLEET}/states`), machines([])]);
+  const [jobs, states, hosts] = await Promise.all([
+    values(`${FLEET}/job`),
+    values(`${FLEET}/states`),
+    machines([]),
+  ]);
   const address = new Map(hosts.map(([id, ip]) => [id, ip]));
   const desired = new Map();
   for (const { names, value } of jobs) {
@@ -55,22 +70,35 @@ async function units(invalid) {
   const known = states.filter(({ names }) => desired.has(names[0]) || names.length !== 2);
   const running = rowsOf(known, 2, invalid, ([unit, machine], { activeState, subState }) => {
     const host = machine.slice(0, 8);
-    const state = badge(`${activeState}, ${subState}`, { active: "good", failed: "bad" }[activeState]);
+    const state = badge(
+      `${activeState}, ${subState}`,
+      { active: "good", failed: "bad" }[activeState],
+    );
     return [unit, desired.get(unit), state, `${host} ${address.get(host) ?? ""}`];
   });
   const placed = new Set(states.map(({ names }) => names[0]));
-  const others = [...desired].filter(([unit]) => !placed.has(unit)).map(([unit, state]) => [unit, state, badge("unscheduled"), ""]);
+  const others = [...desired]
+    .filter(([unit]) => !placed.has(unit))
+    .map(([unit, state]) => [unit, state, badge("unscheduled"), ""]);
   return [...running, ...others].sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
 }
 
 async function subnets(invalid) {
-  const row = ([subnet], { PublicIP, BackendType }) => [subnet.replace("-", "/"), PublicIP, BackendType];
+  const row = ([subnet], { PublicIP, BackendType }) => [
+    subnet.replace("-", "/"),
+    PublicIP,
+    BackendType,
+  ];
   return rowsOf(await values(SUBNETS), 1, invalid, row);
 }
 
 function invalidKeys(keys) {
   const more = keys.length > MAX_INVALID ? ` and ${keys.length - MAX_INVALID} more` : "";
-  return h("p", { class: "bad" }, `Skipped keys with unexpected values: ${keys.slice(0, MAX_INVALID).join(", ")}${more}`);
+  return h(
+    "p",
+    { class: "bad" },
+    `Skipped keys with unexpected values: ${keys.slice(0, MAX_INVALID).join(", ")}${more}`,
+  );
 }
 
 /** A view that shows and counts the rows that `read` builds from a directory. */
@@ -78,7 +106,9 @@ function tableView(title, subtitle, symbol, directory, columns, read) {
   const content = async () => {
     const invalid = [];
     const rows = await read(invalid);
-    const body = rows.length ? table(columns, rows) : emptyState(symbol, `No ${title.toLowerCase()}`);
+    const body = rows.length
+      ? table(columns, rows)
+      : emptyState(symbol, `No ${title.toLowerCase()}`);
     return [h("div", { class: "card" }, body), invalid.length > 0 && invalidKeys(invalid)];
   };
   return { title, subtitle, symbol, count: () => countKeys(`${directory}/`), content };
@@ -94,18 +124,46 @@ function observerItem({ name, behind, watchers, clients, clientURLs }, children)
 }
 
 export const LAYER_VIEWS = {
-  machines: tableView("Machines", "The hosts of fleet.", "server", `${FLEET}/machines`, ["Machine", "Address", "Metadata"], machines),
-  units: tableView("Units", "The units that fleet schedules.", "box", `${FLEET}/job`, ["Unit", "Desired state", "State", "Machine"], units),
-  subnets: tableView("Subnets", "The leases of flannel's hosts.", "network", SUBNETS, ["Subnet", "Host", "Backend"], subnets),
+  machines: tableView(
+    "Machines",
+    "The hosts of fleet.",
+    "server",
+    `${FLEET}/machines`,
+    ["Machine", "Address", "Metadata"],
+    machines,
+  ),
+  units: tableView(
+    "Units",
+    "The units that fleet schedules.",
+    "box",
+    `${FLEET}/job`,
+    ["Unit", "Desired state", "State", "Machine"],
+    units,
+  ),
+  subnets: tableView(
+    "Subnets",
+    "The leases of flannel's hosts.",
+    "network",
+    SUBNETS,
+    ["Subnet", "Host", "Backend"],
+    subnets,
+  ),
   observers: {
     title: "Observers",
-    subtitle: "The read replicas that follow the member that responds. The overview has those of all members.",
+    subtitle:
+      "The read replicas that follow the member that responds. The overview has those of all members.",
     symbol: "eye",
     count: () => readObservers().then(({ observers, more }) => observers.length + more),
     async content() {
       const { observers, more } = await readObservers();
-      if (!observers.length && !more) return h("div", { class: "card" }, emptyState("eye", "No observers follow that member"));
-      return h("ul", { class: "card outline" }, observerNodes(observers, 1, observerItem), more > 0 && h("li", { class: "hint" }, `and ${more} more`));
+      if (!observers.length && !more)
+        return h("div", { class: "card" }, emptyState("eye", "No observers follow that member"));
+      return h(
+        "ul",
+        { class: "card outline" },
+        observerNodes(observers, 1, observerItem),
+        more > 0 && h("li", { class: "hint" }, `and ${more} more`),
+      );
     },
   },
 };

@@ -18,7 +18,8 @@ export class VirtualList {
     box.addEventListener("scroll", () => this.draw(), { passive: true });
     box.addEventListener("keydown", (event) => {
       const isKnown = event.key in keys || event.key in this.#moves(0);
-      if (!isKnown || event.target !== box || event.ctrlKey || event.metaKey || event.altKey) return;
+      if (!isKnown || event.target !== box || event.ctrlKey || event.metaKey || event.altKey)
+        return;
       event.preventDefault();
       this.press(event.key);
     });
@@ -32,7 +33,10 @@ export class VirtualList {
   }
 
   get visibleRows() {
-    return this.rows.slice(this.#first, Math.ceil((this.box.scrollTop + this.box.clientHeight) / this.rowPx) + SPARE_ROWS);
+    return this.rows.slice(
+      this.#first,
+      Math.ceil((this.box.scrollTop + this.box.clientHeight) / this.rowPx) + SPARE_ROWS,
+    );
   }
 
   draw() {
@@ -40,7 +44,11 @@ export class VirtualList {
     const elements = this.visibleRows.map((row, offset) => {
       const isCursor = this.idOf(row) === this.cursor;
       const style = `top: ${(first + offset) * this.rowPx}px; height: ${this.rowPx}px;`;
-      return this.drawRow(row, { id: isCursor && id, "aria-selected": String(isCursor), style }, first + offset);
+      return this.drawRow(
+        row,
+        { id: isCursor && id, "aria-selected": String(isCursor), style },
+        first + offset,
+      );
     });
     const hasCursor = elements.some((element) => element.id);
     render(this.body, elements);
@@ -68,7 +76,14 @@ export class VirtualList {
 
   #moves(at) {
     const page = Math.floor(this.box.clientHeight / this.rowPx);
-    return { ArrowDown: at + 1, ArrowUp: at - 1, PageDown: at + page, PageUp: at - page, Home: 0, End: Infinity };
+    return {
+      ArrowDown: at + 1,
+      ArrowUp: at - 1,
+      PageDown: at + page,
+      PageUp: at - page,
+      Home: 0,
+      End: Infinity,
+    };
   }
 
   get #first() {

@@ -45,7 +45,9 @@ export class Live {
     const { port1, port2 } = new MessageChannel();
     serve(port1);
     this.#listen(port2);
-    document.addEventListener("visibilitychange", () => (document.hidden ? this.#unsubscribe() : this.#resume()));
+    document.addEventListener("visibilitychange", () =>
+      document.hidden ? this.#unsubscribe() : this.#resume(),
+    );
     if (document.hidden) this.#unsubscribe();
   }
 

@@ -14,7 +14,15 @@ async function readV2(directory, kind) {
   return nodes.map(({ key, value, createdIndex, ttl }) => {
     const [, host, pid, requested] = /^host=(.*) pid=(\d+) started=(\S+)/.exec(value) ?? [];
     const who = host ? `${host}, PID ${pid}` : value.replace(/^[0-9a-f]{32} (?=.)/, "");
-    return { kind, path: key, name: parentOf(key).slice(directory.length, -1), who, createdIndex, requested, ttl };
+    return {
+      kind,
+      path: key,
+      name: parentOf(key).slice(directory.length, -1),
+      who,
+      createdIndex,
+      requested,
+      ttl,
+    };
   });
 }
 
@@ -23,23 +31,48 @@ async function readV3() {
   const { entries } = await v3.names("locks");
   return entries.map(({ name, value, createdIndex, lease }) => {
     const who = value || `lease ${lease.toString(16)}`;
-    return { kind: value ? "election" : "lock", path: name, name: parentOf(name).slice(0, -1), who, createdIndex };
+    return {
+      kind: value ? "election" : "lock",
+      path: name,
+      name: parentOf(name).slice(0, -1),
+      who,
+      createdIndex,
+    };
   });
 }
 
 export async function locksCard(space) {
-  const reads = space === v3 ? [readV3()] : [readV2("/_locks/", "lock"), readV2("/_elections/", "election")];
+  const reads =
+    space === v3 ? [readV3()] : [readV2("/_locks/", "lock"), readV2("/_elections/", "election")];
   const found = (await Promise.all(reads)).flat();
-  const queues = Map.groupBy(found.sort((a, b) => (a.createdIndex < b.createdIndex ? -1 : 1)), ({ path }) => parentOf(path));
-  const rows = [...queues.keys()].sort().map((directory) => row(space, directory, queues.get(directory)));
-  const how = space === v3 ? "etcdctl lock and etcdctl elect" : "kvraftctl lock and the Python client";
-  if (!rows.length) return card(`${space.api} API`, "", emptyState("lock", "No locks or elections", `Those of ${how} appear here.`));
-  return card(`${space.api} API`, `${rows.length} held`, table(["Name", "Kind", "Holder", "Held since", "Waiting"], rows));
+  const queues = Map.groupBy(
+    found.sort((a, b) => (a.createdIndex < b.createdIndex ? -1 : 1)),
+    ({ path }) => parentOf(path),
+  );
+  const rows = [...queues.keys()]
+    .sort()
+    .map((directory) => row(space, directory, queues.get(directory)));
+  const how =
+    space === v3 ? "etcdctl lock and etcdctl elect" : "kvraftctl lock and the Python client";
+  if (!rows.length)
+    return card(
+      `${space.api} API`,
+      "",
+      emptyState("lock", "No locks or elections", `Those of ${how} appear here.`),
+    );
+  return card(
+    `${space.api} API`,
+    `${rows.length} held`,
+    table(["Name", "Kind", "Holder", "Held since", "Waiting"], rows),
+  );
 }
 
 function row(space, directory, [holder, ...waiters]) {
-  const link = ({ path, who }) => h("a", { href: space.link(path) }, who.slice(0, 100) || nameOf(path));
-  const more = waiters.length > MAX_WAITERS && h("li", { class: "hint" }, `and ${count(waiters.length - MAX_WAITERS, "other")}`);
+  const link = ({ path, who }) =>
+    h("a", { href: space.link(path) }, who.slice(0, 100) || nameOf(path));
+  const more =
+    waiters.length > MAX_WAITERS &&
+    h("li", { class: "hint" }, `and ${count(waiters.length - MAX_WAITERS, "other")}`);
   const queue = waiters.slice(0, MAX_WAITERS).map((waiter) => h("li", null, link(waiter)));
   return [
     strong(holder.name),
@@ -59,5 +92,8 @@ function heldSince(space, directory, { path, requested, createdIndex }) {
   handovers.set(id, { holder: path, time, seenAt: performance.now() });
   const queued = h("small", null, `queued at ${space.indexName} ${createdIndex}`);
   if (time) return [`about ${time.toLocaleTimeString()}`, queued];
-  return [requested ? `${new Date(requested).toLocaleString()} or later` : hint("not recorded"), queued];
+  return [
+    requested ? `${new Date(requested).toLocaleString()} or later` : hint("not recorded"),
+    queued,
+  ];
 }

@@ -51,7 +51,11 @@ async function fail(error) {
     const user = credentials[error.api]?.name;
     const cause = user ? `Permission denied for ${user}` : "Reading this requires a login";
     const advice = `To open a directory that you may read, use its URL, such as /ui/${directories.space.link("/directory/")}.`;
-    notify(`${cause}. ${advice} `, "warn", h("button", { onclick: () => login(error.api) }, "Log in"));
+    notify(
+      `${cause}. ${advice} `,
+      "warn",
+      h("button", { onclick: () => login(error.api) }, "Log in"),
+    );
   }
 }
 
@@ -63,7 +67,10 @@ function setConnected(connection, isConnected) {
   lost[connection] = !isConnected;
   document.body.classList.toggle("stale", isLost());
   if (isLost() && !wasLost) {
-    notify(`Connection lost. Showing data as of ${new Date().toLocaleTimeString()}. Reconnecting …`, "warn");
+    notify(
+      `Connection lost. Showing data as of ${new Date().toLocaleTimeString()}. Reconnecting …`,
+      "warn",
+    );
   } else if (wasLost && !isLost()) {
     notify("");
     reload(); // requests may have failed in the meantime
@@ -77,7 +84,11 @@ const changes = new Changes(byId("changes"), open);
 const selection = new Selection({ open, fail, notify, history: (path) => changes.history(path) });
 const views = new Views();
 const revealSelection = () => (selection.path === null ? tree.load() : tree.reveal(selection.path));
-const repeatSearch = setUpSearch(tree, { space: () => directories.space, onClear: revealSelection, fail });
+const repeatSearch = setUpSearch(tree, {
+  space: () => directories.space,
+  onClear: revealSelection,
+  fail,
+});
 const drawKeysSoon = throttle(DRAW_MS, drawKeys);
 const live = new Live({
   events(list) {
@@ -121,14 +132,20 @@ function useSpace(space) {
     repeatSearch();
   }
   document.body.dataset.api = space.api;
-  for (const link of byId("apis").children) link.ariaCurrent = link.textContent === space.api ? "true" : null;
+  for (const link of byId("apis").children)
+    link.ariaCurrent = link.textContent === space.api ? "true" : null;
   render(byId("user"), credentials[space.api] && [icon("users"), credentials[space.api].name]);
 }
 
 function drawOverview() {
   if (document.body.dataset.view !== "overview") return;
   const create = () => selection.run(() => createKey(directories.space, directories.space.root));
-  render(byId("overview"), status ? overview(status, canEdit && h("button", { onclick: create }, "New key")) : loadingState());
+  render(
+    byId("overview"),
+    status
+      ? overview(status, canEdit && h("button", { onclick: create }, "New key"))
+      : loadingState(),
+  );
 }
 
 // --- URLs ----------------------------------------------------------------------------------

@@ -1,7 +1,21 @@
 // The overview: a diagram of members and observers, charts, alarms and elections.
 
 import { memberLink } from "./cluster.js";
-import { badge, byteSize, card, count, duration, h, hint, icon, number, pageHeader, strong, table, withCode } from "./dom.js";
+import {
+  badge,
+  byteSize,
+  card,
+  count,
+  duration,
+  h,
+  hint,
+  icon,
+  number,
+  pageHeader,
+  strong,
+  table,
+  withCode,
+} from "./dom.js";
 
 const WINDOW_S = 60; // of the charts
 const SAMPLE_S = 1;
@@ -19,7 +33,10 @@ export function recordSample({ members, self, isConnected }) {
   for (const { id, report } of members.filter(({ report }) => report)) {
     const last = counters.get(id);
     if (last?.report.clock !== report.clock) {
-      const rate = (name) => (last ? Math.max(0, (report[name] - last.report[name]) / (report.clock - last.report.clock)) : 0);
+      const rate = (name) =>
+        last
+          ? Math.max(0, (report[name] - last.report[name]) / (report.clock - last.report.clock))
+          : 0;
       counters.set(id, { report, requests: rate("requests"), seconds: rate("requestSeconds") });
     }
     requests += counters.get(id).requests;
@@ -27,7 +44,8 @@ export function recordSample({ members, self, isConnected }) {
   }
   const { v2, v3 } = self.report.memory;
   // The other members' reports start to arrive with the second sample.
-  const rates = samples.length > 1 ? { requests, latency: requests && (1000 * seconds) / requests } : {};
+  const rates =
+    samples.length > 1 ? { requests, latency: requests && (1000 * seconds) / requests } : {};
   samples.push({ time, ...rates, v2: v2.bytes, v3: v3?.bytes });
   while (time - samples[0].time > WINDOW_S) samples.shift();
 }
@@ -38,19 +56,43 @@ export function overview(status, action) {
   let health = alarms.length ? badge("Degraded", "warn") : badge("Healthy", "good");
   if (status.outage) health = badge("Unavailable", "bad");
   if (!isConnected) health = badge("Unknown");
-  const viewpoint = self && (local ? `served by ${self.name}` : `as seen by ${self.name}, through a proxy or an observer`);
+  const viewpoint =
+    self &&
+    (local ? `served by ${self.name}` : `as seen by ${self.name}, through a proxy or an observer`);
   const facts = [count(members.length, "member"), count(observerCount, "observer"), viewpoint];
   const memory = Object.entries(self?.report.memory ?? {});
-  const followers = members.filter((member) => member !== leader).map((member) => memberNode(member, local));
-  const diagram = h("ul", { class: "diagram" }, leader ? memberNode(leader, local, followers) : followers);
+  const followers = members
+    .filter((member) => member !== leader)
+    .map((member) => memberNode(member, local));
+  const diagram = h(
+    "ul",
+    { class: "diagram" },
+    leader ? memberNode(leader, local, followers) : followers,
+  );
   return [
-    pageHeader(["Overview", health], facts.map((fact) => h("span", null, fact)), action),
+    pageHeader(
+      ["Overview", health],
+      facts.map((fact) => h("span", null, fact)),
+      action,
+    ),
     h(
       "div",
       { class: "charts" },
-      chart("Requests", "requests", (rate) => [number(Math.round(rate)), "per second"], "all members"),
-      chart("Latency", "latency", (ms) => (ms ? [ms.toFixed(ms < 10 ? 2 : 0), "ms"] : ["–", "no requests"]), "mean"),
-      memory.map(([api, usage]) => chart(memory.length > 1 ? `Memory, ${api}` : "Memory", api, sizeAndUnit, "", usage)),
+      chart(
+        "Requests",
+        "requests",
+        (rate) => [number(Math.round(rate)), "per second"],
+        "all members",
+      ),
+      chart(
+        "Latency",
+        "latency",
+        (ms) => (ms ? [ms.toFixed(ms < 10 ? 2 : 0), "ms"] : ["–", "no requests"]),
+        "mean",
+      ),
+      memory.map(([api, usage]) =>
+        chart(memory.length > 1 ? `Memory, ${api}` : "Memory", api, sizeAndUnit, "", usage),
+      ),
     ),
     h(
       "div",
@@ -65,7 +107,15 @@ export function overview(status, action) {
 
 /** A member or an observer, with those that follow it. */
 function node(replica, children, local) {
-  const { role = "observer", tone, state, report, version = report?.version, clientURLs, peerURLs = [] } = replica;
+  const {
+    role = "observer",
+    tone,
+    state,
+    report,
+    version = report?.version,
+    clientURLs,
+    peerURLs = [],
+  } = replica;
   const label = role && badge(role, role === "leader" ? "info" : "");
   const urls = [...clientURLs, ...peerURLs];
   const lines = [
@@ -73,19 +123,31 @@ function node(replica, children, local) {
     h("div", null, h("span", { class: "state" }, state), hint(version && `v${version}`)),
     h("small", { title: urls.join("\n") }, clientURLs[0] ?? (urls[0] && `peer ${urls[0]}`)),
   ];
-  return h("li", null, h("div", { class: `node ${role || ""} ${tone}` }, lines), children.length ? h("ul", null, children) : null);
+  return h(
+    "li",
+    null,
+    h("div", { class: `node ${role || ""} ${tone}` }, lines),
+    children.length ? h("ul", null, children) : null,
+  );
 }
 
 function memberNode(member, local, followers = []) {
   const unlisted = member.report?.moreObservers;
-  const more = unlisted ? [h("li", { class: "hint" }, `and ${count(unlisted, "more observer")}`)] : [];
-  return node(member, [...followers, ...observerNodes([...member.observers], 1, node), ...more], local);
+  const more = unlisted
+    ? [h("li", { class: "hint" }, `and ${count(unlisted, "more observer")}`)]
+    : [];
+  return node(
+    member,
+    [...followers, ...observerNodes([...member.observers], 1, node), ...more],
+    local,
+  );
 }
 
 /** Take the observers of one level, with their descendants, from the start of a depth-first list. */
 export function observerNodes(queue, level, draw) {
   const nodes = [];
-  while (queue[0]?.level === level) nodes.push(draw(queue.shift(), observerNodes(queue, level + 1, draw)));
+  while (queue[0]?.level === level)
+    nodes.push(draw(queue.shift(), observerNodes(queue, level + 1, draw)));
   return nodes;
 }
 
@@ -98,16 +160,36 @@ function chart(title, series, format, note, usage) {
   const top = (usage ? Math.max(peak, usage.quota || 1.5 * peak) : peak) || 1;
   const span = Math.max(10, samples.at(-1)?.time - points[0]?.time);
   const x = ({ time }) => (100 - (100 * (samples.at(-1).time - time)) / span).toFixed(1);
-  const line = points.map((sample) => `${x(sample)},${(94 - (80 * sample[series]) / top).toFixed(1)}`).join(" ");
-  const paths = points.length > 1 && [h("path", { class: "area", d: `M${x(points[0])},100 ${line} V100` }), h("path", { d: `M${line}` })];
-  const quotaLine = usage?.quota > 0 && h("path", { class: "quota", d: `M0,${94 - (80 * usage.quota) / top} H100` });
+  const line = points
+    .map((sample) => `${x(sample)},${(94 - (80 * sample[series]) / top).toFixed(1)}`)
+    .join(" ");
+  const paths = points.length > 1 && [
+    h("path", { class: "area", d: `M${x(points[0])},100 ${line} V100` }),
+    h("path", { d: `M${line}` }),
+  ];
+  const quotaLine =
+    usage?.quota > 0 &&
+    h("path", { class: "quota", d: `M0,${94 - (80 * usage.quota) / top} H100` });
   const [amount, unit] = points.length ? format(points.at(-1)[series]) : ["–", ""];
-  const label = points.length ? `${title}: at most ${format(peak).join(" ")} in the last minute` : `${title}: no data yet`;
-  const plot = h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", class: series }, paths, quotaLine);
+  const label = points.length
+    ? `${title}: at most ${format(peak).join(" ")} in the last minute`
+    : `${title}: no data yet`;
+  const plot = h(
+    "svg",
+    { viewBox: "0 0 100 100", preserveAspectRatio: "none", class: series },
+    paths,
+    quotaLine,
+  );
   return card(
     title,
     usage ? (usage.quota ? percent(usage) : "no quota") : note,
-    h("p", { class: "figure" }, strong(amount), ` ${unit}`, usage?.quota > 0 && ` of ${byteSize(usage.quota).replace(".0", "")}`),
+    h(
+      "p",
+      { class: "figure" },
+      strong(amount),
+      ` ${unit}`,
+      usage?.quota > 0 && ` of ${byteSize(usage.quota).replace(".0", "")}`,
+    ),
     h("div", { role: "img", "aria-label": label, title: label }, plot),
   );
 }
@@ -119,29 +201,53 @@ const percent = ({ bytes, quota }) => `${((100 * bytes) / quota).toFixed(1)}%`;
 
 function alarmsOf({ members, self, quotaAlarm }) {
   const unwell = members.filter(({ tone }) => tone === "bad" || tone === "warn");
-  const full = Object.entries(self?.report.memory ?? {}).filter(([, { bytes, quota }]) => quota && bytes >= QUOTA_WARNING * quota);
-  const missing = members.flatMap(({ observers }) => observers).filter(({ tone }) => tone === "bad");
+  const full = Object.entries(self?.report.memory ?? {}).filter(
+    ([, { bytes, quota }]) => quota && bytes >= QUOTA_WARNING * quota,
+  );
+  const missing = members
+    .flatMap(({ observers }) => observers)
+    .filter(({ tone }) => tone === "bad");
   return [
     ...unwell.map(({ tone, name, state, alarm }) => [tone, name, alarm || state]),
     ...missing.map(({ name }) => ["warn", name, "observer disconnected"]),
-    ...(quotaAlarm ? [["warn", "Quota", quotaAlarm]] : full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`])),
+    ...(quotaAlarm
+      ? [["warn", "Quota", quotaAlarm]]
+      : full.map(([api, usage]) => ["warn", `${api} keys`, `${percent(usage)} of the quota`])),
   ];
 }
 
 function alarmsCard(alarms, isConnected) {
-  const rows = alarms.map(([tone, subject, text]) => h("li", { class: tone }, icon("alert"), strong(subject), withCode(text)));
+  const rows = alarms.map(([tone, subject, text]) =>
+    h("li", { class: tone }, icon("alert"), strong(subject), withCode(text)),
+  );
   const none = h("li", { class: "good" }, icon("check"), "No alarms");
-  return card("Alarms", "", h("ul", { class: "alarms" }, !isConnected ? h("li", { class: "hint" }, "Unknown") : rows.length ? rows : none));
+  return card(
+    "Alarms",
+    "",
+    h(
+      "ul",
+      { class: "alarms" },
+      !isConnected ? h("li", { class: "hint" }, "Unknown") : rows.length ? rows : none,
+    ),
+  );
 }
 
 /** A member remembers the leaders since its start. The earliest sighting of each is its election. */
 function electionsCard({ members }) {
-  const sightings = members.flatMap(({ report }) => report?.elections ?? []).sort((a, b) => b.term - a.term || a.time - b.time);
+  const sightings = members
+    .flatMap(({ report }) => report?.elections ?? [])
+    .sort((a, b) => b.term - a.term || a.time - b.time);
   const elections = sightings.filter(({ term }, at) => term !== sightings[at - 1]?.term);
-  const rows = elections.slice(0, MAX_ELECTIONS).map(({ term, leader, time }) => [
-    term,
-    members.find(({ id }) => id === leader)?.name ?? leader,
-    h("span", { title: new Date(1000 * time).toLocaleString() }, `${duration(Date.now() / 1000 - time)} ago`),
-  ]);
+  const rows = elections
+    .slice(0, MAX_ELECTIONS)
+    .map(({ term, leader, time }) => [
+      term,
+      members.find(({ id }) => id === leader)?.name ?? leader,
+      h(
+        "span",
+        { title: new Date(1000 * time).toLocaleString() },
+        `${duration(Date.now() / 1000 - time)} ago`,
+      ),
+    ]);
   return card("Recent elections", "", table(["Term", "Leader", "First seen"], rows));
 }

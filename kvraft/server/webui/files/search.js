@@ -17,12 +17,20 @@ export function setUpSearch(tree, { space, onClear, fail }) {
     controller.abort(); // a search through all values is work for the member
     const { signal } = (controller = new AbortController());
     try {
-      const query = { text: text.value, values: values.checked, hidden: hidden.checked, limit: MAX_RESULTS };
+      const query = {
+        text: text.value,
+        values: values.checked,
+        hidden: hidden.checked,
+        limit: MAX_RESULTS,
+      };
       const found = text.value ? await space().search(tree.top, query, signal) : null;
       if (signal.aborted) return;
       tree.showResults(found?.entries);
       byId("found").hidden = !found;
-      if (found) byId("found").textContent = found.complete ? `${found.entries.length} found` : `first ${found.entries.length} matches`;
+      if (found)
+        byId("found").textContent = found.complete
+          ? `${found.entries.length} found`
+          : `first ${found.entries.length} matches`;
       else await onClear();
     } catch (error) {
       if (!signal.aborted) await fail(error);

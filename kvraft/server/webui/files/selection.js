@@ -3,11 +3,35 @@
 import { createKey, menuActions } from "./actions.js";
 import { isText, secondsLeft } from "./api.js";
 import { showDialog, withLogin } from "./dialog.js";
-import { badge, button, byId, byteSize, canEdit, card, count, emptyState, h, hint, icon, loadingState, pageHeader, render, throttle } from "./dom.js";
-import { Editor, confirmValue } from "./editor.js";
+import {
+  badge,
+  button,
+  byId,
+  byteSize,
+  canEdit,
+  card,
+  count,
+  emptyState,
+  h,
+  hint,
+  icon,
+  loadingState,
+  pageHeader,
+  render,
+  throttle,
+} from "./dom.js";
+import { confirmValue, Editor } from "./editor.js";
 import { ancestorsOf, isDirectory, nameOf } from "./paths.js";
 import { DirectoryTable } from "./table.js";
-import { MAX_FORMATTED, diff, formatJson, hexDump, highlight, isBinary, preview } from "./values.js";
+import {
+  diff,
+  formatJson,
+  hexDump,
+  highlight,
+  isBinary,
+  MAX_FORMATTED,
+  preview,
+} from "./values.js";
 
 const POLL_MS = 1000; // for what causes no event: hidden v2 keys, refreshed TTLs and renewed leases
 const MAX_POLLED_KEYS = 2000; // a larger hidden directory is read only once, to spare the member
@@ -29,7 +53,13 @@ export class Selection {
   #drawSoon = throttle(0, () => this.draw());
 
   constructor({ open, history, fail, notify }) {
-    Object.assign(this, { open, history, fail, notify, table: new DirectoryTable(byId("children"), open) });
+    Object.assign(this, {
+      open,
+      history,
+      fail,
+      notify,
+      table: new DirectoryTable(byId("children"), open),
+    });
     setInterval(() => this.path !== null && !document.hidden && this.#poll(), POLL_MS);
     addEventListener("beforeunload", (event) => this.isUnsaved && event.preventDefault());
   }
@@ -44,7 +74,11 @@ export class Selection {
 
   /** Whether the user agrees to discard an unsaved edit. */
   async confirmLeaving() {
-    return (await showDialog(`Leave ${this.path} without saving it?`, null, "Leave", { danger: true })) !== null;
+    return (
+      (await showDialog(`Leave ${this.path} without saving it?`, null, "Leave", {
+        danger: true,
+      })) !== null
+    );
   }
 
   async show(directories, path) {
@@ -66,13 +100,18 @@ export class Selection {
     const isCurrent = () => options === this.#options;
     this.#pendingReads++;
     try {
-      const node = await (isDirectory(path) ? this.#directories[isFresh ? "reload" : "load"](path) : space.read(path));
+      const node = await (isDirectory(path)
+        ? this.#directories[isFresh ? "reload" : "load"](path)
+        : space.read(path));
       if (!isCurrent()) return;
       if (node?.dir) return await this.open(`${path}/`, { replace: true });
       const needsRevisions = this.#node === undefined && !isDirectory(path);
       this.#setNode(node);
       const revisions = needsRevisions ? await space.revisions(path, node) : this.#revisions;
-      const namesake = node === null && space.api === "v3" && (await space.summarize(`${path}/`).catch(() => null));
+      const namesake =
+        node === null &&
+        space.api === "v3" &&
+        (await space.summarize(`${path}/`).catch(() => null));
       if (isCurrent()) [this.#revisions, this.#hasNamesake] = [revisions, namesake?.count > 0];
     } catch (error) {
       if (isCurrent()) this.fail((this.#error = error));
@@ -84,11 +123,14 @@ export class Selection {
 
   apply(events) {
     if (this.path === null || isDirectory(this.path)) return;
-    const deletesAncestor = ({ path, isDeletion }) => isDeletion && isDirectory(path) && this.path.startsWith(path);
+    const deletesAncestor = ({ path, isDeletion }) =>
+      isDeletion && isDirectory(path) && this.path.startsWith(path);
     const last = events.findLast((event) => event.path === this.path || deletesAncestor(event));
     if (!last) return;
-    if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) this.#drawSoon(); // after a link, history arrives late
-    else if (last.isTruncated || this.#pendingReads) this.#reloadSoon(); // a read in flight may be older
+    if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0))
+      this.#drawSoon(); // after a link, history arrives late
+    else if (last.isTruncated || this.#pendingReads)
+      this.#reloadSoon(); // a read in flight may be older
     else this.#setNode(last.isDeletion ? null : last.node);
   }
 
@@ -106,11 +148,18 @@ export class Selection {
     if (this.#node?.ttl !== undefined) this.#drawSoon();
     if (this.#pendingReads || this.#error) return;
     if (!isDirectory(path)) {
-      if (isHidden || isOverdue(this.#node) || (this.#node?.lease && this.#node.size < MAX_FORMATTED)) this.reload();
+      if (
+        isHidden ||
+        isOverdue(this.#node) ||
+        (this.#node?.lease && this.#node.size < MAX_FORMATTED)
+      )
+        this.reload();
     } else if (isHidden && this.table.list.rows.length <= MAX_POLLED_KEYS) {
       this.reload({ isFresh: true });
     } else {
-      for (const entry of this.table.list.visibleRows.filter((entry) => isOverdue(entry) && !isDirectory(entry.name))) {
+      for (const entry of this.table.list.visibleRows.filter(
+        (entry) => isOverdue(entry) && !isDirectory(entry.name),
+      )) {
         const node = await space.read(path + entry.name).catch(() => null);
         Object.assign(entry, { ttl: node?.ttl, readAt: node?.readAt });
       }
@@ -127,31 +176,59 @@ export class Selection {
 
   draw() {
     if (this.path === null) return;
-    if (this.#editor) return render(this.#box.querySelector(".facts"), this.#node && this.#facts(this.#node));
+    if (this.#editor)
+      return render(this.#box.querySelector(".facts"), this.#node && this.#facts(this.#node));
     const directory = isDirectory(this.path) ? this.#directories.get(this.path) : null;
     const node = isDirectory(this.path) ? directory?.node : this.#node;
     this.table.show(directory);
-    const header = pageHeader(this.#breadcrumbs(), node && this.#facts(node, directory), node !== undefined && this.#buttons(node));
-    render(this.#box, header, this.#content(node, directory), node === undefined || directory ? null : this.#versions());
+    const header = pageHeader(
+      this.#breadcrumbs(),
+      node && this.#facts(node, directory),
+      node !== undefined && this.#buttons(node),
+    );
+    render(
+      this.#box,
+      header,
+      this.#content(node, directory),
+      node === undefined || directory ? null : this.#versions(),
+    );
     if (node === undefined || !this.#needsFocus) return;
     this.#needsFocus = false;
-    const target = directory?.entries.length ? this.table.list.box : (byId("value") ?? byId("chosen"));
+    const target = directory?.entries.length
+      ? this.table.list.box
+      : (byId("value") ?? byId("chosen"));
     if (document.activeElement.matches("body, #children")) target.focus({ preventScroll: true });
   }
 
   #content(node, directory) {
-    if (node === undefined) return this.#error ? emptyState("alert", "Cannot read this key", this.#error.message) : loadingState();
-    const namesake = this.#hasNamesake && h("a", { href: this.#space.link(`${this.path}/`) }, `Open the directory ${this.path}/`);
-    if (node === null) return emptyState("file", "This key does not exist.", namesake || "It appears here if a client creates it.");
+    if (node === undefined)
+      return this.#error
+        ? emptyState("alert", "Cannot read this key", this.#error.message)
+        : loadingState();
+    const namesake =
+      this.#hasNamesake &&
+      h("a", { href: this.#space.link(`${this.path}/`) }, `Open the directory ${this.path}/`);
+    if (node === null)
+      return emptyState(
+        "file",
+        "This key does not exist.",
+        namesake || "It appears here if a client creates it.",
+      );
     if (!directory) return this.#value(node);
-    return directory.entries.length ? null : emptyState("folder", "No keys here yet", "Keys appear as soon as a client writes them.");
+    return directory.entries.length
+      ? null
+      : emptyState("folder", "No keys here yet", "Keys appear as soon as a client writes them.");
   }
 
   #breadcrumbs() {
     const { root } = this.#space;
     const crumb = (path) => button(nameOf(path) || "v3", () => this.open(path), { class: "link" });
     const ancestors = ancestorsOf(this.path, root).map(crumb);
-    return [ancestors.length && root === "" ? [ancestors.shift(), icon("chevron")] : null, ancestors, nameOf(this.path) || "v3"].flat();
+    return [
+      ancestors.length && root === "" ? [ancestors.shift(), icon("chevron")] : null,
+      ancestors,
+      nameOf(this.path) || "v3",
+    ].flat();
   }
 
   #facts(node, directory) {
@@ -159,8 +236,11 @@ export class Selection {
     const left = secondsLeft(node);
     const expiry = left > 0 ? `expires in ${count(left, "second")}` : "expires now";
     return [
-      directory && `directory with ${directory.complete ? "" : "more than "}${count(directory.entries.length, "key")}`,
-      !directory && (node.bytes || isText(node.value)) && byteSize(node.size ?? new Blob([node.value]).size),
+      directory &&
+        `directory with ${directory.complete ? "" : "more than "}${count(directory.entries.length, "key")}`,
+      !directory &&
+        (node.bytes || isText(node.value)) &&
+        byteSize(node.size ?? new Blob([node.value]).size),
       node.version && `version ${node.version}`,
       node.modifiedIndex && `modified at ${indexName} ${node.modifiedIndex}`,
       node.createdIndex && `created at ${indexName} ${node.createdIndex}`,
@@ -181,12 +261,22 @@ export class Selection {
       return h("button", { class: label === "Delete" && "danger", onclick }, label);
     };
     const anchorMenu = ({ currentTarget }) => {
-      document.body.style.setProperty("--menu-top", `${currentTarget.getBoundingClientRect().bottom}px`);
+      document.body.style.setProperty(
+        "--menu-top",
+        `${currentTarget.getBoundingClientRect().bottom}px`,
+      );
     };
     const actions = menuActions(space, path, node).map(item);
-    const [label, onclick] = isDirectory(path) ? ["New key", () => this.run(() => createKey(space, path))] : ["Edit", () => this.#edit()];
+    const [label, onclick] = isDirectory(path)
+      ? ["New key", () => this.run(() => createKey(space, path))]
+      : ["Edit", () => this.#edit()];
     return [
-      actions.length > 0 && button(icon("more"), anchorMenu, { class: "square", popovertarget: "menu", "aria-label": "More actions" }),
+      actions.length > 0 &&
+        button(icon("more"), anchorMenu, {
+          class: "square",
+          popovertarget: "menu",
+          "aria-label": "More actions",
+        }),
       h("div", { id: "menu", popover: true }, actions),
       canEdit && node && h("button", { class: "primary", onclick }, label),
     ];
@@ -199,14 +289,25 @@ export class Selection {
     const shown = isWhole ? stored : stored.slice(0, MAX_FORMATTED);
     const json = !isHex && value.length <= MAX_FORMATTED && formatJson(value);
     const content = isRaw ? shown : isHex ? hexDump(shown) : json ? highlight(json) : shown;
-    const format = isHex ? "Binary" : json ? "JSON" : isText(value) ? "Text" : "Bytes that are not UTF-8 are shown as \ufffd.";
+    const format = isHex
+      ? "Binary"
+      : json
+        ? "JSON"
+        : isText(value)
+          ? "Text"
+          : "Bytes that are not UTF-8 are shown as \ufffd.";
     const onchange = ({ target }) => this.#choose({ isRaw: target.checked });
     const rawSwitch = h("label", null, h("input", { type: "checkbox", onchange }), "Raw");
     return card(
       "Value",
       [format, isHex || json ? rawSwitch : null],
       h("pre", { id: "value", class: isHex && !isRaw && "hex", tabindex: 0 }, content),
-      shown.length < stored.length && h("p", { class: "buttons" }, button("Show the rest", () => this.#choose({ isWhole: true }))),
+      shown.length < stored.length &&
+        h(
+          "p",
+          { class: "buttons" },
+          button("Show the rest", () => this.#choose({ isWhole: true })),
+        ),
     );
   }
 
@@ -219,9 +320,15 @@ export class Selection {
   #versions() {
     const known = [...this.history(this.path), ...this.#revisions.nodes.map((node) => ({ node }))];
     const first = this.#node?.version ? this.#node.createdIndex : 0; // in v2, every set creates the key anew
-    const byIndex = new Map(known.filter(({ node }) => node.modifiedIndex >= first).map((event) => [event.node.modifiedIndex, event]));
+    const byIndex = new Map(
+      known
+        .filter(({ node }) => node.modifiedIndex >= first)
+        .map((event) => [event.node.modifiedIndex, event]),
+    );
     byIndex.delete(this.#node?.modifiedIndex);
-    const events = [...byIndex.values()].sort((a, b) => (a.node.modifiedIndex < b.node.modifiedIndex ? 1 : -1)).slice(0, MAX_VERSIONS);
+    const events = [...byIndex.values()]
+      .sort((a, b) => (a.node.modifiedIndex < b.node.modifiedIndex ? 1 : -1))
+      .slice(0, MAX_VERSIONS);
     const row = ({ node, isDeletion, isTruncated }) => {
       const isComplete = !isDeletion && !isTruncated;
       const isOpen = isComplete && this.#node && this.#options.diffIndex === node.modifiedIndex;
@@ -231,14 +338,24 @@ export class Selection {
         null,
         badge(`${this.#space.indexName} ${node.modifiedIndex}`),
         isDeletion ? hint("deleted") : preview(node.value, node.size),
-        isComplete && this.#node && h("button", { "aria-expanded": String(Boolean(isOpen)), onclick: toggleDiff }, "Diff"),
-        isComplete && canEdit && (node.bytes || isText(node.value)) && button("Restore", () => this.run(() => this.#restore(node))),
+        isComplete &&
+          this.#node &&
+          h("button", { "aria-expanded": String(Boolean(isOpen)), onclick: toggleDiff }, "Diff"),
+        isComplete &&
+          canEdit &&
+          (node.bytes || isText(node.value)) &&
+          button("Restore", () => this.run(() => this.#restore(node))),
         isOpen ? diff(node, this.#node) : null,
       );
     };
     const summary = h("summary", null, `Earlier values (${events.length})`);
     const isCompacted = this.#revisions.isCompacted && this.#node?.version > events.length + 1;
-    const rows = [...events.map(row), ...(isCompacted ? [h("li", { class: "hint" }, "A compaction has discarded older values.")] : [])];
+    const rows = [
+      ...events.map(row),
+      ...(isCompacted
+        ? [h("li", { class: "hint" }, "A compaction has discarded older values.")]
+        : []),
+    ];
     return rows.length ? h("details", { class: "card" }, summary, h("ol", null, rows)) : null;
   }
 
@@ -258,7 +375,8 @@ export class Selection {
 
   async #restore({ value, bytes }) {
     const [space, path, base] = [this.#space, this.path, this.#node];
-    if (await confirmValue(base, value)) await space.replace(path, base, bytes ? { bytes } : { value });
+    if (await confirmValue(base, value))
+      await space.replace(path, base, bytes ? { bytes } : { value });
   }
 
   #edit() {
@@ -270,11 +388,18 @@ export class Selection {
     });
     if (!editor.isEditable) {
       const program = this.#space.api === "v3" ? "etcdctl" : "kvraftctl";
-      this.fail(new Error(`This value contains characters that a browser would change. Edit it with ${program}.`));
+      this.fail(
+        new Error(
+          `This value contains characters that a browser would change. Edit it with ${program}.`,
+        ),
+      );
       return;
     }
     this.#editor = editor;
-    this.#box.replaceChildren(pageHeader(this.#breadcrumbs(), this.#facts(this.#node)), editor.element);
+    this.#box.replaceChildren(
+      pageHeader(this.#breadcrumbs(), this.#facts(this.#node)),
+      editor.element,
+    );
     editor.focus();
   }
 }

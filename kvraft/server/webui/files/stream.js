@@ -51,7 +51,11 @@ export async function follow(api, user, listener, signal) {
 async function watchV2(cursor, listener, options) {
   let response;
   try {
-    response = await request("GET", `/v2/keys/?wait=true&recursive=true&stream=true&waitIndex=${cursor.next ?? 1}`, options);
+    response = await request(
+      "GET",
+      `/v2/keys/?wait=true&recursive=true&stream=true&waitIndex=${cursor.next ?? 1}`,
+      options,
+    );
   } catch (error) {
     if (error.code !== HISTORY_CLEARED) throw error;
     const isFirst = cursor.next === null;
@@ -68,23 +72,32 @@ async function watchV2(cursor, listener, options) {
   }
   for await (const events of jsonLines(response)) {
     cursor.next = events.at(-1).node.modifiedIndex + 1;
-    listener.events(events.map(({ action, node, prevNode }) => {
-      const path = pathOf(node.key, DELETIONS.has(action) ? prevNode?.dir : node.dir);
-      return makeEvent(action, path, node, prevNode, cursor);
-    }));
+    listener.events(
+      events.map(({ action, node, prevNode }) => {
+        const path = pathOf(node.key, DELETIONS.has(action) ? prevNode?.dir : node.dir);
+        return makeEvent(action, path, node, prevNode, cursor);
+      }),
+    );
   }
   return false;
 }
 
 async function watchV3(cursor, listener, options) {
-  const index = BigInt((await v3.call("kv/range", { key: btoa("\0"), serializable: true }, options)).header.revision);
+  const index = BigInt(
+    (await v3.call("kv/range", { key: btoa("\0"), serializable: true }, options)).header.revision,
+  );
   cursor.firstIndex ??= index;
   cursor.next ??= index > RECENT_REVISIONS ? index - RECENT_REVISIONS : 1n;
   if (cursor.next > index + 1n) {
     cursor.next = index + 1n; // the member has restarted with an empty store
     return true;
   }
-  const create_request = { key: btoa("\0"), range_end: btoa("\0"), start_revision: cursor.next, prev_kv: true };
+  const create_request = {
+    key: btoa("\0"),
+    range_end: btoa("\0"),
+    start_revision: cursor.next,
+    prev_kv: true,
+  };
   for await (const lines of jsonLines(await v3.send("watch", { create_request }, options))) {
     for (const { result } of lines) {
       if (!result) return false; // an error; the next request reports it if it lasts
@@ -92,14 +105,28 @@ async function watchV3(cursor, listener, options) {
         cursor.next = BigInt(result.compact_revision);
         return cursor.next > cursor.firstIndex + 1n;
       }
-      if (result.canceled) throw new ApiError(400, { message: result.cancel_reason?.replace(/.*desc = /, "") }, "v3", options.user);
+      if (result.canceled)
+        throw new ApiError(
+          400,
+          { message: result.cancel_reason?.replace(/.*desc = /, "") },
+          "v3",
+          options.user,
+        );
       if (result.created) listener.connected(true);
       if (!result.events) continue;
       cursor.next = BigInt(result.events.at(-1).kv.mod_revision) + 1n;
-      listener.events(result.events.map(({ type, kv, prev_kv }) => {
-        const action = type === "DELETE" ? "delete" : kv.version === "1" ? "create" : "update";
-        return makeEvent(action, v3.pathOfKey(atob(kv.key)), v3.nodeOf(kv), prev_kv && v3.nodeOf(prev_kv), cursor);
-      }));
+      listener.events(
+        result.events.map(({ type, kv, prev_kv }) => {
+          const action = type === "DELETE" ? "delete" : kv.version === "1" ? "create" : "update";
+          return makeEvent(
+            action,
+            v3.pathOfKey(atob(kv.key)),
+            v3.nodeOf(kv),
+            prev_kv && v3.nodeOf(prev_kv),
+            cursor,
+          );
+        }),
+      );
     }
   }
   return false;
@@ -108,8 +135,16 @@ async function watchV3(cursor, listener, options) {
 function makeEvent(action, path, node, prevNode, { firstIndex }) {
   const time = node.modifiedIndex > firstIndex ? Date.now() : null;
   const flags = { isDeletion: DELETIONS.has(action), isTruncated: isLong(node) };
-  return { action, path, node: { ...truncate(node), readAt: Date.now() }, prevNode: truncate(prevNode), time, ...flags };
+  return {
+    action,
+    path,
+    node: { ...truncate(node), readAt: Date.now() },
+    prevNode: truncate(prevNode),
+    time,
+    ...flags,
+  };
 }
 
 const isLong = (node) => (node?.bytes ?? node?.value)?.length > MAX_CHARACTERS;
-const truncate = (node) => (isLong(node) ? { ...node, value: node.value.slice(0, MAX_CHARACTERS), bytes: undefined } : node);
+const truncate = (node) =>
+  isLong(node) ? { ...node, value: node.value.slice(0, MAX_CHARACTERS), bytes: undefined } : node;

@@ -7,16 +7,30 @@ import { VirtualList } from "./list.js";
 import { isDirectory } from "./paths.js";
 import { preview } from "./values.js";
 
-const NAME = { title: "Name", cell: ({ name }) => [icon(isDirectory(name) ? "folder" : "file"), h("span", null, name)] };
+const NAME = {
+  title: "Name",
+  cell: ({ name }) => [icon(isDirectory(name) ? "folder" : "file"), h("span", null, name)],
+};
 const VALUE = { title: "Value", sortKey: ({ value }) => value ?? "", cell: valueCell };
 const TTL = {
   title: "TTL",
   sortKey: ({ ttl, readAt }) => (ttl === undefined ? Infinity : readAt + 1000 * ttl),
   cell: (entry) => (entry.ttl === undefined ? "" : duration(secondsLeft(entry))),
 };
-const LEASE = { title: "Lease", sortKey: ({ lease }) => lease || Infinity, cell: ({ lease }) => (lease ? lease.toString(16) : "") };
-const INDEX = { title: "Index", sortKey: ({ modifiedIndex }) => modifiedIndex ?? 0, cell: ({ modifiedIndex }) => modifiedIndex };
-const COLUMNS = { v2: [NAME, VALUE, TTL, INDEX], v3: [NAME, VALUE, LEASE, { ...INDEX, title: "Revision" }] };
+const LEASE = {
+  title: "Lease",
+  sortKey: ({ lease }) => lease || Infinity,
+  cell: ({ lease }) => (lease ? lease.toString(16) : ""),
+};
+const INDEX = {
+  title: "Index",
+  sortKey: ({ modifiedIndex }) => modifiedIndex ?? 0,
+  cell: ({ modifiedIndex }) => modifiedIndex,
+};
+const COLUMNS = {
+  v2: [NAME, VALUE, TTL, INDEX],
+  v3: [NAME, VALUE, LEASE, { ...INDEX, title: "Revision" }],
+};
 
 function valueCell({ name, value, size }) {
   if (!isDirectory(name)) return preview(value, size);
@@ -32,7 +46,12 @@ export class DirectoryTable {
   constructor(box, open) {
     this.open = (entry) => open(this.#directory.path + entry.name);
     const drawRow = (...args) => this.#drawRow(...args);
-    this.list = new VirtualList(box, { rowPx: 36, idOf: ({ name }) => name, drawRow, keys: { Enter: this.open } });
+    this.list = new VirtualList(box, {
+      rowPx: 36,
+      idOf: ({ name }) => name,
+      drawRow,
+      keys: { Enter: this.open },
+    });
   }
 
   /** Show a directory, or nothing if it is null or empty. */
@@ -54,13 +73,18 @@ export class DirectoryTable {
     box.hidden = !directory?.entries.length;
     box.className = `card ${api}`;
     box.setAttribute("aria-rowcount", (directory?.entries.length ?? 0) + 1);
-    render(box.firstElementChild, this.#columns.map((column, index) => this.#drawHeader(column, index)));
+    render(
+      box.firstElementChild,
+      this.#columns.map((column, index) => this.#drawHeader(column, index)),
+    );
     this.list.setRows(this.#sort(directory?.entries ?? []));
   }
 
   #sort(entries) {
     const { sortKey } = this.#columns[this.#order.column];
-    const sorted = sortKey ? entries.toSorted((a, b) => (sortKey(a) < sortKey(b) ? -1 : Number(sortKey(a) > sortKey(b)))) : entries;
+    const sorted = sortKey
+      ? entries.toSorted((a, b) => (sortKey(a) < sortKey(b) ? -1 : Number(sortKey(a) > sortKey(b))))
+      : entries;
     return this.#order.isDescending ? sorted.toReversed() : sorted;
   }
 
@@ -76,7 +100,12 @@ export class DirectoryTable {
   }
 
   #drawRow(entry, attributes, index) {
-    const properties = { ...attributes, role: "row", "aria-rowindex": index + 2, class: isRecent(entry) && "changed" };
+    const properties = {
+      ...attributes,
+      role: "row",
+      "aria-rowindex": index + 2,
+      class: isRecent(entry) && "changed",
+    };
     const cells = this.#columns.map(({ cell }) => h("div", { role: "gridcell" }, cell(entry)));
     return h("div", { ...properties, onclick: () => this.open(entry) }, cells);
   }

@@ -45,32 +45,53 @@ export async function exportKey(key) {
 export async function importFile(file) {
   if (file.size > MAX_BYTES) throw new Error(TOO_LARGE);
   const { key, nodes, isChanged } = decode(new Uint8Array(await file.arrayBuffer()));
-  const hint = isChanged ? h("p", { class: "hint" }, "This file was modified after the export.") : null;
+  const hint = isChanged
+    ? h("p", { class: "hint" }, "This file was modified after the export.")
+    : null;
   const title = `Import ${count(nodes.length, "key")} from ${file.name}`;
   return askDestination(title, key, hint, ({ to }, report) => transfer(nodes, key, to, report));
 }
 
 /** Rename or copy a key and its descendants. Resolves like `importFile`. */
 export async function renameKey(key) {
-  const copy = h("label", null, h("input", { type: "checkbox", name: "isCopy" }), " Keep the original");
+  const copy = h(
+    "label",
+    null,
+    h("input", { type: "checkbox", name: "isCopy" }),
+    " Keep the original",
+  );
   return askDestination(`Rename ${key}`, key, copy, async ({ to, isCopy }, report) => {
     if (to === key) throw new Error("The new path is the same as the old one.");
     if (isBelow(to, key)) throw new Error(`Cannot move or copy ${key} into itself.`);
     const { nodes } = await readAll(key);
     const binary = nodes.find(({ dir, value }) => !dir && !isText(value));
-    if (binary) throw new Error(`Cannot copy ${binary.key} in a browser: its value is not UTF-8 text.`);
+    if (binary)
+      throw new Error(`Cannot copy ${binary.key} in a browser: its value is not UTF-8 text.`);
     const result = await transfer(nodes, key, to, report);
     if (result === null || isCopy) return result;
     const left = await removeAll(nodes.filter((node) => result.copied.has(node)));
     const remaining = nodes.length - result.copied.size + left;
-    return remaining ? { ...result, text: `${result.text} ${count(remaining, "key")} not moved: hidden, changed concurrently, or not replaced.` } : result;
+    return remaining
+      ? {
+          ...result,
+          text: `${result.text} ${count(remaining, "key")} not moved: hidden, changed concurrently, or not replaced.`,
+        }
+      : result;
   });
 }
 
 function askDestination(title, key, more, act) {
-  const field = h("input", { name: "to", required: true, pattern: "/.*", value: key, autocomplete: "off" });
+  const field = h("input", {
+    name: "to",
+    required: true,
+    pattern: "/.*",
+    value: key,
+    autocomplete: "off",
+  });
   const content = [h("label", null, "New path", field), more];
-  return showDialog(title, content, "Preview", { act: (fields, report) => act({ ...fields, to: cleanKey(fields.to) }, report) });
+  return showDialog(title, content, "Preview", {
+    act: (fields, report) => act({ ...fields, to: cleanKey(fields.to) }, report),
+  });
 }
 
 // --- changes -------------------------------------------------------------------------------
@@ -79,7 +100,12 @@ function askDestination(title, key, more, act) {
 async function transfer(nodes, from, to, report) {
   const start = to === "/" ? "" : to;
   const place = ({ key }) => start + (from === "/" ? key : key.slice(from.length));
-  const changes = await compare(unexpired(nodes).map((node) => ({ node, key: place(node) })).filter(({ key }) => key), to);
+  const changes = await compare(
+    unexpired(nodes)
+      .map((node) => ({ node, key: place(node) }))
+      .filter(({ key }) => key),
+    to,
+  );
   const unchanged = changes.filter(({ isSame }) => isSame);
   const different = changes.filter(({ existing, isSame }) => existing && !isSame);
   const missing = changes.filter(({ existing }) => !existing);
@@ -114,7 +140,10 @@ async function compare(changes, to) {
   const byKey = new Map(present?.nodes.map((node) => [node.key, node]));
   return changes.map(({ node, key }) => {
     const existing = byKey.get(key);
-    if (existing && existing.dir !== node.dir) throw new Error(`${key} already exists and is ${existing.dir ? "a" : "not a"} directory. Nothing was written.`);
+    if (existing && existing.dir !== node.dir)
+      throw new Error(
+        `${key} already exists and is ${existing.dir ? "a" : "not a"} directory. Nothing was written.`,
+      );
     return { node, key, existing, isSame: existing !== undefined && existing.value === node.value };
   });
 }
@@ -122,14 +151,30 @@ async function compare(changes, to) {
 function confirmPlan(to, unchanged, different, missing) {
   const shown = [...different, ...missing].slice(0, SHOWN_CHANGES);
   const rows = shown.map(({ node, key, existing }) =>
-    h("li", null, h("span", null, existing ? "differs" : "new"), h("span", null, key), preview(node.dir ? "" : node.value)),
+    h(
+      "li",
+      null,
+      h("span", null, existing ? "differs" : "new"),
+      h("span", null, key),
+      preview(node.dir ? "" : node.value),
+    ),
   );
   const rest = different.length + missing.length - shown.length;
   const summary = `${count(missing.length, "new key")}, ${different.length} with a different value, ${unchanged.length} unchanged.`;
-  const replace = h("label", null, h("input", { type: "checkbox", name: "replace" }), ` Replace ${count(different.length, "value")}`);
+  const replace = h(
+    "label",
+    null,
+    h("input", { type: "checkbox", name: "replace" }),
+    ` Replace ${count(different.length, "value")}`,
+  );
   return showDialog(
     `Write to ${to}?`,
-    [h("p", null, summary), h("ol", { class: "plan" }, rows), rest ? h("p", null, `and ${rest} more`) : null, different.length ? replace : null],
+    [
+      h("p", null, summary),
+      h("ol", { class: "plan" }, rows),
+      rest ? h("p", null, `and ${rest} more`) : null,
+      different.length ? replace : null,
+    ],
     "Write",
   );
 }
@@ -142,10 +187,14 @@ async function writeAll(changes, report) {
     const content = node.dir ? { dir: true } : { value: node.value };
     if (!(await unlessConflict(replace(key, existing, content, node)))) return;
     written.push(change);
-    if (written.length % PROGRESS_KEYS === 0) report(`${written.length} of ${count(changes.length, "key")} written …`);
+    if (written.length % PROGRESS_KEYS === 0)
+      report(`${written.length} of ${count(changes.length, "key")} written …`);
   };
   for (const change of changes.filter(({ node }) => node.dir)) await put(change);
-  await each(changes.filter(({ node }) => !node.dir), put);
+  await each(
+    changes.filter(({ node }) => !node.dir),
+    put,
+  );
   return written;
 }
 
@@ -155,7 +204,10 @@ async function removeAll(nodes) {
   const drop = async (node) => {
     if (!(await unlessConflict(remove(pathOf(node.key, node.dir), node, false)))) left++;
   };
-  await each(nodes.filter(({ dir }) => !dir), drop);
+  await each(
+    nodes.filter(({ dir }) => !dir),
+    drop,
+  );
   for (const node of nodes.filter(({ dir }) => dir).reverse()) await drop(node);
   return left;
 }

@@ -1,7 +1,7 @@
 // The key tree, which also shows the results of a search.
 
-import { isRecent } from "./directories.js";
 import { login } from "./dialog.js";
+import { isRecent } from "./directories.js";
 import { button, byId, h, icon, number, render } from "./dom.js";
 import { VirtualList } from "./list.js";
 import { ancestorsOf, isDirectory, parentOf } from "./paths.js";
@@ -18,8 +18,18 @@ export class Tree {
     this.open = open;
     this.fail = fail;
     const activate = (row) => open(pathOfRow(row));
-    const keys = { Enter: activate, " ": activate, ArrowRight: (row) => this.#descend(row), ArrowLeft: (row) => this.#ascend(row) };
-    this.list = new VirtualList(box, { rowPx: 28, idOf: pathOfRow, drawRow: (...args) => this.#drawRow(...args), keys });
+    const keys = {
+      Enter: activate,
+      " ": activate,
+      ArrowRight: (row) => this.#descend(row),
+      ArrowLeft: (row) => this.#ascend(row),
+    };
+    this.list = new VirtualList(box, {
+      rowPx: 28,
+      idOf: pathOfRow,
+      drawRow: (...args) => this.#drawRow(...args),
+      keys,
+    });
   }
 
   /** Show another key space. */
@@ -42,7 +52,8 @@ export class Tree {
 
   /** Expand all ancestors of a path, and put the cursor on it. */
   async reveal(path) {
-    for (const ancestor of ancestorsOf(path, this.#directories.space.root)) this.#expanded.add(ancestor);
+    for (const ancestor of ancestorsOf(path, this.#directories.space.root))
+      this.#expanded.add(ancestor);
     if (isDirectory(path) && path !== this.list.cursor) this.#expanded.add(path); // a click may have collapsed it
     this.list.cursor = path;
     await this.load();
@@ -53,7 +64,9 @@ export class Tree {
   async load() {
     const directories = this.#directories;
     const paths = [...this.#expanded];
-    const errors = (await Promise.allSettled(paths.map((path) => directories.load(path)))).map(({ reason }) => reason);
+    const errors = (await Promise.allSettled(paths.map((path) => directories.load(path)))).map(
+      ({ reason }) => reason,
+    );
     if (directories !== this.#directories) return;
     this.#isRootDenied = errors[paths.indexOf(directories.space.root)]?.needsLogin;
     this.update();
@@ -75,13 +88,18 @@ export class Tree {
       for (const [index, entry] of entries.entries()) {
         rows.push({ parent, entry, depth, index, siblings: entries.length });
         const path = !this.#results && isDirectory(entry.name) && parent + entry.name;
-        if (this.#expanded.has(path)) add(path, this.#directories.get(path)?.entries ?? [], depth + 1);
+        if (this.#expanded.has(path))
+          add(path, this.#directories.get(path)?.entries ?? [], depth + 1);
       }
     };
     const [top, { api, root }] = [this.top, this.#directories.space];
     add(top, this.#results ?? this.#directories.get(top)?.entries ?? [], 1);
     const logIn = button("Log in to see all keys", () => login(api), { class: "link" });
-    render(byId("scope"), this.#isRootDenied && !this.#directories.get(root) && [top !== root && `Only ${top} is shown. `, logIn]);
+    render(
+      byId("scope"),
+      this.#isRootDenied &&
+        !this.#directories.get(root) && [top !== root && `Only ${top} is shown. `, logIn],
+    );
     this.list.setRows(rows);
   }
 
@@ -90,7 +108,9 @@ export class Tree {
     const path = pathOfRow(row);
     const isExpandable = isDirectory(path) && !this.#results;
     const label = this.#results ? path : entry.name;
-    const size = isDirectory(path) ? (entry.size ?? this.#directories.get(path)?.entries.length) : undefined;
+    const size = isDirectory(path)
+      ? (entry.size ?? this.#directories.get(path)?.entries.length)
+      : undefined;
     const properties = {
       ...attributes,
       style: `${attributes.style} --depth: ${depth};`,
@@ -108,7 +128,10 @@ export class Tree {
         this.open(path);
       },
     };
-    const symbols = [this.#results ? null : icon("chevron"), icon(isDirectory(path) ? "folder" : "file")];
+    const symbols = [
+      this.#results ? null : icon("chevron"),
+      icon(isDirectory(path) ? "folder" : "file"),
+    ];
     const counter = size !== undefined && h("span", { class: "size" }, number(size));
     return h("div", properties, symbols, h("span", { class: "name" }, label), counter);
   }

@@ -8,10 +8,14 @@ const MAX_ROWS = 100; // of users and of roles; in v3 each takes a request
 
 /** `{isEnabled, users: [[name, roles]], roles: [[name, [[access, keys]]]], total}`. */
 async function readV2() {
-  const [{ enabled }, { users }, { roles }] = await Promise.all(["enable", "users", "roles"].map((path) => getJson(`/v2/auth/${path}`)));
-  const permissions = ({ read, write }) => [...new Set([...(read ?? []), ...(write ?? [])])].map((pattern) => (
-    [`${read?.includes(pattern) ? "read" : ""}${write?.includes(pattern) ? "write" : ""}`, pattern]
-  ));
+  const [{ enabled }, { users }, { roles }] = await Promise.all(
+    ["enable", "users", "roles"].map((path) => getJson(`/v2/auth/${path}`)),
+  );
+  const permissions = ({ read, write }) =>
+    [...new Set([...(read ?? []), ...(write ?? [])])].map((pattern) => [
+      `${read?.includes(pattern) ? "read" : ""}${write?.includes(pattern) ? "write" : ""}`,
+      pattern,
+    ]);
   return {
     isEnabled: enabled,
     users: (users ?? []).map(({ user, roles }) => [user, (roles ?? []).map(({ role }) => role)]),
@@ -23,11 +27,20 @@ async function readV2() {
 async function readV3() {
   const calls = ["status", "user/list", "role/list"].map((path) => v3.call(`auth/${path}`));
   const [{ enabled }, { users = [] }, { roles = [] }] = await Promise.all(calls);
-  const found = { isEnabled: enabled, users: [], roles: [], total: Math.max(users.length, roles.length) };
-  for (const name of users.slice(0, MAX_ROWS)) found.users.push([name, (await v3.call("auth/user/get", { name })).roles ?? []]);
+  const found = {
+    isEnabled: enabled,
+    users: [],
+    roles: [],
+    total: Math.max(users.length, roles.length),
+  };
+  for (const name of users.slice(0, MAX_ROWS))
+    found.users.push([name, (await v3.call("auth/user/get", { name })).roles ?? []]);
   for (const role of roles.slice(0, MAX_ROWS)) {
     const { perm = [] } = await v3.call("auth/role/get", { role });
-    const describe = ({ permType = "READ", key = "", range_end = "" }) => [permType.toLowerCase(), interval(atob(key), atob(range_end))];
+    const describe = ({ permType = "READ", key = "", range_end = "" }) => [
+      permType.toLowerCase(),
+      interval(atob(key), atob(range_end)),
+    ];
     found.roles.push([role, role === "root" ? [["readwrite", "*"]] : perm.map(describe)]);
   }
   return found;
@@ -37,21 +50,41 @@ function interval(key, end) {
   const start = v3.printable(key);
   if (!end) return start;
   if (end === "\0") return key <= "\0" ? "*" : `${start} and above`;
-  const isPrefix = end === key.slice(0, -1) + String.fromCharCode(key.charCodeAt(key.length - 1) + 1);
+  const isPrefix =
+    end === key.slice(0, -1) + String.fromCharCode(key.charCodeAt(key.length - 1) + 1);
   return isPrefix ? `${start}*` : `[${start}, ${v3.printable(end)})`;
 }
 
 export async function usersCard(space) {
   const { isEnabled, users, roles, total } = await (space === v3 ? readV3() : readV2());
-  const rows = (list, draw) => list.slice(0, MAX_ROWS).map(([name, items]) => [strong(name), items.length ? items.map(draw) : hint("none")]);
-  const permission = ([access, keys]) => h("div", { class: "permission" }, badge(access, access === "read" ? "" : "warn"), h("code", null, keys));
+  const rows = (list, draw) =>
+    list
+      .slice(0, MAX_ROWS)
+      .map(([name, items]) => [strong(name), items.length ? items.map(draw) : hint("none")]);
+  const permission = ([access, keys]) =>
+    h(
+      "div",
+      { class: "permission" },
+      badge(access, access === "read" ? "" : "warn"),
+      h("code", null, keys),
+    );
   const userRows = rows(users, (role) => badge(role, "info"));
   const roleRows = rows(roles, permission);
-  const tables = h("div", { class: "halves" }, table(["User", "Roles"], userRows), table(["Role", "Permissions"], roleRows));
+  const tables = h(
+    "div",
+    { class: "halves" },
+    table(["User", "Roles"], userRows),
+    table(["Role", "Permissions"], roleRows),
+  );
   const advice = `Add them with ${space === v3 ? "etcdctl" : "kvraftctl"} user add.`;
   return card(
     `${space.api} API`,
-    [total > MAX_ROWS ? `first ${MAX_ROWS} rows` : null, isEnabled ? badge("auth enabled", "good") : badge("auth disabled", "warn")],
-    users.length || roles.some(([name]) => name !== "root") ? tables : emptyState("users", "No users", advice),
+    [
+      total > MAX_ROWS ? `first ${MAX_ROWS} rows` : null,
+      isEnabled ? badge("auth enabled", "good") : badge("auth disabled", "warn"),
+    ],
+    users.length || roles.some(([name]) => name !== "root")
+      ? tables
+      : emptyState("users", "No users", advice),
   );
 }

@@ -47,10 +47,20 @@ async function names(path, flags, signal) {
   const response = await request("GET", `/ui/names${encodePath(path)}?${query}`, { signal });
   const { names: rows, ...node } = await receive(response.json());
   const readAt = Date.now();
-  const entries = rows.map(([name, dir, size, value, modifiedIndex, ttl]) => (
-    { name: dir ? `${name}/` : name, size, value, modifiedIndex, ttl: ttl || undefined, readAt }
-  ));
-  return { entries, node: { ...node, readAt }, complete: node.complete, index: Number(response.headers.get("X-Etcd-Index")) };
+  const entries = rows.map(([name, dir, size, value, modifiedIndex, ttl]) => ({
+    name: dir ? `${name}/` : name,
+    size,
+    value,
+    modifiedIndex,
+    ttl: ttl || undefined,
+    readAt,
+  }));
+  return {
+    entries,
+    node: { ...node, readAt },
+    complete: node.complete,
+    index: Number(response.headers.get("X-Etcd-Index")),
+  };
 }
 
 /** The children of a directory at an `index` of the store; its `node` is null if it does not exist. */
@@ -63,22 +73,27 @@ export async function list(path, { hidden }) {
   }
 }
 
-export const search = (directory, query, signal) => names(directory, { ...query, recursive: true }, signal);
+export const search = (directory, query, signal) =>
+  names(directory, { ...query, recursive: true }, signal);
 
-export const countKeys = async (path, recursive) => (await names(path, { count: true, recursive, hidden: recursive })).node.count;
+export const countKeys = async (path, recursive) =>
+  (await names(path, { count: true, recursive, hidden: recursive })).node.count;
 
 /** The `count` of all keys below a directory, as the `base` for `remove`. */
 export const summarize = async (path) => ({ count: await countKeys(path, true) });
 
 /** Write a key. `conditions` make the write a compare-and-swap. */
 export async function write(path, fields, conditions) {
-  await request("PUT", `${keyUrl(path)}?${new URLSearchParams(conditions)}`, { body: new URLSearchParams(fields) });
+  await request("PUT", `${keyUrl(path)}?${new URLSearchParams(conditions)}`, {
+    body: new URLSearchParams(fields),
+  });
 }
 
 /** Create a key, or a directory if the path ends in a slash. Returns its path. */
 export async function create(path, value, ttl) {
   const dir = isDirectory(path);
-  if (dir && value) throw new Error("A directory cannot have a value. Remove the value or the slash.");
+  if (dir && value)
+    throw new Error("A directory cannot have a value. Remove the value or the slash.");
   await write(path, { ...(dir ? { dir } : { value }), ...(ttl && { ttl }) }, { prevExist: false });
   return pathOf(cleanKey(path), dir);
 }
@@ -92,7 +107,9 @@ export function replace(path, base, content, ttlSource = base) {
 
 /** Delete a key if `base` is unchanged, or a directory. */
 export async function remove(path, base, recursive = true) {
-  const conditions = isDirectory(path) ? { dir: true, recursive } : { prevIndex: base.modifiedIndex };
+  const conditions = isDirectory(path)
+    ? { dir: true, recursive }
+    : { prevIndex: base.modifiedIndex };
   await request("DELETE", `${keyUrl(path)}?${new URLSearchParams(conditions)}`);
 }
 

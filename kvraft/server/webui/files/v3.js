@@ -41,20 +41,32 @@ export function printable(bytes) {
 export const pathOfKey = (bytes) => printable(bytes) + (isDirectory(bytes) ? "\\" : "");
 
 function keyOf(path) {
-  return utf8Bytes(path).replace(/\\x([0-9a-f]{2})|(?<=\/)\\$/g, (_, code) => (code ? String.fromCharCode(parseInt(code, 16)) : ""));
+  return utf8Bytes(path).replace(/\\x([0-9a-f]{2})|(?<=\/)\\$/g, (_, code) =>
+    code ? String.fromCharCode(parseInt(code, 16)) : "",
+  );
 }
 
 /** The interval of a key, or of all keys in a directory, whose prefix ends in `/`. */
 function rangeOf(path) {
   if (path === root) return { key: btoa("\0"), range_end: btoa("\0") };
   const key = keyOf(path);
-  return { key: btoa(key), range_end: isDirectory(path) ? btoa(`${key.slice(0, -1)}0`) : undefined };
+  return {
+    key: btoa(key),
+    range_end: isDirectory(path) ? btoa(`${key.slice(0, -1)}0`) : undefined,
+  };
 }
 
 export function nodeOf({ value = "", mod_revision, create_revision = 0, version = 0, lease = 0 }) {
   const bytes = atob(value);
   const indexes = { modifiedIndex: BigInt(mod_revision), createdIndex: BigInt(create_revision) };
-  return { bytes, value: textOf(bytes), size: bytes.length, ...indexes, version: BigInt(version), lease: BigInt(lease) };
+  return {
+    bytes,
+    value: textOf(bytes),
+    size: bytes.length,
+    ...indexes,
+    version: BigInt(version),
+    lease: BigInt(lease),
+  };
 }
 
 // --- requests ------------------------------------------------------------------------------
@@ -63,26 +75,45 @@ export function nodeOf({ value = "", mod_revision, create_revision = 0, version 
  * Send a call with the user's token, and log in again if that has expired. Reads go to the
  * gateway's read-only prefix, which a read-only UI may use.
  */
-export async function send(method, message, { user = credentials.v3, signal, isWrite = false } = {}) {
-  const body = JSON.stringify(message, (_, value) => (typeof value === "bigint" ? String(value) : value));
-  const post = () => request("POST", `/${isWrite ? "v3" : "v3readonly"}/${method}`, { api, user, token: tokens.get(user), body, signal });
+export async function send(
+  method,
+  message,
+  { user = credentials.v3, signal, isWrite = false } = {},
+) {
+  const body = JSON.stringify(message, (_, value) =>
+    typeof value === "bigint" ? String(value) : value,
+  );
+  const post = () =>
+    request("POST", `/${isWrite ? "v3" : "v3readonly"}/${method}`, {
+      api,
+      user,
+      token: tokens.get(user),
+      body,
+      signal,
+    });
   if (user && !tokens.has(user)) await authenticate(user);
   try {
     return await post();
   } catch (error) {
     error.isV3Off = (error.status === 404 || error.status === 501) && !error.code;
-    if (error.isV3Off) error.message = "This server does not serve the v3 API. Start it with --enable-v3.";
+    if (error.isV3Off)
+      error.message = "This server does not serve the v3 API. Start it with --enable-v3.";
     if (!user || error.status !== 401) throw error;
     await authenticate(user);
     return post();
   }
 }
 
-export const call = async (method, message = {}, options) => receive((await send(method, message, options)).json());
+export const call = async (method, message = {}, options) =>
+  receive((await send(method, message, options)).json());
 
 async function authenticate(user) {
   try {
-    const response = await request("POST", "/v3readonly/auth/authenticate", { api, user, body: JSON.stringify(user) });
+    const response = await request("POST", "/v3readonly/auth/authenticate", {
+      api,
+      user,
+      body: JSON.stringify(user),
+    });
     tokens.set(user, (await receive(response.json())).token);
   } catch (error) {
     if (!error.message.endsWith("authentication is not enabled")) throw error;
@@ -91,7 +122,10 @@ async function authenticate(user) {
 }
 
 export function checkLogin(user) {
-  return authenticate(user).then(() => true, (error) => (error.needsLogin ? false : Promise.reject(error)));
+  return authenticate(user).then(
+    () => true,
+    (error) => (error.needsLogin ? false : Promise.reject(error)),
+  );
 }
 
 // --- reads ---------------------------------------------------------------------------------
@@ -99,7 +133,11 @@ export function checkLogin(user) {
 /** The remaining and the granted TTL of a lease; nothing without a quorum, which it needs. */
 async function leaseTimes(lease) {
   try {
-    const { TTL = 0, grantedTTL } = await call("lease/timetolive", { ID: lease }, { signal: AbortSignal.timeout(1000) });
+    const { TTL = 0, grantedTTL } = await call(
+      "lease/timetolive",
+      { ID: lease },
+      { signal: AbortSignal.timeout(1000) },
+    );
     return { ttl: Number(TTL), grantedTtl: Number(grantedTTL), readAt: Date.now() };
   } catch {
     return {};
@@ -120,7 +158,8 @@ export async function read(path) {
 export async function revisions(path, node) {
   const nodes = [];
   try {
-    while (node?.version > 1 && nodes.length < MAX_REVISIONS) nodes.push((node = await readAt(path, node.modifiedIndex - 1n)));
+    while (node?.version > 1 && nodes.length < MAX_REVISIONS)
+      nodes.push((node = await readAt(path, node.modifiedIndex - 1n)));
   } catch (error) {
     if (error.code !== OUT_OF_RANGE) throw error;
     return { nodes, isCompacted: true };
@@ -134,23 +173,41 @@ export async function names(route, message, signal) {
   const entries = rows.map(([name, size, preview, modified, lease, created]) => {
     if (preview === undefined) return { name: printable(name), size };
     const [modifiedIndex, createdIndex] = [BigInt(modified), created && BigInt(created)];
-    return { name: pathOfKey(name), size, value: textOf(preview), modifiedIndex, createdIndex, lease: BigInt(lease) };
+    return {
+      name: pathOfKey(name),
+      size,
+      value: textOf(preview),
+      modifiedIndex,
+      createdIndex,
+      lease: BigInt(lease),
+    };
   });
   return { entries, node: {}, complete, index: BigInt(revision) };
 }
 
 /** Keys arrive in order, so a large directory can be shown from its first page, which `isPartial`. */
 export async function list(path, { allowPartial }) {
-  const listing = await names("names", { prefix: btoa(keyOf(path)), limit: allowPartial ? FIRST_PAGE : 0 });
+  const listing = await names("names", {
+    prefix: btoa(keyOf(path)),
+    limit: allowPartial ? FIRST_PAGE : 0,
+  });
   return { ...listing, isPartial: allowPartial && !listing.complete };
 }
 
 export function search(directory, { text, values, limit }, signal) {
-  return names("names", { prefix: btoa(keyOf(directory)), text: btoa(keyOf(text)), in_values: values, limit }, signal);
+  return names(
+    "names",
+    { prefix: btoa(keyOf(directory)), text: btoa(keyOf(text)), in_values: values, limit },
+    signal,
+  );
 }
 
 export async function summarize(path) {
-  const { count = 0, header } = await call("kv/range", { ...rangeOf(path), count_only: true, serializable: true });
+  const { count = 0, header } = await call("kv/range", {
+    ...rangeOf(path),
+    count_only: true,
+    serializable: true,
+  });
   return { count: Number(count), modifiedIndex: BigInt(header.revision) };
 }
 
@@ -158,23 +215,32 @@ export async function summarize(path) {
 
 /** Apply an operation if no key at the path is newer than `base`. A single key must be at that revision, or absent for null. */
 async function compareAndSwap(path, base, operation) {
-  const revision = isDirectory(path) ? { result: "LESS", mod_revision: base.modifiedIndex + 1n } : { mod_revision: base?.modifiedIndex ?? 0 };
+  const revision = isDirectory(path)
+    ? { result: "LESS", mod_revision: base.modifiedIndex + 1n }
+    : { mod_revision: base?.modifiedIndex ?? 0 };
   const compare = [{ ...rangeOf(path), target: "MOD", ...revision }];
-  if ((await call("kv/txn", { compare, success: [operation] }, { isWrite: true })).succeeded) return;
-  const text = base ? `Another client has changed this key${base.lease ? ", or it has expired" : ""}.` : `Key already exists: ${path}`;
+  if ((await call("kv/txn", { compare, success: [operation] }, { isWrite: true })).succeeded)
+    return;
+  const text = base
+    ? `Another client has changed this key${base.lease ? ", or it has expired" : ""}.`
+    : `Key already exists: ${path}`;
   throw Object.assign(new Error(text), { isConflict: true });
 }
 
 /** Write `bytes`, or else the text `value`. The key keeps its lease. */
 export function replace(path, base, { value, bytes = utf8Bytes(value), lease }) {
-  return compareAndSwap(path, base, { request_put: { ...rangeOf(path), value: btoa(bytes), lease, ignore_lease: base !== null } });
+  return compareAndSwap(path, base, {
+    request_put: { ...rangeOf(path), value: btoa(bytes), lease, ignore_lease: base !== null },
+  });
 }
 
 export async function create(path, value, ttl) {
-  if (isDirectory(path)) throw new Error("v3 has no empty directories. Remove the slash at the end.");
+  if (isDirectory(path))
+    throw new Error("v3 has no empty directories. Remove the slash at the end.");
   const lease = ttl ? (await call("lease/grant", { TTL: ttl }, { isWrite: true })).ID : 0;
   await replace(path, null, { value, lease });
   return pathOfKey(keyOf(path));
 }
 
-export const remove = (path, base) => compareAndSwap(path, base, { request_delete_range: rangeOf(path) });
+export const remove = (path, base) =>
+  compareAndSwap(path, base, { request_delete_range: rangeOf(path) });

@@ -39,8 +39,11 @@ export function formatJson(text) {
 /** Formatted JSON as text and colored elements. */
 export function highlight(json) {
   const parts = json.split(/("(?:[^"\\]|\\.)*"|[\w.+-]+)/);
-  const kind = (token, next) => (next[0] === ":" ? "name" : token[0] === '"' ? "string" : "literal");
-  return parts.map((part, at) => (at % 2 ? h("span", { class: `json-${kind(part, parts[at + 1])}` }, part) : part));
+  const kind = (token, next) =>
+    next[0] === ":" ? "name" : token[0] === '"' ? "string" : "literal";
+  return parts.map((part, at) =>
+    at % 2 ? h("span", { class: `json-${kind(part, parts[at + 1])}` }, part) : part,
+  );
 }
 
 export const isBinary = (value) => !isText(value) || /[\0-\x08\x0e-\x1a]/.test(value);
@@ -49,7 +52,10 @@ export const isBinary = (value) => !isText(value) || /[\0-\x08\x0e-\x1a]/.test(v
 export function hexDump(bytes) {
   const width = innerWidth > 760 ? 16 : 8;
   const line = (part, row) => {
-    const digits = [...part].map(hex).join(" ").padEnd(3 * width - 1);
+    const digits = [...part]
+      .map(hex)
+      .join(" ")
+      .padEnd(3 * width - 1);
     return `${(width * row).toString(16).padStart(8, "0")}  ${digits}  ${part.replace(/[^ -~]/g, ".")}`;
   };
   return (bytes.match(new RegExp(`[^]{1,${width}}`, "g")) ?? []).map(line).join("\n");
@@ -73,7 +79,10 @@ export function commonEnds(a, b) {
 
 function linesOf({ value, bytes }) {
   if (bytes && isBinary(value)) return hexDump(bytes.slice(0, MAX_FORMATTED)).split("\n");
-  return ((value.length <= MAX_FORMATTED && formatJson(value)) || value.slice(0, MAX_FORMATTED)).split("\n");
+  return (
+    (value.length <= MAX_FORMATTED && formatJson(value)) ||
+    value.slice(0, MAX_FORMATTED)
+  ).split("\n");
 }
 
 /** The lines that differ between two nodes, with two lines of context. */
@@ -81,11 +90,15 @@ export function diff(before, after) {
   const [a, b] = [linesOf(before), linesOf(after)];
   const [start, end] = commonEnds(a, b);
   const [removed, added] = [a, b].map((lines) => lines.slice(start, lines.length - end));
-  const isPartial = Math.max(removed.length, added.length) > MAX_DIFF_LINES || Math.max(before.size, after.size) > MAX_FORMATTED;
+  const isPartial =
+    Math.max(removed.length, added.length) > MAX_DIFF_LINES ||
+    Math.max(before.size, after.size) > MAX_FORMATTED;
   const rows = [
     ...a.slice(Math.max(0, start - 2), start).map((line) => h("span", null, line)),
     ...alignLines(removed.slice(0, MAX_DIFF_LINES), added.slice(0, MAX_DIFF_LINES)),
-    ...(isPartial ? ["… (only the start was compared)"] : a.slice(a.length - end).slice(0, 2)).map((line) => h("span", null, line)),
+    ...(isPartial ? ["… (only the start was compared)"] : a.slice(a.length - end).slice(0, 2)).map(
+      (line) => h("span", null, line),
+    ),
   ];
   return h("pre", { class: "diff" }, rows);
 }
@@ -95,14 +108,16 @@ function* alignLines(a, b) {
   const common = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i--) {
     for (let j = b.length - 1; j >= 0; j--) {
-      common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
+      common[i][j] =
+        a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
     }
   }
   for (let i = 0, j = 0; i < a.length || j < b.length; ) {
     if (a[i] === b[j]) {
       yield h("span", null, a[i++]);
       j++;
-    } else if (j === b.length || (i < a.length && common[i + 1][j] >= common[i][j + 1])) yield h("del", null, a[i++]);
+    } else if (j === b.length || (i < a.length && common[i + 1][j] >= common[i][j + 1]))
+      yield h("del", null, a[i++]);
     else yield h("ins", null, b[j++]);
   }
 }

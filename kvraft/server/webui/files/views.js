@@ -3,7 +3,17 @@
 
 import { credentials } from "./api.js";
 import { login } from "./dialog.js";
-import { badge, button, byId, card, emptyState, icon, loadingState, pageHeader, render } from "./dom.js";
+import {
+  badge,
+  button,
+  byId,
+  card,
+  emptyState,
+  icon,
+  loadingState,
+  pageHeader,
+  render,
+} from "./dom.js";
 import { LAYER_VIEWS } from "./layers.js";
 import { locksCard } from "./locks.js";
 import { usersCard } from "./users.js";
@@ -20,8 +30,16 @@ export class Views {
   #name = null;
   #timer = 0;
   #views = {
-    locks: { title: "Locks and elections", subtitle: "The oldest client in a queue holds it.", content: () => this.#perApi(locksCard) },
-    users: { title: "Users and roles", subtitle: "Change them on the command line.", content: () => this.#perApi(usersCard) },
+    locks: {
+      title: "Locks and elections",
+      subtitle: "The oldest client in a queue holds it.",
+      content: () => this.#perApi(locksCard),
+    },
+    users: {
+      title: "Users and roles",
+      subtitle: "Change them on the command line.",
+      content: () => this.#perApi(usersCard),
+    },
     ...LAYER_VIEWS,
   };
 
@@ -51,12 +69,19 @@ export class Views {
     if (name !== this.#name) return;
     if (content) this.#draw(content);
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.refresh(), Math.min(COUNT_MS, Math.max(POLL_MS, IDLE_FACTOR * (performance.now() - startedAt))));
+    this.#timer = setTimeout(
+      () => this.refresh(),
+      Math.min(COUNT_MS, Math.max(POLL_MS, IDLE_FACTOR * (performance.now() - startedAt))),
+    );
   }
 
   async countLayers() {
     if (document.hidden) return;
-    await Promise.all(Object.entries(LAYER_VIEWS).map(async ([name, view]) => (this.#counts[name] = await view.count().catch(() => 0))));
+    await Promise.all(
+      Object.entries(LAYER_VIEWS).map(
+        async ([name, view]) => (this.#counts[name] = await view.count().catch(() => 0)),
+      ),
+    );
     this.#drawNavigation();
   }
 
@@ -68,7 +93,11 @@ export class Views {
   }
 
   #perApi(read) {
-    return Promise.all(this.spaces.map((space) => read(space).catch((error) => errorCard(error, `${space.api} API`))));
+    return Promise.all(
+      this.spaces.map((space) =>
+        read(space).catch((error) => errorCard(error, `${space.api} API`)),
+      ),
+    );
   }
 
   #draw(content) {
@@ -79,16 +108,29 @@ export class Views {
 
   #drawNavigation() {
     const { observers = 0 } = this.#counts;
-    const counts = { ...this.#counts, observers: observers < this.#observers.all ? `${observers} of ${this.#observers.all}` : observers };
+    const counts = {
+      ...this.#counts,
+      observers:
+        observers < this.#observers.all ? `${observers} of ${this.#observers.all}` : observers,
+    };
     const item = ([name, { title, symbol }]) =>
-      button([icon(symbol), `${title} `, badge(counts[name])], () => (location.hash = `!${name}`), { "data-view": name });
-    render(byId("layers"), Object.entries(LAYER_VIEWS).filter(([name]) => counts[name]).map(item));
-    for (const link of document.querySelectorAll("nav [data-view]")) link.ariaCurrent = link.dataset.view === this.#name ? "page" : null;
+      button([icon(symbol), `${title} `, badge(counts[name])], () => (location.hash = `!${name}`), {
+        "data-view": name,
+      });
+    render(
+      byId("layers"),
+      Object.entries(LAYER_VIEWS)
+        .filter(([name]) => counts[name])
+        .map(item),
+    );
+    for (const link of document.querySelectorAll("nav [data-view]"))
+      link.ariaCurrent = link.dataset.view === this.#name ? "page" : null;
   }
 }
 
 function errorCard(error, title = "Error") {
-  if (!error.needsLogin) return card(title, "", emptyState("alert", "Cannot read this view", error.message));
+  if (!error.needsLogin)
+    return card(title, "", emptyState("alert", "Cannot read this view", error.message));
   const user = credentials[error.api]?.name;
   const heading = user ? `Permission denied for ${user}` : "Login required";
   const logIn = button(`Log in to ${error.api}`, () => login(error.api));
