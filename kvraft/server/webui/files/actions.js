@@ -12,14 +12,13 @@ import { exportKey, importFile, renameKey } from "./transfer.js";
 export function menuActions(space, path, node) {
   const isV2 = space.api === "v2";
   const canChange = canEdit && node && path !== space.root;
+  const canImport = isV2 && canEdit && isDirectory(path);
   const copy = (text) => async () =>
     copyText(text).then(() => ({ text: "Copied to the clipboard." }));
   return [
     isV2 && canChange && isText(node.value ?? "") && ["TTL", () => changeTtl(space, path, node)],
     isV2 && canChange && ["Rename or copy", () => renameKey(cleanKey(path))],
-    isV2 &&
-      canEdit &&
-      isDirectory(path) && ["Import", () => chooseFile().then((file) => file && importFile(file))],
+    canImport && ["Import", () => chooseFile().then((file) => file && importFile(file))],
     isV2 && node && ["Export", () => exportKey(cleanKey(path))],
     ...Object.entries(shellCommands(space.api, path)).map(([program, text]) => [
       `Copy as ${program}`,
@@ -83,7 +82,8 @@ function changeTtl(space, path, node) {
 
 async function deleteKey(space, path, node, warning = "") {
   const base = isDirectory(path) ? await space.summarize(path) : node;
-  const title = `Delete ${displayName(space, path)}${isDirectory(path) ? ` with ${count(base.count, "key")} in it` : ""}?`;
+  const contents = isDirectory(path) ? ` with ${count(base.count, "key")} in it` : "";
+  const title = `Delete ${displayName(space, path)}${contents}?`;
   const onError = (error) =>
     error.isConflict && isDirectory(path) ? error : Promise.reject(error);
   const act = () => space.remove(path, base).then(() => ({}), onError);
@@ -93,12 +93,7 @@ async function deleteKey(space, path, node, warning = "") {
     "Delete",
     { act, danger: true },
   );
-  return result?.isConflict
-    ? deleteKey(
-        space,
-        path,
-        node,
-        "Nothing was deleted, because keys were written in the meantime. ",
-      )
-    : result;
+  if (!result?.isConflict) return result;
+  const conflict = "Nothing was deleted, because keys were written in the meantime. ";
+  return deleteKey(space, path, node, conflict);
 }

@@ -2,7 +2,10 @@
 
 const COMPARE_FAILED = 101;
 
-/** By API: `{name, password}`, or null before a login. They are kept until the page is reloaded or closed. */
+/**
+ * By API: `{name, password}`, or null before a login. They are kept until the page is reloaded or
+ * closed.
+ */
 export const credentials = { v2: null, v3: null };
 
 /** No response, or an incomplete one. */
@@ -26,13 +29,15 @@ export class ApiError extends Error {
     this.reason = body.cause ?? "";
     this.index = body.index;
     this.needsLogin = needsLogin;
-    this.isOutdated = this.needsLogin && user !== credentials[api]; // the user changed during the request
+    // The user changed during the request.
+    this.isOutdated = this.needsLogin && user !== credentials[api];
   }
 }
 
 function explain(code, text) {
-  if (text.includes("etcdserver: request timed out"))
+  if (text.includes("etcdserver: request timed out")) {
     return "The request timed out. A write may still be applied once the cluster has a quorum.";
+  }
   return code === COMPARE_FAILED ? "Another client has changed this key." : text;
 }
 

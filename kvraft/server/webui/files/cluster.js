@@ -19,7 +19,10 @@ export function lagState(behind) {
   ];
 }
 
-/** Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the first response. */
+/**
+ * Calls `onStatus(status, isConnected)` while the tab is visible; the status is null until the
+ * first response.
+ */
 export async function pollCluster(onStatus) {
   let [body, fault] = [null, null];
   const show = () => {
@@ -44,8 +47,9 @@ export async function pollCluster(onStatus) {
 }
 
 /**
- * Add the `leader`; the member that reports (`self`), which is `local` unless a proxy is in between; the
- * `outage` and the `quotaAlarm`, if any; and each member's `role`, `tone`, `state` and `observers`.
+ * Add the `leader`; the member that reports (`self`), which is `local` unless a proxy is in
+ * between; the `outage` and the `quotaAlarm`, if any; and each member's `role`, `tone`, `state` and
+ * `observers`.
  */
 function interpret(body, ownFault) {
   const isConnected = !ownFault;
@@ -58,18 +62,10 @@ function interpret(body, ownFault) {
   const voters = members.filter(({ isLearner }) => !isLearner);
   const leader = members.find(({ id, fault }) => id === raft?.lead && !fault);
   for (const member of members) {
-    member.role =
-      member === leader
-        ? "leader"
-        : member.isLearner
-          ? "learner"
-          : isConnected && !member.fault && "follower";
+    member.role = roleOf(member, leader, isConnected);
     member.alarm = !isQuotaAlarm(member.report?.alarm) && member.report?.alarm;
-    [member.tone, member.state] = isConnected
-      ? stateOf(member, leader)
-      : member === local
-        ? ["bad", ownFault]
-        : UNKNOWN;
+    const disconnected = member === local ? ["bad", ownFault] : UNKNOWN;
+    [member.tone, member.state] = isConnected ? stateOf(member, leader) : disconnected;
   }
   addObservers(members, leader, isConnected);
   const observerCount = members.reduce(
@@ -77,9 +73,9 @@ function interpret(body, ownFault) {
     0,
   );
   let outage = self?.alarm && `${self.name} rejects writes: ${self.alarm}`;
-  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length)
+  if (2 * voters.filter(({ fault }) => !fault).length <= voters.length) {
     outage = "No quorum: writes fail, and reads may be stale.";
-  else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
+  } else if (!leader) outage = "No leader: writes wait for an election, and reads may be stale.";
   const quotaAlarm = members.map(({ report }) => report?.alarm).find(isQuotaAlarm);
   return {
     ...body,
@@ -103,24 +99,33 @@ function addObservers(members, leader, isConnected) {
   const withState = (observer, [tone, state]) => ({ ...observer, tone, state });
   for (const member of members) {
     const listed = member.report?.observers ?? [];
-    for (const observer of listed)
+    for (const observer of listed) {
       seenObservers.set(`${observer.name} ${observer.clientURLs}`, {
         observer,
         source: member.id,
         time,
       });
+    }
     member.observers = listed.map((observer) =>
       withState(observer, isConnected ? lagState(observer.behind) : UNKNOWN),
     );
   }
   for (const [key, seen] of seenObservers) {
     const source = members.find(({ id }) => id === seen.source);
-    const state = leader && source?.report ? ["bad", "unreachable"] : UNKNOWN; // without a leader, observers leave their sources
-    if (!source || source.report?.moreObservers || time - seen.time > MISSING_MS)
+    // Without a leader, observers leave their sources.
+    const state = leader && source?.report ? ["bad", "unreachable"] : UNKNOWN;
+    if (!source || source.report?.moreObservers || time - seen.time > MISSING_MS) {
       seenObservers.delete(key);
-    else if (seen.time !== time)
+    } else if (seen.time !== time) {
       source.observers.push(withState({ ...seen.observer, level: 1 }, state));
+    }
   }
+}
+
+function roleOf(member, leader, isConnected) {
+  if (member === leader) return "leader";
+  if (member.isLearner) return "learner";
+  return isConnected && !member.fault && "follower";
 }
 
 function stateOf(member, leader) {
@@ -131,7 +136,8 @@ function stateOf(member, leader) {
   if (!leader || member.report?.raft.lead === "0") return ["warn", "no leader"];
   const raft = leader.report?.raft;
   const progress = raft?.progress[member.id];
-  if (!progress) return ["good", "connected"]; // the leader's report is pending, or it runs an earlier release
+  // The leader's report is pending, or it runs an earlier release.
+  if (!progress) return ["good", "connected"];
   if (progress.state === "ProgressStateSnapshot") return ["warn", "loading a snapshot"];
   return lagState(raft.commit - progress.match);
 }
@@ -141,10 +147,12 @@ function drawStatusBar({ members, self, local, leader, term, outage, quotaAlarm,
   if (isConnected) summary.push(leader ? `leader ${leader.name}` : "no leader", `term ${term}`);
   const item = (member) => {
     const showsRole = member.tone === "good" && (member === leader || self !== leader);
-    const text = ` ${showsRole ? member.role : member.state}${member === local ? " (this member)" : ""}`;
+    const suffix = member === local ? " (this member)" : "";
+    const text = ` ${showsRole ? member.role : member.state}${suffix}`;
     return h("li", { class: member.tone }, memberLink(member, local), text);
   };
-  const elected = leader && leader === self && self.report.elections.at(-1); // only the leader has the exact time
+  // Only the leader has the exact time.
+  const elected = leader && leader === self && self.report.elections.at(-1);
   render(
     byId("cluster"),
     strong(summary.join(", ")),

@@ -10,8 +10,9 @@ export const wasPrompted = { v2: false, v3: false };
 const pendingLogins = {};
 
 /**
- * Show a dialog. Resolves with the result of `act` on the field values, or null if the user cancels.
- * If `act` fails, the dialog shows the error. `act` may report progress, and returns null if it did nothing.
+ * Show a dialog. Resolves with the result of `act` on the field values, or null if the user
+ * cancels. If `act` fails, the dialog shows the error. `act` may report progress, and returns null
+ * if it did nothing.
  */
 export function showDialog(
   title,
@@ -103,7 +104,8 @@ export function login(api) {
   ];
   const act = async (user) => {
     if (!(await { v2, v3 }[api].checkLogin(user))) throw new Error("Wrong user name or password.");
-    return (credentials[api] = user);
+    credentials[api] = user;
+    return user;
   };
   pendingLogins[api] ??= showDialog("Authentication required", content, "Log in", { act }).finally(
     () => {

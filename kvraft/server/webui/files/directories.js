@@ -1,4 +1,5 @@
-// The directories that the tree and the table show. Each is read once, and then updated from events.
+// The directories that the tree and the table show. Each is read once, and then updated from
+// events.
 
 import { ancestorsOf, isDirectory } from "./paths.js";
 
@@ -6,7 +7,9 @@ const HIGHLIGHT_MS = 1500; // how long a changed entry is marked
 
 export const isRecent = (entry) => performance.now() - entry.changedAt < HIGHLIGHT_MS;
 
-/** A listing (see v2.js), sorted by name. It reflects all events up to the `index` it was read at. */
+/**
+ * A listing (see v2.js), sorted by name. It reflects all events up to the `index` it was read at.
+ */
 class Directory {
   version = 0; // counts its changes
   isReshaped = true; // entries have been added or removed
@@ -41,12 +44,16 @@ class Directory {
     }
   }
 
-  /** A v3 directory counts all keys below it, and ends with the last; a v2 directory counts its children. */
+  /**
+   * A v3 directory counts all keys below it, and ends with the last; a v2 directory counts its
+   * children.
+   */
   #countDescendant(name, rest, change, { modifiedIndex }) {
     const entry = this.#find(name);
     if (!entry) {
-      if (change > 0)
+      if (change > 0) {
         this.#put(name, { size: 1, modifiedIndex: this.isV3 ? undefined : modifiedIndex });
+      }
     } else if (this.isV3 || !rest.slice(0, -1).includes("/")) {
       if (entry.size !== null) entry.size += change;
       if (this.isV3 && entry.size === 0) this.#remove(name);
@@ -117,11 +124,13 @@ export class Directories {
       const directory = new Directory(this.space, path, listing);
       for (const event of loading.events) directory.apply(event);
       this.#loaded.set(path, directory);
-      if (directory.isPartial) this.reload(path).then(this.onComplete, () => {}); // else it stays marked incomplete
+      // Else it stays marked incomplete.
+      if (directory.isPartial) this.reload(path).then(this.onComplete, () => {});
       return directory;
     };
     const discard = (error) => {
-      if (error.needsLogin && isLatest()) this.#loaded.delete(path); // the user has lost the permission
+      // The user has lost the permission.
+      if (error.needsLogin && isLatest()) this.#loaded.delete(path);
       throw error;
     };
     const options = { hidden: this.showHidden, allowPartial: !this.#loaded.has(path) };

@@ -9,27 +9,33 @@ const SVG_TAGS = new Set(["svg", "path", "use"]);
 const HANDLERS = ["onclick", "onchange"];
 const nodesOf = (children) => children.flat(2).filter((child) => child != null && child !== false);
 
-/** An element with attributes, handlers (`onclick`), a `style` and children; null and false are left out. */
+/**
+ * An element with attributes, handlers (`onclick`), a `style` and children; null and false are left
+ * out.
+ */
 export function h(tag, properties, ...children) {
   const element = SVG_TAGS.has(tag)
     ? document.createElementNS("http://www.w3.org/2000/svg", tag)
     : document.createElement(tag);
   for (const [name, value] of Object.entries(properties ?? {})) {
     if (name.startsWith("on")) element[name] = value;
-    else if (value !== false && value != null)
+    else if (value !== false && value != null) {
       setAttribute(element, name, value === true ? "" : value);
+    }
   }
   element.append(...nodesOf(children));
   return element;
 }
 
 function setAttribute(element, name, value) {
-  if (name === "style")
+  if (name === "style") {
     element.style.cssText = value; // the Content-Security-Policy rejects the attribute
-  else element.setAttribute(name, value);
+  } else element.setAttribute(name, value);
 }
 
-/** Update the children of `parent` in place, so that focus, selected text and open menus survive. */
+/**
+ * Update the children of `parent` in place, so that focus, selected text and open menus survive.
+ */
 export function render(parent, ...children) {
   const wanted = nodesOf(children).map((child) =>
     child instanceof Node ? child : new Text(child),
@@ -62,7 +68,9 @@ for (const end of ["pointerup", "pointercancel"]) {
   addEventListener(end, () => setTimeout(() => (isPointerDown = false)), true);
 }
 
-/** Throttles `draw` to once per `ms`. It never runs during a click, whose target it could change. */
+/**
+ * Throttles `draw` to once per `ms`. It never runs during a click, whose target it could change.
+ */
 export function throttle(ms, draw) {
   let timer = null;
   const run = () => {

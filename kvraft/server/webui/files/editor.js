@@ -55,7 +55,10 @@ export class Editor {
       {
         class: "card editor",
         onkeydown: submitOnCtrlEnter,
-        onsubmit: (event) => (event.preventDefault(), this.#save()),
+        onsubmit: (event) => {
+          event.preventDefault();
+          this.#save();
+        },
       },
       this.#area,
       this.#status,
@@ -104,7 +107,8 @@ export class Editor {
   }
 
   #showConflict() {
-    const theirs = this.#current?.value === undefined ? null : this.#current; // a directory has no value
+    // A directory has no value.
+    const theirs = this.#current?.value === undefined ? null : this.#current;
     if (theirs?.value === this.#text) {
       this.onEnd(true); // our own write, whose response may have been lost
       return;

@@ -1,4 +1,5 @@
-// The file of `kvraftctl export`: a header, one JSON line per key, and a trailer with count and digest.
+// The file of `kvraftctl export`: a header, one JSON line per key, and a trailer with count and
+// digest.
 
 import { sha256 } from "./digest.js";
 import { isBelow } from "./paths.js";
@@ -65,18 +66,21 @@ function record({ key, dir, value, ttl, expiration, modifiedIndex, createdIndex 
 export function decode(bytes) {
   const found = [...documentsOf(textOf(bytes))];
   const head = found.shift();
-  if (head?.document.kvraft_export !== FORMAT)
+  if (head?.document.kvraft_export !== FORMAT) {
     throw new Error("This is not a `kvraftctl export` file, or its format is newer.");
+  }
   const end = found.pop()?.document;
   if (!end?.end) throw new Error("The file is truncated. Export or copy it again.");
   const { key, time } = head.document;
-  if (key !== "/" && !isKey(key))
+  if (key !== "/" && !isKey(key)) {
     throw new Error(`Line ${head.number} of the file names no key. Export it again.`);
+  }
   const nodes = found.map(({ number, document }) => {
     const one = node(document, number);
     // Write nothing outside the key that the header names.
-    if (one.key !== key && !isBelow(one.key, key))
+    if (one.key !== key && !isBelow(one.key, key)) {
       throw new Error(`Line ${number} of the file is not in ${key}: ${one.key}`);
+    }
     return { ...one, readAt: time * 1000 };
   });
   const asRead = [head, ...found].map(({ source }) => `${source}\n`).join("");
@@ -88,7 +92,10 @@ export function decode(bytes) {
   };
 }
 
-/** Each JSON object, with its text and the number of its first line. They may span lines, or be the items of an array. */
+/**
+ * Each JSON object, with its text and the number of its first line. They may span lines, or be the
+ * items of an array.
+ */
 function* documentsOf(text) {
   const between = /^\s*\[/.test(text) ? /[\s,[\]]/ : /\s/;
   let number = 1;
@@ -101,7 +108,9 @@ function* documentsOf(text) {
   }
 }
 
-/** The position after the object that begins at `start`; the end of the text if it is not closed. */
+/**
+ * The position after the object that begins at `start`; the end of the text if it is not closed.
+ */
 function objectEnd(text, start) {
   let depth = 0;
   let isQuoted = false;

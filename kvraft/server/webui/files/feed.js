@@ -1,6 +1,6 @@
-// One stream of changes for all tabs of a user, since browsers open six connections to a server for all
-// tabs together. A tab gets the next batch once it has acknowledged the last. A tab that falls behind
-// the buffer is notified that it missed events.
+// One stream of changes for all tabs of a user, since browsers open six connections to a server for
+// all tabs together. A tab gets the next batch once it has acknowledged the last. A tab that falls
+// behind the buffer is notified that it missed events.
 
 import { follow } from "./stream.js";
 

@@ -1,5 +1,5 @@
-// Views that exist only while they have rows: fleet's machines and units, flannel's subnets, and the
-// observers that follow this member.
+// Views that exist only while they have rows: fleet's machines and units, flannel's subnets, and
+// the observers that follow this member.
 
 import { getJson } from "./api.js";
 import { lagState } from "./cluster.js";
@@ -151,13 +151,15 @@ export const LAYER_VIEWS = {
   observers: {
     title: "Observers",
     subtitle:
-      "The read replicas that follow the member that responds. The overview has those of all members.",
+      "The read replicas that follow the member that responds. " +
+      "The overview has those of all members.",
     symbol: "eye",
     count: () => readObservers().then(({ observers, more }) => observers.length + more),
     async content() {
       const { observers, more } = await readObservers();
-      if (!observers.length && !more)
+      if (!observers.length && !more) {
         return h("div", { class: "card" }, emptyState("eye", "No observers follow that member"));
+      }
       return h(
         "ul",
         { class: "card outline" },

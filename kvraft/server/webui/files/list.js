@@ -18,8 +18,9 @@ export class VirtualList {
     box.addEventListener("scroll", () => this.draw(), { passive: true });
     box.addEventListener("keydown", (event) => {
       const isKnown = event.key in keys || event.key in this.#moves(0);
-      if (!isKnown || event.target !== box || event.ctrlKey || event.metaKey || event.altKey)
+      if (!isKnown || event.target !== box || event.ctrlKey || event.metaKey || event.altKey) {
         return;
+      }
       event.preventDefault();
       this.press(event.key);
     });

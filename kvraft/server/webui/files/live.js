@@ -10,9 +10,9 @@ export class Live {
   #seen = 0; // the index of the last event
 
   /**
-   * Calls `events(list)` with the events in order, `connected(yes)` with the state of the stream, and
-   * `missed()` when events were lost, so that everything must be read again. Waits
-   * for `denied()` while the user may not watch. The first events are those that the server kept.
+   * Calls `events(list)` with the events in order, `connected(yes)` with the state of the stream,
+   * and `missed()` when events were lost, so that everything must be read again. Waits for
+   * `denied()` while the user may not watch. The first events are those that the server kept.
    */
   constructor(listener) {
     this.#listener = listener;

@@ -6,7 +6,8 @@ import * as v2 from "./v2.js";
 import * as v3 from "./v3.js";
 
 const MAX_WAITERS = 5; // listed per queue
-const handovers = new Map(); // link of a queue -> {holder: its key, time: when this tab saw it change, or null}
+// Link of a queue -> {holder: its key, time: when this tab saw it change, or null}.
+const handovers = new Map();
 
 /** The queues of the client library, `kvraftctl lock` and python-etcd. */
 async function readV2(directory, kind) {
@@ -54,12 +55,13 @@ export async function locksCard(space) {
     .map((directory) => row(space, directory, queues.get(directory)));
   const how =
     space === v3 ? "etcdctl lock and etcdctl elect" : "kvraftctl lock and the Python client";
-  if (!rows.length)
+  if (!rows.length) {
     return card(
       `${space.api} API`,
       "",
       emptyState("lock", "No locks or elections", `Those of ${how} appear here.`),
     );
+  }
   return card(
     `${space.api} API`,
     `${rows.length} held`,
@@ -83,7 +85,9 @@ function row(space, directory, [holder, ...waiters]) {
   ];
 }
 
-/** The store has no times. A v2 lock names the time of its first request, which may precede a wait. */
+/**
+ * The store has no times. A v2 lock names the time of its first request, which may precede a wait.
+ */
 function heldSince(space, directory, { path, requested, createdIndex }) {
   const id = space.link(directory);
   const last = handovers.get(id);

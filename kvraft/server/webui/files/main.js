@@ -50,7 +50,8 @@ async function fail(error) {
   else {
     const user = credentials[error.api]?.name;
     const cause = user ? `Permission denied for ${user}` : "Reading this requires a login";
-    const advice = `To open a directory that you may read, use its URL, such as /ui/${directories.space.link("/directory/")}.`;
+    const example = `/ui/${directories.space.link("/directory/")}`;
+    const advice = `To open a directory that you may read, use its URL, such as ${example}.`;
     notify(
       `${cause}. ${advice} `,
       "warn",
@@ -103,7 +104,8 @@ const live = new Live({
 function drawKeys() {
   if (directories.takeReshaped()) tree.update();
   else tree.list.draw();
-  if (selection.path !== null && isDirectory(selection.path)) selection.draw(); // a key draws itself
+  // A key draws itself.
+  if (selection.path !== null && isDirectory(selection.path)) selection.draw();
 }
 
 /** Read the keys again. The old ones stay on the screen until then. */
@@ -132,8 +134,9 @@ function useSpace(space) {
     repeatSearch();
   }
   document.body.dataset.api = space.api;
-  for (const link of byId("apis").children)
+  for (const link of byId("apis").children) {
     link.ariaCurrent = link.textContent === space.api ? "true" : null;
+  }
   render(byId("user"), credentials[space.api] && [icon("users"), credentials[space.api].name]);
 }
 
@@ -176,7 +179,8 @@ async function route() {
   if (!isLost()) notify("");
   useSpace(space);
   document.body.dataset.view = view;
-  document.title = `${view === "keys" ? displayName(space, path) : (views.titleOf(view) ?? "Overview")} · kvraft`;
+  const title = view === "keys" ? displayName(space, path) : (views.titleOf(view) ?? "Overview");
+  document.title = `${title} · kvraft`;
   byId("overview").hidden = view !== "overview";
   byId("browser").hidden = view !== "keys";
   byId("table").hidden = !views.titleOf(view);
@@ -234,7 +238,8 @@ addEventListener("login", () => {
   reload();
 });
 setTheme();
-setInterval(() => document.hidden || drawKeysSoon(), 1000); // for TTLs, highlights and polled directories
+// For TTLs, highlights and polled directories.
+setInterval(() => document.hidden || drawKeysSoon(), 1000);
 tree.use(directories);
 pollCluster((latest, isConnected) => {
   status = latest;

@@ -143,17 +143,22 @@ function memberNode(member, local, followers = []) {
   );
 }
 
-/** Take the observers of one level, with their descendants, from the start of a depth-first list. */
+/**
+ * Take the observers of one level, with their descendants, from the start of a depth-first list.
+ */
 export function observerNodes(queue, level, draw) {
   const nodes = [];
-  while (queue[0]?.level === level)
+  while (queue[0]?.level === level) {
     nodes.push(draw(queue.shift(), observerNodes(queue, level + 1, draw)));
+  }
   return nodes;
 }
 
 // --- charts --------------------------------------------------------------------------------
 
-/** The latest value of a series, above its recent values. `format` returns a number and its unit. */
+/**
+ * The latest value of a series, above its recent values. `format` returns a number and its unit.
+ */
 function chart(title, series, format, note, usage) {
   const points = samples.filter((sample) => sample[series] !== undefined);
   const peak = Math.max(...points.map((sample) => sample[series]));
@@ -232,7 +237,9 @@ function alarmsCard(alarms, isConnected) {
   );
 }
 
-/** A member remembers the leaders since its start. The earliest sighting of each is its election. */
+/**
+ * A member remembers the leaders since its start. The earliest sighting of each is its election.
+ */
 function electionsCard({ members }) {
   const sightings = members
     .flatMap(({ report }) => report?.elections ?? [])

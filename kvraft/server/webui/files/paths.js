@@ -7,7 +7,10 @@ export const nameOf = (path) => path.slice(parentOf(path).length);
 /** The directories above a path, from the root down. */
 export function ancestorsOf(path, root) {
   const ancestors = [];
-  while (path.length > root.length) ancestors.push((path = parentOf(path)));
+  while (path.length > root.length) {
+    path = parentOf(path);
+    ancestors.push(path);
+  }
   return ancestors.reverse();
 }
 

@@ -5,7 +5,10 @@ import { byId } from "./dom.js";
 const DEBOUNCE_MS = 250; // after the last keystroke
 const MAX_RESULTS = 200;
 
-/** Returns a function that repeats the search. `space()` is the key space; `onClear` shows the tree again. */
+/**
+ * Returns a function that repeats the search. `space()` is the key space; `onClear` shows the tree
+ * again.
+ */
 export function setUpSearch(tree, { space, onClear, fail }) {
   const form = byId("search");
   const { text, values, hidden } = form.elements;
@@ -15,7 +18,8 @@ export function setUpSearch(tree, { space, onClear, fail }) {
   async function search() {
     clearTimeout(timer);
     controller.abort(); // a search through all values is work for the member
-    const { signal } = (controller = new AbortController());
+    controller = new AbortController();
+    const { signal } = controller;
     try {
       const query = {
         text: text.value,
@@ -27,11 +31,11 @@ export function setUpSearch(tree, { space, onClear, fail }) {
       if (signal.aborted) return;
       tree.showResults(found?.entries);
       byId("found").hidden = !found;
-      if (found)
+      if (found) {
         byId("found").textContent = found.complete
           ? `${found.entries.length} found`
           : `first ${found.entries.length} matches`;
-      else await onClear();
+      } else await onClear();
     } catch (error) {
       if (!signal.aborted) await fail(error);
     }

@@ -93,7 +93,10 @@ export class Selection {
     await this.reload();
   }
 
-  /** Read the selection again, keeping any edit in progress. A loaded directory is read only if `isFresh`. */
+  /**
+   * Read the selection again, keeping any edit in progress. A loaded directory is read only if
+   * `isFresh`.
+   */
   async reload({ isFresh = false } = {}) {
     const [path, space, options] = [this.path, this.#space, this.#options];
     if (path === null) return;
@@ -114,7 +117,9 @@ export class Selection {
         (await space.summarize(`${path}/`).catch(() => null));
       if (isCurrent()) [this.#revisions, this.#hasNamesake] = [revisions, namesake?.count > 0];
     } catch (error) {
-      if (isCurrent()) this.fail((this.#error = error));
+      if (!isCurrent()) return;
+      this.#error = error;
+      this.fail(error);
     } finally {
       this.#pendingReads--;
       this.#drawSoon();
@@ -127,11 +132,11 @@ export class Selection {
       isDeletion && isDirectory(path) && this.path.startsWith(path);
     const last = events.findLast((event) => event.path === this.path || deletesAncestor(event));
     if (!last) return;
-    if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0))
+    if (last.node.modifiedIndex <= (this.#node?.modifiedIndex ?? 0)) {
       this.#drawSoon(); // after a link, history arrives late
-    else if (last.isTruncated || this.#pendingReads)
+    } else if (last.isTruncated || this.#pendingReads) {
       this.#reloadSoon(); // a read in flight may be older
-    else this.#setNode(last.isDeletion ? null : last.node);
+    } else this.#setNode(last.isDeletion ? null : last.node);
   }
 
   #setNode(node) {
@@ -176,8 +181,9 @@ export class Selection {
 
   draw() {
     if (this.path === null) return;
-    if (this.#editor)
+    if (this.#editor) {
       return render(this.#box.querySelector(".facts"), this.#node && this.#facts(this.#node));
+    }
     const directory = isDirectory(this.path) ? this.#directories.get(this.path) : null;
     const node = isDirectory(this.path) ? directory?.node : this.#node;
     this.table.show(directory);
@@ -201,19 +207,21 @@ export class Selection {
   }
 
   #content(node, directory) {
-    if (node === undefined)
+    if (node === undefined) {
       return this.#error
         ? emptyState("alert", "Cannot read this key", this.#error.message)
         : loadingState();
+    }
     const namesake =
       this.#hasNamesake &&
       h("a", { href: this.#space.link(`${this.path}/`) }, `Open the directory ${this.path}/`);
-    if (node === null)
+    if (node === null) {
       return emptyState(
         "file",
         "This key does not exist.",
         namesake || "It appears here if a client creates it.",
       );
+    }
     if (!directory) return this.#value(node);
     return directory.entries.length
       ? null
@@ -235,9 +243,9 @@ export class Selection {
     const { indexName } = this.#space;
     const left = secondsLeft(node);
     const expiry = left > 0 ? `expires in ${count(left, "second")}` : "expires now";
+    const moreThan = directory?.complete ? "" : "more than ";
     return [
-      directory &&
-        `directory with ${directory.complete ? "" : "more than "}${count(directory.entries.length, "key")}`,
+      directory && `directory with ${moreThan}${count(directory.entries.length, "key")}`,
       !directory &&
         (node.bytes || isText(node.value)) &&
         byteSize(node.size ?? new Blob([node.value]).size),
@@ -288,14 +296,15 @@ export class Selection {
     const stored = isHex && !isRaw ? bytes : value;
     const shown = isWhole ? stored : stored.slice(0, MAX_FORMATTED);
     const json = !isHex && value.length <= MAX_FORMATTED && formatJson(value);
-    const content = isRaw ? shown : isHex ? hexDump(shown) : json ? highlight(json) : shown;
-    const format = isHex
-      ? "Binary"
-      : json
-        ? "JSON"
-        : isText(value)
-          ? "Text"
-          : "Bytes that are not UTF-8 are shown as \ufffd.";
+    let format = isText(value) ? "Text" : "Bytes that are not UTF-8 are shown as \ufffd.";
+    let content = shown;
+    if (isHex) {
+      format = "Binary";
+      if (!isRaw) content = hexDump(shown);
+    } else if (json) {
+      format = "JSON";
+      if (!isRaw) content = highlight(json);
+    }
     const onchange = ({ target }) => this.#choose({ isRaw: target.checked });
     const rawSwitch = h("label", null, h("input", { type: "checkbox", onchange }), "Raw");
     return card(
@@ -319,7 +328,8 @@ export class Selection {
   /** Earlier values, newest first, each with its difference from the current one on request. */
   #versions() {
     const known = [...this.history(this.path), ...this.#revisions.nodes.map((node) => ({ node }))];
-    const first = this.#node?.version ? this.#node.createdIndex : 0; // in v2, every set creates the key anew
+    // In v2, every set creates the key anew.
+    const first = this.#node?.version ? this.#node.createdIndex : 0;
     const byIndex = new Map(
       known
         .filter(({ node }) => node.modifiedIndex >= first)
@@ -375,8 +385,9 @@ export class Selection {
 
   async #restore({ value, bytes }) {
     const [space, path, base] = [this.#space, this.path, this.#node];
-    if (await confirmValue(base, value))
+    if (await confirmValue(base, value)) {
       await space.replace(path, base, bytes ? { bytes } : { value });
+    }
   }
 
   #edit() {

@@ -59,7 +59,8 @@ async function watchV2(cursor, listener, options) {
   } catch (error) {
     if (error.code !== HISTORY_CLEARED) throw error;
     const isFirst = cursor.next === null;
-    cursor.next = Number((isFirst && /\[(\d+)\//.exec(error.reason)?.[1]) || error.index + 1); // [oldest/requested]
+    const oldest = /\[(\d+)\//.exec(error.reason)?.[1]; // the reason has [oldest/requested]
+    cursor.next = Number((isFirst && oldest) || error.index + 1);
     return !isFirst;
   }
   const index = Number(response.headers.get("X-Etcd-Index"));
@@ -105,13 +106,14 @@ async function watchV3(cursor, listener, options) {
         cursor.next = BigInt(result.compact_revision);
         return cursor.next > cursor.firstIndex + 1n;
       }
-      if (result.canceled)
+      if (result.canceled) {
         throw new ApiError(
           400,
           { message: result.cancel_reason?.replace(/.*desc = /, "") },
           "v3",
           options.user,
         );
+      }
       if (result.created) listener.connected(true);
       if (!result.events) continue;
       cursor.next = BigInt(result.events.at(-1).kv.mod_revision) + 1n;

@@ -65,18 +65,16 @@ export async function renameKey(key) {
     if (isBelow(to, key)) throw new Error(`Cannot move or copy ${key} into itself.`);
     const { nodes } = await readAll(key);
     const binary = nodes.find(({ dir, value }) => !dir && !isText(value));
-    if (binary)
+    if (binary) {
       throw new Error(`Cannot copy ${binary.key} in a browser: its value is not UTF-8 text.`);
+    }
     const result = await transfer(nodes, key, to, report);
     if (result === null || isCopy) return result;
     const left = await removeAll(nodes.filter((node) => result.copied.has(node)));
     const remaining = nodes.length - result.copied.size + left;
-    return remaining
-      ? {
-          ...result,
-          text: `${result.text} ${count(remaining, "key")} not moved: hidden, changed concurrently, or not replaced.`,
-        }
-      : result;
+    if (!remaining) return result;
+    const causes = "hidden, changed concurrently, or not replaced";
+    return { ...result, text: `${result.text} ${count(remaining, "key")} not moved: ${causes}.` };
   });
 }
 
@@ -140,10 +138,10 @@ async function compare(changes, to) {
   const byKey = new Map(present?.nodes.map((node) => [node.key, node]));
   return changes.map(({ node, key }) => {
     const existing = byKey.get(key);
-    if (existing && existing.dir !== node.dir)
-      throw new Error(
-        `${key} already exists and is ${existing.dir ? "a" : "not a"} directory. Nothing was written.`,
-      );
+    if (existing && existing.dir !== node.dir) {
+      const kind = existing.dir ? "a directory" : "not a directory";
+      throw new Error(`${key} already exists and is ${kind}. Nothing was written.`);
+    }
     return { node, key, existing, isSame: existing !== undefined && existing.value === node.value };
   });
 }
@@ -160,7 +158,9 @@ function confirmPlan(to, unchanged, different, missing) {
     ),
   );
   const rest = different.length + missing.length - shown.length;
-  const summary = `${count(missing.length, "new key")}, ${different.length} with a different value, ${unchanged.length} unchanged.`;
+  const summary =
+    `${count(missing.length, "new key")}, ${different.length} with a different value, ` +
+    `${unchanged.length} unchanged.`;
   const replace = h(
     "label",
     null,
@@ -187,8 +187,9 @@ async function writeAll(changes, report) {
     const content = node.dir ? { dir: true } : { value: node.value };
     if (!(await unlessConflict(replace(key, existing, content, node)))) return;
     written.push(change);
-    if (written.length % PROGRESS_KEYS === 0)
+    if (written.length % PROGRESS_KEYS === 0) {
       report(`${written.length} of ${count(changes.length, "key")} written …`);
+    }
   };
   for (const change of changes.filter(({ node }) => node.dir)) await put(change);
   await each(

@@ -52,9 +52,11 @@ export class Tree {
 
   /** Expand all ancestors of a path, and put the cursor on it. */
   async reveal(path) {
-    for (const ancestor of ancestorsOf(path, this.#directories.space.root))
+    for (const ancestor of ancestorsOf(path, this.#directories.space.root)) {
       this.#expanded.add(ancestor);
-    if (isDirectory(path) && path !== this.list.cursor) this.#expanded.add(path); // a click may have collapsed it
+    }
+    // A click may have collapsed it.
+    if (isDirectory(path) && path !== this.list.cursor) this.#expanded.add(path);
     this.list.cursor = path;
     await this.load();
     if (path === this.list.cursor) this.list.moveTo(path);
@@ -70,7 +72,8 @@ export class Tree {
     if (directories !== this.#directories) return;
     this.#isRootDenied = errors[paths.indexOf(directories.space.root)]?.needsLogin;
     this.update();
-    const error = errors.find((error) => error && !error.needsLogin); // the selection reports its own denial
+    // The selection reports its own denial.
+    const error = errors.find((error) => error && !error.needsLogin);
     if (error) await this.fail(error);
   }
 
@@ -88,8 +91,9 @@ export class Tree {
       for (const [index, entry] of entries.entries()) {
         rows.push({ parent, entry, depth, index, siblings: entries.length });
         const path = !this.#results && isDirectory(entry.name) && parent + entry.name;
-        if (this.#expanded.has(path))
+        if (this.#expanded.has(path)) {
           add(path, this.#directories.get(path)?.entries ?? [], depth + 1);
+        }
       }
     };
     const [top, { api, root }] = [this.top, this.#directories.space];

@@ -33,8 +33,9 @@ async function readV3() {
     roles: [],
     total: Math.max(users.length, roles.length),
   };
-  for (const name of users.slice(0, MAX_ROWS))
+  for (const name of users.slice(0, MAX_ROWS)) {
     found.users.push([name, (await v3.call("auth/user/get", { name })).roles ?? []]);
+  }
   for (const role of roles.slice(0, MAX_ROWS)) {
     const { perm = [] } = await v3.call("auth/role/get", { role });
     const describe = ({ permType = "READ", key = "", range_end = "" }) => [

@@ -63,7 +63,9 @@ async function names(path, flags, signal) {
   };
 }
 
-/** The children of a directory at an `index` of the store; its `node` is null if it does not exist. */
+/**
+ * The children of a directory at an `index` of the store; its `node` is null if it does not exist.
+ */
 export async function list(path, { hidden }) {
   try {
     return await names(path, { hidden, details: true });
@@ -92,13 +94,16 @@ export async function write(path, fields, conditions) {
 /** Create a key, or a directory if the path ends in a slash. Returns its path. */
 export async function create(path, value, ttl) {
   const dir = isDirectory(path);
-  if (dir && value)
+  if (dir && value) {
     throw new Error("A directory cannot have a value. Remove the value or the slash.");
+  }
   await write(path, { ...(dir ? { dir } : { value }), ...(ttl && { ttl }) }, { prevExist: false });
   return pathOf(cleanKey(path), dir);
 }
 
-/** Replace `base` if it is unchanged, or create the key if it is null, with the TTL of `ttlSource`. */
+/**
+ * Replace `base` if it is unchanged, or create the key if it is null, with the TTL of `ttlSource`.
+ */
 export function replace(path, base, content, ttlSource = base) {
   const left = secondsLeft(ttlSource);
   const fields = left === null ? content : { ...content, ttl: Math.max(1, left) };

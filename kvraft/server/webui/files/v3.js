@@ -29,12 +29,12 @@ export function textOf(bytes) {
   return decoder.decode(array);
 }
 
-const escapeBytes = (bytes) => bytes.replace(/[^]/g, (byte) => `\\x${hex(byte)}`);
+const escapeBytes = (bytes) => bytes.replace(/./gs, (byte) => `\\x${hex(byte)}`);
 
 /** The bytes of a key, or of a part of it, as unambiguous text. */
 export function printable(bytes) {
   const show = (part) => (/[\ufffd\\\p{C}]/u.test(textOf(part)) ? escapeBytes(part) : textOf(part));
-  return bytes.replace(/[\0-\x1f\x7f\\]|[\x80-\xff]+/g, show);
+  return bytes.replace(/[\x80-\xff]+|[\p{Cc}\\]/gu, show);
 }
 
 /** A key that ends in a slash gets a backslash, which distinguishes it from the directory. */
@@ -96,8 +96,9 @@ export async function send(
     return await post();
   } catch (error) {
     error.isV3Off = (error.status === 404 || error.status === 501) && !error.code;
-    if (error.isV3Off)
+    if (error.isV3Off) {
       error.message = "This server does not serve the v3 API. Start it with --enable-v3.";
+    }
     if (!user || error.status !== 401) throw error;
     await authenticate(user);
     return post();
@@ -158,8 +159,10 @@ export async function read(path) {
 export async function revisions(path, node) {
   const nodes = [];
   try {
-    while (node?.version > 1 && nodes.length < MAX_REVISIONS)
-      nodes.push((node = await readAt(path, node.modifiedIndex - 1n)));
+    while (node?.version > 1 && nodes.length < MAX_REVISIONS) {
+      node = await readAt(path, node.modifiedIndex - 1n);
+      nodes.push(node);
+    }
   } catch (error) {
     if (error.code !== OUT_OF_RANGE) throw error;
     return { nodes, isCompacted: true };
@@ -185,7 +188,9 @@ export async function names(route, message, signal) {
   return { entries, node: {}, complete, index: BigInt(revision) };
 }
 
-/** Keys arrive in order, so a large directory can be shown from its first page, which `isPartial`. */
+/**
+ * Keys arrive in order, so a large directory can be shown from its first page, which `isPartial`.
+ */
 export async function list(path, { allowPartial }) {
   const listing = await names("names", {
     prefix: btoa(keyOf(path)),
@@ -213,14 +218,18 @@ export async function summarize(path) {
 
 // --- writes --------------------------------------------------------------------------------
 
-/** Apply an operation if no key at the path is newer than `base`. A single key must be at that revision, or absent for null. */
+/**
+ * Apply an operation if no key at the path is newer than `base`. A single key must be at that
+ * revision, or absent for null.
+ */
 async function compareAndSwap(path, base, operation) {
   const revision = isDirectory(path)
     ? { result: "LESS", mod_revision: base.modifiedIndex + 1n }
     : { mod_revision: base?.modifiedIndex ?? 0 };
   const compare = [{ ...rangeOf(path), target: "MOD", ...revision }];
-  if ((await call("kv/txn", { compare, success: [operation] }, { isWrite: true })).succeeded)
+  if ((await call("kv/txn", { compare, success: [operation] }, { isWrite: true })).succeeded) {
     return;
+  }
   const text = base
     ? `Another client has changed this key${base.lease ? ", or it has expired" : ""}.`
     : `Key already exists: ${path}`;
@@ -235,8 +244,9 @@ export function replace(path, base, { value, bytes = utf8Bytes(value), lease }) 
 }
 
 export async function create(path, value, ttl) {
-  if (isDirectory(path))
+  if (isDirectory(path)) {
     throw new Error("v3 has no empty directories. Remove the slash at the end.");
+  }
   const lease = ttl ? (await call("lease/grant", { TTL: ttl }, { isWrite: true })).ID : 0;
   await replace(path, null, { value, lease });
   return pathOfKey(keyOf(path));

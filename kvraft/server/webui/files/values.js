@@ -8,7 +8,10 @@ export const MAX_FORMATTED = 65536; // characters of a value; a longer one is sh
 const MAX_DIFF_LINES = 200; // of each side
 const TOKEN = /"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 
-/** Indent JSON without changing its tokens, so a 20-digit number keeps its precision. Null unless it is an object or list. */
+/**
+ * Indent JSON without changing its tokens, so a 20-digit number keeps its precision. Null unless it
+ * is an object or list.
+ */
 export function formatJson(text) {
   if (!/^\s*[[{]/.test(text)) return null;
   try {
@@ -46,7 +49,10 @@ export function highlight(json) {
   );
 }
 
-export const isBinary = (value) => !isText(value) || /[\0-\x08\x0e-\x1a]/.test(value);
+// biome-ignore lint/suspicious/noControlCharactersInRegex: finding them is its purpose
+const BINARY_CONTROLS = /[\0-\x08\x0e-\x1a]/;
+
+export const isBinary = (value) => !isText(value) || BINARY_CONTROLS.test(value);
 
 /** Lines as `hexdump -C` prints them; half as long on a phone. */
 export function hexDump(bytes) {
@@ -56,14 +62,16 @@ export function hexDump(bytes) {
       .map(hex)
       .join(" ")
       .padEnd(3 * width - 1);
-    return `${(width * row).toString(16).padStart(8, "0")}  ${digits}  ${part.replace(/[^ -~]/g, ".")}`;
+    const offset = (width * row).toString(16).padStart(8, "0");
+    return `${offset}  ${digits}  ${part.replace(/[^ -~]/g, ".")}`;
   };
   return (bytes.match(new RegExp(`[^]{1,${width}}`, "g")) ?? []).map(line).join("\n");
 }
 
 /** The start of a value, on one line. `size` is that of the whole value, if it is known. */
 export function preview(value, size) {
-  const start = value.length < size ? value.replace(/\ufffd{1,3}$/, "") : value; // cut within a character
+  // Cut within a character.
+  const start = value.length < size ? value.replace(/\ufffd{1,3}$/, "") : value;
   if (!isBinary(start.slice(0, 200))) return h("code", null, start.slice(0, 200));
   return hint(size ? `binary, ${byteSize(size)}` : "binary");
 }
@@ -93,12 +101,13 @@ export function diff(before, after) {
   const isPartial =
     Math.max(removed.length, added.length) > MAX_DIFF_LINES ||
     Math.max(before.size, after.size) > MAX_FORMATTED;
+  const tail = isPartial
+    ? ["… (only the start was compared)"]
+    : a.slice(a.length - end).slice(0, 2);
   const rows = [
     ...a.slice(Math.max(0, start - 2), start).map((line) => h("span", null, line)),
     ...alignLines(removed.slice(0, MAX_DIFF_LINES), added.slice(0, MAX_DIFF_LINES)),
-    ...(isPartial ? ["… (only the start was compared)"] : a.slice(a.length - end).slice(0, 2)).map(
-      (line) => h("span", null, line),
-    ),
+    ...tail.map((line) => h("span", null, line)),
   ];
   return h("pre", { class: "diff" }, rows);
 }

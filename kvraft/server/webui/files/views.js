@@ -85,7 +85,10 @@ export class Views {
     this.#drawNavigation();
   }
 
-  /** The view lists one member's observers. Its item counts all, and so stays if they change their source. */
+  /**
+   * The view lists one member's observers. Its item counts all, and so stays if they change their
+   * source.
+   */
   setObservers({ self, observerCount: all }) {
     const [last, own] = [this.#observers, self?.report.observers.length];
     this.#observers = { own, all };
@@ -123,14 +126,16 @@ export class Views {
         .filter(([name]) => counts[name])
         .map(item),
     );
-    for (const link of document.querySelectorAll("nav [data-view]"))
+    for (const link of document.querySelectorAll("nav [data-view]")) {
       link.ariaCurrent = link.dataset.view === this.#name ? "page" : null;
+    }
   }
 }
 
 function errorCard(error, title = "Error") {
-  if (!error.needsLogin)
+  if (!error.needsLogin) {
     return card(title, "", emptyState("alert", "Cannot read this view", error.message));
+  }
   const user = credentials[error.api]?.name;
   const heading = user ? `Permission denied for ${user}` : "Login required";
   const logIn = button(`Log in to ${error.api}`, () => login(error.api));

@@ -1,6 +1,6 @@
-// Runs once for all tabs of a member, where the browser has shared workers. A tab may meet the worker of
-// an earlier release: if you change their messages, rename the worker in live.js.
+// Runs once for all tabs of a member, where the browser has shared workers. A tab may meet the
+// worker of an earlier release: if you change their messages, rename the worker in live.js.
 
 import { serve } from "./feed.js";
 
-onconnect = (event) => serve(event.ports[0]);
+self.onconnect = (event) => serve(event.ports[0]);
