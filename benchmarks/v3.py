@@ -1,4 +1,4 @@
-"""The v3 API over gRPC, in kvraft and in a real etcd: throughput, then a large key space.
+"""The v3 API over gRPC, in kvraft and in etcd 3.5: throughput, then a large key space.
 
 Throughput: callers of etcd's Go client send one request after another to the leader, over at most
 four connections, with values of 100 bytes. Range is linearizable. Txn is Kubernetes' update:
@@ -17,6 +17,7 @@ import contextlib
 import http.client
 import json
 import multiprocessing
+import shlex
 import subprocess
 import tempfile
 import time
@@ -32,6 +33,7 @@ import uvloop
 from benchmarks import clientv3
 from benchmarks.grpc_client import Channel
 from benchmarks.runner import (
+    MissingProgram,
     Option,
     Report,
     Servers,
@@ -43,6 +45,7 @@ from benchmarks.runner import (
     require,
     table,
 )
+from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import Cluster, Member
 from kvraft.core.mvcc.messages import (
     CompactionRequest,
@@ -56,6 +59,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.lib.protobuf import decode, encode
 
 OPTIONS: Final = {
+    "etcd": Option(shlex.join(etcd35.COMMAND), "command that starts etcd"),
     # The defaults take about five minutes on two cores, two of them for the large key space.
     "rounds": Option(3, "number of runs of each case; 0 skips throughput"),
     "seconds": Option(0.7, "duration of one run in seconds"),
@@ -271,10 +275,13 @@ async def large_key_space(member: Member, keys: int) -> dict[str, float | tuple[
 
 
 def run(options: argparse.Namespace, servers: Servers) -> Report:
+    if servers.commands["etcd"] == etcd35.COMMAND and (reason := etcd35.missing()):
+        raise MissingProgram(reason)
     require(servers, "etcd")
 
     rates = throughput(options, servers) if options.rounds else Report("", {})
-    parts = [describe_machine(machine(servers)), rates.text]
+    facts = machine(servers)
+    parts = [describe_machine(facts), rates.text]
     large = {}
     for server in servers.commands if options.keys and not options.only else ():
         with v3_cluster(servers, server, 1) as cluster:
@@ -282,7 +289,7 @@ def run(options: argparse.Namespace, servers: Servers) -> Report:
     if large:
         cells = [(name, *(_cell(each[name]) for each in large.values())) for name in large["etcd"]]
         parts.append(table((f"{options.keys:,} keys: time, longest wait", *large), cells, left=1))
-    figures = {"throughput": rates.figures, "large": large}
+    figures = {"machine": facts, "throughput": rates.figures, "large": large}
     return Report("\n\n".join(filter(None, parts)), figures, rates.failures)
 
 

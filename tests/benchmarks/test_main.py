@@ -13,12 +13,16 @@ from benchmarks import clientv3
 from benchmarks.__main__ import BENCHMARKS, main
 from benchmarks.compare import CONNECTIONS, GOALS, Case, all_cases, missed_bars
 from benchmarks.runner import in_rounds, medians, percentile
+from jepsen_like.cluster import etcd35
 
 SHORT_RUNS = (
     "--quick --only put,1 --sizes 1 --connections 1 --keys 2000",
     pytest.param(
         "v3 --rounds 1 --seconds 0.1 --sizes 1 --callers 2 --keys 1000",
-        marks=pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING),
+        marks=[
+            pytest.mark.etcd35,
+            pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING),
+        ],
     ),
     "writer --bursts 1",
     "overload --seconds 0.1 --only ping --size 100",
@@ -65,6 +69,12 @@ def test_a_missing_program_is_named(
     assert "PySyncObj is missing" in capsys.readouterr().err
     assert main(["v3", "--etcd", sys.executable]) == 2
     assert "apt-get install golang-go golang-etcd-server-dev" in capsys.readouterr().err
+
+
+def test_v3_benchmark_requires_etcd_35(monkeypatch, capsys, tmp_path) -> None:
+    monkeypatch.setattr(etcd35, "BIN", tmp_path)
+    assert main(["v3"]) == 2
+    assert "make etcd-3.5" in capsys.readouterr().err
 
 
 def test_sides_alternate_and_all_failures_count() -> None:

@@ -14,6 +14,7 @@ from jepsen_like.campaign.control import etcd_defects
 from jepsen_like.campaign.experiment import Result
 from jepsen_like.campaign.testrun import Job, TestRun
 from jepsen_like.check.result import Verdict
+from jepsen_like.cluster import etcd35
 from jepsen_like.cluster.members import ETCD, KVRAFT
 from jepsen_like.faults.fault import Fault
 from jepsen_like.options import (
@@ -28,7 +29,10 @@ from jepsen_like.workloads.v3 import V3Workload
 from jepsen_like.workloads.workload import always
 
 MEMBERS: Final = 3
-SERVERS: Final = {"kvraft": KVRAFT, "etcd": ETCD}
+# etcd 3.4 has more v3 defects, so a run on it shows that the v3 checkers find real bugs.
+SERVERS: Final = {"kvraft": KVRAFT, "etcd": etcd35.COMMAND, "etcd-3.4": ETCD}
+DEFAULT_SERVERS: Final = ("kvraft", "etcd")
+KNOWN_DEFECTS: Final = {etcd35.COMMAND: etcd_defects.DEFECTS_35, ETCD: etcd_defects.DEFECTS}
 WORKLOADS: Final = ("register", "watch", V3)
 STALE_RATE_PER_S: Final = 120.0
 SECONDS: Final = 20.0
@@ -51,8 +55,7 @@ class ControlRun(TestRun):
             "stale", StaleReads, may_continue=always, rate_per_s=STALE_RATE_PER_S
         )
         self.v3 = cast(V3Workload, self.load.workloads[V3])
-        if self.job.server == ETCD:
-            self.v3.known_defects = etcd_defects.DEFECTS
+        self.v3.known_defects = KNOWN_DEFECTS.get(self.job.server, {})
 
     def figures(self) -> dict[str, object]:
         defects = ", ".join(self.v3.defects) or "-"
@@ -76,7 +79,7 @@ def run_control(server: str, fault: Fault, options: argparse.Namespace, director
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     experiment.add_arguments(
         parser,
-        "Run the same workloads and faults on a real etcd and on kvraft.\nLocal reads may be "
+        "Run the same workloads and faults on etcd 3.5 and on kvraft.\nLocal reads may be "
         "stale on both. If the harness finds no stale read, it gives no verdict.",
         {
             "control": "test six faults on both servers",
@@ -100,7 +103,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--server",
         action="append",
         choices=sorted(SERVERS),
-        help="test only this server; repeatable (default: both)",
+        help=f"test this server; repeatable (default: {', '.join(DEFAULT_SERVERS)})",
     )
 
 
@@ -110,14 +113,18 @@ def run(options: argparse.Namespace) -> int:
     except plan.UnknownNameError as error:
         print(f"{error}; `{PROGRAM} faults` lists them all", file=sys.stderr)
         return USAGE_ERROR
-    if experiment.etcd_is_missing():
+    servers = options.server or DEFAULT_SERVERS
+    if "etcd" in servers and (reason := etcd35.missing()):
+        print(reason, file=sys.stderr)
+        return USAGE_ERROR
+    if "etcd-3.4" in servers and experiment.etcd_is_missing():
         return USAGE_ERROR
     runs = []
     for fault in faults:
         if reason := fault.missing():
             print(f"{fault.name}: skipped: {reason}", flush=True)
         else:
-            runs += [partial(run_control, one, fault, options) for one in options.server or SERVERS]
+            runs += [partial(run_control, one, fault, options) for one in servers]
     return status(experiment.run_all(runs, options))
 
 

@@ -1,12 +1,13 @@
-"""The defects of etcd 3.4.23 that the v3 workload finds. They are never tolerated in kvraft."""
+"""The defects of etcd that the v3 workload finds. Each is tolerated only where it occurs."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from typing import Final
 
-from jepsen_like.check.v3_history import ALL_KEYS, V3History
+from jepsen_like.check.v3_history import ALL_KEYS, V3History, Watch
 from jepsen_like.workloads.v3 import Defect
+from kvraft.core.mvcc.messages import WatchResponse
 
 
 def _without_progress(history: V3History) -> V3History:
@@ -29,7 +30,25 @@ def _without_watches_from_compactions(history: V3History) -> V3History:
     return replace(history, watches=watches)
 
 
+def _without_stale_progress(history: V3History) -> V3History:
+    """A lagging member reports its own revision as progress to a watch that starts later."""
+
+    def is_stale(watch: Watch, response: WatchResponse) -> bool:
+        assert response.header is not None
+        is_behind = response.header.revision + 1 < watch.request.start_revision
+        return response.watch_id == -1 and is_behind
+
+    watches = [
+        replace(watch, responses=[one for one in watch.responses if not is_stale(watch, one[1])])
+        for watch in history.watches
+    ]
+    return replace(history, watches=watches)
+
+
+# Of etcd 3.4.23.
 DEFECTS: Final[dict[str, Defect]] = {
     "early progress notification": _without_progress,
     "deletion lost in compaction": _without_watches_from_compactions,
 }
+# Of etcd 3.5.16, which has fixed those two.
+DEFECTS_35: Final[dict[str, Defect]] = {"stale progress notification": _without_stale_progress}

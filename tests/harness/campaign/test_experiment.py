@@ -16,6 +16,7 @@ from jepsen_like.campaign.control.command import STALE_KEYS
 from jepsen_like.campaign.experiment import Result
 from jepsen_like.campaign.idle_cost import ProcessUsage, growth
 from jepsen_like.check.result import Verdict
+from jepsen_like.cluster import etcd35
 
 
 @pytest.mark.parametrize(
@@ -55,8 +56,14 @@ def test_a_daemon_that_grows_fails_the_run_and_its_files_are_kept(
     assert any(tmp_path.iterdir()) == bool(status)
 
 
+def test_control_requires_etcd_35(monkeypatch, capsys, tmp_path) -> None:
+    monkeypatch.setattr(etcd35, "BIN", tmp_path)
+    assert main(["control"]) == 2
+    assert "make etcd-3.5" in capsys.readouterr().err
+
+
 @pytest.mark.slow
-@pytest.mark.realetcd
+@pytest.mark.etcd35
 @pytest.mark.timeout(300)
 def test_both_servers_for_real(tmp_path: Path) -> None:
     """What must hold holds on both; whether a short run meets a stale read is left to chance."""

@@ -1,11 +1,12 @@
-"""Random v3 requests to kvraft and to a real etcd: same responses, and the same history."""
+"""Random v3 requests to kvraft and to etcd 3.5: same responses, and the same history."""
 
 import random
 from base64 import b64encode
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, Cluster
+from jepsen_like.cluster import etcd35
+from jepsen_like.cluster.members import Cluster
 from tests.system.conformance.replay_v3 import KVRAFT_V3, send
 
 REQUESTS = 1000
@@ -84,18 +85,29 @@ class Requests(random.Random):
         return {"path": f"/v3/{path}", "body": body}
 
 
-@pytest.mark.realetcd
+def comparable(response):
+    """Debian builds etcd 3.5 with version 2 of grpc-gateway, which does not repeat an error's
+    message in `error`, and maps FailedPrecondition to 400 instead of 412."""
+    status, *messages = response
+    if status == 200:
+        return response
+    (error,) = messages
+    text = error.get("both", error.get("message"))
+    return [400 if status == 412 else status, {"code": error["code"], "message": text}]
+
+
+@pytest.mark.etcd35
 @pytest.mark.timeout(400)
 def test_the_same_responses(seed, tmp_path_factory):
-    requests, compacted = Requests(seed), 0
+    requests, compacted = Requests(seed), 1
     with (
         Cluster(KVRAFT_V3, 1, tmp_path_factory.mktemp("kvraft")) as ours,
-        Cluster(ETCD, 1, tmp_path_factory.mktemp("etcd")) as theirs,
+        Cluster(etcd35.COMMAND, 1, tmp_path_factory.mktemp("etcd")) as theirs,
     ):
         urls = [cluster.start().members[0].client_url for cluster in (ours, theirs)]
 
         def compare(step):
-            response, expected = (send(url, step) for url in urls)
+            response, expected = (comparable(send(url, step)) for url in urls)
             assert response == expected, step
             return response
 
@@ -105,7 +117,6 @@ def test_the_same_responses(seed, tmp_path_factory):
             requests.revision = int(response.get("header", f"@{requests.revision}")[1:])
             if status == 200 and step["path"].endswith("compaction"):
                 compacted = step["body"]["revision"]
-            if number % 50 == 0 and compacted + 1 < requests.revision:
-                # etcd can lose a deletion at the compacted revision, so start after it.
-                watch = {"range_end": TO_THE_END, "start_revision": compacted + 1, "prev_kv": True}
+            if number % 50 == 0 and compacted < requests.revision:
+                watch = {"range_end": TO_THE_END, "start_revision": compacted, "prev_kv": True}
                 compare({"path": "/v3/watch", "body": {"create_request": watch}, "lines": 2})

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.cluster.members import ETCD, Cluster, Process, launch, wait_until
+from jepsen_like.cluster import etcd35
+from jepsen_like.cluster.members import Cluster, Process, launch, wait_until
 from tests.system.integration.conftest import NewCluster, StartCluster, new_cluster
 from tests.system.integration.patroni import database
 from tests.system.v3_clients.support import TIMEOUT_S, StartProgram, client_environment
@@ -21,7 +22,9 @@ __all__ = ["database", "new_cluster"]
 def start_cluster(new_cluster: NewCluster) -> StartCluster:
     def start(size: int, *flags: str) -> Cluster:
         if os.environ.get("V3_SERVER") == "etcd":
-            return new_cluster(size, *flags, command=ETCD).start()
+            if reason := etcd35.missing():
+                pytest.fail(reason)
+            return new_cluster(size, *flags, command=etcd35.COMMAND).start()
         return new_cluster(size, "--enable-v3", *flags).start()
 
     return start
