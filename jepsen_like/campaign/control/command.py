@@ -25,14 +25,17 @@ from jepsen_like.options import (
 )
 from jepsen_like.workloads.load import V3
 from jepsen_like.workloads.stale_reads import StaleReads
-from jepsen_like.workloads.v3 import V3Workload
+from jepsen_like.workloads.v3 import Defect, V3Workload
 from jepsen_like.workloads.workload import always
 
 MEMBERS: Final = 3
 # etcd 3.4 has more v3 defects, so a run on it shows that the v3 checkers find real bugs.
 SERVERS: Final = {"kvraft": KVRAFT, "etcd": etcd35.COMMAND, "etcd-3.4": ETCD}
 DEFAULT_SERVERS: Final = ("kvraft", "etcd")
-KNOWN_DEFECTS: Final = {etcd35.COMMAND: etcd_defects.DEFECTS_35, ETCD: etcd_defects.DEFECTS}
+KNOWN_DEFECTS: Final[dict[tuple[str, ...], dict[str, Defect]]] = {
+    etcd35.COMMAND: etcd_defects.DEFECTS_35,
+    ETCD: etcd_defects.DEFECTS,
+}
 WORKLOADS: Final = ("register", "watch", V3)
 STALE_RATE_PER_S: Final = 120.0
 SECONDS: Final = 20.0
