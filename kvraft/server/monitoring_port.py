@@ -47,6 +47,8 @@ class MonitoringPort:
     async def start(self, bound: SocketsByUrl, tls: Tls) -> None:
         """Listen, if there are any URLs. Raises OSError; `stop` must be called even then."""
         port = self._port
+        if tls.files.prefers_http2:
+            port.serve_routes_over_http2()
         for url, sockets in bound.items():
             self._listeners.append(
                 await listen(port.loop, port.connection, sockets, tls.listener(url))

@@ -27,9 +27,10 @@ class Certificates:
     """Reads the files of both sides. Raises TlsError."""
 
     def __init__(self, settings: ServerSettings) -> None:
+        client_files = settings.client_tls._replace(prefers_http2=settings.enable_v3)
         sides = (
             ("peerTLS", settings.peer_tls, settings.listen_peer_urls, True),
-            ("clientTLS", settings.client_tls, settings.client_side_urls, False),
+            ("clientTLS", client_files, settings.client_side_urls, False),
         )
         loaded = []
         for title, files, urls, peer in sides:

@@ -204,11 +204,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start serving, unless there are too many connections."""
-        self.transport = cast(asyncio.Transport, transport)
-        # Only now: after a failed TLS handshake, no `connection_lost` would break this cycle.
-        self._set_parser(HttpRequestParser(self))
+        self.attach(cast(asyncio.Transport, transport))
         port = self.port
-        self._last_activity_s = port.now_s
         port.connections.add(self)
         excess = len(port.connections) - port.max_connections
         if port.draining or (excess > 0 and not port.make_room()):
@@ -216,6 +213,13 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self.abort()
             else:
                 self._reject_and_close(OVERLOADED)
+
+    def attach(self, transport: asyncio.Transport) -> None:
+        """Start serving, without taking a slot of the port."""
+        self.transport = transport
+        # Only now: after a failed TLS handshake, no `connection_lost` would break this cycle.
+        self._set_parser(HttpRequestParser(self))
+        self._last_activity_s = self.port.now_s
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release everything that belongs to this client."""
@@ -435,8 +439,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if not self._request_bytes:
             self._request_started_s = port.now_s
         self._request_bytes += received
-        self._buffered_bytes += received
-        port.buffered_bytes += received
+        if not self.body_is_open:  # otherwise its handler counts what it keeps
+            self._buffered_bytes += received
+            port.buffered_bytes += received
         if port.buffered_bytes > MAX_BUFFERED_BODY_BYTES:
             self._reject_and_close(OVERLOADED)
             return
@@ -453,6 +458,16 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._framing_bytes += received
         if self._framing_bytes > MAX_SILENT_FRAMING_BYTES:
             self._reject_and_close(BAD_REQUEST)
+        elif self._request_body and self._target in port.duplex_targets and self.is_evictable():
+            is_chunked = any(name.lower() == b"transfer-encoding" for name, _ in self._fields)
+            if is_chunked:
+                self.body_is_open = True
+                self._complete_request(self._should_keep_alive())
+
+    def _end_open_body(self) -> None:
+        self.body_is_open = False
+        if self.on_more_body is not None:
+            self.on_more_body(b"")
 
     def _release_buffered_bytes(self) -> None:
         """Remove the completed or dropped request from `port.buffered_bytes`."""
@@ -555,6 +570,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def on_body(self, data: bytes) -> None:
         self._framing_bytes = -len(data)
+        if self.body_is_open:
+            if self.on_more_body is not None:  # otherwise the response has ended
+                self.on_more_body(data)
+            return
         size = self._body_bytes + len(data)
         self._body_bytes = size
         if not self._request_body:
@@ -572,6 +591,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         self._receiving_request = False
+        if self.body_is_open:
+            self._end_open_body()
+            return
         if self._stage:
             return
         if self._buffered_bytes:
@@ -634,7 +656,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             else self._parser.get_http_version(),
         )
         self._forget_received()
-        if not keep_alive:
+        if not (keep_alive or self.body_is_open):
             self._stage = Stage.DRAINING
         self._enqueue(request)
 
@@ -792,6 +814,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._receiving_request = False
         self._release_buffered_bytes()
         self._forget_received()
+        if self.body_is_open:
+            self._end_open_body()
         self._enqueue(response)
 
     def abort_response(self) -> None:
@@ -814,7 +838,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         if self._reading_paused:
             self._reading_paused = False
             self.transport.resume_reading()
-        if not self._input_pending:
+        if not (self._input_pending or self.body_is_open):
             self._stage = Stage.CLOSING
             self.transport.close()
         elif self.transport.can_write_eof():

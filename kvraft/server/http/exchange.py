@@ -11,6 +11,7 @@ section 6).
 from __future__ import annotations
 
 from asyncio import Transport
+from collections.abc import Callable
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -64,12 +65,14 @@ class Exchange:
         "_stage",
         "_stream",
         "body",
+        "body_is_open",
         "body_too_large",
         "client",
         "content_type",
         "cors",
         "fields",
         "method",
+        "on_more_body",
         "path",
         "paused",
         "port",
@@ -93,6 +96,8 @@ class Exchange:
         self.fields: list[tuple[bytes, bytes]] = []
         self.body = b""
         self.body_too_large = False
+        self.body_is_open = False  # it is still arriving; only at `Port.duplex_targets`
+        self.on_more_body: Callable[[bytes], None] | None = None  # gets the rest; b"" at its end
         # The form of the response: plain means HTTP/1.1, kept alive, not HEAD, no CORS.
         self._plain = True
         self._http10 = False

@@ -42,8 +42,9 @@ class BlockError(Exception):
 class BlockDecoder:
     """Decodes the blocks of one connection; it must see all of them, in order."""
 
-    def __init__(self) -> None:
-        self._decoder = Decoder(MAX_HEADER_BYTES)
+    def __init__(self, max_bytes: int = MAX_HEADER_BYTES) -> None:
+        self._max_bytes = max_bytes
+        self._decoder = Decoder(max_bytes)
         self._is_stateless = False
         self._cache: dict[bytes, tuple[bytes, bytes]] = {}
         self._blocks: dict[bytes, dict[bytes, bytes]] = {}  # by their bytes without the timeout
@@ -85,7 +86,7 @@ class BlockDecoder:
             name, value = field
             fields[name] = value
             size += len(name) + len(value) + _FIELD_OVERHEAD_BYTES
-            if size > MAX_HEADER_BYTES:
+            if size > self._max_bytes:
                 raise BlockError("the header list is too large")
             if name == _TIMEOUT:
                 found_at = at

@@ -1,8 +1,8 @@
-"""One HTTP/2 connection (RFC 9113): frames, streams and flow control, as far as gRPC needs them.
+"""One HTTP/2 connection (RFC 9113): frames, streams and flow control.
 
-`Port.open_call` gives each new stream a `StreamHandler`. Output is collected, and written after the
-input that caused it, or once per event loop iteration. Streams with queued data take turns, so a
-blocked one delays no other.
+Each new stream gets a `StreamHandler`: a gRPC call from `Port.open_call`, any other request from
+`Port.open_request`. Output is collected, and written after the input that caused it, or once per
+event loop iteration. Streams with queued data take turns, so a blocked one delays no other.
 
 Limits: a stream's unconsumed input is limited by its window, and all input and output by the port's
 totals. The last fifth of each total is reserved for connections that hold little. Input is not read
@@ -51,7 +51,8 @@ HEAVY_STREAMS: Final = 64  # of a connection; most clients have fewer calls at o
 MAX_RESETS: Final = MAX_STREAMS + 1000  # a client may cancel all its calls, but not in a loop
 RESETS_PER_S: Final = 1000  # are forgiven; far fewer than a member can handle
 MAX_IDLE_FRAMES: Final = 1000  # pings, settings and empty frames per second without a response
-MAX_CONTINUATIONS: Final = 32  # of one header block; one is enough for the largest
+MAX_CONTINUATIONS: Final = 32  # of one header block; four are enough for the largest
+MAX_PLAIN_HEADER_BYTES: Final = 64 << 10  # if v2 is served, whose URLs hold values; as in curl
 FULL_STALL_TIMEOUT_S: Final = 2  # of a stream, beyond the limit of unsent bytes: two sweeps
 MAX_FRAME_BYTES: Final = 16384  # the protocol's default, in both directions
 CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDATE from this size on
@@ -82,13 +83,13 @@ HAS_PRIORITY: Final = 32
 NO_ERROR, PROTOCOL_ERROR, INTERNAL_ERROR, FLOW_CONTROL_ERROR = range(4)
 STREAM_CLOSED, FRAME_SIZE_ERROR, REFUSED_STREAM, CANCEL, COMPRESSION_ERROR = range(5, 10)
 ENHANCE_YOUR_CALM: Final = 11
-_TABLE_SIZE, _ENABLE_PUSH, _MAX_STREAMS, _INITIAL_WINDOW, _FRAME_SIZE, _HEADER_LIST = range(1, 7)
+_TABLE_SIZE, _ENABLE_PUSH, _MAX_STREAMS, INITIAL_WINDOW, _FRAME_SIZE, _HEADER_LIST = range(1, 7)
 
 _PREFACES: Final = (PREFACE, RELAYED_PREFACE, READ_ONLY_PREFACE)
 _DEFAULT_WINDOW: Final = 65535
 _MAX_INT31: Final = (1 << 31) - 1
-_pack_frame_header: Final = Struct(">IBI").pack  # length and type; flags; stream
-_SETTING: Final = Struct(">HI")
+pack_frame_header: Final = Struct(">IBI").pack  # length and type; flags; stream
+SETTING: Final = Struct(">HI")
 _FIXED_SIZES: Final = {PRIORITY: 5, RST_STREAM: 4, PING: 8, WINDOW_UPDATE: 4}
 _DRAIN_PING: Final = b"draining"
 _BANDWIDTH_PING: Final = bytes([2, 4, 16, 16, 9, 14, 7, 7])
@@ -157,6 +158,8 @@ class Stream:
         self.queued_bytes = 0
         self.sent_bytes = 0  # of `queue[0]`
         self.progress_s = 0.0  # when its queue last began or moved
+        self.is_grpc = True
+        self.is_ending = False  # `end` has been called
         self.trailers = b""
 
     def count_input(self, change: int) -> None:
@@ -202,10 +205,16 @@ class Stream:
     def end(self, trailers: bytes) -> None:
         """End the response after the queued data. The handler gets no further call."""
         self.handler = None
+        self.is_ending = True
         if self.is_open:
             self.trailers = trailers
             if not self.queue:
                 self.connection.send_trailers(self)
+
+    def reset(self, code: int) -> None:
+        """Close the stream at once, with an error code."""
+        if self.is_open:
+            self.connection.reset_stream(self, code)
 
 
 class Http2Connection(asyncio.Protocol):
@@ -221,10 +230,14 @@ class Http2Connection(asyncio.Protocol):
         self.reads = True
         self.held_bytes = 0  # the input and output of its streams
         self.share = Share()
+        self.request_count = 0  # of `Port.open_request`, in progress
+        self.on_lost: Callable[[Http2Connection], None] | None = None
+        only_grpc = port.open_request is None
+        self._max_header_bytes = MAX_HEADER_BYTES if only_grpc else MAX_PLAIN_HEADER_BYTES
         self._input = b""
         self.preface = b""  # once it is complete
         self._settings_seen = False
-        self._decoder = BlockDecoder()
+        self._decoder = BlockDecoder(self._max_header_bytes)
         self._block: list[bytes] = []  # of a header block that needs CONTINUATION frames
         self._block_stream = 0
         self._block_flags = 0
@@ -255,16 +268,18 @@ class Http2Connection(asyncio.Protocol):
         settings = (
             (_TABLE_SIZE, 0),
             (_MAX_STREAMS, MAX_STREAMS),
-            (_INITIAL_WINDOW, self.stream_window),
-            (_HEADER_LIST, MAX_HEADER_BYTES),
+            (INITIAL_WINDOW, self.stream_window),
+            (_HEADER_LIST, self._max_header_bytes),
         )
-        self._send(SETTINGS, 0, 0, b"".join([_SETTING.pack(*setting) for setting in settings]))
+        self._send(SETTINGS, 0, 0, b"".join([SETTING.pack(*setting) for setting in settings]))
         self._send(WINDOW_UPDATE, 0, 0, _uint32(CONNECTION_WINDOW_BYTES - _DEFAULT_WINDOW))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._stop_serving()
         self._count_transport_bytes(0)
         self.port.gone(self)
+        if self.on_lost is not None:
+            self.on_lost(self)
 
     def eof_received(self) -> bool:
         self._flush()
@@ -335,8 +350,11 @@ class Http2Connection(asyncio.Protocol):
 
     def _check_stream(self, now_s: float, stall_s: int, stream: Stream) -> None:
         if stream.queue and now_s - stream.progress_s > stall_s:
-            stream.trailers = _STALLED
-            self.send_trailers(stream)
+            if stream.is_grpc:
+                stream.trailers = _STALLED
+                self.send_trailers(stream)
+            else:
+                self.reset_stream(stream, CANCEL)
         elif stream.handler is not None:
             stream.handler.check_deadline(now_s)
 
@@ -485,16 +503,16 @@ class Http2Connection(asyncio.Protocol):
             raise _ConnectionError(ENHANCE_YOUR_CALM, "too many streams were reset")
 
     def _on_settings(self, flags: int, payload: bytes) -> None:
-        if len(payload) % _SETTING.size or (flags & ACK and payload):
+        if len(payload) % SETTING.size or (flags & ACK and payload):
             raise _ConnectionError(FRAME_SIZE_ERROR, "SETTINGS has the wrong size")
         self._settings_seen = True
         if flags & ACK:
             return
         window = self.peer_window
-        for name, value in _SETTING.iter_unpack(payload):
+        for name, value in SETTING.iter_unpack(payload):
             if name == _TABLE_SIZE:
                 self._must_declare_table = True
-            elif name == _INITIAL_WINDOW:
+            elif name == INITIAL_WINDOW:
                 window = value
                 if value > _MAX_INT31:
                     raise _ConnectionError(FLOW_CONTROL_ERROR, "the initial window is too large")
@@ -524,7 +542,7 @@ class Http2Connection(asyncio.Protocol):
         if stream is not None:
             stream.send_window += increment
             if not increment or stream.send_window > _MAX_INT31:
-                self._reset(stream, FLOW_CONTROL_ERROR if increment else PROTOCOL_ERROR)
+                self.reset_stream(stream, FLOW_CONTROL_ERROR if increment else PROTOCOL_ERROR)
             else:
                 self.schedule(stream)
 
@@ -540,12 +558,15 @@ class Http2Connection(asyncio.Protocol):
             raise _ConnectionError(PROTOCOL_ERROR, "a header block is interrupted")
         if self._block or not flags & END_HEADERS:
             self._block.append(fragment)
+            self.port.buffered_bytes += len(fragment)
             size = sum([len(part) for part in self._block])
-            if size > MAX_HEADER_BYTES or len(self._block) > MAX_CONTINUATIONS:
+            is_full = self.port.buffered_bytes > MAX_BUFFERED_BODY_BYTES
+            limit = MAX_HEADER_BYTES if is_full else self._max_header_bytes
+            if size > limit or len(self._block) > MAX_CONTINUATIONS:
                 raise _ConnectionError(ENHANCE_YOUR_CALM, "a header block is too large")
             if not flags & END_HEADERS:
                 return
-            fragment, self._block = b"".join(self._block), []
+            fragment = self._take_block()
         self.port.budget.spend(STREAM_COST_BYTES if len(fragment) < 300 else 100 * len(fragment))
         try:
             headers = self._decoder.decode(fragment)
@@ -562,7 +583,12 @@ class Http2Connection(asyncio.Protocol):
         elif ended:
             self._deliver(stream, b"", 0, True)
         else:
-            self._reset(stream, PROTOCOL_ERROR)
+            self.reset_stream(stream, PROTOCOL_ERROR)
+
+    def _take_block(self) -> bytes:
+        block, self._block = b"".join(self._block), []
+        self.port.buffered_bytes -= len(block)
+        return block
 
     def _open_stream(self, stream: Stream, ended: bool) -> None:
         headers, open_call = stream.headers, self.port.open_call
@@ -576,20 +602,20 @@ class Http2Connection(asyncio.Protocol):
         self.port.stream_count += 1
         stream.input_ended = ended
         is_grpc = headers.get(b"content-type", b"")[:17] in _GRPC_TYPES
+        # On a relayed connection, a plain request would bypass the rules of the proxy.
+        open_request = self.port.open_request if not is_grpc and self.preface == PREFACE else None
         if not (headers.get(b":method") and headers.get(b":path")):
-            self._reset(stream, PROTOCOL_ERROR)
+            self.reset_stream(stream, PROTOCOL_ERROR)
+        elif open_request is not None:
+            stream.is_grpc = False
+            _start_handler(stream, open_request(stream))
         elif not is_grpc or headers[b":method"] != b"POST":
             status = encode_block([(b":status", b"405" if is_grpc else b"415")])
             stream.end(status + grpc_status(3, "only gRPC is served over HTTP/2; use HTTP/1.1"))
         elif open_call is None:
             stream.end(GRPC_HEADERS + grpc_status(12, NO_GRPC))
         else:
-            handler: StreamHandler | None = open_call(stream)
-            stream.headers = {}
-            if handler is not None and stream.is_open:
-                stream.handler = handler
-                if ended:
-                    handler.data_received(b"", True)
+            _start_handler(stream, open_call(stream))
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         stream = self._find(stream_id)
@@ -609,9 +635,9 @@ class Http2Connection(asyncio.Protocol):
     def _deliver(self, stream: Stream, data: bytes, frame_bytes: int, ended: bool) -> None:
         stream.receive_window -= frame_bytes
         if stream.input_ended or stream.receive_window < 0:
-            self._reset(stream, STREAM_CLOSED if stream.input_ended else FLOW_CONTROL_ERROR)
+            self.reset_stream(stream, STREAM_CLOSED if stream.input_ended else FLOW_CONTROL_ERROR)
         elif not stream.has_room_for(len(data)):
-            self._reset(stream, ENHANCE_YOUR_CALM)
+            self.reset_stream(stream, ENHANCE_YOUR_CALM)
         else:
             stream.input_ended = ended
             self.return_credit(stream, frame_bytes - len(data))
@@ -630,7 +656,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _send(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         if not self._closing:
-            self._output.append(_pack_frame_header(len(payload) << 8 | kind, flags, stream_id))
+            self._output.append(pack_frame_header(len(payload) << 8 | kind, flags, stream_id))
             self._output.append(payload)
             self._schedule_flush()
 
@@ -639,10 +665,17 @@ class Http2Connection(asyncio.Protocol):
             self._must_declare_table = False
             block = EMPTY_TABLE + block
         self._idle_frames = 0
-        self._send(HEADERS, END_HEADERS | flags, stream_id, block)
+        if len(block) <= MAX_FRAME_BYTES:
+            self._send(HEADERS, END_HEADERS | flags, stream_id, block)
+        else:
+            for kind, frame_flags, fragment in split_block(block, flags):
+                self._send(kind, frame_flags, stream_id, fragment)
 
     def send_trailers(self, stream: Stream) -> None:
-        self.send_block(stream.id, stream.trailers, END_STREAM)
+        if stream.trailers:
+            self.send_block(stream.id, stream.trailers, END_STREAM)
+        else:
+            self._send(DATA, END_STREAM, stream.id, b"")
         if not stream.input_ended:
             self._send(RST_STREAM, 0, stream.id, _uint32(NO_ERROR))
         self._close_stream(stream)
@@ -719,14 +752,14 @@ class Http2Connection(asyncio.Protocol):
             self.schedule(stream)
             return
         stream.queue = None
-        if stream.trailers:
+        if stream.is_ending:
             self.send_trailers(stream)
         elif stream.handler is not None:
             stream.handler.drained()
 
     # --- closing ---------------------------------------------------------------------------
 
-    def _reset(self, stream: Stream, code: int) -> None:
+    def reset_stream(self, stream: Stream, code: int) -> None:
         self._send(RST_STREAM, 0, stream.id, _uint32(code))
         self._close_stream(stream)
 
@@ -778,11 +811,30 @@ class Http2Connection(asyncio.Protocol):
     def _stop_serving(self) -> None:
         self._closing = True
         self._input = b""
+        self._take_block()
         self._output.clear()
         if self._ping_timer is not None:
             self._ping_timer.cancel()
             self._ping_timer = None
         self._in_slices(iter(list(self._streams.values())), self._close_stream, 0)
+
+
+def _start_handler(stream: Stream, handler: StreamHandler | None) -> None:
+    stream.headers = {}
+    if handler is not None and stream.is_open and not stream.is_ending:
+        stream.handler = handler
+        if stream.input_ended:
+            handler.data_received(b"", True)
+
+
+def split_block(block: bytes, flags: int) -> list[tuple[int, int, bytes]]:
+    """Return the type, flags and payload of each frame of a header block."""
+    frames = []
+    for at in range(0, len(block), MAX_FRAME_BYTES):
+        end = at + MAX_FRAME_BYTES
+        frame_flags = (0 if at else flags) | (0 if end < len(block) else END_HEADERS)
+        frames.append((CONTINUATION if at else HEADERS, frame_flags, block[at:end]))
+    return frames
 
 
 def _without_padding(flags: int, payload: bytes, skip: int) -> bytes:

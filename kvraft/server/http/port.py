@@ -70,11 +70,13 @@ class Port(ConnectionSlots[PortConnection]):
         super().__init__(loop, max_connections, log)
         self.guards = guards
         self.serve = serve
-        self._new_connection = new_connection
+        self.new_connection = new_connection
         self.max_body_bytes = max_body_bytes
         self.open_call: Callable[[Any], Any] | None = None
         """Returns the handler of a new HTTP/2 stream (see `http2`); None rejects all gRPC calls."""
-        self.new_relay: Callable[[Port], Any] | None = None  # on a proxy: takes HTTP/2 connections
+        self.open_request: Callable[[Any], Any] | None = None  # the same for other requests
+        self.new_relay: Callable[[Port], Any] | None = None  # on a proxy: takes cleartext HTTP/2
+        self.duplex_targets: set[bytes] = set()  # are served while a chunked body still arrives
         self.max_call_bytes = 0  # the largest gRPC message that `open_call` accepts
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
@@ -88,19 +90,26 @@ class Port(ConnectionSlots[PortConnection]):
 
     def connection(self) -> HttpConnection | PausedConnection:
         """Create the protocol of a new connection: the factory for `listen`."""
-        connection = self._new_connection(self)
+        connection = self.new_connection(self)
         if self._paused_connections is None:
             return connection
         held = PausedConnection(connection)
         self._paused_connections.append(held)
         return held
 
+    def serve_routes_over_http2(self) -> None:
+        """Required if the TLS context prefers HTTP/2; otherwise that is only for gRPC."""
+        from kvraft.server.http.http2_request import open_request  # it loads HPACK
+
+        self.open_request = open_request
+
     def switch_to_http2(self, connection: HttpConnection, data: bytes) -> None:
         """Replace an idle connection whose input begins with the preface of HTTP/2."""
         from kvraft.server.http import http2  # only gRPC clients need it, and HPACK
 
         transport = connection.transport
-        successor = http2.Http2Connection(self) if self.new_relay is None else self.new_relay(self)
+        new_relay = None if transport.get_extra_info("ssl_object") else self.new_relay
+        successor = http2.Http2Connection(self) if new_relay is None else new_relay(self)
         transport.set_protocol(successor)
         successor.connection_made(transport)
         connection.connection_lost(None)

@@ -2,6 +2,6 @@
 
 Start reading at `main`, which runs the proxy and refreshes the member list. `reverse` routes the
 requests, `forwarder` sends one to the endpoints that `director` chooses, and `health` probes
-endpoints that keep requests waiting. `relay` passes gRPC connections on. An observer
-(`kvraft.server.observer`) extends the proxy.
+endpoints that keep requests waiting. `relay` passes gRPC connections on, and `relayed_calls` the
+calls of a TLS connection. An observer (`kvraft.server.observer`) extends the proxy.
 """

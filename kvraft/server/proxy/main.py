@@ -231,8 +231,12 @@ class ProxyServer(Server):
         )
         if enable_v3:
             from kvraft.server.proxy.relay import Relay  # it loads HTTP/2
+            from kvraft.server.proxy.relayed_calls import WINDOW_BYTES, CallRelays
 
             port.new_relay = partial(Relay, context=proxy_context, readonly=readonly)
+            port.open_call = CallRelays(port, port.new_relay).open_call
+            port.max_call_bytes = WINDOW_BYTES
+            port.serve_routes_over_http2()
         return port
 
     # --- members -----------------------------------------------------------------------

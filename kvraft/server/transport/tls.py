@@ -50,7 +50,7 @@ class TlsFiles(NamedTuple):
 
     `client_cert_auth`: a caller has to show a certificate that chains to `trusted_ca_file`, or to
     the system's roots if that is empty. `ciphers` is an OpenSSL cipher list for TLS 1.2; empty
-    selects Python's.
+    selects Python's. `prefers_http2`: ALPN selects HTTP/2 if a client offers both versions.
     """
 
     cert_file: str = ""
@@ -60,6 +60,7 @@ class TlsFiles(NamedTuple):
     ciphers: str = ""
     min_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2
     max_version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
+    prefers_http2: bool = False
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -314,8 +315,9 @@ def _load(files: TlsFiles, peer: bool) -> _LoadedContexts:
     client.options |= _OPTIONS
     if files.cert_file:
         server = _server_context()
-        if not peer:  # gRPC clients offer only h2; all others keep HTTP/1.1
-            server.set_alpn_protocols(["http/1.1", "h2"])
+        if not peer:  # reverse proxies offer both for gRPC; without v3, h2 only explains that
+            protocols = ["h2", "http/1.1"] if files.prefers_http2 else ["http/1.1", "h2"]
+            server.set_alpn_protocols(protocols)
         for context in (server, client):
             load_certificate(context, files.cert_file, files.key_file)
         remarks += _key_file_warnings(files.key_file)

@@ -93,10 +93,12 @@ class V3Api:
         port.open_call = partial(open_call, backend, _by_grpc_path(read_only), _by_grpc_path(rows))
         port.access.trusts_common_name = config.trusts_common_name
         port.max_call_bytes = backend.max_message_bytes
+        port.serve_routes_over_http2()
         port.router.add(b"/version", (b"GET",), _serve_version)
         for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX):
             methods = _by_gateway_path(rows if prefix in V3_PREFIXES else read_only)
             port.router.add(prefix, (), partial(self.serve_gateway, methods))
+            port.duplex_targets |= {prefix + path for path in methods if methods[path].is_streaming}
         replica.on_v3_change = self._watches.on_change
 
     def start(self) -> None:

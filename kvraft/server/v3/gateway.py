@@ -1,7 +1,8 @@
-"""The JSON gateway: a call as a POST over HTTP/1.x, as etcd's grpc-gateway serves it.
+"""The JSON gateway: a call as a POST, as etcd's grpc-gateway serves it.
 
-The body holds all requests of the call. A stream's responses are one line and one chunk each, which
-some clients rely on. Observers forward calls here in the binary encoding.
+The body holds all requests of the call; that of a stream may stay open. A stream's responses are
+one line and one chunk each, which some clients rely on. Observers forward calls here in the binary
+encoding.
 """
 
 from __future__ import annotations
@@ -57,14 +58,22 @@ class GatewayCall(Call):
         super().__init__(
             backend, method, token.strip(), has_leader, exchange.field(b"grpc-timeout")
         )
-        self.input_ended = True
+        self.input_ended = not exchange.body_is_open
+        if exchange.body_is_open:
+            exchange.on_more_body = self._on_more_body
         self.is_binary = exchange.field(b"accept") == BINARY_RESPONSE
         self._headers = b"Content-Type: %b\r\n" % BINARY_RESPONSE if self.is_binary else JSON
         self.is_open_ended = method.is_streaming or method.may_block
         self._exchange = exchange
         self._calls = calls
-        self._requests: deque[Any] | None = None
-        self._request_bytes = 0  # its part of `port.buffered_bytes`
+        self._requests: deque[Any] = deque()
+        self._has_request = False
+        self._has_new_input = True
+        self._input = bytearray(exchange.body)  # not yet decoded
+        self._input_bytes = 0  # its part of `port.buffered_bytes`
+        self._count_input(len(exchange.body))
+        exchange.body = b""
+        self._request_bytes = 0  # and that of the decoded requests
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._has_sent_headers = False
@@ -86,27 +95,72 @@ class GatewayCall(Call):
     def address(self) -> str:
         return client_address(self._exchange.transport)
 
+    def _on_more_body(self, data: bytes) -> None:
+        self._input += data
+        self._count_input(len(data))
+        self.input_ended = not self._exchange.body_is_open
+        if self._is_too_large():
+            self.end(self._size_error())
+        elif self.input_ended or b"}" in data:
+            self._has_new_input = True
+            self.wake()
+
+    def _count_input(self, change: int) -> None:
+        self._input_bytes += change
+        self.backend.port.buffered_bytes += change
+
+    def _is_too_large(self) -> bool:
+        limit = self.backend.max_message_bytes * 4 // 3 + JSON_OVERHEAD_BYTES
+        return self._exchange.body_too_large or self._input_bytes > limit
+
+    def _size_error(self) -> RpcError:
+        exchange, limit = self._exchange, self.backend.max_message_bytes
+        size = exchange.port.max_body_bytes if exchange.body_too_large else self._input_bytes
+        return message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
+
     def _take_request(self) -> Any:
-        if self._requests is None:
-            exchange, limit = self._exchange, self.backend.max_message_bytes
-            body, exchange.body = exchange.body, b""
-            if exchange.body_too_large or len(body) > limit * 4 // 3 + JSON_OVERHEAD_BYTES:
-                size = exchange.port.max_body_bytes if exchange.body_too_large else len(body)
-                raise message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
-            self.method.metrics.received_bytes += len(body)
-            request = self.method.request
-            max_fields = self.backend.max_fields_of(request)
-            if exchange.content_type == BINARY_REQUEST:
-                requests = [protobuf.decode(request, body, max_fields)]
-            else:
-                try:
-                    requests = protobuf_json.decode_all(request, body, 2 * max_fields)
-                except protobuf_json.TrailingData as trailing:
-                    requests = trailing.messages  # as etcd
-            self._requests = deque(requests or [request()])
-            self._request_bytes = memory_of(self._requests[0], len(body))
-            exchange.port.buffered_bytes += self._request_bytes
+        if self._has_new_input and not self._requests:
+            self._has_new_input = False
+            self._read_input()
         return self._requests.popleft() if self._requests else None
+
+    def _read_input(self) -> None:
+        if self._is_too_large():
+            raise self._size_error()
+        body = bytes(self._input)
+        requests, rest = self._decode(body)
+        self._input = bytearray(rest)
+        self._count_input(len(rest) - len(body))
+        self.method.metrics.received_bytes += max(0, len(body) - len(rest))
+        if not (requests or self._has_request) and self.input_ended:
+            requests = [self.method.request()]
+        if requests:
+            self._has_request = True
+            self._requests.extend(requests)
+            memory = memory_of(requests[0], len(body))
+            self.backend.port.buffered_bytes += memory - self._request_bytes
+            self._request_bytes = memory
+
+    def _decode(self, body: bytes) -> tuple[list[Any], bytes]:
+        """Return the complete requests, and the rest of an open body."""
+        request = self.method.request
+        max_fields = self.backend.max_fields_of(request)
+        if self._exchange.content_type == BINARY_REQUEST:
+            if self._has_request or not self.input_ended:
+                return [], body
+            return [protobuf.decode(request, body, max_fields)], b""
+        try:
+            return protobuf_json.decode_all(request, body, 2 * max_fields), b""
+        except protobuf_json.TrailingData as trailing:
+            if self.input_ended:
+                return trailing.messages, b""  # as etcd
+            self._has_new_input = True
+            return trailing.messages, trailing.rest
+        except protobuf.DecodeError:
+            # The requests of streams have no strings that could contain a brace.
+            if self.input_ended or body.count(b"{") <= body.count(b"}"):
+                raise
+            return [], body
 
     def _encode(self, response: Any) -> Steps[list[bytes]]:
         if self.is_binary:
@@ -177,6 +231,9 @@ class GatewayCall(Call):
 
     def _release(self) -> None:
         self._calls.discard(self)
+        self._exchange.on_more_body = None
+        self._input.clear()
+        self._count_input(-self._input_bytes)
         self.backend.port.buffered_bytes -= self._request_bytes
         self._request_bytes = 0
         self._queue.clear()

@@ -212,3 +212,46 @@ async def test_a_request_counts_while_its_call_waits(server):
     body = b'{"name":"%b"}' % b64encode(bytes(10_000))
     server.connect(Client).protocol.data_received(post(b"election/observe", body))
     await until(lambda: server.backend.call_count and server.port.buffered_bytes == len(body))
+
+
+def chunk(data):
+    return b"%x\r\n%b\r\n" % (len(data), data)
+
+
+def open_body(path, first):
+    head = b"POST /v3/%b HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+    return head % path + chunk(first)
+
+
+async def test_a_watch_takes_requests_while_its_body_is_open(server):
+    watcher = server.connect(Client)
+    await watcher.watch(open_body(b"watch", b'{"create_request":{"key":"aw=="}}\n{"cancel_re'))
+    await server.connect(Client).request(put(b"1"))
+    await until(lambda: b'"events"' in watcher.sent)
+    for part in (b'quest":{}', b"}\n"):
+        watcher.protocol.data_received(chunk(part))
+        await asyncio.sleep(0)
+    await until(lambda: b'"canceled":true' in watcher.sent)
+
+
+async def test_a_connection_is_reused_after_an_open_body(server):
+    client = server.connect(Client)
+    client.protocol.data_received(open_body(b"lease/keepalive", b'{"ID":1}'))
+    await until(lambda: b'"ID":"1"' in client.sent)
+    renewals, get = await client.responses(chunk(b'{"ID":2}') + chunk(b"") + GET)
+    assert (len(renewals.body.splitlines()), get.status) == (2, 200)
+
+
+async def test_an_invalid_request_in_an_open_body_ends_the_call(server):
+    client = server.connect(Client)
+    await client.watch(open_body(b"watch", b'{"create_request":{"key":"aw=="}}'))
+    response = await client.request(chunk(b'{"create_request":1}'))
+    assert json.loads(response.body.splitlines()[-1])["error"]["code"] == 3
+    assert (await client.request(chunk(b'{"ID":2}') + chunk(b"") + GET)).status == 200
+
+
+async def test_an_open_body_is_limited(server):
+    client = server.connect(Client)
+    await client.watch(open_body(b"watch", b'{"create_request":{"key":"aw=="}}{'))
+    response = await client.request(chunk(b" " * 2 * server.backend.max_message_bytes))
+    assert json.loads(response.body.splitlines()[-1])["error"]["code"] == 8
