@@ -12,8 +12,8 @@ from tests.system.conformance.replay_v3 import KVRAFT_V3, send
 pytestmark = pytest.mark.etcd35
 
 INTEGERS = """60 -60 -0 60.0 6e1 6E+1 600e-1 60.5 1e-400 1e19 1e400 9007199254740993.0
-9.223372036854775807e18 9223372036854775808 "60" "60.0" "-6e1" "60.5" "+60" "0x3c" "" "NaN" true null [60]
-""".split()
+9.223372036854775807e18 9223372036854775808 "60" "60.0" "-6e1" "60.5" "+60" "0x3c" "" "NaN"
+true null [60]""".split()
 BYTES = '"YQ==" "YQ" "-_8=" "+/8" "Y" "" 97 null {}'.split()
 SPELLINGS = [
     *(("lease/timetolive", f'{{"ID":{number}}}') for number in INTEGERS),
