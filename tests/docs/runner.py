@@ -52,7 +52,7 @@ def run_page(path: Path, playground: Playground, *, renew: bool = False) -> Repo
     text = path.read_text("utf-8")
     page = markdown.parse(text)
     report = Report()
-    if any(_is_run(page, block) for block in page.blocks):
+    if any(is_run(page, block) for block in page.blocks):
         with tempfile.TemporaryDirectory(prefix="kvraft-page-") as directory:
             ports = Ports({})
             if page.mark != "own servers":
@@ -72,7 +72,7 @@ def run_page(path: Path, playground: Playground, *, renew: bool = False) -> Repo
     return report
 
 
-def _is_run(page: Page, block: Block) -> bool:
+def is_run(page: Page, block: Block) -> bool:
     left_out = page.mark == "not run" or block.mark == "not run"
     return not left_out and block.language in RUNNABLE
 
@@ -157,7 +157,7 @@ class _Run:
             return
         if block.language not in RUNNABLE:
             return
-        if not _is_run(page, block):
+        if not is_run(page, block):
             self._report.left_out.append(block.argument or page.argument)
             return
         self._report.ran += 1
