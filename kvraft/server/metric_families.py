@@ -37,7 +37,7 @@ from kvraft.core.replica.digests import CheckReport, CheckVerdict
 from kvraft.core.replica.forwarder import Forward, ForwardReply
 from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.lib.program.memory import nearest_limit
-from kvraft.lib.versions import BUILD, major_minor
+from kvraft.lib.versions import BUILD, V3_SERVER_VERSION, major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
 from kvraft.server.status import status_of
 
@@ -375,11 +375,9 @@ def _peer_network_metrics(parts: MemberParts) -> Iterator[Metric]:
 
 
 def _member_metrics(parts: MemberParts, http: HttpMetrics) -> Iterator[Metric]:
-    from kvraft.server.v3.maintenance import CLUSTER_VERSION, SERVER_VERSION
-
     for name, label, text in (
-        ("etcd_server_version", "server_version", SERVER_VERSION),
-        ("etcd_cluster_version", "cluster_version", major_minor(CLUSTER_VERSION)),
+        ("etcd_server_version", "server_version", V3_SERVER_VERSION),
+        ("etcd_cluster_version", "cluster_version", major_minor(V3_SERVER_VERSION)),
         ("etcd_server_id", "server_id", format_id(parts.member_id)),
     ):
         family = GaugeMetricFamily(name, f"1, labeled with {label}.", labels=(label,))
