@@ -108,9 +108,12 @@ _ADOPTED_WITHOUT_HINT: Final = ("quota-backend-bytes", "auto-compaction-retentio
 NAMES: Final = frozenset((*IGNORED, *REJECTED, *RENAMED, *_ADOPTED, *_ADOPTED_WITHOUT_HINT))
 """The flags of etcd 3 that neither etcd 2.3 nor kvraft 0.3 has."""
 
-_URL_FLAGS: Final = """
-    listen-client-urls listen-metrics-urls listen-peer-urls initial-advertise-peer-urls join
-""".split()
+_URL_FLAGS: Final = (
+    "listen-client-urls",
+    "listen-peer-urls",
+    "initial-advertise-peer-urls",
+    "join",
+)
 
 
 def compatibility_flags() -> Iterator[Flag]:

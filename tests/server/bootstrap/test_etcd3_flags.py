@@ -166,6 +166,7 @@ def test_no_variable_of_etcd_3_fails_a_start_without_tls(value):
     for name in etcd3_flags.NAMES - {"config-file"} | {"enable-v3"}:
         assert parsed(environ=dict.fromkeys(variables_of(f"{name}="), value))
     assert parsed(environ=variables_of(f"tls-min-version=TLS1.1 {PEER_TLS}"))
+    assert parsed(environ=variables_of("cipher-suites=x listen-metrics-urls=https://a:1"))
     assert "ETCD_SNAPSHOT_COUNT" in rejection(environ={"ETCD_SNAPSHOT_COUNT": "x y"})
 
 
