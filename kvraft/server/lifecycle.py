@@ -119,7 +119,7 @@ class MemberServer(Server):
         self.certificates.start()
 
     def ready(self) -> bool:
-        return self.member.is_ready()
+        return self.member.is_ready() and not self._running.replica.awaits_v3()
 
     def status(self) -> str:
         member = self.member

@@ -84,6 +84,17 @@ def publish_record(info: MemberInfo, *, v3: bool = False) -> Request:
     return Request.put_record(name, json.dumps(value).encode())
 
 
+def presumed_v3_record(member_id: int) -> Request:
+    """Build the write that assumes the v3 flag for a member that has published nothing yet."""
+    name = b"%b%x%b" % (_MEMBERS, member_id, _ATTRIBUTES)
+    return Request.put_record(name, b'{"v3": true}', new=True)
+
+
+def publishes_without_v3(write: Request) -> bool:
+    is_publication = write.path.startswith(_MEMBERS) and write.path.endswith(_ATTRIBUTES)
+    return is_publication and not json.loads(write.value or b"{}").get("v3")
+
+
 def members_without_v3(
     members: Iterable[int], get_record: Callable[[bytes], bytes | None]
 ) -> list[int]:

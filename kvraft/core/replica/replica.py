@@ -75,6 +75,7 @@ from kvraft.core.replica.proposals import (
 from kvraft.core.replica.reads import Barrier, Readiness, ReadQueue
 from kvraft.core.replica.ready_loop import Work
 from kvraft.core.replica.reauthorization import Reauthorizer
+from kvraft.core.replica.v3_activation import V3Activation
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
 from kvraft.core.store.machine import Applied
@@ -207,6 +208,7 @@ class Replica:
         # Decides when clients may be served. A leader gets two election timeouts to appear.
         self.readiness = Readiness(self, core, started_ns + 2 * election_ns)
         self.removals = Removals(member_id, election_ns, tick_ns)  # its own, and those of others
+        self._v3_activation = V3Activation(core, election_ns, enable_v3=settings.enable_v3)
         self._retired = False  # stopped or removed: new requests are rejected
         self._published = False  # its name and client URLs are proposed or applied
         self._last_leader = 0  # the leader at the last leader change
@@ -725,7 +727,7 @@ class Replica:
     # --- v3 -------------------------------------------------------------------------------
 
     def _maintain_v3(self) -> None:
-        """As the leader, enable v3 once all members have it, and expire leases.
+        """As the leader, enable v3 when it is due, and expire leases.
 
         The next round waits for the last one, so a leader without a quorum does not count time.
         """
@@ -733,9 +735,13 @@ class Replica:
             return
         v3 = self.store.v3
         if v3 is None:
-            if not self.settings.enable_v3 or self.members_without_v3():
+            if not self.settings.enable_v3 or self._last_leader != self.core.member_id:
+                return  # in the second case, until `_leader_changed` has set `_leader_since_ns`
+            led_ns = self.clock.monotonic_ns() - self._leader_since_ns
+            requests = self._v3_activation.requests(self.members_without_v3(), led_ns)
+            if not requests:
                 return
-            self._append([encode_request(0, Request.v3(b""))], timed=False)
+            self._append([encode_request(0, request) for request in requests], timed=False)
         else:
             expiries = self._lease_expiries()
             since_ns = self.clock.monotonic_ns() - self._last_sync_ns
@@ -747,6 +753,10 @@ class Replica:
                 return
             self._append(expiries, timed=True)
         self._v3_duty_index = self.core.log.last
+
+    def awaits_v3(self) -> bool:
+        """True while a cluster that was bootstrapped with the flag does not have v3 yet."""
+        return self._v3_activation.is_new_cluster and self.store.v3 is None
 
     def members_without_v3(self) -> list[int]:
         return membership.members_without_v3(self.members, self.store.get_record)
@@ -845,6 +855,7 @@ class Replica:
             self.members = membership.members_from_records(self.store.records())
             if request.path == membership.removal_record(self.core.member_id):
                 self._undo_removal()
+            self._v3_activation.record_applied(request)
             self._maintain_v3()
         assert outcome is not None
         self.proposals.complete(request_id, outcome, entry)
@@ -911,7 +922,7 @@ class Replica:
         self.store.take_over(old)
         self.applied_index, self.applied_term = meta.index, meta.term
         self.snapshot_index = meta.index
-        self._format_changed = False
+        self._format_changed = self._v3_activation.is_new_cluster = False
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
             self.removals.own_removal_found(self.clock.monotonic_ns())

@@ -2,7 +2,9 @@
 
 Liveness depends on nothing but the event loop, since a restart brings back neither a quorum nor
 disk space. Readiness has the conditions of `/health`, except for the NOSPACE alarm: clients must
-still reach the member to delete keys.
+still reach the member to delete keys. With v3, `/health` has the bodies of etcd 3.5, and both
+fail until a new cluster serves v3. They do not while v3 is rolled out to a running cluster, since
+each member must be ready before the next one restarts.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from kvraft.server.http.response import PLAIN_ERROR
 from kvraft.server.http.router import Router, respond_plain_text
 
 NO_SPACE: Final = "NOSPACE"  # in every `write_rejection_reason` that is about the quota
+_AWAITS_V3: Final = "the v3 API of this new cluster is not enabled yet"
 _GET: Final = (b"GET",)
 _NEEDS_QUORUM: Final = "linearizable_read"
 
@@ -32,14 +35,20 @@ def add_liveness_routes(router: Router[Any]) -> None:
     _add_checks(router, b"/livez", _LIVENESS, None)
 
 
-def add_probe_routes(router: Router[Any], service: Service, metrics: HttpMetrics) -> None:
-    router.add(b"/health", _GET, partial(_serve_health, service, metrics))
+def add_probe_routes(
+    router: Router[Any],
+    service: Service,
+    metrics: HttpMetrics,
+    awaits_v3: Callable[[], bool] | None = None,
+) -> None:
+    """Add or replace the routes; `awaits_v3` is given if and only if v3 is served."""
+    router.add(b"/health", _GET, partial(_serve_health, service, metrics, awaits_v3))
     add_liveness_routes(router)
     checks: _Checks = {
         "data_corruption": str,  # corrupt data stops the member
         **_LIVENESS,
         _NEEDS_QUORUM: str,
-        "writable": partial(_rejection_reason, service, ignore_quota=True),
+        "writable": partial(_rejection_reason, service, awaits_v3, ignore_quota=True),
         "non_learner": lambda: "this member is a learner" if service.is_learner else "",
     }
     _add_checks(router, b"/readyz", checks, service)
@@ -76,26 +85,50 @@ def _serve_checks(checks: _Checks, service: Service | None, exchange: Exchange) 
         respond(True)
 
 
-def _serve_health(service: Service, metrics: HttpMetrics, exchange: Exchange) -> None:
-    cause = _rejection_reason(service, ignore_quota=NO_SPACE in _values(exchange, b"exclude"))
+def _serve_health(
+    service: Service, metrics: HttpMetrics, awaits_v3: Callable[[], bool] | None, exchange: Exchange
+) -> None:
+    ignore_quota = NO_SPACE in _values(exchange, b"exclude")
+    is_local = "true" in _values(exchange, b"serializable")
+    # A local probe may decide on liveness, and a restart does not help a cluster to enable v3.
+    cause = _rejection_reason(service, None if is_local else awaits_v3, ignore_quota=ignore_quota)
 
     def respond(is_healthy: bool) -> None:
         metrics.health[is_healthy] += 1
-        if is_healthy:
-            respond_plain_text(exchange, b'{"health": "true"}')
+        status = b"true" if is_healthy else b"false"
+        if awaits_v3 is not None:
+            reason = "" if is_healthy else _etcd3_reason(service, cause)
+            body = b'{"health":"%b","reason":%b}' % (status, go_json(reason))
         else:
-            reason = b', "reason": %b' % go_json(cause) if cause else b""
-            exchange.respond(503, PLAIN_ERROR, b'{"health": "false"%b}\n' % reason)
+            field = b', "reason": %b' % go_json(cause) if cause else b""
+            body = b'{"health": "%b"%b}' % (status, field)
+        if is_healthy:
+            respond_plain_text(exchange, body)
+        else:
+            exchange.respond(503, PLAIN_ERROR, body + b"\n")
 
-    if cause or "true" in _values(exchange, b"serializable"):
+    if cause or is_local:
         respond(not cause)
     else:
         service.confirm_quorum(respond)
 
 
-def _rejection_reason(service: Service, *, ignore_quota: bool) -> str:
+def _etcd3_reason(service: Service, cause: str) -> str:
+    """Return etcd's text for a failure, or else `cause`, which is empty for a failed read."""
+    if cause.startswith(f"alarm {NO_SPACE}"):
+        return f"ALARM {NO_SPACE}"
+    if cause in ("", _AWAITS_V3) and service.leader() is None:
+        return "RAFT NO LEADER"
+    return cause or "RANGE ERROR:etcdserver: request timed out"
+
+
+def _rejection_reason(
+    service: Service, awaits_v3: Callable[[], bool] | None, *, ignore_quota: bool
+) -> str:
     reason = service.write_rejection_reason
-    return "" if ignore_quota and NO_SPACE in reason else reason
+    if reason and not (ignore_quota and NO_SPACE in reason):
+        return reason
+    return _AWAITS_V3 if awaits_v3 is not None and awaits_v3() else ""
 
 
 def _values(exchange: Exchange, name: bytes) -> list[str]:

@@ -12,6 +12,7 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
+from kvraft.server.api.probes import add_probe_routes
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import NOT_FOUND, reject_method
 from kvraft.server.v3 import messages
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.http.exchange import Exchange
 
+READY_POLL_S: Final = 0.02  # adds little to a start, and costs little without a quorum
 UPKEEP_INTERVAL_S: Final = 1.0  # as the port's own sweep of connections
 
 # A method, its path in the gateway, and what to do instead.
@@ -95,6 +97,7 @@ class V3Api:
         port.max_call_bytes = backend.max_message_bytes
         port.serve_routes_over_http2()
         port.router.add(b"/version", (b"GET",), _serve_version)
+        add_probe_routes(port.router, port.service, port.metrics, replica.awaits_v3)
         for prefix in (*V3_PREFIXES, V3_READ_ONLY_PREFIX):
             methods = _by_gateway_path(rows if prefix in V3_PREFIXES else read_only)
             port.router.add(prefix, (), partial(self.serve_gateway, methods))
@@ -107,6 +110,7 @@ class V3Api:
             self._watches.notify_forever(),
             self._check_calls_forever(),
             self._keep_up_forever(),
+            self._log_readiness(),
         ]
         self._tasks = [asyncio.create_task(job, name="v3") for job in jobs]
         for task in self._tasks:
@@ -147,6 +151,13 @@ class V3Api:
             if backend.is_started() and auth_revision != backend.store.auth.revision:
                 auth_revision = backend.store.auth.revision
                 await self._watches.wake_all()  # idle watchers may have lost their permission
+
+    async def _log_readiness(self) -> None:
+        """Log etcd's line, for which launchers wait before they send their first request."""
+        backend = self.backend
+        while not (backend.is_started() and backend.has_leader()):  # noqa: ASYNC110
+            await asyncio.sleep(READY_POLL_S)
+        _log.info("ready to serve client requests")
 
     async def _keep_up_forever(self) -> None:
         has_warned = False

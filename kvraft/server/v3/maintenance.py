@@ -22,6 +22,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.snapshot import hash_keys
 from kvraft.lib.program.logs import DedupLogger, logger
+from kvraft.lib.versions import V3_SERVER_VERSION
 from kvraft.server.status import status_of
 from kvraft.server.v3.messages import (
     HashKvRequest,
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from kvraft.server.v3.backend import Backend
     from kvraft.server.v3.call import Call
 
-SERVER_VERSION: Final = "3.5.33"  # 3.5 is the last series that serves both APIs
+SERVER_VERSION: Final = V3_SERVER_VERSION
 CLUSTER_VERSION: Final = "3.5.0"
 
 QUOTA_WARNING_SHARE: Final = 0.8  # leaves time to compact before writes fail

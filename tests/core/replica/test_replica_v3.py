@@ -10,15 +10,18 @@ import pytest
 from kvraft.core.mvcc import messages as m
 from kvraft.core.raft.core import Role
 from kvraft.core.raft.entry import HardState
+from kvraft.core.replica import membership
 from kvraft.core.replica.replica import Replica
+from kvraft.core.replica.v3_activation import GRACE_ELECTIONS
 from kvraft.core.storage import Identity, Recovered
 from kvraft.core.store.request import Op, op_of
 from kvraft.core.store.store import Store
 from tests.core.mvcc.drive import encode, keys_of
-from tests.core.replica.replicas import Cluster, Completion, led_by_one
+from tests.core.replica.replicas import ELECTION_TICKS, Cluster, Completion, led_by_one
 
 KEYS = 600  # deleting them takes several slices
 TTL_TICKS = 30
+GRACE_TICKS = GRACE_ELECTIONS * ELECTION_TICKS
 
 
 @pytest.fixture
@@ -71,6 +74,61 @@ def test_v3_takes_effect_once_all_members_have_it() -> None:
     assert cluster[2].store.v3 is None
     restart(cluster, 3, enable_v3=True)
     assert [count(cluster, number) for number in (1, 2, 3)] == [0, 0, 0]
+
+
+def bootstrapped(*flags: bool) -> Cluster:
+    """A new cluster with these flags, whose last member has not been reachable yet."""
+    cluster = Cluster(len(flags), enable_v3=True)
+    for replica, flag in zip(cluster.replicas.values(), flags, strict=True):
+        replica.settings = replica.settings._replace(enable_v3=flag)
+    cluster.isolate(len(flags))
+    cluster.elect(1)
+    return cluster
+
+
+@pytest.mark.parametrize("late_flag", [True, False])
+def test_a_majority_of_a_new_cluster_enables_v3(late_flag: bool) -> None:
+    cluster = bootstrapped(True, True, late_flag)
+    cluster.tick(GRACE_TICKS - 2)
+    assert cluster[2].awaits_v3()
+    cluster.tick(2)
+    assert not cluster[2].awaits_v3()
+    submit(cluster, 2, put=m.PutRequest(b"k"))
+    assert cluster[1].members[3].client_urls == ()  # it may still bootstrap
+    cluster.heal()
+    cluster.tick(3)
+    assert count(cluster, 3) == 1
+    assert_equal(cluster)
+
+
+def test_a_member_that_starts_within_the_grace_period_prevents_v3() -> None:
+    cluster = bootstrapped(True, True, False)
+    cluster.tick(GRACE_TICKS - 3)
+    cluster.heal()
+    cluster.tick(GRACE_TICKS)
+    assert (cluster[1].store.v3, cluster[1].awaits_v3()) == (None, False)
+
+
+def test_a_presumed_flag_does_not_replace_a_published_one() -> None:
+    cluster = led_by_one()
+    restart(cluster, 2, enable_v3=True)
+    for member in (1, 3):
+        cluster[2].propose(membership.presumed_v3_record(member), Completion())
+    cluster[2].submit_v3(b"", Completion(), timed=False)
+    cluster.tick()
+    assert (cluster[1].store.v3, cluster[1].members_without_v3()) == (None, [1, 3])
+
+
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_a_cluster_that_has_run_without_v3_waits_for_all_members(from_snapshot: bool) -> None:
+    cluster = bootstrapped(True, False, True)
+    cluster.tick(2 * GRACE_TICKS)
+    restart(cluster, 2, enable_v3=True)
+    if from_snapshot:
+        cluster[1].transfer_leadership(2)
+    cluster.tick(2 * GRACE_TICKS)
+    assert (cluster[1].store.v3, cluster[1].members_without_v3()) == (None, [3])
+    assert not cluster[1].awaits_v3()
 
 
 def test_a_member_without_the_flag_keeps_applies_and_expires_v3_data(cluster: Cluster) -> None:
