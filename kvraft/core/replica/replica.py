@@ -190,8 +190,7 @@ class Replica:
         # The last id used. A wiped member can repeat its incarnation, hence the wall clock:
         # observers identify a log by its request ids.
         self._next_request_id = ids.first_request_id(member_id, incarnation + clock.wall_ns())
-        # The leader of this term has rejected writes. They wait for the next tick or another
-        # leader: resent at once, they would loop.
+        # This term's leader has rejected writes. They wait for a tick or a new leader, not to loop.
         self._rejected_term = 0
 
         # Membership changes: those of this member's clients, and as leader those of all members.

@@ -13,7 +13,7 @@ from typing import Final
 
 import yaml
 
-from kvraft.lib.files import read_at_most
+from kvraft.lib.files import PosixFiles, read_at_most
 from kvraft.lib.go.goyaml import reader
 from kvraft.lib.go.goyaml.reader import DocumentError, Node, Scalar
 from kvraft.lib.go.goyaml.scalars import format_scalar
@@ -66,7 +66,7 @@ def replace(command_line: FlagSet, environ: Mapping[str, str]) -> FlagSet | None
     variables = (flags.variable("ETCD", name) for name in flags.names() if name not in flags.given)
     ignored += filter(environ.get, variables)
     may_be_leftover = command_line.text("data-dir") and not command_line.text("config-file")
-    if may_be_leftover and not os.path.exists(path):
+    if may_be_leftover and not _may_exist(path):
         leftover = f"cannot find {path}"
     else:
         load(path, flags)
@@ -97,7 +97,8 @@ def _check_data_dir(file: FlagSet, command_line: FlagSet, environ: Mapping[str, 
         name = environ.get("ETCD_NAME") or name
     without_file = replaced("data-dir") or (f"{name}.etcd" if is_variable else "")
     with_file = file.text("data-dir") or f"{file.text('name')}.etcd"
-    if not without_file or os.path.realpath(without_file) == os.path.realpath(with_file):
+    real_path = PosixFiles().real_path
+    if not without_file or real_path(without_file) == real_path(with_file):
         return ""
     is_used = _has_data(with_file)
     if not command_line.text("data-dir") and (is_used or not _has_data(without_file)):
@@ -115,7 +116,14 @@ def _check_data_dir(file: FlagSet, command_line: FlagSet, environ: Mapping[str, 
 
 def _has_data(data_dir: str) -> bool:
     kinds = (ProcessKind.MEMBER, ProcessKind.PROXY)
-    return any(os.path.exists(os.path.join(data_dir, kind.value)) for kind in kinds)
+    return any(_may_exist(os.path.join(data_dir, kind.value)) for kind in kinds)
+
+
+def _may_exist(path: str) -> bool:
+    try:
+        return PosixFiles().exists(path)
+    except OSError:  # no permission to find out
+        return True
 
 
 def load(path: str, flags: FlagSet) -> None:

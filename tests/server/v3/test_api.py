@@ -65,7 +65,7 @@ async def test_v3_takes_effect_once_the_last_member_has_the_flag(tmp_path, caplo
 
 @pytest.mark.ci
 async def test_a_majority_of_a_new_cluster_reports_readiness_once_it_serves_v3(tmp_path, caplog):
-    caplog.set_level(logging.INFO)
+    caplog.set_level(logging.INFO, "kvraft")
     cluster = inprocess.Cluster(3, tmp_path, enable_v3=True, request_timeout_ms=60_000)
     first, second, _ = cluster.members
     async with contextlib.AsyncExitStack() as exits:
