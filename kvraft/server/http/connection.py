@@ -227,6 +227,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         # The parser refers to this connection: without this, only the garbage collector could
         # free them, and the server's does not look at what has lived for long.
         self._set_parser(_NO_PARSER)
+        self.on_more_body = None
         self._forget_waiting()
         self._release_buffered_bytes()
         self._count_unsent(0)

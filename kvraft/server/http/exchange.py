@@ -134,7 +134,7 @@ class Exchange:
     def _forget_request(self) -> None:
         """Release a request that is no longer needed: it may be large."""
         self.target = self.path = self.query = self.body = b""
-        self.content_type = None
+        self.content_type = self.on_more_body = None
         self.fields = []
 
     def send(self, response: bytes) -> None:

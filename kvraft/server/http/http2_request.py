@@ -17,7 +17,7 @@ from httptools import HttpResponseParser
 
 from kvraft.server.http.header_blocks import encode_block
 from kvraft.server.http.http2 import INTERNAL_ERROR, PROTOCOL_ERROR, Stream
-from kvraft.server.http.response import LAST_CHUNK, OVERLOADED
+from kvraft.server.http.response import LAST_CHUNK, OVERLOADED, encode_chunk
 
 if TYPE_CHECKING:
     from kvraft.server.http.connection import HttpConnection
@@ -118,7 +118,7 @@ class Http2Request:
         if self._reads:
             self.resume_reading()
         if self._is_chunked:
-            data = (b"%x\r\n%b\r\n" % (len(data), data) if data else b"") + LAST_CHUNK * ended
+            data = (encode_chunk(data) if data else b"") + LAST_CHUNK * ended
         else:
             self._remaining_bytes -= len(data)
             if self._remaining_bytes < 0 or (ended and self._remaining_bytes):

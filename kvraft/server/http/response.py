@@ -35,6 +35,11 @@ def status_line(status: int, http10: bool) -> bytes:
     return b"HTTP/1.%d %d %b\r\n" % (0 if http10 else 1, status, STATUS_TEXT[status])
 
 
+def encode_chunk(data: bytes) -> bytes:
+    """Frame a piece of a chunked body; an empty one is the last."""
+    return b"%x\r\n%b\r\n" % (len(data), data)
+
+
 def raw_error(status: int, detail: bytes = b"", body: bytes | None = None) -> bytes:
     """Format Go's response to a request that it cannot parse; the connection then closes."""
     reason = STATUS_TEXT[status] + (b": " + detail if detail else b"")

@@ -180,8 +180,7 @@ class ForwardedRequest:
             proxy_name=context.name,
             is_accepted=exchange.port.guards.accepts_origin,
         )
-        body = exchange.body
-        length = b"Content-Length: %d\r\n" % len(body) if body or not safe else b""
+        framing, body = self._framed_body(safe)
         target = exchange.target
         context.upstream.send(
             endpoint,
@@ -195,7 +194,7 @@ class ForwardedRequest:
                     _encoded_host_header(endpoint),
                     b"\r\n",
                     headers,
-                    length,
+                    framing,
                     b"\r\n",
                     body,
                 )
@@ -204,6 +203,11 @@ class ForwardedRequest:
             head_only=method == b"HEAD",
             open_ended=self.is_open_ended or target.startswith(b"/debug/"),
         )
+
+    def _framed_body(self, safe: bool) -> tuple[bytes, bytes]:
+        """Return the headers that delimit the body, and the body."""
+        body = self._exchange.body
+        return b"Content-Length: %d\r\n" % len(body) if body or not safe else b"", body
 
     # --- the response -------------------------------------------------------------------
 

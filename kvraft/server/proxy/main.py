@@ -44,6 +44,7 @@ from kvraft.server.proxy.director import Director, own_address_predicate
 from kvraft.server.proxy.forwarder import ProxyContext
 from kvraft.server.proxy.health import HealthChecker
 from kvraft.server.proxy.metrics import ProxyMetrics
+from kvraft.server.proxy.open_body import DUPLEX_TARGETS
 from kvraft.server.proxy.reverse import ReverseProxy
 from kvraft.server.webui.modes import READ
 
@@ -236,6 +237,7 @@ class ProxyServer(Server):
             port.new_relay = partial(Relay, context=proxy_context, readonly=readonly)
             port.open_call = CallRelays(port, port.new_relay).open_call
             port.max_call_bytes = WINDOW_BYTES
+            port.duplex_targets |= DUPLEX_TARGETS
             port.serve_routes_over_http2()
         return port
 

@@ -18,6 +18,7 @@ from kvraft.server.http.response import PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_P
 from kvraft.server.http.router import NOT_FOUND, Router, respond_plain_text
 from kvraft.server.proxy.forwarder import ForwardedRequest, ProxyContext, is_forwarding_loop
 from kvraft.server.proxy.metrics import CONTENT_TYPE, ZERO_ENDPOINTS
+from kvraft.server.proxy.open_body import OpenBodyRequest
 from kvraft.server.webui.modes import EDIT, ENTRY_PATHS, OFF, READ_ONLY_HEADER
 
 CONFIG_PATH: Final = b"/v2/config/local/proxy"
@@ -88,6 +89,8 @@ class ReverseProxy:
         elif not endpoints:
             context.metrics.record_dropped(exchange.method, ZERO_ENDPOINTS)
             self._reject(exchange, 503, "zero endpoints currently available")
+        elif exchange.body_is_open:
+            OpenBodyRequest(context, exchange, endpoints).start()
         else:
             self._request_factory(context, exchange, endpoints).start()
 

@@ -96,6 +96,8 @@ class GatewayCall(Call):
         return client_address(self._exchange.transport)
 
     def _on_more_body(self, data: bytes) -> None:
+        if self.has_ended:
+            return
         self._input += data
         self._count_input(len(data))
         self.input_ended = not self._exchange.body_is_open
@@ -231,7 +233,6 @@ class GatewayCall(Call):
 
     def _release(self) -> None:
         self._calls.discard(self)
-        self._exchange.on_more_body = None
         self._input.clear()
         self._count_input(-self._input_bytes)
         self.backend.port.buffered_bytes -= self._request_bytes
