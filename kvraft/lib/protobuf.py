@@ -59,6 +59,15 @@ class TooManyFields(DecodeError):
     """The input has more fields, or deeper nesting, than the caller allows."""
 
 
+class TrailingData(DecodeError):
+    """The input begins with valid documents. The rest is invalid, or still incomplete."""
+
+    def __init__(self, reason: str, messages: list[Any], rest: bytes) -> None:
+        super().__init__(reason)
+        self.messages = messages
+        self.rest = rest
+
+
 class Field(NamedTuple):
     """What the name, position and type of an attribute do not say about its field."""
 

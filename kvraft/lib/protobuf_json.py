@@ -16,22 +16,13 @@ from functools import cache
 from typing import Any, Final
 
 from kvraft.lib import protobuf
-from kvraft.lib.protobuf import DecodeError, FieldSchema, M, TooManyFields, schema_of
+from kvraft.lib.protobuf import DecodeError, FieldSchema, M, TooManyFields, TrailingData, schema_of
 
 _URL_SAFE: Final = str.maketrans("-_", "+/")
 _NUMBER: Final = re.compile(r" *-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,9})? *")
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _DECODER: Final = json.JSONDecoder(parse_float=Decimal)  # a float would round a lease ID
-
-
-class TrailingData(DecodeError):
-    """The input begins with valid documents. The rest is invalid, or still incomplete."""
-
-    def __init__(self, reason: str, messages: list[Any], rest: bytes) -> None:
-        super().__init__(reason)
-        self.messages = messages
-        self.rest = rest
 
 
 def encode_in_slices(

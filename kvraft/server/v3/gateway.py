@@ -153,7 +153,7 @@ class GatewayCall(Call):
             return [protobuf.decode(request, body, max_fields)], b""
         try:
             return protobuf_json.decode_all(request, body, 2 * max_fields), b""
-        except protobuf_json.TrailingData as trailing:
+        except protobuf.TrailingData as trailing:
             if self.input_ended:
                 return trailing.messages, b""  # as etcd
             self._has_new_input = True
