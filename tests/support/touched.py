@@ -2,7 +2,7 @@
 
 Tests mirror the packages. A module that has a test file of its name gets this one, any other module
 all tests of its package; a page of the manual has its examples run. What else depends on a change
-shows in `make test`.
+shows in `make test` or `make ci`.
 """
 
 from __future__ import annotations
@@ -40,6 +40,14 @@ def changed() -> list[str]:
     ]
 
 
+def mirror_of(source: Path) -> Path:
+    """The directory with the tests of a source file's package."""
+    place = MIRRORS[source.parts[0]].joinpath(*source.parts[1:-1])
+    while not (ROOT / place).is_dir():
+        place = place.parent
+    return place
+
+
 def tests_of(file: str) -> str | None:
     """The argument of pytest for a file of the repository; None if there is no test for it."""
     path = Path(file)
@@ -52,9 +60,7 @@ def tests_of(file: str) -> str | None:
         return None if len(path.parts) == 2 else str(path.parent)
     if top not in MIRRORS:
         return None
-    place = MIRRORS[top].joinpath(*path.parts[1:-1])
-    while not (ROOT / place).is_dir():
-        place = place.parent
+    place = mirror_of(path)
     own = place / f"test_{path.stem}.py"
     if (ROOT / own).exists():
         return str(own)

@@ -1,45 +1,197 @@
-"""The settings of the compiled build in setup.py. `make compiled` tests the build itself."""
+"""The compiled build: setup.py's list, and the patterns that mypyc is known to miscompile."""
 
 from __future__ import annotations
 
 import ast
+import importlib
 import runpy
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 import setuptools
 
+from tests.support.compiled import COMPILED, compiled_paths
+from tests.support.compiled import tests_of_compiled_modules as suite
 from tests.support.syntaxtree import parse
+
+pytestmark = pytest.mark.quick
 
 ROOT = Path(__file__).parents[3]
 PLAIN_BASES = {"Enum", "IntEnum", "NamedTuple", "Protocol"}  # which mypyc leaves to Python
 
 
-def made_with(monkeypatch: pytest.MonkeyPatch, wanted: str) -> tuple[dict[str, Any], list[str]]:
-    """The arguments that setup.py gives to setuptools, and the modules that it names."""
+TRY = ast.Try | ast.TryStar
+SUSPENSION = ast.Await | ast.Yield | ast.YieldFrom | ast.AsyncFor | ast.AsyncWith
+
+# The only compiled coroutines that clean up after a cancellation. Each runs for every response or
+# watch event, and its cleanup never waits. Put any other into a module that is not compiled.
+HOT_COROUTINES_WITH_CLEANUP = {
+    "kvraft/server/v3/backend.py: run",
+    "kvraft/server/v3/backend.py: wait_for_turn",
+    "kvraft/server/v3/call.py: _send",
+    "kvraft/server/v3/watch.py: wait_for_event",
+    "kvraft/server/v3/watch.py: watch",
+}
+# A compiled generator that is merely dropped does not run its `finally`. The callers of these
+# close either the generator (`Steps`) or its view.
+GENERATORS_WITH_CLEANUP = {
+    "kvraft/core/mvcc/snapshot.py: hash_keys",
+    "kvraft/core/mvcc/store.py: range",
+    "kvraft/core/mvcc/store.py: read_only_txn",
+    "kvraft/core/mvcc/watch.py: _match",
+    "kvraft/core/mvcc/watch.py: dispatch",
+    "kvraft/core/mvcc/watch.py: next_responses",
+    "kvraft/core/store/snapshot.py: chunks",
+    "kvraft/core/store/snapshot.py: with_v3",
+    "kvraft/core/store/view.py: json_chunks",
+    "kvraft/server/v3/watch.py: _session",
+}
+
+
+@pytest.fixture(scope="module")
+def trees() -> Iterator[dict[str, ast.Module]]:
+    found = {path: parse((ROOT / path).read_text("utf-8")) for path in compiled_paths()}
+    assert len(found) > 50
+    yield found
+    found.clear()
+
+
+def test_nothing_is_compiled_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
     given: dict[str, Any] = {}
-    monkeypatch.setenv("KVRAFT_COMPILED", wanted)
+    monkeypatch.setenv("KVRAFT_COMPILED", "")
     monkeypatch.setattr(setuptools, "setup", given.update)
-    monkeypatch.chdir(ROOT)
-    return given, runpy.run_path(str(ROOT / "setup.py"))["COMPILED"]
-
-
-def test_without_being_asked_nothing_is_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
-    given, _ = made_with(monkeypatch, "")
+    runpy.run_path(str(ROOT / "setup.py"))
     assert given["ext_modules"] == given["setup_requires"] == []
 
 
-def test_all_modules_to_be_compiled_are_there(monkeypatch: pytest.MonkeyPatch) -> None:
-    _, names = made_with(monkeypatch, "")
-    assert names
-    assert [name for name in names if not list(ROOT.glob(f"{name}.py"))] == []
+def test_the_suite_of_the_compiled_build_follows_the_list() -> None:
+    files = suite()
+    assert [name for name in files if not (ROOT / name).is_file()] == []
+    assert {
+        "tests/core/storage/test_wal.py",
+        "tests/lib/test_protobuf.py",
+        "tests/server/test_driver.py",
+        "tests/server/transport/test_hub.py",
+    } <= set(files)
 
 
-def test_no_plain_class_derives_from_a_compiled_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_listed_module_loads_with_all_its_constants(trees) -> None:
+    """mypyc has left a constant unset before. `make compiled` runs this on the compiled build."""
+    for path, tree in trees.items():
+        module = importlib.import_module(
+            path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+        )
+        assert module.__file__.endswith(".so") is COMPILED, path
+        constants = [node.target.id for node in tree.body if isinstance(node, ast.AnnAssign)]
+        assert [name for name in constants if not hasattr(module, name)] == [], path
+
+
+def contains(nodes: list, kind) -> bool:
+    return any(isinstance(inner, kind) for node in nodes for inner in ast.walk(node))
+
+
+def suspensions_in_handlers(tree: ast.AST) -> list[int]:
+    return [
+        node.lineno
+        for node in ast.walk(tree)
+        if isinstance(node, TRY) and contains([*node.handlers, *node.finalbody], SUSPENSION)
+    ]
+
+
+def cleans_up(node: ast.AST) -> bool:
+    """Whether this statement runs code when its body is canceled or closed at a suspension."""
+    if isinstance(node, ast.AsyncWith):
+        return True
+    if isinstance(node, ast.With):
+        is_suppress = all(ast.unparse(item).startswith("suppress(") for item in node.items)
+        catches = not is_suppress or "CancelledError" in ast.unparse(node.items)
+    elif isinstance(node, TRY):
+        caught = " ".join(ast.unparse(h.type) if h.type else "BaseException" for h in node.handlers)
+        names = ("BaseException", "CancelledError", "GeneratorExit")
+        catches = bool(node.finalbody) or any(name in caught for name in names)
+    else:
+        return False
+    return catches and contains(node.body, SUSPENSION)
+
+
+def functions_with_cleanup(tree: ast.AST, kind: type) -> list[str]:
+    return [
+        node.name
+        for node in ast.walk(tree)
+        if isinstance(node, kind) and any(map(cleans_up, ast.walk(node)))
+    ]
+
+
+def float_tuple_constants(tree: ast.Module) -> list[int]:
+    return [
+        node.lineno
+        for node in ast.walk(tree)
+        if isinstance(node, ast.AnnAssign)
+        and isinstance(node.value, ast.Tuple)
+        and ast.unparse(node.annotation).startswith("Final")
+        and "..." not in ast.unparse(node.annotation)
+        and any(isinstance(getattr(item, "value", None), float) for item in ast.walk(node.value))
+    ]
+
+
+def lazy_generator_expressions(tree: ast.AST) -> list[int]:
+    return [
+        node.lineno
+        for node in ast.walk(tree)
+        if isinstance(node, ast.YieldFrom | ast.Return | ast.Assign | ast.AnnAssign)
+        and isinstance(node.value, ast.GeneratorExp)
+        and not (isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Tuple))
+    ]
+
+
+def report(trees, find, *arguments) -> set[str]:
+    return {f"{path}: {found}" for path, tree in trees.items() for found in find(tree, *arguments)}
+
+
+def test_no_suspension_while_an_exception_is_handled(trees) -> None:
+    """Compiled coroutines and generators share the thread's current exception. Another task
+    replaces it meanwhile, and a bare `raise` then corrupts the interpreter.
+    """
+    assert report(trees, suspensions_in_handlers) == set()
+
+
+def test_only_hot_coroutines_clean_up_after_a_cancellation(trees) -> None:
+    found = report(trees, functions_with_cleanup, ast.AsyncFunctionDef)
+    assert found == HOT_COROUTINES_WITH_CLEANUP
+
+
+def test_only_generators_that_are_closed_explicitly_clean_up(trees) -> None:
+    assert report(trees, functions_with_cleanup, ast.FunctionDef) == GENERATORS_WITH_CLEANUP
+
+
+def test_no_constant_is_a_fixed_tuple_of_floats(trees) -> None:
+    """mypyc leaves it unset; annotate it as `Final[tuple[float, ...]]`."""
+    assert report(trees, float_tuple_constants) == set()
+
+
+def test_no_generator_expression_is_relied_on_to_be_lazy(trees) -> None:
+    """mypyc builds the whole list at once."""
+    assert report(trees, lazy_generator_expressions) == set()
+
+
+@pytest.mark.parametrize(
+    ("find", "source"),
+    [
+        (suspensions_in_handlers, "try: await a\nexcept BaseException:\n await b\n raise"),
+        (suspensions_in_handlers, "try: a\nfinally: yield"),
+        (float_tuple_constants, "BOUNDS_S: Final = (0.5, 1.0)"),
+        (lazy_generator_expressions, "yield from (a for a in b)"),
+    ],
+)
+def test_known_patterns_are_detected(find, source) -> None:
+    assert find(ast.parse(source)) == [1]
+
+
+def test_no_plain_class_derives_from_a_compiled_one() -> None:
     """Python refuses to make an object of such a class, and only where it has been compiled."""
-    _, names = made_with(monkeypatch, "")
-    paths = {path for name in names for path in ROOT.glob(f"{name}.py")}
+    paths = {ROOT / path for path in compiled_paths()}
     compiled = {
         (".".join(path.relative_to(ROOT).with_suffix("").parts), made.name)
         for path in paths
@@ -61,12 +213,9 @@ def test_no_plain_class_derives_from_a_compiled_one(monkeypatch: pytest.MonkeyPa
     assert wrong == []
 
 
-def test_no_attribute_is_taken_for_what_it_was_before_a_call(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Compiled code refuses another type than the one that was assigned in the same function."""
-    _, names = made_with(monkeypatch, "")
-    paths = [path for name in names for path in ROOT.glob(f"{name}.py")]
+def test_no_optional_attribute_is_read_after_a_call_may_have_changed_it() -> None:
+    """mypyc narrows it to the type that the function has assigned, and rejects any other."""
+    paths = [ROOT / path for path in compiled_paths()]
     found = {
         f"{path.relative_to(ROOT)}: {made.name}.{function.name}: {attribute}"
         for path in paths
