@@ -17,24 +17,33 @@ SEED ?= 1
 RUNS ?= 2000
 # Real members: how long all stages of the fault matrix may take together.
 MINUTES ?= 30
-# Tests run on this many processes: two for each core, as members, clients and keys are often waited for.
-JOBS ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) * 2 )))
+# Test processes: two per core, since most tests wait for members or clients. Quick tests do not,
+# and each process has to import all tests.
+CORES := $(shell getconf _NPROCESSORS_ONLN)
+JOBS ?= $(shell echo $$(( $(CORES) * 2 )))
+PYTEST = pytest -q -n $(JOBS) --dist worksteal
 # By a plain path: the import hook of the other mode costs every start of a program 10 ms. Bytecode is
 # made at once, as any other installation does; without it a start takes twice as long.
 EDITABLE := --config-settings editable_mode=compat -e
 # The tests of what differs most between versions of Python also run on these, where they are installed.
 PYTHONS ?= 3.12 3.13 3.14
 BY_PYTHON := tests/server/transport tests/server/http tests/server/api tests/client tests/embedded
-# The compiled build: the whole package with its library. PYTHONSAFEPATH keeps the source out of its way.
+NOT_NIGHTLY := not (slow or realetcd or etcd35)
+# The compiled build: the whole package with its library. PYTHONSAFEPATH hides the source tree.
 COMPILED := build/compiled
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(COMPILED) $(BIN)/python
-# Consensus and store alone compile in a fifth of the time: every run of the tests tries them.
-CORE := build/core
-# These tests also run on the compiled build, and so many runs of the simulator.
-COMPILED_RUNS := 20
-ON_BOTH := tests/core/raft tests/core/store tests/core/replica tests/embedded/test_odd_values.py \
-           tests/server/http tests/server/api tests/core/mvcc tests/server/v3 \
-           tests/system/conformance/test_keys.py tests/system/conformance/test_admin.py
+# The formatter and linter of the web UI; biome.json configures it.
+BIOME_VERSION := 2.6.11
+BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
+# The parts of the two slower tiers, in order. ALLOW names those that need not run completely. By
+# default `make ci` accepts a machine without root or Debian's programs; `make nightly` does not.
+CI_PARTS      := test lint-js test-ci compiled mutants sim-fixed cover-core
+NIGHTLY_PARTS := test-nightly v3-clients newest-python fuzz sim-timed sim-v3-timed \
+                 sim-layers-timed jepsen-half
+RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
+# `make nightly` sets these from the date.
+MATRIX_SEED ?= 1
+MATRIX_HALF ?= 1
 # Real v3 clients: where they are installed, and their tests with the pinned versions.
 CLIENTS      := build/v3-clients
 CLIENT_TESTS := tests/system/v3_clients
@@ -48,8 +57,11 @@ ARGS ?=
 # The tests start thousands of processes: each would compile anew what it needs of tests and harness.
 export PYTHONDONTWRITEBYTECODE :=
 
-# What a benchmark needs besides .venv.
+# What a benchmark or a fault test needs besides .venv.
 NEEDS.plots        := $(PLOTS)
+NEEDS.v3           := etcd-3.5
+NEEDS.overload     := etcd-3.5
+NEEDS.control      := etcd-3.5
 NEEDS.replicated   := $(VENV)-pysyncobj/.ready
 OPTIONS.replicated := --pysyncobj $(VENV)-pysyncobj/bin/python
 
@@ -58,6 +70,8 @@ ALIAS.scenarios    := unit tests/core/raft/test_scenarios.py
 ALIAS.conformance  := unit tests/system/conformance
 ALIAS.integration  := unit tests/system/integration
 ALIAS.etcdctl-diff := test-slow tests/system/sidebyside/test_etcdctl_diff.py
+ALIAS.core         := compiled
+ALIAS.on-core      := compiled
 ALIAS.fates        := sim-layers
 ALIAS.observing    := jepsen fanout --seed $(SEED) \
                       --minutes $(if $(filter file,$(origin MINUTES)),10,$(MINUTES))
@@ -69,9 +83,10 @@ $(foreach name,plots watchers starting replicated capacity recovery observers pa
 ALIASES := $(patsubst ALIAS.%,%,$(filter ALIAS.%,$(.VARIABLES)))
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test docs fmt check touched lint types layering unit test-slow examples story \
-        pythons lowest core on-core library compiled cover cover-core nightly sim sim-v3 sim-layers fuzz \
-        mutants jepsen v3-clients image bench dist wheel deb installed release upgrade clean $(ALIASES)
+.PHONY: help venv run test docs fmt check touched lint types layering unit test-quick test-slow \
+        examples story pythons lowest library cover ci nightly sim sim-v3 sim-layers jepsen etcd-3.5 \
+        image bench dist wheel deb installed packages release upgrade clean \
+        $(CI_PARTS) $(NIGHTLY_PARTS) $(ALIASES)
 
 help:
 	@echo "Every target installs what it needs into $(VENV). ARGS are passed on:"
@@ -108,10 +123,9 @@ run: $(KVRAFT) ## start a three-member cluster in memory; Ctrl-C stops it
 	@echo "--- kvraftctl, for a second terminal: $(BIN)/kvraftctl" >&2
 	@exec $(BIN)/kvraft dev $(ARGS)
 
-# The types are checked beside the tests. If anything is wrong, they are checked again behind them, which
-# takes seconds, so that no mistake stands only in the midst of the progress.
-test: lint ## lint, type-check and run the tests; about 7 minutes on two cores
-	@$(MAKE) --no-print-directory -j3 types core unit \
+# mypy runs beside the tests. On failure it runs again, so that its errors appear last.
+test: lint ## lint, type-check and run the quick tests; 2 minutes on two cores
+	@$(MAKE) --no-print-directory -j2 types test-quick \
 	    || { $(MAKE) --no-print-directory types; exit 1; }
 
 docs: $(READY) ## build the manual into docs/_build/html
@@ -120,16 +134,25 @@ docs: $(READY) ## build the manual into docs/_build/html
 
 ##@ Development
 
-fmt: $(READY) ## format the code and sort its imports
+fmt: $(READY) $(if $(shell command -v npm),$(BIOME)) ## format the code; the web UI's needs npm
 	$(BIN)/ruff check --fix --quiet .
 	$(BIN)/ruff format --quiet .
+	$(if $(shell command -v npm),$(BIOME) check --write .)
 
 check: lint ## lint, type-check and run the tests of what differs from main; a minute
 	@$(MAKE) --no-print-directory -j2 types touched
 
+ci: ALLOW ?= test-ci
+ci: $(READY) ## `make test`, then all that must not break, also compiled; 20 minutes
+	@$(RUN_PARTS) $(CI_PARTS) --allow $(ALLOW) $(ARGS)
+
+nightly: $(READY) ## what `make ci` leaves out, with new seeds; an hour, and it resumes
+	@.ci/install nightly
+	@$(RUN_PARTS) $(NIGHTLY_PARTS) --new-seeds --allow $(ALLOW) $(ARGS)
+
 touched: $(READY)
 	@tests=$$($(BIN)/python -m tests.support.touched) && echo "--- pytest $$tests" \
-	    && $(BIN)/pytest -q -n $(JOBS) --dist worksteal $$tests $(ARGS)
+	    && $(BIN)/$(PYTEST) $$tests $(ARGS)
 
 lint: $(READY)
 	@echo "--- ruff"
@@ -137,6 +160,16 @@ lint: $(READY)
 	@$(BIN)/ruff format --check --quiet . || { echo "run 'make fmt'" >&2; exit 1; }
 	@echo "--- import-linter"
 	@report=$$($(BIN)/lint-imports --no-cache --no-logo) || { echo "$$report"; exit 1; }
+
+lint-js:
+	@command -v npm >/dev/null || .ci/install ci
+	@$(MAKE) --no-print-directory --silent $(BIOME)
+	@echo "--- biome"
+	@$(BIOME) ci --error-on-warnings --colors=off .
+
+$(BIOME):
+	@npm install --prefix build/biome-$(BIOME_VERSION) --no-save --ignore-scripts --no-audit \
+	    --no-fund --no-update-notifier --loglevel error @biomejs/biome@$(BIOME_VERSION)
 
 # Niced, as tests that run meanwhile may measure something.
 types: $(READY)
@@ -147,9 +180,31 @@ types: $(READY)
 layering: lint
 	$(BIN)/pytest -q tests/test_layering.py tests/test_tidy.py
 
+test-quick: JOBS = $(CORES)
+test-quick: $(READY)
+	@echo "--- pytest: the quick tests"
+	@$(BIN)/$(PYTEST) --tier quick $(ARGS)
+
+test-ci: $(READY)
+	@.ci/install ci
+	@echo "--- pytest: the tests that start processes, need other programs or take longer"
+	@$(BIN)/$(PYTEST) --tier ci $(ARGS)
+
+# The last directory on PATH has Patroni. `v3-clients` runs the tests that are left out here.
+test-nightly: $(PLOTS) $(CLIENTS)/python/.ready
+	@$(MAKE) --no-print-directory etcd-3.5 || true
+	@echo "--- pytest: the slow tests, and the random ones with new seeds"
+	@PATH="$$PATH:$(CURDIR)/$(CLIENTS)/python/bin" \
+	    $(BIN)/$(PYTEST) --tier nightly -m 'not v3clients' $(ARGS)
+
+# The tests of `make test` and `make ci` together, on the plain build.
 unit: $(READY)
 	@echo "--- pytest"
-	@$(BIN)/pytest -q -n $(JOBS) --dist worksteal $(ARGS)
+	@$(BIN)/$(PYTEST) $(ARGS)
+
+# The control for the v3 API, from a newer Debian suite.
+etcd-3.5:
+	@.ci/unpack-etcd build/etcd-3.5
 
 # Runs the manual's examples; ARGS=--update renews their output.
 examples: $(READY)
@@ -157,7 +212,7 @@ examples: $(READY)
 
 # The tests, including the slow ones.
 test-slow: $(READY)
-	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --slow $(ARGS)
+	$(BIN)/$(PYTEST) --slow $(ARGS)
 
 # $(call python,VERSION): where it is, if it is. Under pyenv a version may be installed and not chosen.
 python = $(firstword $(shell python$(1) -c 'import sys; print(sys.executable)' 2>/dev/null) \
@@ -171,9 +226,15 @@ pythons:
 	    echo "--- pytest on Python $(version): not run, there is no python$(version) here" \
 	    $(if $(filter file,$(origin PYTHONS)),,&& false)) &&) true
 
+# The last of PYTHONS that is installed.
+NEWEST = $(lastword $(foreach version,$(PYTHONS),$(if $(call python,$(version)),$(version))))
+newest-python:
+	@$(if $(NEWEST),$(MAKE) --no-print-directory on-python$(NEWEST), \
+	    echo "not run: none of Python $(PYTHONS) is installed")
+
 on-python%: $(VENV)-%/.ready
 	@echo "--- pytest on Python $*"
-	@$(VENV)-$*/bin/pytest -q -n $(JOBS) --dist worksteal $(BY_PYTHON) $(ARGS)
+	@$(VENV)-$*/bin/$(PYTEST) -m '$(NOT_NIGHTLY)' $(BY_PYTHON) $(ARGS)
 
 # Otherwise make removes it as an intermediate file, and installs everything again next time.
 .PRECIOUS: $(VENV)-%/.ready
@@ -189,34 +250,31 @@ lowest:
 	@sed -nE 's/^    ([a-zA-Z0-9_-]+) >= ([0-9.]+).*/\1==\2/p' setup.cfg > $(VENV)-lowest/lowest.txt
 	@$(VENV)-lowest/bin/python -m pip install --quiet --disable-pip-version-check \
 	    -c $(VENV)-lowest/lowest.txt $(EDITABLE) '.[dev]'
-	@$(VENV)-lowest/bin/pytest -q -n $(JOBS) --dist worksteal $(BY_PYTHON) tests/server/discovery \
+	@$(VENV)-lowest/bin/$(PYTEST) $(BY_PYTHON) tests/server/discovery \
 	    tests/server/proxy $(ARGS)
 
-# Where there is no C compiler, only the plain build can be tested.
-core:
-	@if command -v cc >/dev/null; then $(MAKE) --no-print-directory on-core; \
-	    else echo "--- pytest on the compiled core: not run, there is no C compiler here"; fi
+# The compiled build; it needs a C compiler.
+library: $(COMPILED)/.ready
 
-# Beside the other tests: what it prints comes at its end.
-on-core: $(CORE)/.ready
-	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(CORE) nice $(BIN)/python -m pytest -q tests/core/raft tests/core/store \
-	    tests/embedded/test_odd_values.py >$(CORE).log 2>&1 || { cat $(CORE).log; exit 1; }
-	@echo "--- pytest on the compiled core: $$(tail -n 1 $(CORE).log)"
+$(COMPILED)/.ready: $(READY) setup.py $(shell find kvraft kvraft_cli -type f ! -name '*.pyc' 2>/dev/null)
+	@echo "--- compiling: a minute and a half"
+	@rm -rf $(COMPILED) && mkdir -p $(COMPILED)
+	@KVRAFT_COMPILED=1 $(BIN)/python setup.py -q build --build-lib $(COMPILED) >$(COMPILED).log 2>&1 \
+	    || { cat $(COMPILED).log; exit 1; }
+	@$(BIN)/python -m compileall -q $(COMPILED)
+	@touch $@
 
-library:
-	@if command -v cc >/dev/null; then $(MAKE) --no-print-directory $(COMPILED)/.ready; fi
-
-# Core and simulator on the compiled build; needs a C compiler.
+# The tests of every module that setup.py lists, and the simulator, on the compiled build.
 compiled: library
-	@if [ -e $(COMPILED)/.ready ]; then \
-	    echo "--- pytest on the compiled build"; \
-	    $(ON_COMPILED) -m pytest -q -n $(JOBS) --dist worksteal $(ON_BOTH) \
-	        && $(ON_COMPILED) -m jepsen_like sim --seed $(SEED) --runs $(COMPILED_RUNS); \
-	else \
-	    echo "--- pytest on the compiled build: not run, there is no C compiler here"; \
-	fi
+	@$(ON_COMPILED) -m kvraft --version | grep '(compiled build)'
+	@$(ON_COMPILED) -m jepsen_like sim --seed 1 --runs 20
+	@$(ON_COMPILED) -m jepsen_like sim --v3 --seed 1 --runs 20
+	@echo "--- pytest on the compiled build"
+	@tests=$$($(BIN)/python -m tests.support.compiled) \
+	    && $(ON_COMPILED) -m $(PYTEST) -rfE -m '$(NOT_NIGHTLY)' $$tests $(ARGS)
 
-cover: $(READY) ## run the tests with branch coverage
+# The tests with branch coverage.
+cover: $(READY)
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest -q --ignore tests/system/integration --ignore tests/system/conformance $(ARGS)
 	$(BIN)/coverage combine --quiet
@@ -226,14 +284,9 @@ cover: $(READY) ## run the tests with branch coverage
 cover-core: $(READY)
 	@echo "--- branch coverage of kvraft/core, by its own tests"
 	@$(BIN)/coverage erase
-	@$(BIN)/coverage run --source kvraft/core -m pytest -q tests/core
+	@$(BIN)/coverage run --source kvraft/core -m pytest -q -m '$(NOT_NIGHTLY)' tests/core
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
-
-# A failure in one part does not keep the others from running.
-nightly: $(READY) ## run what `make test` leaves out, from slow tests to jepsen; 2 hours on two cores
-	@$(MAKE) --no-print-directory -k test-slow cover-core compiled pythons mutants fuzz sim \
-	    sim-v3 sim-layers v3-clients image jepsen
 
 # Builds the container image on a local Debian, and runs it; 5 minutes. Without root, buildah or
 # debootstrap, pytest reports that it did not run.
@@ -244,10 +297,10 @@ image: $(READY)
 # Kubernetes, Patroni, Traefik, CoreDNS and client libraries on the v3 API; installs 900 MB. Without
 # micromamba, npm, PostgreSQL or etcdctl, pytest reports which tests did not run.
 v3-clients: $(READY) $(CLIENTS)/python/.ready $(if $(shell command -v npm),$(CLIENTS)/node/.ready) \
-            $(if $(shell command -v micromamba),$(CLIENTS)/conda/.ready)
+            $(if $(shell command -v micromamba),$(CLIENTS)/conda/.ready) $(if $(V3_SERVER),etcd-3.5)
 	@echo "--- pytest with real v3 clients"
 	@V3_CLIENTS="$(CURDIR)/$(CLIENTS)" PATH="$(CURDIR)/$(CLIENTS)/python/bin:$$PATH" \
-	    $(BIN)/pytest -q $(CLIENT_TESTS) $(ARGS)
+	    $(BIN)/pytest -q -n 2 $(CLIENT_TESTS) $(ARGS)
 
 # Only the source archive of aetcd has its tests.
 $(CLIENTS)/python/.ready: $(CLIENT_TESTS)/requirements.txt
@@ -281,16 +334,39 @@ sim-v3: $(READY)
 sim-layers: $(READY)
 	$(BIN)/python -m jepsen_like sim-layers --seed $(SEED) --runs $(RUNS) $(ARGS)
 
+# The simulators in `make ci`.
+sim-fixed: $(READY)
+	$(BIN)/python -m jepsen_like sim --seed 1 --runs 100
+	$(BIN)/python -m jepsen_like sim --v3 --seed 1 --runs 60
+	$(BIN)/python -m jepsen_like sim-layers --seed 1 --runs 100
+
+# The simulators in `make nightly`.
+sim-timed: $(READY)
+	$(BIN)/python -m jepsen_like sim --seed $(SEED) --minutes 3
+
+sim-v3-timed: $(READY)
+	$(BIN)/python -m jepsen_like sim --v3 --seed $(SEED) --minutes 3
+
+sim-layers-timed: $(READY)
+	$(BIN)/python -m jepsen_like sim-layers --seed $(SEED) --minutes 2
+
 fuzz: $(READY) ## corrupt a small log in every way, cut the power at every step, fuzz the v3 parsers; 4 minutes
-	$(BIN)/python -m jepsen_like fuzz $(ARGS)
+	$(BIN)/python -m jepsen_like fuzz --seed $(SEED) $(ARGS)
 	FUZZ_EXAMPLES=5000 $(BIN)/pytest -q -n $(JOBS) --slow --timeout 1200 -m hypothesis \
 	    tests/lib/test_protobuf.py tests/server/http/test_header_blocks.py tests/server/http/test_http2.py
 
-mutants: $(READY) ## inject known bugs, and check that each is caught; 2 minutes
+# Injects known bugs, and checks that each is caught; 2 minutes.
+mutants: $(READY)
 	$(BIN)/python -m jepsen_like mutants $(ARGS)
 
-jepsen: $(READY) ## run the fault matrix on real members: MINUTES=30; or ARGS=fanout, control, migrate, upgrades
-	$(BIN)/python -m jepsen_like $(if $(filter-out -%,$(firstword $(ARGS))),,run --minutes $(MINUTES)) $(ARGS)
+# The members run the compiled build, unless ARGS has `--build plain` or names another command.
+IS_MATRIX = $(if $(filter-out -%,$(firstword $(ARGS))),,yes)
+jepsen: $(READY) $(NEEDS.$(firstword $(ARGS))) $(if $(IS_MATRIX),$(if $(filter %plain,$(ARGS)),,library)) ## run the fault matrix on compiled members: MINUTES=30; or ARGS=fanout, control, migrate, upgrades
+	$(BIN)/python -m jepsen_like $(if $(IS_MATRIX),run --minutes $(MINUTES)) $(ARGS)
+
+jepsen-half: library
+	$(BIN)/python -m jepsen_like run --build compiled --minutes 15 \
+	    --part $(MATRIX_HALF)/2 --seed $(MATRIX_SEED)
 
 # A CoreOS guide from start to finish, on five hosts; ARGS='--kill 10' kills one of them.
 story: $(READY)
@@ -319,7 +395,14 @@ dist: $(READY)
 	    >/dev/null
 	@ls dist/*
 
-release: ## build and test everything that is published, into dist; 3 minutes per Python
+release: packages ## build all that is published into dist; test it, the image and the whole fault matrix
+	@.ci/install release
+	@$(MAKE) --no-print-directory $(READY) library
+	@BUILD_IMAGE=1 $(BIN)/pytest -q --tier release tests/system/packaging
+	$(BIN)/python -m jepsen_like run --build compiled --minutes $(MINUTES)
+
+# The source archive, the wheels and the Debian packages, each with a smoke test; 3 minutes per Python.
+packages:
 	@packaging/release.sh $(foreach version,3.11 $(PYTHONS),$(call python,$(version)))
 
 # The packages for Debian 12; needs a C compiler, and Python 3.11 in .venv.
@@ -337,26 +420,11 @@ wheel: $(READY)
 	    >/dev/null
 	@ls dist/*.whl
 
-# $(call compile,DIRECTORY,WHAT): see setup.py.
-define compile
-	@rm -rf $(1) && mkdir -p $(1)
-	@KVRAFT_COMPILED=$(2) nice $(BIN)/python setup.py -q build --build-lib $(1) >$(1).log 2>&1 \
-	    || { cat $(1).log; exit 1; }
-	@touch $(1)/.ready
-endef
-
-$(COMPILED)/.ready: $(READY) setup.py $(shell find kvraft kvraft_cli -name '*.py')
-	@echo "--- compiling: a minute and a half on one core"
-	$(call compile,$(COMPILED),1)
-
-$(CORE)/.ready: $(READY) setup.py $(shell find kvraft kvraft_cli -name '*.py')
-	@echo "--- compiling the core: half a minute on one core"
-	$(call compile,$(CORE),core)
-
 # Installs kvraft and its tools.
 venv: $(READY)
 
-upgrade: ## pin the newest version of every dependency in constraints.txt
+# Pins the newest version of every dependency in constraints.txt.
+upgrade:
 	$(PYTHON) -m venv --clear $(VENV)
 	$(BIN)/python -m pip install --quiet --upgrade $(EDITABLE) '.[dev,plots]' auditwheel build patchelf
 	sed -i '/^[^#]/d' constraints.txt

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds all release artifacts into dist. `make release` passes the Pythons to build for.
+# Builds all release artifacts into dist. `make packages` passes the Pythons to build for.
 #
 # Each wheel is installed into an empty environment, where a member must accept a write and an
 # observer must return it. The Debian package gets the same smoke test.

@@ -1,8 +1,8 @@
-"""Chooses the tests that run on this machine, and says why the others do not.
+"""Selects the tests that run on this machine, and reports why the others do not.
 
-Tests marked ``slow``, and all on a real etcd, run with ``--slow`` only; random tests then draw
-something new, and more. Tests that need a program are deselected where it is not installed. The end
-of a run says what was left out, so that a green one never hides it.
+`--tier` selects the tests of one tier (`support/tiers.py`). Without it, all tests run except the
+slow ones, which `--slow` adds; random tests then use new seeds and more examples. Tests that need a
+program are deselected where it is not installed. The summary says what was left out.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import gc
 import logging
 import os
 import random
-import shutil
 import signal
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
@@ -21,30 +20,14 @@ from typing import Any, Final
 import pytest
 from hypothesis import settings
 
-from jepsen_like.cluster import released
 from jepsen_like.cluster.members import Member
-from kvraft.lib.versions import BUILD
 from kvraft.testing.virtual import VirtualLoop
-from tests.support import forkserver
+from tests.support import forkserver, tiers
+from tests.support.compiled import COMPILED, REPLACES_COMPILED, GuardedMonkeyPatch
 from tests.support.leftovers import end_with_this_process
 from tests.support.loops import LOOPS, forget_where_things_were_made
 
-# marker -> (program it needs, how to install it)
-PROGRAMS: Final = {
-    "realetcd": ("etcd", "Debian: apt-get install etcd-server"),
-    "etcdctl": ("etcdctl", "Debian: apt-get install etcd-client"),
-    "refdiscovery": ("discovery.etcd.io", "Debian: apt-get install etcd-discovery"),
-    "chromium": ("chromium", "Debian: apt-get install chromium"),
-    "postgresql": ("pg_lsclusters", "Debian: apt-get install postgresql"),
-    "patroni": (
-        "patroni",
-        "pip install 'patroni[etcd,psycopg3,raft]' where the user postgres may run it",
-    ),
-}
-
-AT_NIGHT: Final = ("slow", "realetcd")  # the markers of what `make test` leaves to --slow
-
-COMPILED: Final = BUILD == "compiled"
+LEFT_OUT: Final = pytest.StashKey[set[str]]()  # why tests were deselected
 
 forget_where_things_were_made()
 Member.launch = staticmethod(forkserver.start)
@@ -74,6 +57,14 @@ def _log_levels_stay(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     level = logger.level
     yield
     logger.setLevel(level)
+
+
+if COMPILED:
+
+    @pytest.fixture
+    def monkeypatch() -> Iterator[pytest.MonkeyPatch]:
+        with GuardedMonkeyPatch.context() as patch:
+            yield patch
 
 
 @pytest.fixture(params=list(LOOPS))
@@ -109,6 +100,7 @@ def pytest_asyncio_loop_factories(
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="also run the tests marked slow")
+    parser.addoption("--tier", choices=tiers.TIERS, help="run only the tests of this tier")
 
 
 def load_profile(*, slow: bool) -> None:
@@ -128,46 +120,34 @@ def load_profile(*, slow: bool) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     # A shell has it ignored for what runs behind `&`: programs that tests interrupt would go on.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    if config.getoption("--tier") in ("nightly", "release"):
+        config.option.slow = True
+    config.stash[LEFT_OUT] = set()
     load_profile(slow=config.getoption("--slow"))
     if not hasattr(config, "workerinput"):  # the workers end with what they belong to
         end_with_this_process()
 
 
-def reasons_to_leave_out(config: pytest.Config) -> dict[str, str]:
-    """The markers whose tests cannot or should not run here, with the reason."""
-    reasons = {}
-    for marker, (program, how) in PROGRAMS.items():
-        if shutil.which(program) is None:
-            reasons[marker] = f"there is no {program} here ({how})"
-    if not config.getoption("--slow"):
-        reasons |= dict.fromkeys(AT_NIGHT, "run them with --slow or `make test-slow`")
-    if "V3_CLIENTS" not in os.environ:
-        reasons["v3clients"] = "run them with `make v3-clients`"
-    if "BUILD_IMAGE" not in os.environ:
-        reasons["image"] = "run them with `make image`"
-    if reason := released.missing():
-        reasons["released"] = reason
-    return reasons
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    is_quick = config.getoption("--tier") == "quick"
+    return (is_quick and not tiers.may_have_quick_tests(collection_path)) or None
 
 
-def replaces_what_is_compiled(item: pytest.Item) -> bool:
-    """The test replaces constants or functions, perhaps of a compiled module, which has
-    taken those up when it was made."""
-    return COMPILED and "monkeypatch" in getattr(item, "fixturenames", ())
-
-
-def pytest_report_header(config: pytest.Config) -> list[str]:
-    reasons = reasons_to_leave_out(config)
-    lines = [f"not run: tests marked {marker}: {reason}" for marker, reason in reasons.items()]
-    if COMPILED:
-        lines.append("not run: tests that replace parts of modules, since these are compiled")
-    return lines
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """With xdist, only the workers collect tests."""
+    node.config.stash[LEFT_OUT].update(getattr(node, "workeroutput", {}).get("left_out", ()))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    if terminalreporter.config.get_verbosity() < 0:  # -q prints no head
-        for line in pytest_report_header(terminalreporter.config):
-            terminalreporter.write_line(line)
+    """`support/runner.py` looks for these lines."""
+    reasons = set(terminalreporter.config.stash[LEFT_OUT])
+    for report in terminalreporter.getreports("skipped"):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if reason != REPLACES_COMPILED:
+            reasons.add(f"skipped tests: {reason}")
+    for reason in sorted(reasons):
+        terminalreporter.write_line(f"not run: {reason}")
     for report in terminalreporter.getreports("passed"):
         for name, value in report.user_properties:
             terminalreporter.write_line(f"measured: {name} = {value}")
@@ -197,14 +177,22 @@ def put_the_longest_first(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: allowed_s.get(item.path, 0), reverse=True)
 
 
+@pytest.hookimpl(trylast=True)  # after -m and -k: what they deselect is not reported
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     put_the_longest_first(items)
-    reasons = reasons_to_leave_out(config)
-    left_out = [
-        item
-        for item in items
-        if replaces_what_is_compiled(item) or any(item.get_closest_marker(name) for name in reasons)
-    ]
-    if left_out:
-        config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if item not in set(left_out)]
+    tier, reasons = config.getoption("--tier"), tiers.missing_requirements()
+    if not config.getoption("--slow"):
+        reasons |= dict.fromkeys(tiers.SLOW_MARKERS, "run them with --slow or `make test-slow`")
+    selected, deselected = [], []
+    for item in items:
+        if tier is not None and not tiers.runs_in(tier, item):
+            deselected.append(item)
+        elif unmet := [marker.name for marker in item.iter_markers() if marker.name in reasons]:
+            deselected.append(item)
+            config.stash[LEFT_OUT].add(f"tests marked {unmet[0]}: {reasons[unmet[0]]}")
+        else:
+            selected.append(item)
+    config.hook.pytest_deselected(items=deselected)
+    items[:] = selected
+    if hasattr(config, "workeroutput"):
+        config.workeroutput["left_out"] = sorted(config.stash[LEFT_OUT])

@@ -162,6 +162,7 @@ async def client_port(authority: Authority | None = None) -> AsyncIterator[Conne
         await port.drain(1)
 
 
+@pytest.mark.ci
 def test_clients_of_a_member() -> None:
     async def main() -> None:
         async with client_port() as connect:
@@ -171,6 +172,7 @@ def test_clients_of_a_member() -> None:
     run(main)
 
 
+@pytest.mark.ci
 def test_clients_of_a_member_with_tls(tmp_path: Path) -> None:
     async def main() -> None:
         async with client_port(Authority(tmp_path)) as connect:
@@ -182,6 +184,7 @@ def test_clients_of_a_member_with_tls(tmp_path: Path) -> None:
     run(main)
 
 
+@pytest.mark.ci
 def test_clients_of_a_proxy(tmp_path: Path) -> None:
     async def main() -> None:
         async with MemberBehindProxy() as member, proxying(tmp_path, member) as (proxy, _):

@@ -64,6 +64,7 @@ def loaded(written: str) -> set[str]:
     return {line.rpartition("|")[2].strip() for line in written.splitlines()}
 
 
+@pytest.mark.ci
 def test_the_version_is_printed_without_loading_the_server() -> None:
     command = (*KVRAFT, "--version")
     done = subprocess.run(
@@ -77,6 +78,7 @@ def test_the_version_is_printed_without_loading_the_server() -> None:
     )
 
 
+@pytest.mark.ci
 def test_a_member_loads_only_what_it_needs(tmp_path: Path) -> None:
     """Modules for few members or rare requests are loaded when needed: starts are many."""
     with Cluster(KVRAFT, 1, tmp_path) as cluster:

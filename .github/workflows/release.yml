@@ -13,11 +13,15 @@ jobs:
   release:
     runs-on: ubuntu-24.04
     # The compiled build needs the build system's C library or a newer one, and must run on Debian 12.
-    container: debian:12
-    timeout-minutes: 60
+    container:
+      image: debian:12
+      options: --privileged # for the image and the fault matrix
+    timeout-minutes: 120
     steps:
       - run: apt-get update -qq && apt-get install -qq -y gcc gh git make python3-dev python3-venv
       - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the fault matrix upgrades from earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The interpreters of actions/setup-python need the newer C library of the runner.
       - run: |

@@ -1,5 +1,5 @@
-# Tests every change, and runs the slow tests nightly. The tests need Debian, to compare with its etcd,
-# and root, to inject network and disk faults.
+# Runs `make ci` for every change, and `make nightly` once a day. The tests need Debian, to compare
+# with its etcd, and root, to inject network and disk faults.
 name: test
 
 on:
@@ -19,7 +19,7 @@ jobs:
     container:
       image: debian:12
       options: --privileged
-    timeout-minutes: 300
+    timeout-minutes: 180
     steps:
       - run: apt-get update -qq && apt-get install -qq -y git make python3-dev python3-venv
       - uses: actions/checkout@v6
@@ -27,10 +27,10 @@ jobs:
           fetch-depth: 0 # the upgrade tests check out earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run --strict
+      # The job below tests the other Pythons. This image lacks micromamba, which installs Kubernetes.
       - if: github.event_name == 'schedule'
         run: |
-          apt-get install -qq -y buildah debootstrap
-          make nightly
+          make nightly ALLOW='newest-python v3-clients'
 
   # Debian 12 has only Python 3.11.
   pythons:

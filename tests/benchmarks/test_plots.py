@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import xml.etree.ElementTree as ElementTree
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
 from benchmarks.__main__ import main
 
-pytest.importorskip("matplotlib", reason="matplotlib comes with `make bench ARGS=plots`")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not find_spec("matplotlib"), reason="matplotlib is not installed"),
+]
 
 FIGURES = Path(__file__).parents[2] / "docs/plots/figures.json"
 MAX_BYTES = 60_000

@@ -20,6 +20,7 @@ def test_percentiles_and_bars():
     assert histogram([]) == []
 
 
+@pytest.mark.ci
 def test_it_measures_and_leaves_nothing(start_member):
     member = start_member()
     # a busy machine may stand still for a while: then nothing is measured in less
@@ -33,6 +34,7 @@ def test_it_measures_and_leaves_nothing(start_member):
     assert member.keys() == {}
 
 
+@pytest.mark.ci
 def test_a_terminal_gets_one_table_in_the_end(start_member):
     words = ("bench", "--kinds", "get,put", "--seconds", "0.5", "-c", "2", "--keys", "3")
     ran = start_member().ctl(*words, terminal=True)
@@ -45,6 +47,7 @@ def test_a_terminal_gets_one_table_in_the_end(start_member):
     assert "0:00:0" in ran.err  # the time that is left
 
 
+@pytest.mark.ci
 def test_json_a_prefix_and_keeping(start_member):
     member = start_member()
     words = ("bench", "--seconds", "0.5", "-c", "2", "--keys", "3", "--kinds", "get", "--json")

@@ -49,6 +49,7 @@ def test_every_command_and_flag_is_in_the_script(shell):
         assert name in ran.out
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("shell", SHELLS)
 def test_the_shell_itself_accepts_the_script(shell, tmp_path):
     if shutil.which(shell) is None:
@@ -61,6 +62,7 @@ def test_the_shell_itself_accepts_the_script(shell, tmp_path):
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
+@pytest.mark.ci
 def test_bash_completes_commands_flags_values_and_files(script, tmp_path):
     (tmp_path / "dump.json").touch()
     assert set(complete(script, "")) >= {"get", "set", "member", "help", *EXTRA_NAMES}

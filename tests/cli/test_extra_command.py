@@ -119,6 +119,7 @@ def test_a_front_that_has_only_the_keys(source, target):
     assert target.keys() == source.keys()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("path", "sent"), [("/a/etcd/", "/a/etcd"), ("/é d", "/%C3%A9%20d")])
 def test_every_command_works_behind_a_reverse_proxy(source, target, path, sent):
     with Stub(keys_of(target.url, sent, "/")) as proxy:

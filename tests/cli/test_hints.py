@@ -144,6 +144,7 @@ def test_a_url_with_the_wrong_scheme():
         assert "an https:// URL?" in told("--endpoints", stub.url, "get", "/a")
 
 
+@pytest.mark.ci
 def test_a_hint_while_guests_may_write(start_member):
     member = start_member()
     member.client.auth.add_user("root", "pw")
@@ -235,6 +236,7 @@ def test_hints_for_commands_of_etcdctl_3_work(start_member, typed, output):
     assert output in ran.out
 
 
+@pytest.mark.ci
 def test_hints_for_snapshots_work(start_member, tmp_path):
     access = f"--endpoints={start_member().url}"
     for typed in (

@@ -29,6 +29,7 @@ def test_all_keys_arrive_and_a_second_import_writes_nothing(source, dump, target
     assert target.client.get("/").etcd_index == before
 
 
+@pytest.mark.ci
 def test_an_interrupted_import_says_how_to_go_on(tmp_path, target):
     records = [KeyRecord(f"/k/{number}", "v") for number in range(1500)]
     path = tmp_path / "many.json"

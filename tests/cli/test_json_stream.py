@@ -72,6 +72,7 @@ def mixed(value, rng):
     return [mixed(each, rng) for each in value] if isinstance(value, list) else value
 
 
+@pytest.mark.ci
 @settings(derandomize=True)
 @given(NODES, st.integers(1, 200), st.booleans(), st.booleans(), st.integers(0, 99))
 def test_any_form_of_json_says_the_same(node, size, spaces, shuffled, seed):

@@ -20,6 +20,8 @@ from tests.cli.conftest import closed_url, kvraftctl
 from tests.cli.test_main import finished, start
 from tests.support.scripted import Stub, answer
 
+pytestmark = pytest.mark.ci
+
 VIRTUAL = pytest.mark.asyncio(loop_factories=["virtual"])
 PLACES = "/_locks/x"
 # Says that it runs, and when it is told to end.

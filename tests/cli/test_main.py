@@ -48,6 +48,7 @@ def finished(*words, stdin=b"", **env):
     return done.returncode, done.stdout, done.stderr
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("locale", [{}, {"LC_ALL": "C"}, {"LC_ALL": "POSIX", "PYTHONUTF8": "0"}])
 def test_text_is_utf8_in_any_locale(locale):
     with Stub(lambda _: SET) as stub:
@@ -66,6 +67,7 @@ def test_text_is_utf8_in_any_locale(locale):
     assert told == (3, b"", b"No help topic for 'bo\xffgus\xc3\xa9'\nsee: kvraftctl --help\n")
 
 
+@pytest.mark.ci
 def test_a_reader_that_goes_away_ends_it_by_signal():
     read_end, write_end = os.pipe()
     os.close(read_end)
@@ -75,6 +77,7 @@ def test_a_reader_that_goes_away_ends_it_by_signal():
     assert (process.returncode, err) == (-signal.SIGPIPE, b"")
 
 
+@pytest.mark.ci
 def test_a_full_disk_is_told():
     with Path("/dev/full").open("wb") as full:
         process = start("help", stdout=full, stderr=subprocess.PIPE)
@@ -83,6 +86,7 @@ def test_a_full_disk_is_told():
     assert err == f"{PROGRAM}: cannot write: No space left on device\n".encode()
 
 
+@pytest.mark.ci
 def test_closed_streams():
     words = [*PROGRAM_WORDS, "--version"]
     for closed in ("<&-", ">&-", "2>&-", "<&- >&- 2>&-"):
@@ -92,6 +96,7 @@ def test_closed_streams():
         assert done.stderr == b""
 
 
+@pytest.mark.ci
 def test_an_interrupt_ends_a_request_by_signal():
     asked = threading.Event()
 
@@ -127,12 +132,14 @@ def on_terminal(*words, prompt=b"", typed=b""):
     return process.wait(30), shown.decode().replace("\r\n", "\n")
 
 
+@pytest.mark.ci
 def test_hints_on_a_terminal():
     hint = f"hint: did you mean `{PROGRAM} get /k`?\n"
     error = f"No help topic for 'gett'\nsee: {PROGRAM} --help\n"
     assert on_terminal("gett", "/k") == (3, error + hint)
 
 
+@pytest.mark.ci
 def test_passwords_are_not_shown_while_typed():
     with Stub(lambda _: SET) as stub:
         words = ("--no-sync", "--endpoints", stub.url, "-u", "al", "set", "/k", "v")
@@ -151,6 +158,7 @@ def modules_of(*words):
     return found[1] - found[0]
 
 
+@pytest.mark.ci
 def test_a_get_loads_little():
     """The start has a budget of 60 ms, so expensive modules have to stay out of it."""
     with Stub(lambda _: SET) as stub:
@@ -165,6 +173,7 @@ def test_a_get_loads_little():
     assert not loaded.intersection(expensive.split())
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("name", "shown"), [("etcdctl", "etcdctl"), ("kvraftctl", "kvraftctl"), ("v2", "kvraftctl")]
 )

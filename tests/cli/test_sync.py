@@ -59,6 +59,7 @@ def has_known(member):
     return all(member.client.get(key).value == "x" for key in KNOWN)
 
 
+@pytest.mark.ci
 def test_well_known_hidden_keys_are_compared_and_copied(source, target):
     urls = source.url, target.url
     set_known(source)
@@ -164,6 +165,7 @@ def test_the_size_of_a_single_discovery_token_is_copied(source, target):
     assert target.client.get("/_etcd/registry/token/_config/size").value == "x"
 
 
+@pytest.mark.ci
 def test_well_known_hidden_keys_are_exported(source, target):
     set_known(source)
     source.client.auth.add_user("alice", "secret")
@@ -195,6 +197,7 @@ def test_a_change_between_the_reads_of_two_roots_is_noticed(source, target, monk
     assert "the source's index has since advanced" in ran.out
 
 
+@pytest.mark.ci
 def test_users_and_roles_that_the_target_lacks_are_named(source, target):
     for member in (source, target):
         member.client.auth.add_user("root", "secret")
@@ -245,6 +248,7 @@ def test_sync_names_the_argument_that_is_wrong(source):
         assert text in ran.err
 
 
+@pytest.mark.ci
 def test_the_side_that_wants_a_user_is_named(source, target):
     auth = target.client.auth
     auth.add_user("root", "secret")
@@ -261,6 +265,7 @@ def test_the_side_that_wants_a_user_is_named(source, target):
         assert root.get("/app/name").value == "web"
 
 
+@pytest.mark.ci
 def test_changes_are_followed_until_the_source_is_idle(source, target):
     def write():
         for number in range(40):

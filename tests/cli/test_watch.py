@@ -131,6 +131,7 @@ def test_exec_watch_runs_a_command(monkeypatch):
     assert second[1][b"ETCD_WATCH_VALUE"] == b""
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("program", "text"),
     [

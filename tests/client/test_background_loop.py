@@ -32,6 +32,7 @@ def output_of(program: str, *arguments: object, first: str = "") -> list[str]:
     return done.stdout.split()
 
 
+@pytest.mark.ci
 def test_a_signal_handler_may_interrupt_a_call_at_any_line() -> None:
     """The handler runs before each line of a first call, a second call, and `close`."""
     program = """
@@ -64,6 +65,7 @@ def test_a_signal_handler_may_interrupt_a_call_at_any_line() -> None:
     assert int(output_of(program)[0]) > 50
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("patched", ["before the import", "after the import"])
 def test_gevent(url: str, root: str, patched: str) -> None:
     program = """
@@ -99,6 +101,7 @@ def test_gevent(url: str, root: str, patched: str) -> None:
     assert output_of(program, url, root, first=first) == ["handled"]
 
 
+@pytest.mark.ci
 def test_an_embedded_node_under_gevent(tmp_path: Path) -> None:
     program = """
         import asyncio
@@ -108,6 +111,7 @@ def test_an_embedded_node_under_gevent(tmp_path: Path) -> None:
     assert output_of(program, tmp_path, first=PATCH) == ["1", "None"]
 
 
+@pytest.mark.ci
 def test_interpreter_shutdown(url: str, root: str, tmp_path: Path) -> None:
     """A thread outlives the main thread, and an atexit handler follows."""
     program = """
@@ -208,6 +212,7 @@ def test_a_waiting_thread_leaves_the_queue_at_exit(url: str, root: str) -> None:
         assert [node.key for node in client.get(f"{root}/x").node.nodes] == [lock.key]
 
 
+@pytest.mark.ci
 def test_a_fork_does_not_hold_or_release_the_lock_of_its_parent(url: str, root: str) -> None:
     with SyncClient(url) as client, client.lock(root) as lock:
 
@@ -220,6 +225,7 @@ def test_a_fork_does_not_hold_or_release_the_lock_of_its_parent(url: str, root: 
         assert not client.lock(root).try_acquire()
 
 
+@pytest.mark.ci
 def test_forks_do_not_share_the_identity_of_an_unused_lock(url: str, root: str) -> None:
     """After an unknown outcome, a lock recognizes its own key by the value."""
     with SyncClient(url) as client:
@@ -232,6 +238,7 @@ def test_forks_do_not_share_the_identity_of_an_unused_lock(url: str, root: str) 
         assert raised_in_fork(report_value) != raised_in_fork(report_value)
 
 
+@pytest.mark.ci
 def test_a_fork_repeats_a_name_lookup_that_was_running(url: str) -> None:
     program = """
         import os, socket, threading
@@ -256,6 +263,7 @@ def test_a_fork_repeats_a_name_lookup_that_was_running(url: str) -> None:
     assert output_of(program, url, first=ALLOW_FORK) == ["True"]
 
 
+@pytest.mark.ci
 def test_a_fork_exits_through_the_with_blocks_of_its_parent(url: str, root: str) -> None:
     program = """
         import os
@@ -278,6 +286,7 @@ def test_a_fork_exits_through_the_with_blocks_of_its_parent(url: str, root: str)
     assert output_of(program, url, root, first=ALLOW_FORK) == ["7", "False", "True", "2", "1"]
 
 
+@pytest.mark.ci
 def test_a_fork_exits_through_an_asynchronous_lock_of_its_parent(url: str, root: str) -> None:
     program = """
         import asyncio, os

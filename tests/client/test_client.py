@@ -37,6 +37,7 @@ async def client(url: str) -> AsyncIterator[Client]:
         yield client
 
 
+@pytest.mark.ci
 async def test_life_of_a_key(client: Client, root: str) -> None:
     key = f"{root}/a"
     made = await client.set(key, "1")
@@ -169,6 +170,7 @@ async def test_a_watch_on_a_key_in_a_removed_directory(client: Client, root: str
         assert (removed.action, removed.key) == ("delete", f"{root}/dir")
 
 
+@pytest.mark.ci
 async def test_a_watch_finds_the_history_cleared(client: Client, root: str) -> None:
     start = (await client.set(f"{root}/a", "old")).etcd_index
     for batch in range(0, HISTORY_EVENTS + 50, 50):
@@ -285,6 +287,7 @@ async def test_users_and_roles(client: Client, url: str, root: str) -> None:
         assert not await admin.auth.is_enabled()
 
 
+@pytest.mark.ci
 async def test_of_several_clients_one_adds_a_user() -> None:
     async with Node() as node, node.client() as client:
         adding = (client.auth.add_user("ann", f"password {n}") for n in range(4))

@@ -17,7 +17,7 @@ from kvraft.client.watcher import Watch
 from tests.server.transport.authority import Authority
 from tests.system.integration.support import tls_flags
 
-pytestmark = pytest.mark.timeout(120)
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(120)]
 
 WRITES = 100  # that have to be acknowledged, however slow the machine is
 

@@ -124,6 +124,7 @@ def test_one_failure_anywhere(kind: str, number: int, fault: Fault) -> None:
     assert took_s < 2 * HOLD_S + 3 * TTL
 
 
+@pytest.mark.ci
 @of_each_kind
 @settings(max_examples=20)
 @given(

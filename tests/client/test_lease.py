@@ -149,6 +149,7 @@ async def test_revoke_tells_what_it_could_not_do() -> None:
     assert keys.keys("/s") == []
 
 
+@pytest.mark.ci
 async def test_many_keys_take_turns() -> None:
     keys = FakeKeys()
     count = 10 * MAX_CONCURRENT_REQUESTS

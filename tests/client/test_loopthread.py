@@ -154,6 +154,7 @@ def test_ctrl_c_cancels_the_call(portal: Portal) -> None:
     assert portal.call(add, 1, b=2) == 3
 
 
+@pytest.mark.ci
 def test_a_fork_is_told(portal: Portal) -> None:
     assert portal.call(add, 1, b=2) == 3
 

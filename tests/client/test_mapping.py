@@ -82,6 +82,7 @@ def test_they_agree_after_a_lost_leader(kvraft_cluster: Callable[..., Cluster]) 
     assert dict(ours) == {"before": 1, "after": 2}
 
 
+@pytest.mark.ci
 def test_they_agree_after_more_changes_than_a_server_keeps(
     kvraft_cluster: Callable[..., Cluster],
 ) -> None:
@@ -155,6 +156,7 @@ async def test_nothing_stale_is_read() -> None:
     assert len(asyncio.all_tasks()) == 1
 
 
+@pytest.mark.ci
 def test_a_closed_client_has_no_copy(url: str, root: str) -> None:
     with SyncClient(url) as client:
         settings = client.mapping(root)
@@ -163,6 +165,7 @@ def test_a_closed_client_has_no_copy(url: str, root: str) -> None:
         len(settings)
 
 
+@pytest.mark.ci
 def test_a_fork_has_no_copy(url: str, root: str) -> None:
     with SyncClient(url) as client, client.mapping(root) as settings:
         settings["a"] = 1

@@ -24,6 +24,7 @@ def fields(request: requests.Request) -> dict[bytes, bytes]:
     return {name: unquote_to_bytes(value.replace(b"+", b" ")) for name, _, value in pairs}
 
 
+@pytest.mark.ci
 @given(KEYS)
 def test_a_server_finds_the_key_that_was_meant(key: str) -> None:
     target = requests.get(key, recursive=True).target
@@ -35,6 +36,7 @@ def test_a_server_finds_the_key_that_was_meant(key: str) -> None:
     assert urlsplit("http://h" + target).path == path  # nothing in it ends the path early
 
 
+@pytest.mark.ci
 @given(KEYS, VALUES, st.integers(0, 2**64))
 def test_values_travel_whole(key: str, value: str | bytes, ttl: int) -> None:
     request = requests.put(key, value=value, ttl=ttl)

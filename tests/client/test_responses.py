@@ -117,6 +117,7 @@ def test_a_refusal_is_always_an_error_with_a_text(status: int, body: bytes, rout
     assert str(refused)
 
 
+@pytest.mark.ci
 @settings(max_examples=60)
 @given(BODIES)
 def test_whatever_comes_is_read_or_called_unreadable(body: bytes) -> None:
@@ -155,6 +156,7 @@ def document(node: KeyNode) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None and value != []}
 
 
+@pytest.mark.ci
 @settings(max_examples=40)
 @given(NODES, st.one_of(st.none(), NODES), st.text(min_size=1))
 def test_trees_come_out_as_they_were(node: KeyNode, previous: KeyNode | None, action: str) -> None:

@@ -212,6 +212,7 @@ def test_invalid_timeouts_are_rejected_at_once(name: str, value: Any) -> None:
         SyncClient(**{name: value})
 
 
+@pytest.mark.ci
 def test_a_process_ends_with_a_watch_open(nowhere: str) -> None:
     program = (
         "import logging, threading, time, kvraft\n"
@@ -231,6 +232,7 @@ def test_a_process_ends_with_a_watch_open(nowhere: str) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
 
 
+@pytest.mark.ci
 def test_importing_the_package_is_cheap(nowhere: str) -> None:
     program = (
         "import sys; before = set(sys.modules); import kvraft\n"

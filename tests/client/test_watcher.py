@@ -232,6 +232,7 @@ async def test_another_cluster_at_the_same_address() -> None:
         assert (await anext(events)).index == 12
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.asyncio
 async def test_a_quiet_key_in_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> None:

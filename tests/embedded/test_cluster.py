@@ -54,6 +54,7 @@ async def test_clients_reach_every_member_by_its_real_url() -> None:
             assert shown == set(cluster.client_urls)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("peer_sockets", [False, True])
 @each_loop
 async def test_another_member_leads_when_the_leader_is_killed(peer_sockets: bool) -> None:
@@ -73,6 +74,7 @@ async def test_another_member_leads_when_the_leader_is_killed(peer_sockets: bool
             assert (await client.get("/a", quorum=True)).value == "1"
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 @pytest.mark.parametrize("peer_sockets", [False, True])
 async def test_a_cluster_with_a_directory_keeps_its_data(

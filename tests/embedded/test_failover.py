@@ -10,6 +10,7 @@ from kvraft.embedded.cluster import Cluster
 from tests.support.loops import each_loop, until
 
 
+@pytest.mark.ci
 @pytest.mark.timeout(45)  # less than the election timeout
 @pytest.mark.parametrize("peer_sockets", [False, True])
 @each_loop

@@ -105,6 +105,7 @@ class Campaign:
         self.over = True
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("snapshot_count", [30, 10_000])
 @each_loop
 async def test_nothing_acknowledged_is_lost_and_no_event_missed(snapshot_count: int) -> None:

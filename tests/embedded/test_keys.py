@@ -121,6 +121,7 @@ SCRIPT: list[Call] = [
 ]
 
 
+@pytest.mark.ci
 @each_loop
 async def test_direct_memory_and_tcp_calls_have_the_same_results() -> None:
     outcomes: dict[str, list[object]] = {}
@@ -165,6 +166,7 @@ async def test_long_listings_do_not_change_while_they_are_read(
             assert (await client.get("/d", recursive=True)) == await node.get("/d", recursive=True)
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_direct_calls_need_no_login() -> None:
     async with Node() as node, node.client(username="root", password="secret") as client:

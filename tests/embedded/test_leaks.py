@@ -57,6 +57,7 @@ async def stop_during_v3_watch(cluster: Cluster) -> None:
         await cluster.stop()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("v3", [False, pytest.param(True, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("loop_factory", LOOPS.values(), ids=LOOPS)
 def test_a_hundred_clusters_leave_nothing_behind(
@@ -129,6 +130,7 @@ async def start_and_cancel(thing: Cluster | Node, turns: int) -> None:
     await thing.stop()
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 @pytest.mark.parametrize("peer_sockets", [False, True])
 @pytest.mark.parametrize("turns", [0, 1, 2, 3, 5, 10, 30])
@@ -153,6 +155,7 @@ async def test_a_start_that_is_cancelled_leaves_nothing(turns: int, peer_sockets
     await asyncio.sleep(0.01)
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_a_start_on_a_disk_that_is_cancelled_lets_go_of_the_data(tmp_path: Path) -> None:
     for turns in (0, 1, 2, 5, 20):

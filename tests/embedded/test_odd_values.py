@@ -81,6 +81,7 @@ async def test_a_node_and_its_client() -> None:
         await start_again(node)
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio(loop_factories=["virtual"])
 async def test_the_settings_of_a_node() -> None:
     rng = random.Random(SEED)
@@ -98,6 +99,7 @@ async def test_the_settings_of_a_node() -> None:
     assert started == 0
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio(loop_factories=["virtual"])
 async def test_a_cluster() -> None:
     rng = random.Random(SEED)

@@ -34,6 +34,7 @@ async def test_lock_moves_from_member_to_member() -> None:
             assert await client.lock("work").try_acquire()
 
 
+@pytest.mark.ci
 async def test_lock_ends_with_its_node() -> None:
     async with kvraft.Cluster(3, sockets=False) as cluster:
         node = cluster.nodes[0]

@@ -64,12 +64,14 @@ async def test_a_client_yields_the_same_events() -> None:
             assert [await anext(events) for _ in range(6)] == direct
 
 
+@pytest.mark.ci
 async def test_more_events_than_a_watcher_holds_are_taken_from_the_history() -> None:
     async with Node() as node, node.watch("/a") as events:
         indices = await write(node, "/a", 5 * WATCH_QUEUE)
         assert [event.index for event in await take(events, len(indices))] == indices
 
 
+@pytest.mark.ci
 async def test_a_cleared_history_causes_a_resync() -> None:
     async with Node() as node, node.watch("/a", recursive=True) as events:
         await write(node, "/a/b", HISTORY_EVENTS + 2 * WATCH_QUEUE)
@@ -155,6 +157,7 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
             assert [event.value for event in await take(events, 1)] == ["1"]
 
 
+@pytest.mark.ci
 async def test_one_event_can_be_waited_for() -> None:
     async with Node() as node:
         index = (await node.set("/a", "1")).etcd_index

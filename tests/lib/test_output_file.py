@@ -106,6 +106,7 @@ with OutputFile(sys.argv[1], sys.stdout).open() as write:
 """
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP", "SIGKILL"])
 def test_a_signal_leaves_the_old_file_and_nothing_else(tmp_path, name):
     file, number = tmp_path / "file", signal.Signals[name]

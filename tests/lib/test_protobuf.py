@@ -175,6 +175,7 @@ def test_only_a_small_message_is_encoded_at_once():
         assert protobuf.encode_if_small(large) is None
 
 
+@pytest.mark.ci
 @given(SAMPLES)
 def test_round_trips(message):
     binary = protobuf.encode(message)
@@ -184,6 +185,7 @@ def test_round_trips(message):
     assert from_json(encoded(protobuf_json, message)[0] * 2) == [message, message]
 
 
+@pytest.mark.ci
 @given(SAMPLES, st.integers(0, 999), st.integers(0, 3), st.binary(max_size=12))
 def test_corrupt_input_is_decoded_or_rejected(message, position, removed, inserted):
     for codec, decode in (

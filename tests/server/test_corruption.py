@@ -19,6 +19,7 @@ from kvraft.server import corruption
 from kvraft.server.corruption import Diverged
 from tests.core.mvcc.drive import command
 from tests.server.inprocess import Cluster, Running, steady
+from tests.support.compiled import shorten
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
@@ -27,7 +28,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(corruption, "CHECK_PAUSE_S", 0)
-    monkeypatch.setattr(store_limits, "SNAPSHOT_CHUNK_NODES", 10)
+    shorten(monkeypatch, store_limits, "SNAPSHOT_CHUNK_NODES", 10)
     monkeypatch.setattr(corruption, "CHECK_INLINE_BYTES", 50)
 
 
@@ -70,6 +71,7 @@ def critical(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [r.getMessage() for r in caplog.records if r.levelno == logging.CRITICAL]
 
 
+@pytest.mark.ci
 async def test_equal_members_agree_and_clients_see_nothing(cluster: Cluster) -> None:
     leader = await filled(cluster)
     index, stats = leader.replica.store.index, leader.replica.store.stats_body()
@@ -145,6 +147,7 @@ async def test_without_a_majority_no_member_stops(
         assert not any(member.fatal for member in cluster.members)
 
 
+@pytest.mark.ci
 async def test_the_leader_does_not_wait_for_members_that_it_cannot_reach(cluster: Cluster) -> None:
     leader = await filled(cluster)
     away = cluster.others(leader)[0]
@@ -160,6 +163,7 @@ async def test_the_leader_does_not_wait_for_members_that_it_cannot_reach(cluster
     assert len(result.agreeing) == 3
 
 
+@pytest.mark.ci
 async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(corruption, "CHECK_GRACE_S", 2.0)
     async with steady(3, tmp_path) as cluster:
@@ -171,6 +175,7 @@ async def test_late_digests_do_not_count(tmp_path: Path, monkeypatch: pytest.Mon
         assert len(result.agreeing) == 2
 
 
+@pytest.mark.ci
 async def test_a_leader_that_steps_down_stops_waiting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -193,6 +198,7 @@ async def test_other_versions_are_not_compared(cluster: Cluster) -> None:
     assert len(result.agreeing) == 2
 
 
+@pytest.mark.ci
 async def test_only_a_leader_with_others_compares(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await filled(cluster)
@@ -202,6 +208,7 @@ async def test_only_a_leader_with_others_compares(tmp_path: Path) -> None:
         assert await (await filled(alone)).member.corruption.compare() is None
 
 
+@pytest.mark.ci
 async def test_checks_are_made_again_and_again(cluster: Cluster) -> None:
     for member in cluster.members:
         member.member.corruption.start(0.02)

@@ -108,6 +108,7 @@ async def test_a_quick_disk_needs_no_thread(adaptive: AdaptiveQueue, clock: Fake
     assert places == {threading.main_thread().name}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("slow_s", [0.001, 0.01, 1.0])
 async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(
     adaptive: AdaptiveQueue, clock: FakeClock, slow_s: float

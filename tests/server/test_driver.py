@@ -28,6 +28,7 @@ from kvraft.server.transport.codec import FrameEncoder
 from kvraft.server.transport.handshake import HandshakeError, Hello
 from kvraft.server.transport.snapshot import send_snapshot
 from tests.server.inprocess import Cluster, Running, running, steady
+from tests.support.compiled import shorten
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
@@ -35,10 +36,11 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica_limits, "DISK_FULL_RETRY_MS", 10)
-    monkeypatch.setattr(transport_limits, "PEER_RECONNECT_MS", 10)
+    shorten(monkeypatch, replica_limits, "DISK_FULL_RETRY_MS", 10)
+    shorten(monkeypatch, transport_limits, "PEER_RECONNECT_MS", 10)
 
 
+@pytest.mark.ci
 async def test_writes_through_every_member_are_seen_through_every_member(cluster: Cluster) -> None:
     await cluster.leader()
     await asyncio.gather(
@@ -68,6 +70,7 @@ async def test_a_lone_member_confirms_reads_at_once_unless_paused(tmp_path: Path
         await until(lambda: outcomes == [None, None])
 
 
+@pytest.mark.ci
 async def test_a_member_returns_with_what_it_had_and_gets_the_rest(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("before")
@@ -82,6 +85,7 @@ async def test_a_member_returns_with_what_it_had_and_gets_the_rest(cluster: Clus
     await cluster.settled()
 
 
+@pytest.mark.ci
 async def test_the_last_word_of_a_whole_cluster_is_kept(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await asyncio.gather(*(leader.put(f"{number}") for number in range(20)))
@@ -107,6 +111,7 @@ async def test_nothing_is_acknowledged_while_the_disk_is_busy(member: Running) -
     assert isinstance(await outcome, Event)
 
 
+@pytest.mark.ci
 async def test_a_leader_keeps_leading_while_its_disk_is_busy(tmp_path: Path) -> None:
     async with running(3, tmp_path, tick_ms=60) as cluster:
         leader = await cluster.leader()
@@ -245,6 +250,7 @@ async def test_after_a_failed_sync_nothing_is_acknowledged(member: Running) -> N
     await member.start()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_member_ends_when_its_directory_is_taken_away(tmp_path: Path, size: int) -> None:
     """Even without a write: the next one would be acknowledged and lost."""
@@ -327,6 +333,7 @@ def snapshot_files(member: Running) -> list[str]:
     return sorted(path.name for path in Path(member.data_dir, "member", "snap").iterdir())
 
 
+@pytest.mark.ci
 async def test_a_member_that_was_away_too_long_gets_a_snapshot(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -358,6 +365,7 @@ async def test_a_member_that_was_away_too_long_gets_a_snapshot(
         assert not any(member.fatal for member in cluster.members)
 
 
+@pytest.mark.ci
 async def test_a_received_snapshot_replaces_the_log_before_its_commit_index_is_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -388,6 +396,7 @@ async def test_a_received_snapshot_replaces_the_log_before_its_commit_index_is_w
         assert all(commit < index for commit in commits.get(storage, ()))
 
 
+@pytest.mark.ci
 async def test_a_member_with_a_full_disk_takes_its_snapshot_when_there_is_space(
     tmp_path: Path,
 ) -> None:
@@ -403,6 +412,7 @@ async def test_a_member_with_a_full_disk_takes_its_snapshot_when_there_is_space(
         assert not away.fatal
 
 
+@pytest.mark.ci
 async def test_a_transfer_that_fails_in_an_unknown_way_is_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -437,6 +447,7 @@ async def send(target: Running, message: InstallSnapshot, chunks: list[bytes]) -
     await send_snapshot(url, hello, message, stream(), FrameEncoder(FRAME_NUMBERS))
 
 
+@pytest.mark.ci
 async def test_an_invalid_snapshot_is_rejected(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
@@ -475,6 +486,7 @@ async def test_a_stop_completes_all_requests(cluster: Cluster) -> None:
         assert isinstance(answer, Unavailable)
 
 
+@pytest.mark.ci
 async def test_a_leader_that_stops_transfers_leadership(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("a")
@@ -518,6 +530,7 @@ async def test_documents_of_the_peer_port(cluster: Cluster) -> None:
     assert head.startswith("HTTP/1.1 404 ")
 
 
+@pytest.mark.ci
 async def test_statistics_of_leader_and_followers(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:
         leader = await cluster.leader()
@@ -600,6 +613,7 @@ async def test_a_disk_that_breaks_while_purging_is_fatal(
         assert isinstance(member.fatal[0], DiskFailed)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["receive", "tick", "apply", "persisted"])
 async def test_a_broken_replica_ends_the_member(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

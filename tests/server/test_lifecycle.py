@@ -40,6 +40,7 @@ async def test_young_garbage_is_collected_between_requests(monkeypatch: pytest.M
     assert gc.isenabled()
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_few_young_objects_are_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lifecycle, "GC_THRESHOLD_OBJECTS", 1 << 30)

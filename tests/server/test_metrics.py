@@ -248,6 +248,7 @@ def used_metrics() -> HttpMetrics:
     return metrics
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_the_names_are_those_of_the_original_and_of_the_documentation(tmp_path: Path) -> None:
     async with steady(3, tmp_path) as cluster:

@@ -44,6 +44,7 @@ async def status(url, context=True):
         return response.status
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("kind", [None, ProxyServer, ObserverServer])
 async def test_only_metrics_and_probes_are_served(tmp_path, ports, kind):
     client, peer, plain, secure = (f"http://127.0.0.1:{port}" for port in ports)

@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
 SECOND = 10**9
 
 
+@pytest.mark.ci
 async def test_a_paused_leader_is_replaced_and_follows_once_resumed(cluster: Cluster) -> None:
     old = await cluster.leader()
     await old.put("before")

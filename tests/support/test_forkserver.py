@@ -6,10 +6,13 @@ import os
 import re
 from pathlib import Path
 
+import pytest
+
 from jepsen_like.cluster.members import KVRAFT, launch
 from tests.support import forkserver
 
 
+@pytest.mark.ci
 def test_a_failed_start_has_the_same_status_and_output(tmp_path: Path) -> None:
     for flags, status in ((["--nope"], 2), (["--data-dir", "/dev/null/x"], 1)):
         outputs = []

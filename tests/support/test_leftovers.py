@@ -31,6 +31,7 @@ subprocess.run([sys.executable, "-c", start], start_new_session=True)
 '''
 
 
+@pytest.mark.ci
 def test_what_a_killed_run_has_started_ends() -> None:
     """In a session of its own, too, and with an environment that says nothing of the run."""
     with subprocess.Popen([sys.executable, "-c", RUN], stdout=subprocess.PIPE, text=True) as run:

@@ -20,6 +20,7 @@ class Parsing:
         ast.parse("a + b * (c + d)")
 
 
+@pytest.mark.ci
 def test_garbage_does_not_disturb(request: pytest.FixtureRequest) -> None:
     text = "\n".join(f"a{number} = {number}" for number in range(5000))
     thresholds = gc.get_threshold()

@@ -61,6 +61,7 @@ AWAY: dict[str, tuple[Step, Step]] = {
 }
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("way", AWAY)
 async def test_a_member_that_was_away_lets_no_stranger_in(way: str) -> None:
     leave, come_back = AWAY[way]

@@ -133,6 +133,7 @@ async def test_an_isolated_leader_is_replaced_and_serves_old_data_until_it_is_he
         await until_holds(cluster, old, "/a", "2")
 
 
+@pytest.mark.ci
 async def test_partitions_into_groups() -> None:
     async with running(5) as (cluster, client):
         assert await cluster.partition(["m1", "m2"]) == (("m1", "m2"), ("m3", "m4", "m5"))
@@ -218,6 +219,7 @@ async def test_time_advances_and_keys_expire_on_all_members() -> None:
             assert await holds(cluster, name, "/ever", "1")
 
 
+@pytest.mark.ci
 async def test_a_jump_ends_no_request_and_no_leadership() -> None:
     async with running() as (cluster, client):
         leader = await cluster.wait_leader()

@@ -56,6 +56,7 @@ async def test_its_first_response_has_the_cluster_id(monkeypatch: pytest.MonkeyP
         assert ours.headers["x-etcd-cluster-id"] == theirs.headers["x-etcd-cluster-id"]
 
 
+@pytest.mark.ci
 async def test_it_frees_removed_directories_and_old_entries() -> None:
     async with observed(1) as (cluster, members, _):
         replica = cluster._observers["o1"]._running_server().state.replica
@@ -69,6 +70,7 @@ async def test_it_frees_removed_directories_and_old_entries() -> None:
         assert log.size_between(log.first - 1, log.last) <= 2 * KEPT_LOG_BYTES
 
 
+@pytest.mark.ci
 async def test_it_reads_on_while_it_is_cut_off_and_catches_up() -> None:
     async with observed() as (cluster, members, client):
         assert await cluster.partition("o1") == (("o1",), ("m1", "m2", "m3"))
@@ -86,6 +88,7 @@ async def test_it_reads_on_while_it_is_cut_off_and_catches_up() -> None:
         await client.set("/a", "3")
 
 
+@pytest.mark.ci
 async def test_it_follows_members_of_its_own_side() -> None:
     async with observed() as (cluster, members, client):
         old = await cluster.wait_leader()
@@ -113,6 +116,7 @@ async def test_a_watch_misses_nothing_when_sources_die() -> None:
         ]
 
 
+@pytest.mark.ci
 async def test_it_is_ended_and_comes_back_at_its_url() -> None:
     async with observed() as (cluster, members, client):
         for number, end in enumerate((cluster.kill, cluster.stop, cluster.restart)):

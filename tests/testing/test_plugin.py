@@ -7,7 +7,7 @@ import sys
 import pytest
 
 pytest_plugins = "pytester"
-pytestmark = pytest.mark.timeout(100)
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(100)]
 
 STYLES = """
 import asyncio

@@ -73,6 +73,7 @@ def test_leases_expire_on_all_connected_members(fault: str) -> None:
         assert [local_count(url) for url in cluster.urls] == [0, 0, 0]
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_more_leases_than_one_round_expires_right_after_an_election() -> None:
     async with AsyncCluster(3, enable_v3=True) as cluster:
@@ -104,6 +105,7 @@ async def test_advance_waits_for_a_leadership_transfer() -> None:
         assert leased(nodes.values()) == [0, 0, 0]
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio(loop_factories=["virtual"])
 async def test_restarts_without_sockets_in_virtual_time_leave_no_task() -> None:
     cluster = kvraft.Cluster(3, sockets=False, enable_v3=True)

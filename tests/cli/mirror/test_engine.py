@@ -140,6 +140,7 @@ async def test_changes_are_followed(pair):
         assert pair.mirror.status.repaired == 0
 
 
+@pytest.mark.ci
 async def test_a_key_that_is_kept_alive_at_the_source_stays_at_the_target(pair):
     await pair.source.set("/lock", "owner", ttl=10)
     async with pair.live():
@@ -345,6 +346,7 @@ class Faults:
             raise OutcomeUnknown("who knows")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(5))
 async def test_under_random_changes_and_failures_both_end_up_the_same(pair, seed, monkeypatch):
     monkeypatch.setattr("kvraft_cli.mirror.target_writer.FIRST_BACKOFF_S", 0.001)

@@ -201,6 +201,7 @@ NAMES = st.text(st.characters(exclude_characters="/"), min_size=1).filter(
 )
 
 
+@pytest.mark.ci
 @given(st.dictionaries(NAMES, st.text(st.characters())))
 def test_any_text_survives(content):
     records = [KeyRecord(f"/{name}", value) for name, value in content.items()]

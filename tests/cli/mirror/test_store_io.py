@@ -38,6 +38,7 @@ def without_indices(tree):
     return [(key, entry._replace(modified=0)) for key, entry in tree.items()]
 
 
+@pytest.mark.ci
 @given(
     st.dictionaries(KEYS, st.one_of(st.none(), st.text()), max_size=8),
     st.sets(st.integers(0, 7)),

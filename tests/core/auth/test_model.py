@@ -353,6 +353,7 @@ NAMES = st.none() | st.lists(st.text(max_size=5), max_size=4).map(tuple)
 ACCESS = st.builds(Access, NAMES, NAMES)
 
 
+@pytest.mark.ci
 @given(st.builds(Role, st.text(min_size=1), ACCESS, st.none() | ACCESS, st.none() | ACCESS))
 def test_roles_come_back_from_their_records(role: Role) -> None:
     document = model.role_json(role)
@@ -361,6 +362,7 @@ def test_roles_come_back_from_their_records(role: Role) -> None:
     assert json.loads(document)["permissions"]["kv"].keys() == {"read", "write"}
 
 
+@pytest.mark.ci
 @given(st.builds(User, st.text(min_size=1), st.text(), NAMES))
 def test_users_come_back_from_their_records(user: User) -> None:
     stored = model.stored_user(user.name, model.user_record_json(user))

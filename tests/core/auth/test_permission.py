@@ -104,6 +104,7 @@ def plainly_matches(patterns: Names | None, path: str, recursive: bool) -> bool:
     return False
 
 
+@pytest.mark.ci
 @given(
     ROLES,
     st.lists(st.sampled_from(["r1", "r2", "gone", "root"]), max_size=4),

@@ -22,6 +22,8 @@ from kvraft.lib import protobuf
 from tests.core.mvcc.drive import QUOTA_BYTES, apply, plain, with_empty_tree
 from tests.core.mvcc.model import Model, Request
 
+pytestmark = pytest.mark.ci
+
 KEYS = [bytes([first]) + rest for first in b"abc\xff" for rest in (b"", b"\0", b"a", b"b", b"\xff")]
 TINY = {
     "PAGE_KEYS": 4,

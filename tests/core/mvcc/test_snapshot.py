@@ -73,6 +73,7 @@ def test_inconsistent_sections_are_rejected(path: tuple[int, ...], value: Any) -
         Store.restore(changed(path, value))
 
 
+@pytest.mark.ci
 def test_a_changed_field_is_rejected_or_leaves_a_store_that_works(seed: int) -> None:
     rng, intact = random.Random(seed), documents()
     for _ in range(400):

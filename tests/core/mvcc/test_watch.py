@@ -42,6 +42,7 @@ def watched() -> Watched:
     return Watched()
 
 
+@pytest.mark.ci
 def test_automatic_ids_skip_those_in_use_and_rejections_take_none(watched: Watched) -> None:
     assert [watched.create(b"a", watch_id=n).watch_id for n in (1, 0, 0)] == [1, 0, 2]
     for response, reason in [

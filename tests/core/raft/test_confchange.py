@@ -15,6 +15,7 @@ CHANGES = st.builds(
 )
 
 
+@pytest.mark.ci
 @given(st.lists(CHANGES, max_size=30))
 def test_every_step_is_sound(changes: list[ConfChange]) -> None:
     membership = Membership((1,), ())

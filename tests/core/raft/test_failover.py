@@ -50,11 +50,13 @@ def fail_over(size: int, seed: int) -> int:
     return leader.term - term
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("size", [3, 4])
 def test_up_to_three_survivors_never_split_the_vote(size: int) -> None:
     assert {fail_over(size, seed) for seed in range(100)} == {1}
 
 
+@pytest.mark.ci
 def test_four_survivors_rarely_split_the_vote_and_then_retry_once() -> None:
     terms = Counter(fail_over(5, seed) for seed in range(300))
     assert terms.keys() == {1, 2}

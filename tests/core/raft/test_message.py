@@ -135,6 +135,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.ci
 @given(st.integers(-1, len(MESSAGE_KINDS)), st.lists(VALUES, max_size=8))
 def test_anything_is_a_message_or_malformed(number: int, fields: list[Any]) -> None:
     try:

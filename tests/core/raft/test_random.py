@@ -287,6 +287,7 @@ def run_seeds(seeds: range) -> None:
             raise
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("first", range(0, 60, 10))
 def test_random_runs(first: int) -> None:
     run_seeds(range(first, first + 10))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -322,6 +323,7 @@ class World:
         assert all(count == 1 for count in self.completed.values()), "answered twice"
 
 
+@pytest.mark.ci
 @settings(max_examples=300)
 @given(st.integers(0, 2**64))
 def test_no_write_is_appended_twice_on_a_bad_network(seed: int) -> None:

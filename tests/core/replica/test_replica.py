@@ -240,6 +240,7 @@ def test_a_write_that_reached_the_next_leader_is_not_proposed_again(cluster: Clu
     assert writes_of(cluster, cluster[1].core.leader, b"/a") == 1
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(25))
 def test_every_write_happens_at_most_once_and_as_it_was_acknowledged(seed: int) -> None:
     """Frames are lost at random, leaders change; every written path is in the log once."""
@@ -459,6 +460,7 @@ def with_many_keys() -> Cluster:
     return cluster
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("value", "changes"),
     [(b"small", 31), (b"x" * 4_000_000, 16)],  # 300 keys, their directory and the root
@@ -474,6 +476,7 @@ def test_snapshots_of_many_keys_wait_for_more_changes_unless_those_are_large(
     assert cluster[1].applied_index - before == changes
 
 
+@pytest.mark.ci
 def test_the_log_in_memory_is_limited_in_bytes() -> None:
     cluster = Cluster(1, snapshot_count=10_000, snapshot_keep_entries=5000)
     leader = cluster.elect(1)

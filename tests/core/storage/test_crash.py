@@ -34,6 +34,8 @@ from jepsen_like.sim.storage.history import (
 from kvraft.core.storage import Recovered, Storage
 from kvraft.errors import StorageError
 
+pytestmark = pytest.mark.ci
+
 HISTORIES: dict[str, list[Step]] = {
     "single entries": [Save((20,)), Save((20,), advance=1), Save((30,))],
     "batches over blocks": [Save((300, 400, 500)), Save((900, 10), advance=2), Save((700,))],

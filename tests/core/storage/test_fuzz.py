@@ -28,6 +28,7 @@ def _tally(cases: Iterable[command.FuzzCase]) -> command.Tally:
     return tally
 
 
+@pytest.mark.ci
 def test_damage_cuts_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
     tally = _tally(command.corruptions(bits=1, seed=1))
     assert tally.wrong == []
@@ -36,6 +37,7 @@ def test_damage_cuts_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
     assert found == {RecoveryOutcome.WHOLE, RecoveryOutcome.SHORTER, RecoveryOutcome.REFUSED}
 
 
+@pytest.mark.ci
 def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> None:
     tally = _tally(command.power_cuts(most=4, seed=1))
     assert tally.wrong == []
@@ -44,6 +46,7 @@ def test_power_cuts_take_nothing_acknowledged_and_nothing_wrong_is_served() -> N
     assert found == {RecoveryOutcome.WHOLE, RecoveryOutcome.SHORTER, RecoveryOutcome.NONE}
 
 
+@pytest.mark.ci
 def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
     history = cuts.History("whole", HISTORIES["whole"], cuts.SEGMENT_BYTES)
     for cut in cuts.after_a_full_disk(history, most=4, rng=random.Random(1)):
@@ -51,6 +54,7 @@ def test_a_power_cut_soon_after_a_full_disk_takes_nothing() -> None:
         assert outcome is not RecoveryOutcome.WRONG, f"{cut.name}: {reason}"
 
 
+@pytest.mark.ci
 def test_a_damaged_snapshot_is_done_without_where_there_is_another() -> None:
     for stored in corruption.histories():
         for case in corruption.cases(stored, 0, random.Random(1)):

@@ -159,6 +159,7 @@ def test_length_is_bounded_before_the_payload_is_touched() -> None:
     assert (result.tail, result.end) == (Tail.DAMAGED, len(parts[0]))
 
 
+@pytest.mark.ci
 def test_hostile_contents_cannot_make_the_search_slow() -> None:
     parts = frames([b"head", b"kvR" * 300_000])
     assert scan(b"".join(parts)[:-1], CAP).tail is Tail.TORN

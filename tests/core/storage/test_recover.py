@@ -70,6 +70,7 @@ def started(disk: FakeDisk) -> Recovered:
     return found
 
 
+@pytest.mark.ci
 def test_every_truncation_of_the_last_segment_gives_a_beginning_of_the_log() -> None:
     steps: list[Step] = [Save((20, 20)), Save((30,), back=1), Save((5,), advance=2), Save((600,))]
     clean, _ = stopped(steps)

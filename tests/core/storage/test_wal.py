@@ -114,6 +114,7 @@ def begin(disk: Disk) -> tuple[FullFiles, Storage]:
     return files, Storage.create(files, DATA, IDENTITY, FIRST, STATE, segment_bytes=700)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("times", [0, 1, 3])
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
 def test_any_call_may_find_no_space(code: int, times: int) -> None:

@@ -33,6 +33,7 @@ def test_clean(path: bytes, cleaned: bytes) -> None:
     assert clean(path) == cleaned
 
 
+@pytest.mark.ci
 @given(PATHS)
 def test_a_clean_path_is_rooted_and_stays_as_it_is(path: bytes) -> None:
     cleaned = clean(path)

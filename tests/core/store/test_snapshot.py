@@ -118,6 +118,7 @@ def test_chunks_are_bounded_and_deep_trees_need_no_recursion(store: Store) -> No
     assert copy_of(store).digest() == store.digest()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(15))
 def test_stores_fed_the_same_log_stay_equal(seed: int) -> None:
     """One of them is restored from a snapshot of itself now and then, one reclaims eagerly."""
@@ -214,6 +215,7 @@ def test_wrong_nodes(row: Any) -> None:
     Store.restore([header, end])
 
 
+@pytest.mark.ci
 def test_flipped_bits_never_break_anything_else() -> None:
     sound = chunks_of(busy(), 1000)
     for seed in range(300):

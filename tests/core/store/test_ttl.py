@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -71,6 +72,7 @@ def test_a_key_renewed_forever_leaves_the_others_in_their_order() -> None:
     assert names == [b"/a", *(b"/%d" % number for number in range(1, 10))]
 
 
+@pytest.mark.ci
 @given(
     st.lists(st.tuples(st.sampled_from("abcdef"), st.integers(1, 9), st.booleans())),
     st.integers(0, 10),

@@ -64,6 +64,7 @@ def test_large_values_make_a_view(store: Store) -> None:
     assert len(keys_of(tree(b"".join(chunks)))) == 10
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("sorted_", [False, True])
 @pytest.mark.parametrize("count", [GET_INLINE_NODES + 1, 3 * SORT_RUN_NODES, 9000])
 def test_a_wide_directory_in_slices(count: int, sorted_: bool) -> None:
@@ -165,6 +166,7 @@ def random_change(store: Store, rng: Random) -> None:
         store.reclaim(rng.randrange(50))
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(12))
 def test_views_read_in_slices_under_random_changes(seed: int) -> None:
     """Several listings and snapshots at once, opened, read and dropped at any time."""

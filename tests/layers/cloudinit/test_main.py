@@ -469,6 +469,7 @@ def test_wrong_use():
     assert run("--from-file", "/no/such/file") == 1
 
 
+@pytest.mark.ci
 def test_the_work_continues_if_its_output_is_closed(tmp_path):
     document = tmp_path / "cloud-config.yml"
     document.write_text(

@@ -85,6 +85,7 @@ def test_a_document_without_its_first_line(text):
     assert str(finding) == 'line 1: error: must be "#cloud-config" or begin with "#!"'
 
 
+@pytest.mark.ci
 def test_too_large_documents_are_refused_at_once(monkeypatch):
     monkeypatch.setattr("kvraft.layers.cloudinit.validator.MAX_CONTENT_BYTES", 4 << 20)
     values = "the document has more than 100000 values"

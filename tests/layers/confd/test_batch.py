@@ -16,6 +16,8 @@ from kvraft.layers.confd.update import RunSettings, read_group
 from kvraft.lib.atomic_file import AtomicFile
 from tests.layers.confd.fakes import DEFAULT_SETTINGS, FakeStore, resource, updater_for
 
+pytestmark = pytest.mark.ci
+
 KEYS = ("/sites/a", "/sites/b/port", "/sites/b/user", "/sites", "/other/c")
 
 

@@ -59,6 +59,7 @@ def set_key(directory, value):
     (directory / "new").rename(directory / "keys.yml")
 
 
+@pytest.mark.ci
 def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path):
     log = tmp_path / "log"
     (tmp_path / "keys.yml").write_text("b: 1")
@@ -80,6 +81,7 @@ def test_the_program_begins_with_its_files_and_hears_of_changes(start, tmp_path)
     assert log.read_text().endswith("TERM\n")
 
 
+@pytest.mark.ci
 def test_a_change_does_not_end_a_program_that_still_starts(start, tmp_path):
     """Before it handles the signal, the signal would end it."""
     (tmp_path / "program").write_text(
@@ -95,6 +97,7 @@ def test_a_change_does_not_end_a_program_that_still_starts(start, tmp_path):
     assert process.wait() == 7
 
 
+@pytest.mark.ci
 def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
     """As in shells that start a command. A program that blocks it and waits may read it later."""
     busy = (
@@ -110,6 +113,7 @@ def test_a_signal_that_is_blocked_for_a_moment_is_not_survived(tmp_path):
         assert not survived
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("command", "status"),
     [("true", 0), ("sh -c 'exit 5'", 5), ("sh -c 'kill -9 $$'", -9), ("/no/such/program", 127)],
@@ -118,6 +122,7 @@ def test_its_status_comes_back(start, tmp_path, command, status):
     assert start(command).wait() == status
 
 
+@pytest.mark.ci
 def test_orphans_are_collected(start, tmp_path):
     orphan = "sh -c 'echo $$ > orphan.new; mv orphan.new orphan; exec sleep 0.1' &"
     (tmp_path / "program").write_text(f"({orphan})\n{PROGRAM}")
@@ -128,6 +133,7 @@ def test_orphans_are_collected(start, tmp_path):
     assert process.wait() == 7
 
 
+@pytest.mark.ci
 def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
     (tmp_path / "keys.yml").write_text("b: 1")
     (tmp_path / "conf.d" / "0.toml").write_text("[template]\nsrc = '0.tmpl'\ndest = '0'")
@@ -139,6 +145,7 @@ def test_a_signal_before_the_program_begins_ends_the_wait(start, tmp_path):
     assert not (tmp_path / "log").exists()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("command", "output"),
     [
@@ -161,6 +168,7 @@ def test_the_command_is_a_line_of_shell_syntax(start, tmp_path, command, output)
     assert (process.communicate("input")[0], process.returncode) == (output, 0)
 
 
+@pytest.mark.ci
 def test_signals_reach_the_program_below_a_shell(start, tmp_path):
     command = "sh -c 'true; sh program; true'"
     process, log = start(command, "-exec-signal", "HUP"), tmp_path / "log"
@@ -172,6 +180,7 @@ def test_signals_reach_the_program_below_a_shell(start, tmp_path):
     assert "TERM" in log.read_text()
 
 
+@pytest.mark.ci
 def test_a_program_that_ignores_sigterm_is_killed(start, tmp_path):
     (tmp_path / "program").write_text("trap '' TERM; echo $$; exec sleep 1000")
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
@@ -201,6 +210,7 @@ def test_sigterm_waits_for_a_program_that_needs_14_seconds(start, tmp_path):
         assert process.wait() == 4
 
 
+@pytest.mark.ci
 def test_statuses_are_read_although_sigchld_is_ignored(start, tmp_path):
     process = start(
         "sh -c 'exit 5'", preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN)

@@ -13,6 +13,8 @@ from kvraft.layers.confd.commands import CommandError, Commands
 from kvraft.lib.go.template import TemplateError
 from kvraft.lib.program.process_tree import is_alive
 
+pytestmark = pytest.mark.ci
+
 
 def test_both_may_name_the_file(tmp_path):
     out = tmp_path / "out"

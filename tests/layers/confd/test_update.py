@@ -27,6 +27,7 @@ def names(directory):
     return sorted(os.listdir(directory))
 
 
+@pytest.mark.ci
 def test_a_file_is_made_and_its_service_reloaded_once(tmp_path):
     log = tmp_path / "log"
     check = f"echo check $(cat {{{{.src}}}}) $(cat {{{{.dest}}}}) >> {log}"
@@ -39,6 +40,7 @@ def test_a_file_is_made_and_its_service_reloaded_once(tmp_path):
     assert names(tmp_path) == ["a.tmpl", "log", "out"]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("template", "settings", "message"),
     [
@@ -78,6 +80,7 @@ def test_sync_only_runs_no_command(tmp_path):
     assert (tmp_path / "out").read_text() == "new"
 
 
+@pytest.mark.ci
 def test_a_failed_reload_is_only_repeated_when_that_is_wanted(tmp_path):
     good, log = tmp_path / "good", tmp_path / "log"
     command = f"echo >> {log}; test -e {good}"
@@ -133,6 +136,7 @@ def group(directory, *templates, **settings):
     return tuple(resources)
 
 
+@pytest.mark.ci
 def test_a_group_changes_as_a_whole_and_reloads_once(tmp_path):
     store, wanted = FakeStore({"/a": "new"}), group(tmp_path, '{{getv "/a"}}', "b", "c")
     updater = updater_for(store)
@@ -154,6 +158,7 @@ def test_a_group_changes_as_a_whole_and_reloads_once(tmp_path):
     assert (tmp_path / "log").read_text() == "\n\n"
 
 
+@pytest.mark.ci
 def test_a_failed_reload_of_a_group_is_repeated_for_all(tmp_path):
     store, good = FakeStore({"/a": "1"}), tmp_path / "good"
     wanted = group(tmp_path, "a", "b", reload_retry_s=5)

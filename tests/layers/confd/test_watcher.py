@@ -54,6 +54,7 @@ def test_a_file_follows_its_keys(tmp_path):
             becomes(tmp_path / "out", value)
 
 
+@pytest.mark.ci
 def test_a_failed_run_is_repeated_without_a_change(tmp_path, caplog):
     store = FakeStore({"/a": "1"})
     store.problems = [ReadFailed("away")] * 3
@@ -71,6 +72,7 @@ def test_a_failed_run_is_repeated_without_a_change(tmp_path, caplog):
     assert caplog.messages.count("away") == 2  # the same error once, until a run succeeds
 
 
+@pytest.mark.ci
 def test_five_changes_become_one_reload(tmp_path):
     """With `debounce`. The clock stands still while keys change."""
     now_s, log = 0.0, tmp_path / "log"
@@ -101,6 +103,7 @@ def test_variables_are_written_once_at_the_start(tmp_path):
         becomes(tmp_path / "out", "1")
 
 
+@pytest.mark.ci
 def test_a_slow_command_holds_up_no_other_resource(tmp_path):
     directories = [tmp_path / "slow", tmp_path / "quick"]
     for directory in directories:
@@ -114,6 +117,7 @@ def test_a_slow_command_holds_up_no_other_resource(tmp_path):
         assert not (directories[0] / "out").exists()
 
 
+@pytest.mark.ci
 def test_a_lock_is_released_at_the_end(tmp_path, monkeypatch):
     monkeypatch.setattr(watcher, "SHUTDOWN_GRACE_S", 30.0)
     store, begun = FakeStore({"/a": "1"}), tmp_path / "begun"

@@ -26,7 +26,7 @@ from tests.support.loops import until
 
 SHORT_HOLD_S = 0.2
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 CONFIG = "/coreos.com/network/config"
 HOST_GW = '{"Network": "10.5.0.0/16", "Backend": {"Type": "host-gw"}}'

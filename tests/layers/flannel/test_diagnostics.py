@@ -108,6 +108,7 @@ def test_a_healthy_network_has_no_faults():
     assert not list(diagnostics.find_faults(WELL))
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_orders_on_a_host(store, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "")  # no iptables

@@ -106,6 +106,7 @@ async def test_nothing_is_changed_while_iptables_is_busy(tables):
     assert tables.changes == len(MASQUERADE.rules)
 
 
+@pytest.mark.ci
 def test_failures_are_reported(tmp_path, monkeypatch):
     program = tmp_path / "iptables"
     program.write_text("#!/bin/sh\necho Resource temporarily unavailable\nexit 4\n")

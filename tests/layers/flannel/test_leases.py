@@ -208,6 +208,7 @@ def test_a_large_network_is_not_walked_through():
     assert free[0] == IPv4Network("10.128.0.0/30")
 
 
+@pytest.mark.ci
 @settings(max_examples=60)
 @given(
     st.lists(

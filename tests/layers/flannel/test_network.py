@@ -22,7 +22,7 @@ from kvraft.layers.flannel.subnet_file import SubnetFile, parse_subnet_file, rea
 MISSING: Final = probes.missing("namespaces", "iptables") or (
     "" if find_spec("pyroute2") else "there is no pyroute2 (pip install pyroute2)"
 )
-pytestmark = pytest.mark.skipif(bool(MISSING), reason=MISSING)
+pytestmark = [pytest.mark.ci, pytest.mark.skipif(bool(MISSING), reason=MISSING)]
 
 HOSTS: Final = range(3)
 CONTAINERS: Final = 10  # the number of a container is that of its host and this

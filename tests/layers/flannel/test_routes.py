@@ -155,6 +155,7 @@ def entries():
     )
 
 
+@pytest.mark.ci
 @settings(max_examples=40)
 @given(entries(), entries())
 def test_two_passes_lead_to_what_is_wanted(want, have):

@@ -251,6 +251,7 @@ async def test_of_global_units_in_conflict_the_first_one_runs(world, one, two):
     await until(lambda: one.backend.running == two.backend.running == ["b.service"])
 
 
+@pytest.mark.ci
 async def test_a_machine_that_leaves_takes_its_units_and_keys_along(world, one, two):
     await world.give(one, "a.service")
     await world.give(two, "b.service")
@@ -394,6 +395,7 @@ async def test_a_unit_that_had_ended_is_started_again_only_after_a_reboot(world,
     await until(lambda: one.backend.running == ["once.service"])
 
 
+@pytest.mark.ci
 async def test_a_bound_unit_runs_again_after_the_other_one(world, one):
     """After a restart, with new content, and if that has failed; not if it had ended itself."""
     bound = "[Unit]\nBindsTo=web@%i.service else.where\n[Service]\nType={}\nExecStart=/bin/true\n"
@@ -459,6 +461,7 @@ async def test_a_service_of_the_machine_is_restarted_and_so_are_units(world, one
     assert one.backend.calls.count("start a.service") == 3
 
 
+@pytest.mark.ci
 async def test_a_bound_unit_runs_again_if_the_other_one_comes_back_while_it_ends(world, one):
     both = ["side.service", "web.service"]
     await world.give(one, "web.service")
@@ -572,6 +575,7 @@ async def hosts(store):
         await host.kill()
 
 
+@pytest.mark.ci
 async def test_units_run_on_when_the_registry_is_empty_until_people_say_otherwise(
     store, hosts, caplog
 ):

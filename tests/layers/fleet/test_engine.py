@@ -283,6 +283,7 @@ REQUESTS_PER_S = 5
 OBSERVE_S = 300  # longer than any entry goes without a refresh
 
 
+@pytest.mark.ci
 async def test_twelve_machines_at_rest_ask_five_times_a_second(store, monkeypatch):
     monkeypatch.setattr(engine, "MAX_UNITS_PLANNED_INLINE", UNITS)  # threads know no virtual time
     hosts = [Host(store, f"m{number}") for number in range(MACHINES)]

@@ -33,6 +33,7 @@ def all_run(fleet):
     return sorted(name for names in running(fleet).values() for name in names) == NAMES
 
 
+@pytest.mark.ci
 @pytest.mark.timeout(240)  # eight interpreters start one after the other, on a host that is busy
 def test_units_outlive_daemons_and_machines(tmp_path):
     # A new engine waits for half of it before it moves the units of a silent machine.

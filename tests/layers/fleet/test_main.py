@@ -114,6 +114,7 @@ async def test_bad_settings_leave_the_old_ones(world, caplog):
     assert messages == [f"{kept}: {world.file}:4: {reason}", f"{kept}: no systemd"]
 
 
+@pytest.mark.ci
 async def test_a_daemon_that_is_stopped_while_settings_change_leaves_in_order(world):
     """However far the change has come."""
     registry = Registry(world.keys, KEYS)

@@ -12,6 +12,7 @@ from tests.layers.fleet.fleets import NOTHING
 TREES = {"fleet": "/_coreos.com/fleet", "flannel": "/coreos.com/network", "app": "/app"}
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_each_layer_has_its_keys_to_itself():
     async with Node() as node, node.client() as guest:

@@ -471,11 +471,13 @@ def random_fleets():
     return {f"seed {seed}": random_fleet(seed) for seed in range(150)}
 
 
+@pytest.mark.ci
 def test_after_a_plan_there_is_nothing_to_plan():
     for seed, fleet in random_fleets().items():
         assert plan(apply_plan(fleet, plan(fleet))) == [], seed
 
 
+@pytest.mark.ci
 def test_a_plan_does_not_depend_on_the_order_of_units_and_machines():
     for seed, fleet in random_fleets().items():
         units, machines = (dict(reversed(each.items())) for each in (fleet.units, fleet.machines))
@@ -511,6 +513,7 @@ def suitable_machines(fleet, unit):
     return fleet.machines.keys() - against.keys()
 
 
+@pytest.mark.ci
 def test_when_an_emptied_machine_is_back_all_run_that_can():
     """Once, and global ones everywhere."""
     back = make_machine("m1", "role=a", "weight=3")

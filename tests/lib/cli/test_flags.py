@@ -217,6 +217,7 @@ ARGUMENTS = st.lists(
 )
 
 
+@pytest.mark.ci
 @given(SETTINGS, ARGUMENTS, SPELLINGS, st.booleans())
 def test_every_spelling_says_the_same(settings, arguments, rng, behind):
     """Flags in front of all arguments or behind all of them mean the same, however written."""
@@ -239,6 +240,7 @@ def test_every_spelling_says_the_same(settings, arguments, rng, behind):
     assert parsed.flags.items("roles") == tuple(v for name, v in settings if name == "roles")
 
 
+@pytest.mark.ci
 @given(st.lists(st.text(max_size=6), max_size=6))
 def test_nothing_makes_it_stumble(words):
     parsed = after_command(*words)

@@ -64,6 +64,7 @@ def test_json_that_is_cut_off(text: str) -> None:
     assert syntax_error(text) == "unexpected end of JSON input"
 
 
+@pytest.mark.ci
 @given(VALUES)
 def test_json_is_let_pass(value: object) -> None:
     assert syntax_error(json.dumps(value)) is None

@@ -8,6 +8,7 @@ import pytest
 from benchmarks import network
 
 pytestmark = [
+    pytest.mark.ci,
     pytest.mark.skipif(bool(network.missing()), reason=f"no own network: {network.missing()}"),
     pytest.mark.timeout(300),
 ]

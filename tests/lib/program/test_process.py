@@ -73,6 +73,7 @@ def test_the_standard_loop_does_where_there_is_no_other(monkeypatch):
     assert process.event_loop_runner() is asyncio.run
 
 
+@pytest.mark.ci
 def test_closed_standard_streams_are_filled():
     script = (
         "import os\n"

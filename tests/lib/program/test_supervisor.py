@@ -96,6 +96,7 @@ def received(process):
     return [int(line) for line in iter(process.stdout.readline, f"{signal.SIGRTMAX:d}\n")]
 
 
+@pytest.mark.ci
 def test_the_lock_is_held_until_the_last_process_is_gone(machines):
     process, daemon = script(machines, f"{STUBBORN}; sleep 1000", "--kill-after", "1d")
     wait_until("the adoption", lambda: parent(parent(daemon)) == process.pid)
@@ -108,6 +109,7 @@ def test_the_lock_is_held_until_the_last_process_is_gone(machines):
     assert machines.places() == []
 
 
+@pytest.mark.ci
 def test_sigkill_follows_the_grace_period(machines):
     process, daemon = script(machines, f"{STUBBORN}; sleep 1000", "--kill-after", "10ms")
     process.terminate()
@@ -115,6 +117,7 @@ def test_sigkill_follows_the_grace_period(machines):
     assert not is_alive(daemon)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("victim", ["owner", "group", "supervisor"])
 def test_no_process_survives_a_killed_wrapper(machines, victim):
     text = f"{STUBBORN}; sleep 1000"
@@ -128,6 +131,7 @@ def test_no_process_survives_a_killed_wrapper(machines, victim):
     assert process.wait() == -signal.SIGKILL
 
 
+@pytest.mark.ci
 def test_the_command_starts_after_the_supervisor_has_left_the_group():
     """Otherwise SIGKILL to the group would kill the supervisor, and a daemon would survive."""
     words = [sys.executable, "-c", SLOW_SUPERVISOR, "echo $PPID; exec sleep 1000"]
@@ -136,6 +140,7 @@ def test_the_command_starts_after_the_supervisor_has_left_the_group():
         assert os.getpgid(supervisor) == supervisor
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_a_command_of_another_user_is_stopped_too(machines):
     text = "exec setpriv --reuid 65534 sh -c 'echo $$; exec sleep 1000'"
@@ -144,6 +149,7 @@ def test_a_command_of_another_user_is_stopped_too(machines):
     wait_until("the command is gone", lambda: not is_alive(command))
 
 
+@pytest.mark.ci
 def test_the_deadline_holds_while_the_owner_is_frozen():
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([sys.executable, "-c", FROZEN_OWNER, STUBBORN], **pipes) as owner:
@@ -239,6 +245,7 @@ def test_the_default_grace_period_applies_after_a_crash(machines, victim):
     wait_until("the daemon is gone", lambda: not is_alive(daemon))
 
 
+@pytest.mark.ci
 def test_each_signal_arrives_once(machines):
     process, _ = listener(machines, process_group=0)
     names = "HUP INT QUIT USR1 USR2 ALRM ABRT WINCH TSTP CONT RTMIN TERM TERM"
@@ -249,6 +256,7 @@ def test_each_signal_arrives_once(machines):
             assert received(process) == []
 
 
+@pytest.mark.ci
 def test_signals_in_quick_succession_are_not_repeated(machines):
     process, _ = listener(machines)
     for _ in range(500):
@@ -259,6 +267,7 @@ def test_signals_in_quick_succession_are_not_repeated(machines):
     assert received(process) == []
 
 
+@pytest.mark.ci
 def test_the_command_has_the_terminal(machines):
     keyboard, terminal = os.openpty()
     process, command = listener(
@@ -276,6 +285,7 @@ def test_the_command_has_the_terminal(machines):
     assert {int(process.stdout.readline()) for _ in range(2)} == {signal.SIGHUP, signal.SIGCONT}
 
 
+@pytest.mark.ci
 def test_the_wrapper_is_suspended_and_resumed_with_its_command(machines):
     process, command = script(
         machines,
@@ -302,6 +312,7 @@ def inherit_unusual_state():
     os.close(0)
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(not shutil.which("flock"), reason="needs flock(1)")
 @pytest.mark.parametrize(
     "command", ["grep -E ^Sig(Blk|Ign) /proc/self/status", "ls /proc/self/fd", "env", "./job a"]
@@ -330,6 +341,7 @@ def test_the_command_sees_what_it_sees_under_flock(machines, tmp_path, command):
     assert results[0] == results[1]
 
 
+@pytest.mark.ci
 def test_the_status_is_kept_although_sigchld_is_ignored(machines):
     text = "import signal, sys; sys.exit(5 + signal.getsignal(signal.SIGCHLD))"
     process = machines.lock(
@@ -339,6 +351,7 @@ def test_the_status_is_kept_although_sigchld_is_ignored(machines):
     assert process.wait() == 5 + signal.SIG_IGN
 
 
+@pytest.mark.ci
 def test_a_missing_interpreter_is_named(machines, tmp_path):
     (tmp_path / "job").write_bytes(b"#!/bin/sh\r\n")
     (tmp_path / "job").chmod(0o755)
@@ -347,6 +360,7 @@ def test_a_missing_interpreter_is_named(machines, tmp_path):
     assert process.returncode == 127
 
 
+@pytest.mark.ci
 @AS_ROOT
 def test_as_pid_1_of_a_container(machines):
     container = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")

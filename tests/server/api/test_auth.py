@@ -33,6 +33,7 @@ def send(wire):
     return asked
 
 
+@pytest.mark.ci
 def test_the_order_of_checks(wire, send):
     protect(wire.service)
     for method in ("GET", "PUT", "DELETE", "POST", "PATCH"):

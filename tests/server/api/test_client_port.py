@@ -3,6 +3,8 @@
 import asyncio
 from asyncio import selector_events
 
+import pytest
+
 from kvraft.core.store.request import Op, Request
 from kvraft.server.http.connection import MAX_HEAD_BYTES
 from tests.server.api.serving import serving
@@ -44,6 +46,7 @@ async def test_a_draining_port_serves_a_last_request():
         await draining
 
 
+@pytest.mark.ci
 @each_loop
 async def test_a_listing_waits_for_its_reader(monkeypatch):
     """Some versions of Python have a `writelines` without flow control."""

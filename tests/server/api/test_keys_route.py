@@ -29,6 +29,7 @@ def finish(wire, client):
     return whole.status, json.loads(whole.body)
 
 
+@pytest.mark.ci
 def test_a_long_value_arrives_as_it_was_sent(wire, client):
     value = "".join(f"{number:x}%+&=\n\u4f60;" for number in range(100_000))
     client.send(put(b"/v2/keys/a", b"ttl=9&value=%b&x=%%20" % escaped(value.encode())))
@@ -55,6 +56,7 @@ def test_a_malformed_escape_at_the_end_of_a_long_value(wire, client, end):
     assert document["cause"] == f'invalid URL escape "{end.partition(b"&")[0].decode()}"'
 
 
+@pytest.mark.ci
 def test_others_are_served_while_a_long_form_is_read(wire, client):
     """None of its names is known, and there may be thousands of them."""
     name = b"%61" * (PARSE_SLICE_BYTES // 8)

@@ -74,6 +74,7 @@ def held(monkeypatch: pytest.MonkeyPatch) -> Held:
     return Held(monkeypatch)
 
 
+@pytest.mark.ci
 async def test_hashes_are_those_of_etcd(passwords: Passwords) -> None:
     made = await make(passwords, b"secret")
     assert made.startswith("$2a$10$")

@@ -52,6 +52,7 @@ async def replay_on_new_member(lines, directory):
         assert not fatal
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("fresh", [False, True], ids=["shared member", "one member each"])
 def test_members_respond_as_recorded(fresh, tmp_path):
     lines = cases(fresh=fresh) + (ADMIN_CASES if fresh else [])

@@ -686,6 +686,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.ci
 @settings(max_examples=60)
 @given(st.lists(_JSON, min_size=1, max_size=4), st.sampled_from([200, 201, 404]))
 async def test_random_responses_cause_only_expected_errors(bodies, status):

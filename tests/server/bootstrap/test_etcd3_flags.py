@@ -229,6 +229,7 @@ def test_v3_changes_no_default_that_works_without_it():
         assert parsed("--enable-v3", *words)[:13] == parsed(*words)[:13]
 
 
+@pytest.mark.ci
 def test_an_empty_flag_is_unset():
     base = ["--enable-v3", "--initial-cluster=default=http://a:1"]
     unset = parsed(*base)._replace(given=None)
@@ -358,6 +359,7 @@ def test_variables_of_etcd_3_reach_the_process(tmp_path):
     assert f"etcd Version: {V3_SERVER_VERSION}" in log
 
 
+@pytest.mark.ci
 def test_the_command_line_of_kubeadm_starts_a_member(tmp_path):
     ports = free_ports(3)
     client, peer, metrics = (f"127.0.0.1:{port}" for port in ports)

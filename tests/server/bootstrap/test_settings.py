@@ -294,6 +294,7 @@ def test_a_refusal_keeps_the_form_of_the_log():
     assert _bad(["--nope"]).log_format == "text"
 
 
+@pytest.mark.ci
 def test_every_flag_has_its_variable():
     for flag in {*server_flags.new_flag_set().names()} - {"check", "version"}:
         variable = "ETCD_" + flag.upper().replace("-", "_")

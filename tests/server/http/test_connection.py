@@ -82,6 +82,7 @@ def test_pipelined_requests_are_served_in_order(wire, client):
     assert values(parse_responses(client.take())) == [b"1", b"1", b"2", b"2"]
 
 
+@pytest.mark.ci
 def test_reading_stops_when_too_many_requests_wait(wire, client):
     wire.service.held = []
     client.send(put(KEY, b"value=1"))
@@ -367,6 +368,7 @@ def test_too_many_headers(client):
     assert client.take().startswith(b"HTTP/1.1 431 ")
 
 
+@pytest.mark.ci
 def test_the_largest_form(client):
     def send(size):
         data = put(KEY, b"value=" + b"v" * (size - 6))
@@ -569,6 +571,7 @@ def test_fetch_outside_a_browser_may_use_any_name(agent):
     assert Wire(Guards(["kv.example"])).client().request(fetch).status == 404
 
 
+@pytest.mark.ci
 def test_random_bytes_never_break_the_server(wire, caplog, seed):
     rng = random.Random(seed)
     good = [
@@ -596,6 +599,7 @@ def test_random_bytes_never_break_the_server(wire, caplog, seed):
     assert not caplog.records
 
 
+@pytest.mark.ci
 def test_usual_requests_make_no_reference_cycles(client):
     """In a server it only runs now and then: cycles would pile up until it pauses all."""
     requests = [

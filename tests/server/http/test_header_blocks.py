@@ -19,6 +19,7 @@ TEXTS = st.sampled_from([b":path", b":method", b"POST", b"a", b"x" * 127, b"y" *
 FIELDS = st.lists(st.tuples(TEXTS, TEXTS), max_size=6)
 
 
+@pytest.mark.ci
 @given(st.lists(st.tuples(FIELDS, st.sampled_from([None, 0, 100]), st.booleans()), max_size=4))
 def test_blocks_are_decoded_while_the_table_size_changes(blocks):
     encoder, decoder = hpack.Encoder(), BlockDecoder()
@@ -66,6 +67,7 @@ def test_the_cache_is_limited():
         assert len(decoder._blocks) <= CACHED_BLOCKS
 
 
+@pytest.mark.ci
 @given(st.from_regex(rb"[0-9]{1,8}[HMSmun]", fullmatch=True) | st.binary(max_size=9), st.booleans())
 def test_a_timeout_is_decoded_as_by_hpack(value, huffman):
     encoder, decoder = hpack.Encoder(), BlockDecoder()
@@ -105,6 +107,7 @@ RECURRING = st.sampled_from(
 )
 
 
+@pytest.mark.ci
 @given(st.lists(st.lists(RECURRING, max_size=3).map(b"".join), max_size=12))
 def test_blocks_that_differ_only_in_a_timeout_or_its_likeness(blocks):
     decoder = BlockDecoder()

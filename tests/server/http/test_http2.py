@@ -363,6 +363,7 @@ def test_floods_are_noticed_even_if_the_member_is_slow(client):
         assert error_of(other, other.send(*[SETTINGS] * 600)) == h2.ENHANCE_YOUR_CALM
 
 
+@pytest.mark.ci
 def test_excess_streams_are_refused(client):
     excess = 2 * h2.MAX_STREAMS + 1
     client.send(headers(3)._replace(payload=b"\x20" + block()))
@@ -442,6 +443,7 @@ NOISE = st.binary() | st.builds(
 ACTIONS = st.tuples(st.sampled_from(["write", "end", "pause", "wait", "drain"]), STREAMS, SIZES)
 
 
+@pytest.mark.ci
 @given(st.lists(FRAMES | ACTIONS, min_size=5, max_size=30), st.lists(NOISE, max_size=3))
 def test_any_input_keeps_the_protocol_and_the_byte_counts(steps, noise):
     with connected(h2.PREFACE, SETTINGS, headers(1), headers(3), headers(5)) as client:

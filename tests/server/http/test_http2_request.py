@@ -17,7 +17,7 @@ from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
 from tests.support.raw_http import request
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 FORM = "application/x-www-form-urlencoded"
 STREAM = "/v2/keys/k?wait=true&stream=true"

@@ -159,6 +159,7 @@ async def test_no_connection_is_forgotten_while_a_port_closes():
                     assert caller.recv(1) == b""
 
 
+@pytest.mark.ci
 async def test_many_at_once(authority):
     async with port(tls(authority)) as open_port:
         context = authority.context()

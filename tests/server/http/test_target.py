@@ -57,6 +57,7 @@ def test_decoding():
         assert decode_path(path) is None
 
 
+@pytest.mark.ci
 @given(st.lists(st.sampled_from([b"a", b".", b"..", b"", b"...", b".b"])))
 def test_cleaning_is_that_of_posix(segments):
     path = b"/" + b"/".join(segments)

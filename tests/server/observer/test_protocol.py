@@ -130,6 +130,7 @@ def test_a_snapshot_with_other_events_is_of_another_history(values: str) -> None
         site.run(0.3)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("later", ["", "zy"])
 def test_a_history_that_cannot_be_verified_is_reloaded(later: str) -> None:
     site = Site()

@@ -19,6 +19,8 @@ from kvraft.server.transport.codec import record_header
 from kvraft.server.transport.handshake import OBSERVE_PATH, POSITION_HEADER, Hello, upgrade_request
 from tests.system.integration.test_proxy import initial
 
+pytestmark = pytest.mark.ci
+
 KEYS = "/v2/keys"
 FIRST_RELEASE_WITH_OBSERVERS = "59d648a2"
 NO_REFRESH = "--proxy-refresh-interval=3600000"  # so that only the observer can notice a change

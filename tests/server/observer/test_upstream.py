@@ -40,6 +40,7 @@ async def assert_denied_after(observer, change, client):
         await reading
 
 
+@pytest.mark.ci
 async def test_changes_of_auth_are_enforced_once_they_are_acknowledged(observed, monkeypatch):
     monkeypatch.setattr(upstream, "OWN_WRITE_TIMEOUT_S", PATIENCE_S)
     monkeypatch.setattr(upstream, "OWN_WRITE_MIN_TIMEOUT_S", PATIENCE_S)

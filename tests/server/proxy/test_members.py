@@ -53,6 +53,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.ci
 @given(VALUES)
 def test_nothing_else_is_raised(document):
     try:

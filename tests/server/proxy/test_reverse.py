@@ -232,6 +232,7 @@ async def test_a_response_of_known_length_that_breaks_off(member, client):
     assert await client.reader.read() == b"abc"
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("sized", [True, False])
 async def test_a_response_flows_as_fast_as_the_client_takes_it(tmp_path, sized):
     piece, pieces = bytes(1 << 20), 64  # more than all buffers on the way can hold
@@ -478,6 +479,7 @@ async def test_a_watch_is_cut_when_its_member_falls_silent(tmp_path):
             await client.chunk()
 
 
+@pytest.mark.ci
 async def test_late_responses_are_waited_for(tmp_path):
     """A write without a leader, say: the member is there, and will say how it went."""
 

@@ -6,11 +6,12 @@ import pytest_asyncio
 from kvraft.server.transport import limits
 from tests.server.transport.authority import Authority
 from tests.server.transport.members import FakeMember, listening
+from tests.support.compiled import shorten
 
 
 @pytest.fixture
 def fast_reconnect(monkeypatch):
-    monkeypatch.setattr(limits, "PEER_RECONNECT_MS", 1)
+    shorten(monkeypatch, limits, "PEER_RECONNECT_MS", 1)
 
 
 @pytest.fixture

@@ -141,6 +141,7 @@ async def test_a_connection_that_ends_early_causes_no_loop_error(member_id: int)
     assert loop_errors == []
 
 
+@pytest.mark.ci
 async def test_beyond_the_backlog_frames_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "MAX_PEER_BACKLOG_BYTES", 1000)
     paused: list[asyncio.Transport] = []

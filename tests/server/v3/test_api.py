@@ -41,6 +41,7 @@ async def test_methods_that_are_not_served_name_the_alternative(tmp_path):
             assert text in message
 
 
+@pytest.mark.ci
 async def test_v3_takes_effect_once_the_last_member_has_the_flag(tmp_path, caplog):
     async with inprocess.running(2, tmp_path, request_timeout_ms=60_000) as cluster:
         first, last = cluster.members

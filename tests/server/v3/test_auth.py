@@ -63,6 +63,7 @@ async def http(client, method, path, document=None, authorization=None):
     return await asyncio.to_thread(send)
 
 
+@pytest.mark.ci
 async def test_every_method_but_three_rejects_a_client_without_a_user(tmp_path):
     leader = m.LeaderKey(b"n", b"n/1", 1)
     requests = {
@@ -95,6 +96,7 @@ async def test_every_method_but_three_rejects_a_client_without_a_user(tmp_path):
             assert (await failure(client.call(name)))[0] == errors.Code.UNIMPLEMENTED
 
 
+@pytest.mark.ci
 async def test_a_user_needs_the_root_role_for_administration(tmp_path):
     async with serving(tmp_path) as [client]:
         _, app = await protect(client)
@@ -121,6 +123,7 @@ async def test_a_user_needs_the_root_role_for_administration(tmp_path):
             assert await failure(call(method, request)) == errors.PERMISSION_DENIED, method
 
 
+@pytest.mark.ci
 async def test_a_token_is_valid_on_every_member_and_after_a_restart(tmp_path):
     async with serving(tmp_path, 3) as clients:
         root, _ = await protect(clients[0])
@@ -195,6 +198,7 @@ async def test_a_waiting_lock_that_loses_its_permission_removes_its_key(tmp_path
         assert (await as_root("KV/Range", contenders)).total == 0
 
 
+@pytest.mark.ci
 async def test_wrong_logins_get_one_error_and_no_password_is_logged(tmp_path, caplog):
     async with serving(tmp_path) as [client]:
         assert await failure(login(client, "root")) == errors.AUTH_NOT_ENABLED
@@ -266,6 +270,7 @@ async def assert_administrator(client, credentials):
     assert await status_as(client, credentials, "POST", "/v2/members", NEW_MEMBER) == 201
 
 
+@pytest.mark.ci
 async def test_with_only_v3_auth_its_root_is_the_administrator(tmp_path, caplog):
     async with serving(tmp_path) as [client]:
         assert await status_as(client, None, "PUT", "/v2/auth/users/root", V2_ROOT) == 201
@@ -277,6 +282,7 @@ async def test_with_only_v3_auth_its_root_is_the_administrator(tmp_path, caplog)
         await until(lambda: "auth is enabled for the v3 API only" in caplog.text)
 
 
+@pytest.mark.ci
 async def test_with_both_auths_the_v2_root_is_the_administrator(tmp_path):
     async with serving(tmp_path) as [client]:
         await protect(client)
@@ -285,6 +291,7 @@ async def test_with_both_auths_the_v2_root_is_the_administrator(tmp_path):
         await assert_administrator(client, b"root:other")
 
 
+@pytest.mark.ci
 async def test_enabling_v3_auth_beside_v2_auth_gains_no_rights(tmp_path, caplog):
     async with serving(tmp_path) as [client]:
         await enable_v2_auth(client)

@@ -27,6 +27,7 @@ async def contend(clients, method, ttls_by_lease):
     return calls
 
 
+@pytest.mark.ci
 async def test_a_lock_is_granted_in_the_order_of_requests_on_all_members(tmp_path):
     async with serving(tmp_path, 3) as clients:
         calls = await contend(clients, "Lock/Lock", dict.fromkeys([30, 10, 20], 900))
@@ -49,6 +50,7 @@ async def test_a_canceled_call_deletes_its_key_and_its_successor_still_waits(tmp
         assert (await third.receive()).header.revision == released
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
 async def test_a_late_cancellation_does_not_take_the_lock_from_the_retry(tmp_path, method):
     async with serving(tmp_path, 3) as [leader, stalled, other]:
@@ -98,6 +100,7 @@ async def test_observe_sends_every_value_of_every_leader(tmp_path):
         assert values == [b"1", b"new", b"2", b"new", b"3"]
 
 
+@pytest.mark.ci
 async def test_a_draining_member_ends_waiting_calls_and_deletes_their_keys(tmp_path):
     async with serving(tmp_path, 3) as clients:
         _, waiting = await contend(clients, "Lock/Lock", {1: 900, 2: 900})

@@ -15,7 +15,7 @@ from tests.server.v3.transports import without_leaks
 from tests.support.loops import until
 from tests.support.raw_http import parse_response, parse_responses, request
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 
 def post(path, body=b"", *headers, **options):

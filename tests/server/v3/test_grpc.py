@@ -82,6 +82,7 @@ async def server(tmp_path):
         yield server
 
 
+@pytest.mark.ci
 async def test_invalid_calls(server):
     client = server.connect(Client)
     too_large = "grpc: received message larger than max (2097153 vs. 2097152)"
@@ -107,6 +108,7 @@ def compressed(data):
     return b"\1" + framed(data)[1:]
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("name", "module"), [("gzip", gzip), ("deflate", zlib)])
 async def test_requests_may_be_compressed(server, name, module):
     client = server.connect(Client)
@@ -117,6 +119,7 @@ async def test_requests_may_be_compressed(server, name, module):
     assert client.messages(stream, mvcc.RangeResponse)[0].kvs[0].value == b"v" * 5000
 
 
+@pytest.mark.ci
 async def test_invalid_compressed_requests_are_rejected(server):
     client, valid = server.connect(Client), gzip.compress(GET[5:])
     too_large = gzip.compress(bytes(server.backend.max_message_bytes + 1))
@@ -132,6 +135,7 @@ async def test_invalid_compressed_requests_are_rejected(server):
         assert (status[0], text in status[1]) == (code, True)
 
 
+@pytest.mark.ci
 async def test_decompressed_requests_count_towards_the_limit_of_the_port(server):
     client = server.connect(Client)
     small = compressed(gzip.compress(protobuf.encode(LeaderRequest(bytes(10_000)))))
@@ -158,6 +162,7 @@ async def test_nested_transactions_may_use_their_whole_allowance(server, count, 
     assert server.backend.store.get(last).kvs[0].value == b"v"
 
 
+@pytest.mark.ci
 async def test_messages_are_independent_of_frames(server):
     client = server.connect(Client)
     body = b"".join(framed(mvcc.LeaseRef(number)) for number in (1, 2, 3))
@@ -171,6 +176,7 @@ async def test_messages_are_independent_of_frames(server):
     assert [each.id for each in client.messages(stream, mvcc.LeaseResponse)] == [1, 2, 3]
 
 
+@pytest.mark.ci
 async def test_a_half_close_may_follow_the_request(server):
     client = server.connect(Client)
     await client.put(b"v")
@@ -180,6 +186,7 @@ async def test_a_half_close_may_follow_the_request(server):
     assert client.payloads(stream, h2.RST_STREAM) == []
 
 
+@pytest.mark.ci
 async def test_only_the_bandwidth_ping_of_go_waits(server):
     client, bandwidth = server.connect(Client), bytes([2, 4, 16, 16, 9, 14, 7, 7])
     client.send_only(*(frames.Frame(h2.PING, 0, 0, one) for one in (bandwidth, bytes(8))))
@@ -187,6 +194,7 @@ async def test_only_the_bandwidth_ping_of_go_waits(server):
     client.send_only(frames.Frame(h2.PING, 0, 0, bandwidth))  # its timer must not leak
 
 
+@pytest.mark.ci
 async def test_a_large_response_ends_the_wait_of_the_bandwidth_ping(server, monkeypatch):
     monkeypatch.setattr(server.port.loop, "call_later", never_call(server.port.loop.call_later))
     client, bandwidth = server.connect(Client), bytes([2, 4, 16, 16, 9, 14, 7, 7])
@@ -203,6 +211,7 @@ def never_call(call_later):
     )
 
 
+@pytest.mark.ci
 async def test_deadlines(server):
     client, now_s = server.connect(Client), server.port.loop.time()
     timeouts = "1H", "60M", "3600S", "3600000m", "2H", "soon"
@@ -220,6 +229,7 @@ async def test_deadlines(server):
     assert server.backend.call_count == len([later, invalid])
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("ending", ["reset", "disconnect", "protocol error"])
 async def test_calls_may_end_at_any_step(server, ending):
     await server.connect(Client).put(bytes(100_000))
@@ -246,6 +256,7 @@ async def test_calls_may_end_at_any_step(server, ending):
     await until(lambda: server.backend._long_jobs._value == MAX_LONG_JOBS)
 
 
+@pytest.mark.ci
 async def test_a_slow_watcher_queues_one_response_and_misses_nothing(server):
     watcher, writer = server.connect(Client), server.connect(Client)
     watcher.send_only(frames.initial_window(100))
@@ -264,10 +275,12 @@ async def test_a_slow_watcher_queues_one_response_and_misses_nothing(server):
     await until(lambda: revisions() == [2, 3, 4, 5, 6])
 
 
+@pytest.mark.ci
 async def test_a_failed_tls_handshake_leaves_nothing_behind(server):
     server.port.connection()  # the loop drops it without a call; the fixture checks for leaks
 
 
+@pytest.mark.ci
 async def test_limits_of_the_member(server):
     client = server.connect(Client)
     await client.put(bytes(50_000))
@@ -288,6 +301,7 @@ async def test_limits_of_the_member(server):
     server.port.unsent_bytes -= MAX_UNSENT_BYTES + 1 - (1 << 20)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("data_bytes", "status"), [(0, errors.RESPONSE_TOO_LARGE), (MAX_UNSENT_BYTES, OK)]
 )
@@ -304,6 +318,7 @@ async def test_a_response_cannot_multiply_the_data(server, data_bytes, status):
     assert await client.status(stream) == status
 
 
+@pytest.mark.ci
 async def test_a_request_counts_while_its_call_waits(server):
     client = server.connect(Client)
     client.open("/v3electionpb.Election/Observe", framed(LeaderRequest(bytes(10_000))))
@@ -312,6 +327,7 @@ async def test_a_request_counts_while_its_call_waits(server):
     await until(lambda: server.port.buffered_bytes == 10_003)
 
 
+@pytest.mark.ci
 async def test_queued_large_responses_hold_no_memory_and_delay_no_other_connection(server):
     flood, other = server.connect(Client), server.connect(Client)
     await other.put(bytes(200_000))
@@ -326,6 +342,7 @@ async def test_queued_large_responses_hold_no_memory_and_delay_no_other_connecti
     assert [await flood.status(stream) for stream in streams] == [OK] * len(streams)
 
 
+@pytest.mark.ci
 async def test_a_call_does_not_wait_for_the_turns_of_all_calls_of_another_connection(server):
     backend, busy, order = server.backend, Share(), []
 
@@ -338,6 +355,7 @@ async def test_a_call_does_not_wait_for_the_turns_of_all_calls_of_another_connec
     assert all(share is busy for share in order[-100:])
 
 
+@pytest.mark.ci
 async def test_long_jobs_take_turns(server):
     order = []
 
@@ -351,6 +369,7 @@ async def test_long_jobs_take_turns(server):
     assert set(order[:20]) == set(order[-20:]) == set(range(5))
 
 
+@pytest.mark.ci
 async def test_a_call_can_require_a_leader(server):
     client, core = server.connect(Client), server.member.replica.core
     tolerant, strict = client.open(WATCH, CREATE), client.open(WATCH, CREATE, hasleader="true")
@@ -369,6 +388,7 @@ async def test_a_call_can_require_a_leader(server):
     assert server.backend.call_count == 1
 
 
+@pytest.mark.ci
 async def test_draining_completes_unary_calls_and_ends_streams(server):
     client = server.connect(Client)
     watch, unary = client.open(WATCH, CREATE), client.open(RANGE, GET[:-1], 0)
@@ -380,6 +400,7 @@ async def test_draining_completes_unary_calls_and_ends_streams(server):
     await until(lambda: client.eof_sent)
 
 
+@pytest.mark.ci
 async def test_a_stopping_port_waits_longer_for_a_unary_call(server, monkeypatch):
     client = server.connect(Client)
     unary = client.open(RANGE, GET[:-1], 0)

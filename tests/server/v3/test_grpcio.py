@@ -86,6 +86,7 @@ async def exercise(server, stub):
     await server.released()
 
 
+@pytest.mark.ci
 @each_loop
 async def test_calls_a_pause_and_a_graceful_stop(tmp_path):
     async with serving(tmp_path) as (client,):
@@ -107,6 +108,7 @@ async def test_calls_a_pause_and_a_graceful_stop(tmp_path):
             assert await to_thread(failure, next, watch) == errors.STOPPED
 
 
+@pytest.mark.ci
 @each_loop
 async def test_tls_with_client_certificates(tmp_path):
     authority = Authority(tmp_path)
@@ -144,6 +146,7 @@ def gateway_failure(url):
     return document["code"], document["message"]
 
 
+@pytest.mark.ci
 def test_without_the_flag_nothing_is_imported_and_the_error_names_it(tmp_path):
     def imported():
         pattern = r"^import time:.*\| +(hpack|\S*\.(?:v3|mvcc|protobuf|http2))$"

@@ -6,6 +6,7 @@ from kvraft.core.mvcc.messages import DELETE, LeaseRef, LeaseTimeToLiveRequest
 from tests.server.v3.services import serving
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_a_follower_renews_a_lease_and_reports_its_expiry(tmp_path):
     async with serving(tmp_path, 3) as [leader, follower, third]:

@@ -10,7 +10,7 @@ from kvraft.server.v3.messages import HashKvRequest, MemberListRequest, MoveLead
 from tests.server.v3.services import failure, serving
 from tests.support.loops import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 
 async def test_only_the_leader_moves_leadership_and_only_to_a_member(tmp_path):

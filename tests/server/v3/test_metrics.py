@@ -51,6 +51,7 @@ def series(name, method, kind="unary", code=""):
     return f"grpc_server_{name}{{{status}{labels}}}"
 
 
+@pytest.mark.ci
 async def test_the_metrics_of_the_etcd_mixin_are_exported_or_explained(tmp_path):
     async with serving(tmp_path, 2) as (client, _):
         await client.put(b"a")
@@ -141,6 +142,7 @@ async def test_versions_id_and_health_checks_have_the_names_of_etcd(tmp_path):
     assert shown(text)["etcd_server_health_failures"][0] == "counter"
 
 
+@pytest.mark.ci
 async def test_calls_that_wait_for_other_clients_are_counted_but_not_timed(tmp_path):
     async with serving(tmp_path) as (client,):
         await client.grant(600, 7)
@@ -152,6 +154,7 @@ async def test_calls_that_wait_for_other_clients_are_counted_but_not_timed(tmp_p
     assert succeeded == ["LeaseGrant", "Lock", "Campaign"]
 
 
+@pytest.mark.ci
 async def test_calls_are_counted_by_known_client_versions(tmp_path):
     async with serving(tmp_path) as (client,):
         for version in ("3.5", "3.5", "3.4", "invented"):

@@ -90,6 +90,7 @@ def test_grpcio(cluster):
         assert watcher.result(PATIENCE_S) == list(range(1, puts + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING)
 @pytest.mark.timeout(300)
 def test_clientv3(cluster, tmp_path):

@@ -68,6 +68,7 @@ async def test_a_large_revision_is_split_only_for_watchers_that_allow_fragments(
         assert shapes == [(12, False), (9, True), (3, False)]
 
 
+@pytest.mark.ci
 async def test_without_a_leader_only_calls_that_require_one_fail(tmp_path):
     async with serving(tmp_path, 2, tick_ms=20) as [client, other]:
         patient, created = await client.watch(b"k"), None

@@ -49,6 +49,7 @@ def test_keys_are_split_at_slashes(cluster):
     assert names(url, limit=4)["complete"]
 
 
+@pytest.mark.ci
 @with_v3
 def test_directories_are_counted_across_pages(cluster, seed):
     (url,) = cluster.urls
@@ -79,6 +80,7 @@ def test_names_and_values_are_searched(cluster):
         ] == found
 
 
+@pytest.mark.ci
 @with_v3
 def test_users_see_only_what_they_may_read(cluster):
     (url,) = cluster.urls

@@ -85,6 +85,7 @@ def replay_on_clusters(
         pytest.fail(complaints, pytrace=False)
 
 
+@pytest.mark.quick
 def test_one_member_responds_as_recorded(tmp_path: Path) -> None:
     replay_on_clusters(8, 1, lambda cluster: cluster.members[0], tmp_path)
 

@@ -9,7 +9,7 @@ from tests.system.conformance.replay_v3 import KVRAFT_V3, load_steps, send
 @pytest.mark.parametrize(
     ("command", "size"),
     [
-        pytest.param(KVRAFT_V3, 1, id="member"),
+        pytest.param(KVRAFT_V3, 1, id="member", marks=pytest.mark.quick),
         pytest.param(KVRAFT_V3, 3, id="follower", marks=pytest.mark.slow),
         pytest.param(ETCD, 1, id="etcd", marks=pytest.mark.realetcd),
     ],

@@ -54,6 +54,7 @@ def package(name: str) -> Path | None:
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.deb,
     pytest.mark.timeout(900),  # most of it to unpack a Debian, on a machine that may have others
     pytest.mark.skipif(bool(missing()), reason=missing()),
     pytest.mark.skipif(package("kvraft") is None, reason="there is no package: `make deb` first"),

@@ -115,6 +115,7 @@ def test_the_report(place):
     assert out.getvalue().endswith("The start would fail: 1 error.\n")
 
 
+@pytest.mark.ci
 def test_a_closed_pipe_causes_no_traceback(place):
     reader, writer = os.pipe()
     os.close(reader)
@@ -234,6 +235,7 @@ def _secure(place, clients, members):
     ]
 
 
+@pytest.mark.ci
 def test_one_authority_for_clients_and_members(place):
     """The certificates are compared: the same one may stand in several files, among others."""
     clients = Authority(place.directory, "clients")
@@ -247,6 +249,7 @@ def test_one_authority_for_clients_and_members(place):
     _the(WARNING, _examine(place, *words, "--trusted-ca-file", str(bundle)), text)
 
 
+@pytest.mark.ci
 def test_members_that_require_no_certificates(place):
     clients = Authority(place.directory, "clients")
     members = Authority(place.directory, "members")
@@ -257,6 +260,7 @@ def test_members_that_require_no_certificates(place):
     _the(WARNING, found, "any CA that this system trusts")
 
 
+@pytest.mark.ci
 def test_the_peer_port_of_an_observer_is_checked_like_a_members(place, caplog):
     members = Authority(place.directory, "members")
     words = [*_secure(place, Authority(place.directory, "clients"), members), "--proxy", "observe"]

@@ -347,6 +347,7 @@ def kill_at(monkeypatch, step):
     monkeypatch.setattr(PosixFiles, "lock", PosixFiles.create)  # a dead process holds no lock
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("command", ["restore", "backup"])
 def test_a_killed_command_leaves_no_directory_that_starts_empty(
     run, tmp_path, saved, monkeypatch, command
@@ -409,6 +410,7 @@ async def serving(path):
             await port.drain(1)
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_a_backup_of_a_running_member(tmp_path, capsys):
     async with serving(tmp_path) as (member, url):
@@ -520,6 +522,7 @@ def test_refusals_of_members_are_explained(run, tmp_path, server):
     assert "refused" in run("backup", "--endpoint", closed_url(), "--out", "x").err
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("source", ["--endpoint", "--data-dir"])
 def test_standard_output_gets_the_backup_and_nothing_else(tmp_path, saved, server, source):
     server.act = sends(sent(saved.read_bytes()))

@@ -76,6 +76,7 @@ def restore_cluster(run, source, cluster, *words):
 # --- the samples ----------------------------------------------------------------------------
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", SAMPLES)
 def test_a_member_serves_what_etcd_listed(run, samples, tmp_path, name):
     listed, before = json.loads((samples / f"{name}.json").read_text()), contents(samples)
@@ -118,6 +119,7 @@ def test_a_member_serves_what_etcd_listed(run, samples, tmp_path, name):
         assert missed.body["errorCode"] == 401
 
 
+@pytest.mark.ci
 def test_all_members_are_restored_alike(run, samples, tmp_path):
     clusters, digests = set(), set()
     for name, url in URLS.items():

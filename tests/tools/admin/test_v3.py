@@ -58,6 +58,7 @@ def saved(tmp_path_factory):
     return directory / "backup", asyncio.run(save())
 
 
+@pytest.mark.ci
 def test_a_restore_keeps_everything_but_the_tokens(saved, tmp_path):
     file, checksum = saved
     run("restore", file, "--data-dir", tmp_path / "a")

@@ -50,6 +50,7 @@ def test_pull(capsys):
     )
 
 
+@pytest.mark.ci
 def test_nothing_is_done_to_what_is_not_there_or_runs():
     with pytest.raises(CallerError, match="Cannot kill container: No such container: no"):
         docker.kill(["no"])

@@ -63,6 +63,7 @@ def test_the_public_discovery_is_replaced():
 # --- Programs of a lab's hosts that are shell scripts ---------------------------------------------
 
 
+@pytest.mark.ci
 def test_sudo_runs_its_arguments(tmp_path):
     programs.install(str(tmp_path), {})
     sudo = f"{tmp_path}{programs.BIN_DIR}/sudo"

@@ -38,6 +38,7 @@ class _Plain(Isolation):
         pass
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("problem", "state"), [("", "ready"), ("no disk", "failed")])
 async def test_a_cable_leaves_the_state_of_the_boot(tmp_path, problem, state):

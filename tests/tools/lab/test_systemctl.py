@@ -15,6 +15,7 @@ from kvraft.tools.lab.systemctl import Manager, SystemctlError
 from tests.layers.fleet.process.units import backend_in, service
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_stop_and_start_return_when_it_is_done(tmp_path):
     def slow(directive, text):
@@ -127,6 +128,7 @@ def environ(tmp_path):
     return {**os.environ, "KVRAFT_LAB_ROOT": str(tmp_path)}
 
 
+@pytest.mark.ci
 def test_one_unit_or_all(environ):
     for options, output in (
         (["-xe"], b"zero\none\ntwo\n"),
@@ -136,6 +138,7 @@ def test_one_unit_or_all(environ):
         assert subprocess.check_output((*ARGV, *options), env=environ) == output
 
 
+@pytest.mark.ci
 def test_a_reader_that_has_seen_enough(environ):
     reading, writing = os.pipe()
     os.close(reading)
@@ -144,6 +147,7 @@ def test_a_reader_that_has_seen_enough(environ):
     assert (ran.returncode, ran.stderr) == (-signal.SIGPIPE, b"")
 
 
+@pytest.mark.ci
 def test_systemctl_runs_as_a_command(tmp_path, environ):
     (tmp_path / "etc" / "machine-id").write_text("0682a8f2\n")
     command = (sys.executable, "-m", "kvraft.tools.lab.systemctl", "cat", "etcd2")

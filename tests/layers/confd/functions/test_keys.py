@@ -69,6 +69,7 @@ def test_a_bad_pattern_is_refused_whatever_keys_there_are():
 NAMES = st.lists(st.sampled_from(["a", "a-", "a0", "b", "é"]), min_size=1, max_size=4)
 
 
+@pytest.mark.ci
 @settings(max_examples=50)
 @given(st.lists(NAMES), NAMES)
 def test_listings_are_those_of_a_look_at_every_key(paths, names):

@@ -388,6 +388,7 @@ DOCUMENTS = st.recursive(
 )
 
 
+@pytest.mark.ci
 @settings(max_examples=50)
 @given(
     DOCUMENTS,

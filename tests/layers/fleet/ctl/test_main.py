@@ -140,6 +140,7 @@ def test_a_fleet_that_does_not_respond():
 # --- Completion in shells -------------------------------------------------------------------------
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_a_script_that_the_shell_reads(shell):
     ran = fleetctl(FakeFleet(), "completion", shell)

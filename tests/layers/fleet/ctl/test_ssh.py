@@ -135,6 +135,7 @@ def fake_ssh(tmp_path, monkeypatch):
     return program
 
 
+@pytest.mark.ci
 def test_a_socket_that_leads_there(fake_ssh, tmp_path):
     path = f"{tmp_path}/fleet.sock"
     with socket.create_server(path, family=socket.AF_UNIX) as listening:
@@ -146,6 +147,7 @@ def test_a_socket_that_leads_there(fake_ssh, tmp_path):
     assert not os.path.lexists(tunnel.address)
 
 
+@pytest.mark.ci
 def test_a_port_that_leads_there(fake_ssh, capfd):
     fake_ssh.write_text('#!/bin/sh\necho "$@" >&2\necho\nexec cat\n')
     tunnel = Tunnel(SshOptions(tunnel="gate"), "10.0.0.1:2379", tcp=True)
@@ -154,6 +156,7 @@ def test_a_port_that_leads_there(fake_ssh, capfd):
     assert f" -L {tunnel.address}:10.0.0.1:2379 -- gate " in capfd.readouterr().err
 
 
+@pytest.mark.ci
 def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
     reply = answer(200, {"machines": [{"id": "0682a8f2"}]})
     path = f"{tmp_path}/fleet.sock"
@@ -162,6 +165,7 @@ def test_a_fleet_behind_a_tunnel(fake_ssh, tmp_path):
         assert run(*words, environ={"HOME": str(tmp_path)}) == (0, "0682a8f2...\t-\t-\n", "")
 
 
+@pytest.mark.ci
 def test_no_tunnel(fake_ssh):
     fake_ssh.write_text("#!/bin/sh\nexit 255\n")
     reason = "failed initializing SSH client: cannot connect to gate"

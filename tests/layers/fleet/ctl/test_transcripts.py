@@ -364,6 +364,7 @@ def test_fleetctl_says_what_the_original_said(title, tmp_path, monkeypatch):
 FAST = "a unit that replaces another"
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "title", [FAST, *(pytest.param(each, marks=pytest.mark.slow) for each in FILES if each != FAST)]
 )

@@ -25,6 +25,7 @@ pytestmark = pytest.mark.asyncio
 SLEEPER = service("ExecStart=/bin/sleep 1000")
 
 
+@pytest.mark.ci
 async def test_a_unit_is_loaded_started_stopped_and_forgotten(backend, tmp_path):
     assert await backend.units() == {}
     await backend.load("a.service", SLEEPER)
@@ -61,6 +62,7 @@ async def test_a_unit_that_can_never_run_is_loaded_and_says_why(backend):
         assert code == 3
 
 
+@pytest.mark.ci
 async def test_the_next_agent_finds_what_runs(tmp_path):
     """And may load it again, which changes nothing."""
     async with backend_in(tmp_path) as first:

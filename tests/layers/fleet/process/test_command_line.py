@@ -99,6 +99,7 @@ def test_variables(word, found):
     assert arguments(Command(("/bin/a", word), literal=True), environ) == ["/bin/a", word]
 
 
+@pytest.mark.ci
 @settings(max_examples=50)
 @given(st.lists(st.text("ab \t\\\"'$%;x0é中", max_size=9), max_size=4))
 def test_quoted_words_come_back(words):

@@ -22,7 +22,7 @@ from tests.layers.fleet.process.units import (
     wait_for_state,
 )
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 SLEEP = "ExecStart=/bin/sleep 1000"
 LEADER, FOLLOWER = "web@1.service", "announce@1.service"

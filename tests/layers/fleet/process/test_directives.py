@@ -87,6 +87,7 @@ def test_directives_without_effect_are_listed_once():
     assert list(ignored_warnings(service("ExecStart=/bin/true"))) == []
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(not machines.SYSTEMD.exists(), reason="there is no systemd here")
 def test_no_directive_of_systemd_is_missing():
     command = [machines.SYSTEMD, "--dump-configuration-items"]

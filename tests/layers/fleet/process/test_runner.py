@@ -33,7 +33,7 @@ from tests.layers.fleet.process.units import (
 )
 from tests.support.syntaxtree import parse
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 NAME = "a.service"
 

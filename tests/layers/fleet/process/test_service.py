@@ -232,6 +232,7 @@ def test_impossible_mounts_are_rejected(lines, reason):
         translated(*lines)
 
 
+@pytest.mark.ci
 def test_without_the_right_to_mount_the_error_names_it():
     code = (
         "from kvraft.layers.fleet.process.mount_namespace import unshare_mounts; unshare_mounts()"

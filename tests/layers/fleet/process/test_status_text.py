@@ -168,6 +168,7 @@ def test_signals_by_name_and_number():
             signal_number(text)
 
 
+@pytest.mark.ci
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="there is no systemd here")
 def test_the_names_of_codes_are_those_of_systemd():
     command = ["systemd-analyze", "exit-status", "--no-pager"]

@@ -24,6 +24,8 @@ from kvraft.layers.fleet.process.lifecycle import ACTIVE_STATE, State
 from kvraft.layers.fleet.unit_file import parse
 from tests.layers.fleet.process.units import PAUSE_S, backend_in, unit_in
 
+pytestmark = pytest.mark.ci
+
 _FILE = Path(__file__).with_name("unitcases.txt")
 FILES = {
     "1.env": 'OPTS=-Dname="a b"\nPEM="one\ntwo"\n',

@@ -13,6 +13,7 @@ from kvraft.layers.fleet.systemd.backend import SystemdBackend
 from kvraft.layers.fleet.unit_file import parse
 
 pytestmark = [
+    pytest.mark.ci,
     pytest.mark.skipif(bool(machines.missing()), reason=machines.missing()),
     pytest.mark.asyncio,
 ]

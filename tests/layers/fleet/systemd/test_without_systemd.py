@@ -31,6 +31,7 @@ async def read(*, user=False, follow=False):
     return [line async for line in lines]
 
 
+@pytest.mark.ci
 async def test_the_status_comes_with_the_exit_status(programs):
     programs("systemctl", 'echo "$@"; echo 中 >&2; exit 3')
     valid = "status --no-pager -l -- a.service\n中\n"
@@ -38,6 +39,7 @@ async def test_the_status_comes_with_the_exit_status(programs):
     assert await backend.unit_status("a.service", True) == (f"--user {valid}", 3)
 
 
+@pytest.mark.ci
 async def test_since_when_a_unit_is_what_it_is(programs):
     programs("systemctl", 'echo "StateChangeTimestampMonotonic=${#5}500000"')
     assert await backend.last_change_s("a.service", True) == 9.5
@@ -48,6 +50,7 @@ async def test_since_when_a_unit_is_what_it_is(programs):
         await backend.last_change_s("a.service", False)
 
 
+@pytest.mark.ci
 async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
     programs("journalctl", 'for word; do echo "$word"; done')
     rest = ["--no-pager", "--lines=10", "--output=cat"]
@@ -55,6 +58,7 @@ async def test_the_journal_is_that_of_the_machine_or_of_the_user(programs):
     assert await read(user=True, follow=True) == ["--user-unit=a.service", *rest, "--follow"]
 
 
+@pytest.mark.ci
 async def test_a_line_without_an_end_is_rejected(programs, monkeypatch):
     monkeypatch.setattr(backend, "MAX_LINE_BYTES", 100)
     programs("journalctl", "while :; do printf 0123456789; done")
@@ -62,6 +66,7 @@ async def test_a_line_without_an_end_is_rejected(programs, monkeypatch):
         await read()
 
 
+@pytest.mark.ci
 async def test_a_missing_program_is_named(programs):
     with pytest.raises(BackendError, match="cannot run systemctl: No such file"):
         await backend.unit_status("a.service", False)

@@ -195,6 +195,7 @@ PIECES = (
 ).split()
 
 
+@pytest.mark.ci
 @settings(max_examples=200)
 @given(st.lists(st.sampled_from([*PIECES, " ", "\n"]), max_size=25))
 def test_any_text_gives_a_text_or_one_error(pieces):
@@ -288,6 +289,7 @@ def loop(name, number, body, variables, printed):
                 return
 
 
+@pytest.mark.ci
 @settings(max_examples=100)
 @given(st.integers(0, 1 << 32))
 def test_statements_do_what_the_model_does(seed):

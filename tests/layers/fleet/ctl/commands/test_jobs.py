@@ -105,6 +105,7 @@ def test_a_version_that_is_started_again_and_again(fleet, files, monkeypatch):
     )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("end", "main", "code"),
     [

@@ -128,6 +128,7 @@ def test_findings_of_systemd_about_this_machine_do_not_count():
 PIECES = ("[X-Fleet]", "[x-fleet]", "[Timer]", "Unit=a", "Conflicts=", "MachineOf=", "Global=1")
 
 
+@pytest.mark.ci
 @settings(max_examples=40)
 @given(
     st.lists(
@@ -140,6 +141,7 @@ def test_each_finding_has_a_line(text):
         assert finding.text
 
 
+@pytest.mark.ci
 def test_files_as_people_save_them(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "/nonexistent")  # what systemd says is tested as text
     good, bad = tmp_path / "good.service", tmp_path / "bad.service"

@@ -17,6 +17,8 @@ from tests.layers.fleet.ctl.fakes import FakeFleet, fleetctl, serving_once
 from tests.layers.fleet.fleets import write_script
 from tests.support.scripted import answer
 
+pytestmark = pytest.mark.ci
+
 HERE, THERE = "0682a8f2b6f04ae5", "90c1e40ca1e749ab"
 # Prints how it was called, and exits with $EXIT.
 STAND_IN = """#!/bin/sh

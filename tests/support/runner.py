@@ -1,0 +1,182 @@
+"""`python -m tests.support.runner NAME TARGET...` runs the parts of `make ci` or `make nightly`.
+
+Each part is a target of the Makefile. All of them run, even after a failure, and a table follows. A
+part counts as not run if it succeeds but prints `not run: REASON`. Each result is saved at once in
+build/NAME, beside the part's log, so that an interrupted run can resume.
+"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import json
+import os
+import re
+import resource
+import subprocess
+import sys
+import time
+from datetime import date
+from pathlib import Path
+from typing import NamedTuple
+
+PASSED, FAILED, NOT_RUN = "passed", "failed", "not run"
+NOT_RUN_LINE = re.compile(r"(?:^|; )not run: (.*)", re.MULTILINE)
+SUMMARY_LINE = re.compile(r"^.*\b(?:passed|failed|caught|TOTAL)\b.*$", re.MULTILINE)
+DETAIL_CHARS = 100  # the log has the rest
+INTERRUPTED = 130
+
+
+class Result(NamedTuple):
+    outcome: str
+    wall_s: float = 0.0
+    cpu_s: float = 0.0
+    commit: str = ""
+    detail: str = "interrupted"
+
+
+def git(*arguments: str) -> str:
+    """Empty outside a clone."""
+    command = ["git", *arguments]
+    return subprocess.run(command, capture_output=True, errors="replace", check=False).stdout
+
+
+def source_version() -> str:
+    """The commit, and a digest of the uncommitted changes if there are any."""
+    changes = git("status", "--porcelain") + git("diff", "HEAD")
+    suffix = f"+{hashlib.sha256(changes.encode()).hexdigest()[:4]}" if changes else ""
+    return git("rev-parse", "--short=8", "HEAD").strip() + suffix
+
+
+def new_seeds() -> dict[str, int]:
+    """Variables for make. The halves of the fault matrix alternate daily."""
+    today = date.today()
+    return {
+        "SEED": int(time.time()),
+        "MATRIX_SEED": today.toordinal(),
+        "MATRIX_HALF": today.toordinal() % 2 + 1,
+    }
+
+
+def cpu_of_children_s() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def run_part(target: str, seeds: dict[str, int], log: Path) -> Result:
+    """Run a target, and copy its output to the terminal and to the log."""
+    commit, began_s, cpu_s = source_version(), time.monotonic(), cpu_of_children_s()
+    variables = [f"{name}={value}" for name, value in seeds.items()]
+    command = [os.environ.get("MAKE", "make"), "--no-print-directory", target, "ARGS=", *variables]
+    with (
+        log.open("wb", buffering=0) as file,
+        subprocess.Popen(
+            command,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env={**os.environ, "PYTHONUNBUFFERED": "1"} if sys.stdout.isatty() else None,
+        ) as make,
+    ):
+        while data := make.stdout.read1():
+            file.write(data)
+            sys.stdout.buffer.write(data)
+            sys.stdout.flush()
+    output = log.read_text(errors="replace")
+    if make.returncode != 0:
+        outcome, detail = FAILED, f"see {log}"
+    elif omissions := NOT_RUN_LINE.findall(output):
+        outcome, detail = NOT_RUN, "; ".join(omissions)
+    else:
+        outcome, detail = PASSED, " ".join("".join(SUMMARY_LINE.findall(output)[-1:]).split())
+    return Result(outcome, time.monotonic() - began_s, cpu_of_children_s() - cpu_s, commit, detail)
+
+
+def earlier_run(options: argparse.Namespace, file: Path) -> tuple[dict, dict] | None:
+    """The seeds and the results that this run continues from, if any."""
+    try:
+        saved = json.loads(file.read_text())
+        seeds = saved["seeds"]
+        results = {part: Result(*row) for part, row in saved["results"].items()}
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+    if options.resume:
+        return seeds, {part: row for part, row in results.items() if row.outcome == PASSED}
+    is_unfinished = not results.keys() >= set(options.parts)
+    is_current = {row.commit for row in results.values()} == {source_version()}
+    return (seeds, results) if is_unfinished and is_current and not options.restart else None
+
+
+def table(results: dict[str, Result], allowed: list[str]) -> str:
+    def row(part: str, outcome: str, wall: str, cpu: str, commit: str, detail: str) -> str:
+        return f"{part:<16}{outcome:<18}{wall:>8}{cpu:>8}  {commit:<15}{detail}".rstrip()
+
+    def minutes(seconds: float) -> str:
+        return f"{round(seconds) // 60}:{round(seconds) % 60:02}"
+
+    lines = [row("part", "result", "wall", "CPU", "commit", "")]
+    for part, (outcome, wall_s, cpu_s, commit, detail) in results.items():
+        outcome += ", allowed" if outcome == NOT_RUN and part in allowed else ""
+        times = minutes(wall_s), minutes(cpu_s)
+        lines.append(row(part, outcome, *times, commit, detail[:DETAIL_CHARS]))
+    wall_s = sum(result.wall_s for result in results.values())
+    cpu_s = sum(result.cpu_s for result in results.values())
+    return "\n".join([*lines, row("total", "", minutes(wall_s), minutes(cpu_s), "", "")])
+
+
+def parse(arguments: list[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.support.runner")
+    add = parser.add_argument
+    add("name", help="of the tier")
+    add("parts", nargs="+", metavar="TARGET")
+    add("--new-seeds", action="store_true", help="pass new seeds to make")
+    add("--allow", action="extend", nargs="*", default=[], metavar="TARGET",
+        help="accept that these parts are not run, or not completely")  # fmt: skip
+    add("--restart", action="store_true", help="do not resume an interrupted run")
+    add("--resume", action="store_true",
+        help="keep what has passed in the last run, even if the sources have changed")  # fmt: skip
+    options = parser.parse_args(arguments)
+    if unknown := set(options.allow) - set(options.parts):
+        parser.error(f"no such part: {', '.join(unknown)}; choose from {', '.join(options.parts)}")
+    return options
+
+
+def main(arguments: list[str] | None = None) -> int:
+    options = parse(arguments)
+    file = Path("build", options.name, "results.json")
+    file.parent.mkdir(parents=True, exist_ok=True)
+    seeds, results = earlier_run(options, file) or (new_seeds() if options.new_seeds else {}, {})
+    if results:
+        print(f"--- resuming after {', '.join(results)}; ARGS=--restart starts again")
+
+    def save() -> None:
+        temporary = file.with_suffix(".tmp")
+        temporary.write_text(json.dumps({"seeds": seeds, "results": results}))
+        temporary.replace(file)
+
+    status = 0
+    save()
+    try:
+        for number, part in enumerate(options.parts, 1):
+            if part not in results:
+                print(f"=== {options.name} {number}/{len(options.parts)}: {part}", flush=True)
+                results[part] = run_part(part, seeds, file.with_name(f"{part}.log"))
+                save()
+    except KeyboardInterrupt:
+        status = INTERRUPTED
+    shown = {part: results.get(part, Result(NOT_RUN)) for part in options.parts}
+    print(f"\n{table(shown, options.allow)}")
+    failed = [part for part in shown if shown[part].outcome == FAILED]
+    omitted = [p for p in shown if shown[p].outcome == NOT_RUN and p not in options.allow]
+    if seeds:
+        print("seeds:", *(f"{name}={value}" for name, value in seeds.items()))
+    if omitted and not status:
+        print(f"To accept what was not run: make {options.name} ALLOW='{' '.join(omitted)}'")
+    if (failed or omitted) and not status:
+        print(f"To repeat only what has not passed: make {options.name} ARGS=--resume")
+    status = status or int(bool(failed or omitted))
+    print(f"make {options.name}: {('passed', 'FAILED')[status] if status < 2 else 'interrupted'}")
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

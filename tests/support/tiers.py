@@ -1,0 +1,95 @@
+"""Assigns each test to one tier, and finds the tests whose requirements are missing here.
+
+A test is quick unless a marker or its directory says otherwise. See CONTRIBUTING.md.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from jepsen_like.cluster import etcd35, released
+
+ROOT = Path(__file__).parents[2]
+TIERS = ("quick", "ci", "nightly", "release")
+
+# marker -> (the program that it needs, how to install it)
+PROGRAMS = {
+    "realetcd": ("etcd", "Debian: apt-get install etcd-server"),
+    "etcdctl": ("etcdctl", "Debian: apt-get install etcd-client"),
+    "refdiscovery": ("discovery.etcd.io", "Debian: apt-get install etcd-discovery"),
+    "chromium": ("chromium", "Debian: apt-get install chromium"),
+    "postgresql": ("pg_lsclusters", "Debian: apt-get install postgresql"),
+    "patroni": (
+        "patroni",
+        "pip install 'patroni[etcd,psycopg3,raft]' where the user postgres may run it",
+    ),
+}
+SLOW_MARKERS = ("slow", "realetcd", "etcd35")  # these run only with --slow
+
+# The first row with a marker of the test decides.
+MARKERS = {
+    "release": {"image", "deb"},
+    "nightly": {*SLOW_MARKERS, "v3clients", "patroni"},
+    "ci": {"ci", "released", *PROGRAMS},
+    "quick": {"quick"},
+}
+# These test whole programs or the test tools. `make test` does not even import them,
+CI_DIRECTORIES = [
+    ROOT / "tests" / name for name in ("benchmarks", "docs", "harness", "released", "system")
+]
+# except for these files, whose tests are quick if they are marked so.
+QUICK_FILES = [
+    ROOT / "tests/system" / name
+    for name in (
+        "conformance/test_admin.py",
+        "conformance/test_keys.py",
+        "conformance/test_v3.py",
+        "integration/test_smoke.py",
+        "packaging/test_compiled.py",
+    )
+]
+
+
+def tier_of(item: pytest.Item) -> str:
+    markers = {marker.name for marker in item.iter_markers()}
+    for tier, deciding in MARKERS.items():
+        if markers & deciding:
+            return tier
+    return "ci" if is_in_ci_directory(item.path) else "quick"
+
+
+def runs_in(tier: str, item: pytest.Item) -> bool:
+    """The nightly tier also repeats the random tests of the others, with new seeds."""
+    own = tier_of(item)
+    if own == "quick" and not may_have_quick_tests(item.path):
+        raise pytest.UsageError(f"{item.nodeid} is marked quick: add its file to QUICK_FILES")
+    is_random = "seed" in item.fixturenames or item.get_closest_marker("hypothesis") is not None
+    return own == tier or (tier == "nightly" and own != "release" and is_random)
+
+
+def is_in_ci_directory(path: Path) -> bool:
+    return any(map(path.is_relative_to, CI_DIRECTORIES))
+
+
+def may_have_quick_tests(path: Path) -> bool:
+    return not is_in_ci_directory(path) or any(file.is_relative_to(path) for file in QUICK_FILES)
+
+
+def missing_requirements() -> dict[str, str]:
+    """The markers whose tests cannot run here, with the reason."""
+    reasons = {
+        marker: f"{program} is not installed ({how})"
+        for marker, (program, how) in PROGRAMS.items()
+        if shutil.which(program) is None
+    }
+    reasons["etcd35"] = etcd35.missing()
+    reasons["released"] = released.missing()
+    if "V3_CLIENTS" not in os.environ:
+        reasons["v3clients"] = "run them with `make v3-clients`"
+    if "BUILD_IMAGE" not in os.environ:
+        reasons["image"] = "run them with `make image`"
+    return {marker: reason for marker, reason in reasons.items() if reason}
