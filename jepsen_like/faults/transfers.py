@@ -27,6 +27,7 @@ from kvraft.lib.files import TEMPORARY_SUFFIX
 CONFIG: Final = ClusterConfig(network=NetworkMode.PROXY, flags=("--snapshot-count=20",))
 STALL: Final = Rule(snapshot_stall=True)
 PADDING_BYTES: Final = 1_000_000
+WRITES_PER_POLL: Final = 10  # a write costs far less than reading the metrics
 WRITE_TIMEOUT_S: Final = 5.0
 # Below the 60 s after which a member abandons a stalled transfer, which would hide a hang.
 RECOVERY_S: Final = 40.0
@@ -100,16 +101,17 @@ async def _compact_logs(cluster: ProcessCluster, through: int) -> None:
     Any of them may become the leader, and must then send a snapshot.
     """
     for _ in range(KEPT_LOG_BYTES // PADDING_BYTES + 2):
-        index = await _append(cluster, through, PADDING_BYTES)
+        await _append(cluster, through, PADDING_BYTES)
+    index = await _metric(cluster, through, "kvraft_applied_index")
     deadline = Deadline(steps.PROGRESS_S, pause_s=0.0)
     for number in cluster.running():
         while await _metric(cluster, number, "kvraft_snapshot_index") < index:
-            await _append(cluster, through)
+            await asyncio.gather(*(_append(cluster, through) for _ in range(WRITES_PER_POLL)))
             await deadline.wait(f"{names([number])} takes no snapshot")
 
 
-async def _append(cluster: ProcessCluster, number: int, size: int = 1) -> int:
-    """Commit a log entry through this member, and return the member's Raft index.
+async def _append(cluster: ProcessCluster, number: int, size: int = 1) -> None:
+    """Commit a log entry through this member.
 
     The entry updates a key that does not exist, so the store and the clients' history stay as they
     are. Raises Violation if the member accepts no write.
@@ -124,7 +126,7 @@ async def _append(cluster: ProcessCluster, number: int, size: int = 1) -> int:
                 member.call, "PUT", "/v2/keys/padding", form, WRITE_TIMEOUT_S
             )
             if response.status == 404:
-                return await _metric(cluster, number, "kvraft_applied_index")
+                return
         await deadline.wait(lambda: f"{member.name} accepts no write:\n{member.log_tail()}")
 
 
@@ -139,10 +141,12 @@ async def _wait_for_recovery(cluster: ProcessCluster, transfer: Transfer) -> Non
 
 
 async def _metric(cluster: ProcessCluster, number: int, name: str) -> int:
-    response = await cluster.get(number, "/metrics", steps.PROGRESS_S)
-    value = None if response is None else response.metric(name)
+    deadline = Deadline(steps.PROGRESS_S)
+    while (response := await cluster.get(number, "/metrics", steps.PROGRESS_S)) is None:
+        await deadline.wait(f"{names([number])} does not respond")
+    value = response.metric(name)
     if value is None:
-        raise Violation(f"{names([number])} does not report {name}")
+        raise Violation(f"{names([number])} does not report {name}: HTTP {response.status}")
     return value
 
 
