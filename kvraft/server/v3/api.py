@@ -12,6 +12,7 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
+from kvraft.lib.program.process import report_failure
 from kvraft.server.api.probes import add_probe_routes
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import NOT_FOUND, reject_method
@@ -113,19 +114,14 @@ class V3Api:
             self._log_readiness(),
         ]
         self._tasks = [asyncio.create_task(job, name="v3") for job in jobs]
-        for task in self._tasks:
-            task.add_done_callback(self._stop_member_on_error)
+        for task in self._tasks:  # without them, watchers would wait for events forever
+            report_failure(task, self.backend.member.fail)
 
     async def stop(self) -> None:
         """Called after the port has been drained, which has ended all calls."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-
-    def _stop_member_on_error(self, task: asyncio.Task[None]) -> None:
-        """Without these tasks, watchers would wait for events forever."""
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self.backend.member.fail(error)
 
     def serve_gateway(self, methods: dict[bytes, Method], exchange: Exchange) -> None:
         method = methods.get(exchange.path.split(b"/", 2)[2])

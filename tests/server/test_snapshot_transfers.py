@@ -1,0 +1,74 @@
+"""An incoming snapshot that is canceled or fails leaves no file, and the next one is accepted."""
+
+import asyncio
+import threading
+
+import pytest
+
+from kvraft.core.raft.entry import SnapshotMeta
+from kvraft.core.raft.message import InstallSnapshot
+from kvraft.core.storage import Storage
+from tests.server.inprocess import running
+from tests.server.test_driver import snapshot_files
+from tests.support.loops import until
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]
+
+
+async def parts(member, chunks=(), then=None):
+    """An outdated snapshot, which the member stores and then ignores."""
+    meta = SnapshotMeta(1, 1, member.replica.core.membership)
+    yield InstallSnapshot(member.member.member_id, 7, 0, meta)
+    for chunk in chunks:
+        yield chunk
+    if isinstance(then, Exception):
+        raise then
+    if then is not None:
+        await then.wait()
+
+
+def receive(member, *arguments, **options):
+    return asyncio.create_task(
+        member.member.receive_snapshot_parts(parts(member, *arguments, **options))
+    )
+
+
+async def test_a_second_snapshot_cancels_a_stalled_one(tmp_path):
+    async with running(1, tmp_path) as cluster:
+        member = await cluster.leader()
+        stalled = receive(member, then=asyncio.Event())
+        await until(lambda: bool(snapshot_files(member)))
+        assert await receive(member, list(member.replica.store.snapshot().chunks(100)))
+        assert stalled.cancelled()
+        assert not [name for name in snapshot_files(member) if name.endswith(".tmp")]
+        assert not member.fatal
+
+
+async def test_a_cancellation_while_the_file_is_created_removes_it(tmp_path, monkeypatch):
+    entered, proceed, create = threading.Event(), threading.Event(), Storage.snapshot_writer
+
+    def slow_create(storage, meta):
+        entered.set()
+        proceed.wait(30)
+        return create(storage, meta)
+
+    async with running(1, tmp_path) as cluster:
+        member = await cluster.leader()
+        monkeypatch.setattr(Storage, "snapshot_writer", slow_create)
+        transfer = receive(member, then=asyncio.Event())
+        await until(entered.is_set)
+        transfer.cancel()
+        proceed.set()
+        await asyncio.wait([transfer])
+        await member.stop()
+        assert snapshot_files(member) == []
+
+
+@pytest.mark.parametrize(("error", "is_fatal"), [(KeyError(1), False), (AssertionError(), True)])
+async def test_only_a_broken_invariant_stops_the_receiver(tmp_path, caplog, error, is_fatal):
+    async with running(1, tmp_path) as cluster:
+        member = await cluster.leader()
+        assert not await receive(member, then=error)
+        assert snapshot_files(member) == []
+        assert member.fatal == [error] * is_fatal
+        assert ("failed unexpectedly: KeyError(1)" in caplog.text) is not is_fatal
