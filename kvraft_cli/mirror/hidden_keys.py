@@ -72,8 +72,10 @@ async def plan_hidden(wanted: Tree, target: Client, roots: Sequence[str]) -> Hid
         found = [each for each in compare(ours, theirs, math.inf) if _is_significant(each)]
         if all(each.kind is DifferenceKind.MISSING for each in found):
             plan.missing.extend(found)  # perhaps the rest of an interrupted copy
-        elif any(each.kind is not DifferenceKind.EXTRA for each in found):
-            plan.skipped.append(top)
+        elif any(each.kind is not DifferenceKind.EXTRA for each in found) or any(
+            not entry.is_dir for entry in ours.values()
+        ):
+            plan.skipped.append(top)  # also an earlier copy of keys that the source has deleted
     return plan
 
 

@@ -116,6 +116,17 @@ def test_a_lock_that_is_acquired_at_the_target_during_sync_is_kept(source, targe
 
 
 @pytest.mark.ci
+def test_a_second_sync_reports_hidden_keys_that_the_source_has_deleted(source, target):
+    for member in (source, target):
+        set_known(member)
+    target.client.set("/_coreos.com/fleet/job/destroyed", "x")
+    ran = kvraftctl("sync", "--once", "--delete", source.url, target.url)
+    assert (ran.code, "safe to switch" in ran.out) == (0, False)
+    assert "not copied: the hidden keys /_coreos.com, since the target has its own" in ran.out
+    assert target.client.get("/_coreos.com/fleet/job/destroyed").value == "x"
+
+
+@pytest.mark.ci
 def test_directories_of_released_locks_are_no_difference(source, target):
     target.client.lock("theirs").acquire().release()
     source.client.set("/_locks/held/1", "x", ttl=300)
