@@ -61,6 +61,7 @@ class Context:
         self._transport: Transport | None = None
         self._tls: ssl.SSLContext | None = None
         self._credentials: str | None = None
+        self._warnings: set[str] = set()
 
     @property
     def output(self) -> str:
@@ -76,14 +77,17 @@ class Context:
         return not self._option("no-sync", self.flags.boolean, BOOL)
 
     def _option(self, name: str, flag: Callable[[str], T], parse: Callable[[str], T]) -> T:
-        """Return a flag's value if it is given, else its variable's. Raises ConfigError."""
+        """Return a flag's value if it is given, else that of its first valid variable."""
         for variable in () if name in self.flags.given else _VARIABLES[name]:
-            if text := self.environ.get(variable):
-                try:
-                    return parse(text)
-                except ValueError:
-                    raise ConfigError(f"{variable}: invalid value {text!r} for --{name}") from None
+            value = options.parse_variable(self.environ, variable, parse, self._warn_once)
+            if value is not None:
+                return value
         return flag(name)
+
+    def _warn_once(self, line: str) -> None:
+        if line not in self._warnings:
+            self._warnings.add(line)
+            self._report(line)
 
     @property
     def api(self) -> Session:

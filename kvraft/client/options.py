@@ -8,7 +8,7 @@ Every `kvraftctl` command loads this module, so it imports as little as possible
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 from kvraft.client.codec import without_downgrades
 
@@ -20,6 +20,8 @@ PRECEDENCE: Final = (
     ("peers", "ETCDCTL_PEERS"),
 )
 _V3_TLS_VARIABLES: Final = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
+
+T = TypeVar("T")
 
 FlagValue = Callable[[str], str]
 """Returns the value of a flag, given its long name; empty if the flag is not set."""
@@ -65,6 +67,21 @@ def user(flag: FlagValue, environ: Mapping[str, str]) -> str:
     if given and password and ":" not in given and from_variable in ("", given):
         return f"{given}:{password}"
     return given
+
+
+def parse_variable(
+    environ: Mapping[str, str], name: str, parse: Callable[[str], T], warn: Callable[[str], None]
+) -> T | None:
+    """Return a variable's parsed value, or None if it is unset or invalid.
+
+    An invalid value is no error: etcdctl ignores it, so working environments contain such values.
+    """
+    if text := environ.get(name):
+        try:
+            return parse(text)
+        except ValueError:
+            warn(f"warning: ignoring {name}: invalid value {text!r}")
+    return None
 
 
 def look_up_service(domain: str) -> list[str]:

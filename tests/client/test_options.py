@@ -124,5 +124,14 @@ def test_timeouts_and_no_sync_have_variables():
     assert context_of(COMMAND_TIMEOUT="1m", TOTAL_TIMEOUT="9s").total_timeout_s == 9
     assert context_of("--total-timeout=5s", TOTAL_TIMEOUT="9s").total_timeout_s == 5
     assert not context_of(NO_SYNC="true").syncs_endpoints
-    with pytest.raises(ConfigError, match="ETCDCTL_DIAL_TIMEOUT: invalid value 'x' for --timeout"):
-        context_of(DIAL_TIMEOUT="x").session(synchronised=False)
+
+
+def test_an_invalid_variable_is_ignored_with_one_warning():
+    context = context_of(COMMAND_TIMEOUT="30", NO_SYNC="yes")
+    assert [context.total_timeout_s, context.total_timeout_s] == [5, 5]
+    assert context.syncs_endpoints
+    assert context.stderr.text().splitlines() == [
+        "warning: ignoring ETCDCTL_COMMAND_TIMEOUT: invalid value '30'",
+        "warning: ignoring ETCDCTL_NO_SYNC: invalid value 'yes'",
+    ]
+    assert context_of(TOTAL_TIMEOUT="x", COMMAND_TIMEOUT="1m").total_timeout_s == 60

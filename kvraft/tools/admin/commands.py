@@ -138,7 +138,8 @@ def backup(argv: list[str]) -> int:
         ("--total-timeout", "time limit for the whole download (default: none)"),
     ):
         # Not etcdctl 3's variables: their few seconds are meant for small requests.
-        default = os.environ.get(f"ETCDCTL_{name[2:].upper().replace('-', '_')}") or None
+        variable = f"ETCDCTL_{name[2:].upper().replace('-', '_')}"
+        default = options.parse_variable(os.environ, variable, parse_seconds, _print_error)
         parser.add_argument(
             name, type=_parse_duration, default=default, metavar="DURATION", help=text
         )
@@ -305,7 +306,14 @@ def _backup_online(
     # A user in a URL is more specific than a variable.
     user = options.user(flag, {} if any("@" in url for url in endpoints) else os.environ)
     if user and ":" not in user:
-        user = f"{user}:{_read_password(user)}"
+        try:
+            user = f"{user}:{_read_password(user)}"
+        except DownloadFailed:
+            if flags.username:
+                raise
+            # As in kvraftctl: the variable may be meant for another cluster, or for a terminal.
+            _print_error(f"warning: not logging in as {user}: ETCDCTL_PASSWORD is not set")
+            user = ""
     show_progress = sys.stderr.isatty()
 
     def progress(total: int, took_s: float) -> None:

@@ -600,6 +600,20 @@ def test_backup_reads_the_variables_of_etcdctl_2_and_3(run, tmp_path, saved, mon
         assert "timeout exceeded" in run("backup", "-C", stub.url, "--out", tmp_path / "y").err
 
 
+@pytest.mark.parametrize(
+    ("name", "warning"),
+    [("USER", "not logging in as x"), ("TIMEOUT", "ignoring ETCDCTL_TIMEOUT")],
+)
+def test_backup_warns_of_an_unusable_variable(run, tmp_path, saved, monkeypatch, name, warning):
+    monkeypatch.setenv(f"ETCDCTL_{name}", "x")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO()))
+    with Stub(lambda _: sent(saved.read_bytes())) as stub:
+        ran = run("backup", "--endpoint", stub.url, "--out", tmp_path / "y")
+    assert ran.code == 0
+    assert ran.err.startswith(f"warning: {warning}")
+    assert "authorization" not in stub.seen[0].headers
+
+
 @pytest.mark.parametrize("flag", ["--endpoints", "--endpoint", "--peers"])
 def test_a_flag_overrides_the_variables(run, tmp_path, saved, server, monkeypatch, flag):
     server.act = sends(sent(saved.read_bytes()))
