@@ -677,7 +677,12 @@ class Http2Connection(asyncio.Protocol):
         else:
             self._send(DATA, END_STREAM, stream.id, b"")
         if not stream.input_ended:
-            self._send(RST_STREAM, 0, stream.id, _uint32(NO_ERROR))
+            if stream.is_grpc:
+                self._send(RST_STREAM, 0, stream.id, _uint32(NO_ERROR))
+            else:
+                # curl would discard the response at a reset, so the rest is received and dropped.
+                room = _MAX_INT31 - stream.receive_window
+                self._send(WINDOW_UPDATE, 0, stream.id, _uint32(room))
         self._close_stream(stream)
 
     def send_now(self, stream: Stream, data: bytes) -> bool:

@@ -114,6 +114,17 @@ async def test_large_bodies_and_urls_are_served(server):
     assert await client.status_of("PUT", "/v2/keys/other?value=" + "v" * 60_000) == "201"
 
 
+async def test_an_early_response_lets_the_upload_finish(server):
+    client = server.connect(Client)
+    stream = client.begin("PUT", "/nothing", None, 0, content_length="3", expect="unknown")
+    assert (await client.response(stream))[0][":status"] == "417"
+    client.send_only(*frames.data(stream, b"abc", h2.END_STREAM))
+    assert await client.status_of("GET", "/version") == "200"
+    assert not client.payloads(stream, h2.RST_STREAM)
+    [credit] = client.payloads(stream, h2.WINDOW_UPDATE)
+    assert client.protocol.stream_window + int.from_bytes(credit) == (1 << 31) - 1
+
+
 async def test_the_guards_apply(server):
     server.port.guards = Guards(["member.test"])
     client = server.connect(Client)
