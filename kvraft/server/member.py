@@ -272,7 +272,8 @@ class Member:
 
     def _campaign_if_leaderless(self) -> None:
         status = status_of(self._replica)
-        if status.leader == 0 and status.role is Role.FOLLOWER:
+        # A pre-candidate tries again, since its requests are lost if it was not connected yet.
+        if status.leader == 0 and status.role in (Role.FOLLOWER, Role.PRE_CANDIDATE):
             self._replica.core.campaign()
             self._driver.wake()
 

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from kvraft.embedded.cluster import Cluster
+from kvraft.server.transport.peer import Peer
 from tests.support.loops import each_loop, until
 
 
@@ -35,3 +36,20 @@ async def test_requests_in_flight_survive_two_leaders(peer_sockets: bool) -> Non
             assert (await read).value == key
     finally:
         await cluster.stop()
+
+
+@pytest.mark.ci
+@pytest.mark.asyncio
+async def test_a_new_cluster_repeats_lost_pre_votes_before_the_election_timeout(monkeypatch):
+    links, send = set(), Peer.send
+
+    def drop_until_all_have_campaigned(peer, frames):
+        if len(links) < 3 * 2:
+            links.add((peer.hello.sender, peer.member_id))
+        else:
+            send(peer, frames)
+
+    monkeypatch.setattr(Peer, "send", drop_until_all_have_campaigned)
+    cluster = Cluster(3, sockets=False, peer_sockets=True, tick_ms=50, election_ticks=990)
+    async with asyncio.timeout(45), cluster:
+        assert await cluster.wait_leader() in cluster.nodes
