@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _CHANNEL: Final = "kvraft_once"  # in the workerinput of a remote worker
 _PID: Final = os.getpid()
 # With their own imports, all that a member loads on first use to serve v3.
-_V3_MODULES: Final = ("kvraft.server.v3.api", "kvraft.server.http.http2")
+_V3_MODULES: Final = ("kvraft.server.v3.api", "kvraft.server.http.http2_request")
 
 
 @pytest.fixture

@@ -181,7 +181,10 @@ def test_clients_and_servers_of_both_versions(tmp_path: Path, program: Path) -> 
         with Cluster(command, 1, place) as cluster:
             cluster.start()
             seen[server, client] = toured(cluster.members[0], old if client == "old" else today)
-    expected = seen.pop(("old", "old"))
+    expected = seen["old", "old"].partition("frobnicate\n")[0]
     assert "user list" in expected
-    for text in seen.values():
-        assert text == expected
+    for (_, client), text in seen.items():
+        same, _, unknown_command = text.partition("frobnicate\n")
+        assert same == expected
+        # The one correction: the first release exits with 0 after an unknown command.
+        assert unknown_command.split()[0] == ("0" if client == "old" else "3")
