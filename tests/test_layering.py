@@ -81,6 +81,7 @@ def test_one_module_touches_the_disk():
     assert not found
 
 
+@pytest.mark.ci
 def test_modules_load_without_cycles(imported):
     """A cycle among modules breaks as soon as the import order changes."""
     graph = {

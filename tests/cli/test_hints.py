@@ -168,6 +168,7 @@ def test_a_hint_while_guests_may_write(start_member):
         assert kvraftctl(*access, "disable").code == 0
 
 
+@pytest.mark.ci
 def test_own_commands_without_a_server():
     assert told("--endpoints", closed_url(), "top").startswith("hint: is a server running")
 

@@ -374,6 +374,7 @@ def test_a_password_never_goes_from_https_to_http(tmp_path):
     assert ["authorization" in asked.headers for asked in clear.seen] == [False]
 
 
+@pytest.mark.ci
 def test_where_no_member_is_found_the_given_endpoint_goes_on():
     """As curl does: members may advertise names that only they know."""
     key = answer(200, "here")

@@ -243,6 +243,7 @@ def test_a_loop_is_refused(source):
     assert "--same-ids" in ran.err
 
 
+@pytest.mark.ci
 def test_sync_names_the_argument_that_is_wrong(source):
     for words, text in (
         ([source.url], "the following arguments are required: TARGET"),

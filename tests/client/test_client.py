@@ -231,6 +231,7 @@ async def test_the_servers_themselves(
         await client.set(root, "between")
 
 
+@pytest.mark.ci
 async def test_users_and_roles(client: Client, url: str, root: str) -> None:
     """With authentication on, and off again in the end: other tests use this server, too."""
 

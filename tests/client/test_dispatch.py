@@ -108,6 +108,7 @@ async def test_after_an_answer_that_nothing_was_done() -> None:
             assert (len(bad.seen), len(good.seen)) == (1, 1)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", SILENT)
 @pytest.mark.asyncio
 async def test_after_silence(name: str) -> None:
@@ -120,6 +121,7 @@ async def test_after_silence(name: str) -> None:
         assert (len(bad.seen), len(good.seen)) == (1, 0)
 
 
+@pytest.mark.ci
 def test_no_server_there(run: Run, nowhere: str) -> None:
     async def main() -> None:
         async with Scripted() as good:

@@ -115,6 +115,7 @@ def test_one_after_the_other(kind: str, asked: dict[str, int]) -> None:
 CALLS = {kind: len(outcome(kind, {})[0].calls) for kind in KINDS}
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("kind", "number", "fault"),
     [(kind, *failure) for kind, calls in CALLS.items() for failure in each_fault(calls)],
@@ -174,6 +175,7 @@ async def test_giving_back_takes_a_bounded_time(kind: str) -> None:
     assert not place.held
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("fault", [None, *Fault])
 @pytest.mark.parametrize("call", range(3))
 @pytest.mark.parametrize("taken", [False, True])

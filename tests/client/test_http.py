@@ -45,6 +45,7 @@ async def test_a_stranger_gets_no_credentials() -> None:
         assert "authorization" not in stranger.seen[0].headers
 
 
+@pytest.mark.ci
 @pytest.mark.asyncio
 async def test_circles_and_other_schemes_do_nothing() -> None:
     async with Scripted() as server, Client(server.url) as client:

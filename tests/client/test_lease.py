@@ -52,6 +52,7 @@ async def test_keys_live_beyond_the_ttl_and_go_at_the_end() -> None:
     assert sum(call.startswith("refresh") for call in keys.calls) >= 3 * 9
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("number", "fault"), each_fault(24))
 async def test_one_failure_anywhere(number: int, fault: Fault) -> None:
     keys = FakeKeys({number: fault})

@@ -93,6 +93,7 @@ async def change_often(cluster: FakeCluster, times: int) -> None:
         await cluster.set_lag(number, 0)
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(
     ("size", "streams", "history", "faults"),
@@ -258,6 +259,7 @@ async def test_a_quiet_key_in_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> N
         assert event.value == "1"
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.asyncio
 async def test_a_store_that_is_too_busy_is_left_alone() -> None:
@@ -274,6 +276,7 @@ async def test_a_store_that_is_too_busy_is_left_alone() -> None:
         assert await waiting == "1"
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.asyncio
 async def test_a_member_that_stopped_and_keeps_its_connections() -> None:
@@ -440,6 +443,7 @@ async def test_a_member_that_restarts_is_no_outage(
         assert not outages(caplog)
 
 
+@pytest.mark.ci
 @pytest.mark.usefixtures("hasty")
 @pytest.mark.asyncio
 async def test_members_that_have_stopped_are_an_outage(

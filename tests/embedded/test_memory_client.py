@@ -37,6 +37,7 @@ async def test_many_requests_at_the_same_time() -> None:
     assert not asyncio.all_tasks() - {asyncio.current_task()}
 
 
+@pytest.mark.ci
 async def test_a_node_that_is_not_there_refuses_connections() -> None:
     node = Node()
     async with node.client(timeout_s=1) as client:

@@ -90,6 +90,7 @@ async def test_equal_members_agree_and_clients_see_nothing(cluster: Cluster) -> 
     await cluster.settled()
 
 
+@pytest.mark.ci
 async def test_a_flipped_bit_is_found_and_stops_that_follower(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:

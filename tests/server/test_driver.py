@@ -168,6 +168,7 @@ async def test_a_full_disk_refuses_writes_keeps_reads_and_recovers(
     assert member.value("a") == b"4"
 
 
+@pytest.mark.ci
 async def test_a_leader_with_a_full_disk_lets_another_lead(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.put("a")
@@ -636,6 +637,7 @@ async def test_a_broken_replica_ends_the_member(
         await asked  # a write may have come through before the first tick, say
 
 
+@pytest.mark.ci
 async def test_an_unexpected_error_in_a_background_task_stops_the_member(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -45,7 +46,6 @@ CI_DIRECTORIES = [
 QUICK_FILES = [
     ROOT / "tests/system" / name
     for name in (
-        "conformance/test_admin.py",
         "conformance/test_keys.py",
         "conformance/test_v3.py",
         "integration/test_smoke.py",
@@ -71,6 +71,7 @@ def runs_in(tier: str, item: pytest.Item) -> bool:
     return own == tier or (tier == "nightly" and own != "release" and is_random)
 
 
+@cache
 def is_in_ci_directory(path: Path) -> bool:
     return any(map(path.is_relative_to, CI_DIRECTORIES))
 

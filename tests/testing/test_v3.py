@@ -120,6 +120,7 @@ async def test_restarts_without_sockets_in_virtual_time_leave_no_task() -> None:
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
+@pytest.mark.ci
 def test_existing_data_gets_v3_and_keeps_it_while_it_is_not_served(tmp_path: Path) -> None:
     for start, enable_v3 in enumerate((False, True, False, True)):
         with kvraft.SyncNode(

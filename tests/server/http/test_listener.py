@@ -200,6 +200,7 @@ async def test_a_hello_in_pieces(authority, monkeypatch):
         assert len(looks) < 20, "what has been looked at must not wake the loop again"
 
 
+@pytest.mark.ci
 async def test_silence_is_cut_off(authority, monkeypatch, caplog):
     monkeypatch.setattr(listener_module, "TLS_HELLO_TIMEOUT_S", 0.05)
     async with port(tls(authority)) as open_port:

@@ -69,6 +69,7 @@ async def test_endpoints_stay_while_no_peer_responds(member, tmp_path, lines):
         assert [line for line in lines if complaint in line] == [f"etcdmain: proxy: {complaint}"]
 
 
+@pytest.mark.ci
 async def test_without_endpoints_it_listens_and_looks_every_second(member, tmp_path):
     member.cut()
     async with proxying(tmp_path, member) as (proxy, connect):
@@ -87,6 +88,7 @@ async def test_a_silent_peer_does_not_keep_it_from_listening(member, tmp_path, m
         assert (await (await connect()).request("GET", "/v2/keys/a")).status == 503
 
 
+@pytest.mark.ci
 async def test_available_again_after_the_failure_wait(tmp_path, lines):
     clock = ManualClock()
     async with (
@@ -149,6 +151,7 @@ async def test_an_address_in_use(member, tmp_path):
     assert len(asyncio.all_tasks()) <= 1 + len(member.serving)
 
 
+@pytest.mark.ci
 async def test_stopping_cuts_watches(member, tmp_path, lines):
     member.act = never_respond
     async with proxying(tmp_path, member) as (proxy, connect):

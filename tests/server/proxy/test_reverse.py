@@ -463,6 +463,7 @@ async def test_a_read_leaves_a_silent_member(tmp_path, target, lines):
         assert lines.count(text) == 1
 
 
+@pytest.mark.ci
 async def test_a_write_at_a_silent_member_is_not_repeated(tmp_path):
     async with stuck_first(tmp_path) as (_, member, client):
         response = await client.request("PUT", "/v2/keys/a", body=b"value=1")
@@ -471,6 +472,7 @@ async def test_a_write_at_a_silent_member_is_not_repeated(tmp_path):
         assert member.seen == []
 
 
+@pytest.mark.ci
 async def test_a_watch_is_cut_when_its_member_falls_silent(tmp_path):
     async with stuck_first(tmp_path, sends(CHUNKED)) as (_, _, client):
         client.send("GET", "/v2/keys/a?wait=true")

@@ -19,7 +19,7 @@ from tests.server.v3.services import Client, failure, serving
 from tests.server.v3.test_auth import READ, http, protect, quick_hashes  # noqa: F401
 from tests.support.loops import PATIENCE_S, until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
 
 GET = mvcc.RequestOp(mvcc.RangeRequest(b"k"))
 PUT = mvcc.RequestOp(None, mvcc.PutRequest(b"k"))

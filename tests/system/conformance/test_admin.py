@@ -22,7 +22,6 @@ REPLAYERS: Final = 4
 pytestmark = pytest.mark.timeout(400)
 
 
-@pytest.mark.quick
 def test_new_members_respond_as_recorded(tmp_path: Path) -> None:
     assert len(CASES) == CASE_COUNT
     assert all(json.loads(line)["fresh"] for line in CASES)

@@ -189,6 +189,7 @@ def test_known_patterns_are_detected(find, source) -> None:
     assert find(ast.parse(source)) == [1]
 
 
+@pytest.mark.ci
 def test_no_plain_class_derives_from_a_compiled_one() -> None:
     """Python refuses to make an object of such a class, and only where it has been compiled."""
     paths = {ROOT / path for path in compiled_paths()}
@@ -213,16 +214,16 @@ def test_no_plain_class_derives_from_a_compiled_one() -> None:
     assert wrong == []
 
 
-def test_no_optional_attribute_is_read_after_a_call_may_have_changed_it() -> None:
+def test_no_optional_attribute_is_read_after_a_call_may_have_changed_it(trees) -> None:
     """mypyc narrows it to the type that the function has assigned, and rejects any other."""
-    paths = [ROOT / path for path in compiled_paths()]
     found = {
-        f"{path.relative_to(ROOT)}: {made.name}.{function.name}: {attribute}"
-        for path in paths
-        for made in classes(parse(path.read_text("utf-8")))
+        f"{path}: {made.name}.{function.name}: {attribute}"
+        for path, tree in trees.items()
+        for made in classes(tree)
         for function in made.body
         if isinstance(function, ast.FunctionDef)
-        for attribute in read_after_call(function) & varying(made)
+        for attribute in read_after_call(function)
+        if attribute in varying(made)
     }
     harmless = "kvraft/server/http/port.py: Port.pause: _paused_connections"  # no call changes it
     assert found == {harmless}

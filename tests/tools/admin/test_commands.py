@@ -139,6 +139,7 @@ def test_verify_shows_a_directory_and_leaves_it_alone(run, tmp_path):
     assert directories.contents(tmp_path) == before
 
 
+@pytest.mark.ci
 def test_verify_finds_every_kind_of_damage(run, tmp_path):
     directories.make(tmp_path / "d", keys=30, snapshots_at=(12, 20), segment_bytes=900)
     files = [p for p in (tmp_path / "d").rglob("*") if p.suffix in (".wal", ".snap")]
