@@ -38,8 +38,8 @@ BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
 # The parts of the two slower tiers, in order. ALLOW names those that need not run completely. By
 # default `make ci` accepts a machine without root or Debian's programs; `make nightly` does not.
 CI_PARTS      := test lint-js test-ci compiled mutants sim-fixed cover-core
-NIGHTLY_PARTS := test-nightly v3-clients newest-python fuzz sim-timed sim-v3-timed \
-                 sim-layers-timed jepsen-half
+NIGHTLY_PARTS := sim-timed sim-v3-timed sim-layers-timed test-nightly v3-clients newest-python \
+                 jepsen-half fuzz
 RUN_PARTS = MAKE=$(MAKE) $(BIN)/python -m tests.support.runner $@
 # `make nightly` sets these from the date.
 MATRIX_SEED ?= 1
