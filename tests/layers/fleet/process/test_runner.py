@@ -31,6 +31,7 @@ from tests.layers.fleet.process.units import (
     wait_for_line,
     wait_for_state,
 )
+from tests.support.loops import until
 from tests.support.syntaxtree import parse
 
 pytestmark = [pytest.mark.ci, pytest.mark.asyncio]
@@ -306,9 +307,8 @@ async def test_nothing_stays_of_a_unit_that_was_forgotten(backend, tmp_path):
     main = kill_runner(tmp_path)
     unit_in(tmp_path, NAME).forget()
     assert await backend.units() == {}
-    await at_rest(unit_in(tmp_path, NAME))
+    await until(lambda: not any((tmp_path / "units").iterdir()))
     assert not is_alive(main)
-    assert list((tmp_path / "units").iterdir()) == []
 
 
 async def test_a_unit_that_is_active_without_a_process_is_found_again(backend, tmp_path):
