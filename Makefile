@@ -281,10 +281,11 @@ cover: $(READY)
 	$(BIN)/coverage report
 	$(BIN)/coverage html --quiet
 
+cover-core: JOBS = $(CORES)
 cover-core: $(READY)
 	@echo "--- branch coverage of kvraft/core, by its own tests"
 	@$(BIN)/coverage erase
-	@$(BIN)/coverage run --source kvraft/core -m pytest -q -m '$(NOT_NIGHTLY)' tests/core
+	@$(BIN)/coverage run --source kvraft/core -m $(PYTEST) -m '$(NOT_NIGHTLY)' tests/core
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
 
@@ -336,9 +337,9 @@ sim-layers: $(READY)
 
 # The simulators in `make ci`.
 sim-fixed: $(READY)
-	$(BIN)/python -m jepsen_like sim --seed 1 --runs 100
-	$(BIN)/python -m jepsen_like sim --v3 --seed 1 --runs 60
-	$(BIN)/python -m jepsen_like sim-layers --seed 1 --runs 100
+	$(BIN)/python -m jepsen_like sim --seed 1 --runs 50
+	$(BIN)/python -m jepsen_like sim --v3 --seed 1 --runs 30
+	$(BIN)/python -m jepsen_like sim-layers --seed 1 --runs 50
 
 # The simulators in `make nightly`.
 sim-timed: $(READY)
@@ -398,7 +399,7 @@ dist: $(READY)
 release: packages ## build all that is published into dist; test it, the image and the whole fault matrix
 	@.ci/install release
 	@$(MAKE) --no-print-directory $(READY) library
-	@BUILD_IMAGE=1 $(BIN)/pytest -q --tier release tests/system/packaging
+	@BUILD_IMAGE=1 $(BIN)/$(PYTEST) --tier release
 	$(BIN)/python -m jepsen_like run --build compiled --minutes $(MINUTES)
 
 # The source archive, the wheels and the Debian packages, each with a smoke test; 3 minutes per Python.

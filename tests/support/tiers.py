@@ -33,7 +33,7 @@ SLOW_MARKERS = ("slow", "realetcd", "etcd35")  # these run only with --slow
 
 # The first row with a marker of the test decides.
 MARKERS = {
-    "release": {"image", "deb"},
+    "release": {"release", "image"},
     "nightly": {*SLOW_MARKERS, "v3clients", "patroni"},
     "ci": {"ci", "released", *PROGRAMS},
     "quick": {"quick"},

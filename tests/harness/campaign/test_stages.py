@@ -74,6 +74,7 @@ def test_directories_are_never_taken_twice(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
 def test_every_fault_of_the_matrix(fault: Fault, tmp_path: Path, seed: int) -> None:

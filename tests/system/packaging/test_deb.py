@@ -54,7 +54,7 @@ def package(name: str) -> Path | None:
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.deb,
+    pytest.mark.release,
     pytest.mark.timeout(900),  # most of it to unpack a Debian, on a machine that may have others
     pytest.mark.skipif(bool(missing()), reason=missing()),
     pytest.mark.skipif(package("kvraft") is None, reason="there is no package: `make deb` first"),
