@@ -46,7 +46,8 @@ def test_a_short_run(words: str, tmp_path: Path, capsys: pytest.CaptureFixture[s
     file = tmp_path / "figures.json"
     status = main([*words.split(), "--json", str(file)])
     out, err = capsys.readouterr()
-    assert status == 0 or "than etcd's" in err  # one run proves nothing about speed
+    # One run proves nothing about speed.
+    assert status == 0 or "than etcd's" in err or "of etcd's" in err
     assert "requests failed" not in err
     assert "| :-" in out
     assert json.loads(file.read_text())

@@ -69,13 +69,24 @@ def reload(page) -> None:
 
 
 def _load(page, navigate) -> None:
+    failures = []  # a lost style sheet, or the script that retries, would go unnoticed
+
+    def on_failure(request):
+        failures.append(request.failure)
+
+    page.on("requestfailed", on_failure)
     for attempts_left in reversed(range(NETWORKS)):
+        failures.clear()
         try:
             navigate()
-            break
         except Exception as error:
             if "ERR_NETWORK_CHANGED" not in str(error) or not attempts_left:
                 raise
+            continue
+        if "net::ERR_NETWORK_CHANGED" not in failures:
+            break
+        navigate = page.reload
+    page.remove_listener("requestfailed", on_failure)
     # A page that has lost a script reloads itself, and ignores the keyboard until then.
     page.wait_for_selector("body[data-begun]", state="attached")
 

@@ -35,7 +35,7 @@ def test_v2_programs_work_with_a_member_that_reports_version_3_5(one, tmp_path):
         assert client.version() == {"etcdserver": "3.5.33", "etcdcluster": "3.5.0"}
     assert v3(one, "kv/range", key="AA==", range_end="AA==").body.keys() == {"header"}
     assert one.call("GET", "/ui/").status == 200
-    for line in ("get /k", "cluster-health", "member list", "status", f"export -o {export}"):
+    for line in ("get /k", "cluster-health", "member list", "ls", f"export -o {export}"):
         done = kvraftctl("--endpoints", url, *line.split())
         assert done.returncode == 0, done.stderr
     observer = Observer(one.command, "observer", tmp_path, tuple(free_ports(2)))
