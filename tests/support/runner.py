@@ -108,7 +108,7 @@ def earlier_run(options: argparse.Namespace, file: Path) -> tuple[dict, dict] | 
 
 def table(results: dict[str, Result], allowed: list[str]) -> str:
     def row(part: str, outcome: str, wall: str, cpu: str, commit: str, detail: str) -> str:
-        return f"{part:<16}{outcome:<18}{wall:>8}{cpu:>8}  {commit:<15}{detail}".rstrip()
+        return f"{part:<18}{outcome:<18}{wall:>8}{cpu:>8}  {commit:<15}{detail}".rstrip()
 
     def minutes(seconds: float) -> str:
         return f"{round(seconds) // 60}:{round(seconds) % 60:02}"

@@ -105,7 +105,9 @@ class BlockDecoder:
         field = self._decode(encoded)[0]
         if field[0] == _TIMEOUT:  # not in the static table, so its name is a literal
             length, at = _read_integer(encoded, 1, 0x7F)
-            self._timeout_name = encoded[: at + length]
+            if self._timeout_name != encoded[: at + length]:
+                self._timeout_name = encoded[: at + length]
+                self._blocks.clear()  # their keys depend on it
         if len(self._cache) >= CACHED_FIELDS:
             self._cache.clear()
         if len(encoded) <= CACHED_FIELD_BYTES:

@@ -2,7 +2,7 @@
 
 import hpack
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvraft.server.http.header_blocks import (
@@ -109,6 +109,10 @@ RECURRING = st.sampled_from(
 
 @pytest.mark.ci
 @given(st.lists(st.lists(RECURRING, max_size=3).map(b"".join), max_size=12))
+@example(
+    [b"\x00\x0cgrpc-timeout\x021S"] * 2
+    + [b"\x00\x0cgrpc-timeout", b"\x10\x0cgrpc-timeout\x021S" + b"\x00\x0cgrpc-timeout"]
+)
 def test_blocks_that_differ_only_in_a_timeout_or_its_likeness(blocks):
     decoder = BlockDecoder()
     decoder.decode(EMPTY_TABLE)

@@ -477,4 +477,5 @@ def test_any_input_keeps_the_protocol_and_the_byte_counts(steps, noise):
             streams = [call.stream for call in client.calls.values() if call.stream.is_open]
             assert window >= 0
             assert client.port.unsent_bytes == sum(stream.queued_bytes for stream in streams)
-            assert client.port.buffered_bytes == sum(stream.buffered_bytes for stream in streams)
+            buffered = [*map(len, connection._block), *(each.buffered_bytes for each in streams)]
+            assert client.port.buffered_bytes == sum(buffered)
