@@ -488,16 +488,17 @@ async def test_a_stop_completes_all_requests(cluster: Cluster) -> None:
 
 
 @pytest.mark.ci
-async def test_a_leader_that_stops_transfers_leadership(cluster: Cluster) -> None:
-    leader = await cluster.leader()
-    await leader.put("a")
-    await cluster.settled()
-    term = leader.replica.core.term
-    await leader.member.transfer_leadership()
-    assert not leader.leads
-    successor = await cluster.leader()
-    assert successor is not leader
-    assert successor.replica.core.term == term + 1
+async def test_a_leader_that_stops_transfers_leadership(tmp_path: Path) -> None:
+    async with steady(3, tmp_path) as cluster:
+        leader = await cluster.leader()
+        await leader.put("a")
+        await cluster.settled()
+        term = leader.replica.core.term
+        await leader.member.transfer_leadership()
+        assert not leader.leads
+        successor = await cluster.leader()
+        assert successor is not leader
+        assert successor.replica.core.term == term + 1
 
 
 async def document(member: Running, path: str) -> tuple[str, bytes]:
