@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -35,7 +36,11 @@ def test_browsers_get_the_page_and_all_others_what_they_got_before() -> None:
     for target in (b"/", b"/nothing", b"/ui", b"/mod/dashboard/"):
         for method in (b"GET", b"POST", b"PUT"):
             sent = request(method, target)
-            assert read.client().round_trip(sent) == plain.client().round_trip(sent)
+            with_ui, without_ui = (
+                re.sub(rb"\r\nDate: [^\r]*", b"", each.client().round_trip(sent))
+                for each in (read, plain)
+            )
+            assert with_ui == without_ui
     assert read.request(b"GET", b"/nothing", None, BROWSER).status == 404
 
 
