@@ -38,7 +38,7 @@ PAUSES_MS: Final = (0,) * 20 + (1,) * 10 + (10, 10, 300)  # between two slices o
 def small_limits(slice_units: int) -> Iterator[None]:
     """Make a few keys take many slices, pages and responses. Compiled limits cannot change."""
     applies = slice_units and BUILD == "plain"
-    limits = {**SMALL_LIMITS, "SLICE_UNITS": slice_units} if applies else {}
+    limits = {**SMALL_LIMITS, "SLICE_US": slice_units} if applies else {}
     with ExitStack() as stack:
         for module in (index, keyspace, slices, snapshot, store, transaction, watch):
             for name in limits.keys() & vars(module).keys():

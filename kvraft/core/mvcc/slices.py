@@ -7,7 +7,7 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-SLICE_UNITS: Final = 600  # a unit is about a microsecond of plain Python; 8 slices may run in a row
+SLICE_US: Final = 600  # estimated for plain Python, 1 us per item; 8 slices may run in a row
 BATCH: Final = 128  # records handled between two looks at the meter
 
 T = TypeVar("T")
@@ -16,17 +16,17 @@ Steps = Generator[None, None, T]
 
 
 class Meter:
-    """Counts the work of the current slice."""
+    """Counts the estimated microseconds of the current slice; the core has no clock."""
 
     def __init__(self) -> None:
-        self._units = 0
+        self._spent_us = 0
 
-    def spend(self, units: int) -> bool:
+    def spend(self, cost_us: int) -> bool:
         """Count work; True if the slice is used up, and the caller must yield."""
-        self._units += units
-        if self._units < SLICE_UNITS:
+        self._spent_us += cost_us
+        if self._spent_us < SLICE_US:
             return False
-        self._units = 0
+        self._spent_us = 0
         return True
 
 
@@ -52,11 +52,11 @@ def finish(steps: Steps[T]) -> T:
 
 def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> Steps[list[T]]:
     """Return the first `count` items in stable order. May empty `items`."""
-    if len(items) <= SLICE_UNITS:
+    if len(items) <= SLICE_US:
         return sorted(items, key=key, reverse=reverse)[:count]
     runs = []
-    for start in range(0, len(items), SLICE_UNITS):
-        runs.append(sorted(items[start : start + SLICE_UNITS], key=key, reverse=reverse)[:count])
+    for start in range(0, len(items), SLICE_US):
+        runs.append(sorted(items[start : start + SLICE_US], key=key, reverse=reverse)[:count])
         yield
     merged = islice(merge(*runs, key=key, reverse=reverse), count)
     result: list[T] = []
@@ -73,9 +73,9 @@ def sort(items: list[T], key: Callable[[T], Any], reverse: bool, count: int) -> 
 def release(message: Sequence[Any]) -> Steps[None]:
     """Empty the long lists within a message: freeing a million items at once takes 50 ms."""
     for field in message:
-        if isinstance(field, list) and len(field) > SLICE_UNITS:
+        if isinstance(field, list) and len(field) > SLICE_US:
             while field:
-                del field[-8 * SLICE_UNITS :]
+                del field[-8 * SLICE_US :]
                 yield
         elif isinstance(field, (list, tuple)):
             yield from release(field)

@@ -43,7 +43,7 @@ EMPTY_BYTES: Final = 4096  # the size of an empty store; tools take 0 for "unkno
 LEASE_BYTES: Final = 512  # the memory of a lease and its set of keys; part of format 2
 MAX_ALARMS: Final = 64  # clients may name any member id; more than a cluster has members
 EXPIRE_LEASES: Final = 1000  # expiries proposed per tick: some 10 ms; the next tick continues
-COMMAND_UNITS: Final = 15  # the work of decoding a small command (see `slices`)
+COMMAND_COST_US: Final = 15  # the work of decoding a small command (see `slices`)
 
 _UNLIMITED: Final = 1 << 30  # the proposer has limited the command
 
@@ -97,7 +97,7 @@ class MvccStore:
 
     def _execute(self, payload: bytes, responds: bool) -> Steps[None]:
         """Never yields after its first visible change."""
-        if self._meter.spend(COMMAND_UNITS + min(len(payload) // 16, 500)):
+        if self._meter.spend(COMMAND_COST_US + min(len(payload) // 16, 500)):
             yield
         command = protobuf.decode(Command, payload, _UNLIMITED, protobuf.MAX_DEPTH + 1)
         if self.auth.is_enabled and command.expire is None:

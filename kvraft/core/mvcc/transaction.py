@@ -33,7 +33,7 @@ from kvraft.core.mvcc.messages import (
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
-WRITE_UNITS: Final = 4  # the work of appending one record (see `slices`)
+WRITE_COST_US: Final = 4  # the work of appending one record (see `slices`)
 
 _SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
 _SORT_KEYS: Final = [itemgetter(KeyValue._fields.index(name)) for name in _SORT_FIELDS]
@@ -187,7 +187,7 @@ class Transaction:
             deleted += len(records)
             if request.prev_kv and self._responds:
                 previous += records
-            if self._meter.spend(high - low + 2 + WRITE_UNITS * len(records)):
+            if self._meter.spend(high - low + 2 + WRITE_COST_US * len(records)):
                 yield
         return DeleteRangeResponse(header_at(self.revision), deleted, previous)
 
@@ -197,7 +197,7 @@ class Transaction:
             keys = self._keyspace.lease_keys[lease_id].after(b"", BATCH)
             for key in keys:
                 self._delete(key)
-            if self._meter.spend(WRITE_UNITS * len(keys)):
+            if self._meter.spend(WRITE_COST_US * len(keys)):
                 yield
 
     def _delete(self, key: bytes) -> None:
@@ -278,7 +278,7 @@ class Transaction:
             elif op.request_range is not None and self._responds:
                 read = yield from self.range(op.request_range)
                 responses.append(ResponseOp(read))
-            if self._meter.spend(2 * WRITE_UNITS):
+            if self._meter.spend(2 * WRITE_COST_US):
                 yield
         return succeeded, responses
 

@@ -14,7 +14,7 @@ from kvraft.core.store.path import clean
 from kvraft.server.api.access import AccessControl
 from kvraft.server.api.errors import INVALID_FORM
 from kvraft.server.api.keys import Keys, delete_request, post_request, put_request
-from kvraft.server.api.limits import LISTING_COST_BYTES
+from kvraft.server.api.limits import LISTING_COST_US
 from kvraft.server.api.member_connection import MemberConnection
 from kvraft.server.api.params import (
     BadParameters,
@@ -125,5 +125,5 @@ class _LongForm:
         except BadParameters as bad:
             exchange.on_error(bad.code, bad.cause, 0)
         else:
-            budget.spend(LISTING_COST_BYTES)  # it takes as long as a slice of a listing
+            budget.spend(LISTING_COST_US)  # it takes as long as a slice of a listing
             budget.later(self.read)

@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-LISTING_COST_BYTES: Final = 200 << 10  # a slice of a listing takes as long as so many bytes: 1 ms
+LISTING_COST_US: Final = 1000  # of one slice of a listing
 VIEW_SLICE_NODES: Final = 500  # of a streamed listing per loop iteration: under 1 ms
 MAX_CHANGE_BYTES: Final = 64 << 10  # of a membership change: far more than any list of URLs

@@ -12,7 +12,7 @@ from collections import deque
 from time import monotonic as now
 from typing import TYPE_CHECKING, Final
 
-from kvraft.server.api.limits import LISTING_COST_BYTES, VIEW_SLICE_NODES
+from kvraft.server.api.limits import LISTING_COST_US, VIEW_SLICE_NODES
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvraft.server.api.service import Service
     from kvraft.server.http.exchange import Exchange
 
-WAKE_COST_BYTES: Final = 2000  # delivering an event takes as long as so many bytes
+WAKE_COST_US: Final = 10  # of delivering an event
 SHARED_WRITE_BYTES: Final = 16384  # events of a watch that leave together: a few dozen small ones
 
 
@@ -42,7 +42,7 @@ class WatchResponse:
         if budget.full:
             budget.later(self._wake)
         else:
-            budget.spend(WAKE_COST_BYTES)
+            budget.spend(WAKE_COST_US)
             self._wake()
 
     def _wake(self) -> None:
@@ -151,7 +151,7 @@ class Listing:
             self._scheduled = True
             budget.later(self._step)
             return
-        budget.spend(LISTING_COST_BYTES)
+        budget.spend(LISTING_COST_US)
         data = next(self._chunks, None)
         if data is None:
             self.abandon()

@@ -58,7 +58,7 @@ INPUT_SLICE_BYTES: Final = 16 << 10  # given to the parser at once: at most 600 
 MAX_PIPELINED: Final = 64  # parsed requests in the queue before reading stops
 MAX_PIPELINED_BYTES: Final = 1 << 20  # in bytes; one more body may follow
 REQUEST_OVERHEAD_BYTES: Final = 2000  # estimate for the headers of a queued request
-REQUEST_COST_BYTES: Final = 5000  # a pipelined request takes as long as so many bytes: 25 us
+REQUEST_COST_US: Final = 25  # of a pipelined request
 MAX_REJECTED_CONNECTIONS: Final = 64  # get a 503; further ones are aborted
 
 log = logging.getLogger("kvraft.etcdhttp")
@@ -401,7 +401,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
                 self._unparsed.pop(0)
                 self._parsed_bytes = 0
             if len(data) > SMALL_INPUT_BYTES:
-                budget.spend(len(data) + REQUEST_COST_BYTES * data.count(b" HTTP/1."))
+                budget.spend_on_bytes(len(data))
+                budget.spend(REQUEST_COST_US * data.count(b" HTTP/1."))
             self._feed(data)
 
     def _queue_has_room(self) -> bool:

@@ -181,7 +181,7 @@ class Exchange:
         if sniffed_type and body:
             lines.append(b"Content-Type: %b\r\n" % sniffed_type)
         if not small:
-            self.port.budget.spend(len(body))
+            self.port.budget.spend_on_bytes(len(body))
         chunked = not (small or bodiless or self._http10)
         if self._http10 and not (length_known or bodiless):
             self._close_after_response = True

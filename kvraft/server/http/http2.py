@@ -41,7 +41,7 @@ from kvraft.server.http.limits import (
     SMALL_INPUT_BYTES,
 )
 from kvraft.server.http.response import NO_GRPC
-from kvraft.server.http.scheduling import Share
+from kvraft.server.http.scheduling import BYTES_PER_US, Share
 
 if TYPE_CHECKING:
     from kvraft.server.http.port import Port
@@ -59,9 +59,10 @@ CREDIT_BYTES: Final = 32 << 10  # consumed input is returned in one WINDOW_UPDAT
 CONNECTION_WINDOW_BYTES: Final = 16 << 20  # in flight; it is returned on arrival
 WRITE_SLICE_BYTES: Final = 256 << 10  # framed and written per iteration: 0.5 ms with TLS
 TURN_FRAMES: Final = 32  # parsed in a row while other connections wait: about a millisecond
-FRAME_COST_BYTES: Final = 1000  # a frame takes as long as so many bytes (see `scheduling`): 5 us
-STREAM_COST_BYTES: Final = 15_000  # and a whole small call: 75 us
-SWEEP_COST_BYTES: Final = 400  # checking the deadlines of a stream: 2 us
+FRAME_OVERHEAD_BYTES: Final = 250  # of that slice for each frame, so that tiny frames count too
+FRAME_COST_US: Final = 5  # of receiving a frame, apart from its payload (see `scheduling`)
+STREAM_COST_US: Final = 75  # of a whole small call
+SWEEP_COST_US: Final = 2  # of checking the deadlines of a stream
 # Go's client estimates the bandwidth with a ping after each response, unless one is unacknowledged.
 # That doubles the system calls of both sides, so the acknowledgment waits.
 BANDWIDTH_PING_DELAY_S: Final = 0.01
@@ -346,7 +347,7 @@ class Http2Connection(asyncio.Protocol):
         is_full = self.port.unsent_bytes > MAX_UNSENT_BYTES
         stall_s = FULL_STALL_TIMEOUT_S if is_full else timeouts.stall_s
         check = partial(self._check_stream, now_s, stall_s)
-        self._in_slices(iter(list(self._streams.values())), check, SWEEP_COST_BYTES)
+        self._in_slices(iter(list(self._streams.values())), check, SWEEP_COST_US)
 
     def _check_stream(self, now_s: float, stall_s: int, stream: Stream) -> None:
         if stream.queue and now_s - stream.progress_s > stall_s:
@@ -358,15 +359,17 @@ class Http2Connection(asyncio.Protocol):
         elif stream.handler is not None:
             stream.handler.check_deadline(now_s)
 
-    def _in_slices(self, rest: Iterator[Stream], act: Callable[[Stream], None], cost: int) -> None:
+    def _in_slices(
+        self, rest: Iterator[Stream], act: Callable[[Stream], None], cost_us: int
+    ) -> None:
         """Act on the streams that are still open, as far as each iteration's budget allows."""
         budget = self.port.budget
         for stream in rest:
             if stream.is_open:
                 act(stream)
-                budget.spend(cost if stream.is_open else STREAM_COST_BYTES)
+                budget.spend(cost_us if stream.is_open else STREAM_COST_US)
                 if budget.full:
-                    budget.later(partial(self._in_slices, rest, act, cost))
+                    budget.later(partial(self._in_slices, rest, act, cost_us))
                     return
 
     # --- receiving -------------------------------------------------------------------------
@@ -433,7 +436,7 @@ class Http2Connection(asyncio.Protocol):
             if budget.full or turn_is_over or self._writing_paused:
                 is_done = False
                 break
-            budget.spend(FRAME_COST_BYTES + length)
+            budget.spend(FRAME_COST_US + length // BYTES_PER_US)
             stream_id = _uint31(data, at + 5)
             self._on_frame(data[at + 3], data[at + 4], stream_id, data[at + 9 : end])
             at = end
@@ -522,7 +525,7 @@ class Http2Connection(asyncio.Protocol):
                 raise _ConnectionError(PROTOCOL_ERROR, "a setting is out of range")
         self._send(SETTINGS, ACK, 0, b"")
         change, self.peer_window = window - self.peer_window, window
-        self.port.budget.spend(10 * len(payload) + 100 * len(self._streams))
+        self.port.budget.spend(len(payload) // 20 + len(self._streams) // 2)
         self._idle_frames += len(self._streams) // 100  # or a flood would be too slow to be noticed
         for stream in self._streams.values():
             stream.send_window += change
@@ -567,7 +570,7 @@ class Http2Connection(asyncio.Protocol):
             if not flags & END_HEADERS:
                 return
             fragment = self._take_block()
-        self.port.budget.spend(STREAM_COST_BYTES if len(fragment) < 300 else 100 * len(fragment))
+        self.port.budget.spend(STREAM_COST_US if len(fragment) < 300 else len(fragment) // 2)
         try:
             headers = self._decoder.decode(fragment)
         except BlockError as error:
@@ -703,7 +706,7 @@ class Http2Connection(asyncio.Protocol):
                 self._ack_ping()
         self._send(DATA, 0, stream.id, data)
         self._idle_frames = 0
-        self._allowance -= len(data) + FRAME_COST_BYTES // 4
+        self._allowance -= len(data) + FRAME_OVERHEAD_BYTES
         self._send_window -= len(data)
         stream.send_window -= len(data)
 
@@ -730,7 +733,7 @@ class Http2Connection(asyncio.Protocol):
             self.transport.write(output)
         if self._can_send_data():
             self._flush_scheduled = True
-            self.port.budget.spend(WRITE_SLICE_BYTES)
+            self.port.budget.spend_on_bytes(WRITE_SLICE_BYTES)
             self.port.budget.later(self._flush)
         elif self._final_stream >= 0 and not self._streams:
             self._close()

@@ -34,7 +34,7 @@ from kvraft.core.mvcc.slices import Steps, advance, collect
 from kvraft.core.replica import replica as causes
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib import protobuf
-from kvraft.server.http.scheduling import TURN_BYTES, Share
+from kvraft.server.http.scheduling import Share
 
 if TYPE_CHECKING:
     from kvraft.core.mvcc.store import MvccStore
@@ -49,8 +49,8 @@ MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a transaction without nest
 MIN_TXN_FIELDS: Final = 40_000  # 64 nested transactions of 64 puts in both branches have 33,000
 FIELDS_PER_TXN_OP: Final = 20  # a compare and two operations; applies if --max-txn-ops is raised
 MAX_LONG_JOBS: Final = 8  # reads of several slices at once; each holds its response in memory
-ITERATION_S: Final = 0.004  # of v3 work that uses up the budget of an event loop iteration
-WAKEUP_COST_BYTES: Final = 20_000  # a waiting call continues: about 50 per iteration
+MEASURED_WEIGHT: Final = 2.5  # a margin on measured work: 4 ms of it use up an iteration's budget
+WAKEUP_COST_US: Final = 100  # a waiting call continues: about 50 per iteration
 MAX_ENABLE_WAIT_S: Final = 4.0  # for members that have not started; etcdctl gives up after 5 s
 START_POLL_S: Final = 0.002  # while calls wait for the start, for at most the request timeout
 TOKEN_SLACK: Final = 0.1  # of its TTL: how much longer a token lives, and how often it is renewed
@@ -332,7 +332,7 @@ class Backend:
 
     def charge(self, began_s: float) -> None:
         """Count the time since this reading of `perf_counter` against the iteration's budget."""
-        self.port.budget.spend(int((perf_counter() - began_s) * TURN_BYTES / ITERATION_S))
+        self.port.budget.spend(int((perf_counter() - began_s) * 1e6 * MEASURED_WEIGHT))
 
     async def wait_for_turn(self, share: Share | None = None) -> None:
         if share is not None and self.port.budget.full:
@@ -346,7 +346,7 @@ class Backend:
             enqueue = self.port.budget.retry
 
     def _give_turn(self, turn: asyncio.Future[Any]) -> None:
-        self.port.budget.spend(WAKEUP_COST_BYTES)
+        self.port.budget.spend(WAKEUP_COST_US)
         complete(turn, None)
 
 

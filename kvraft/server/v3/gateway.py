@@ -213,7 +213,7 @@ class GatewayCall(Call):
         while self._queue and not exchange.paused:
             chunk = self._queue.popleft()
             self._count_queued(-len(chunk))
-            budget.spend(len(chunk))
+            budget.spend_on_bytes(len(chunk))
             if chunk:
                 exchange.chunk(chunk)
             if budget.full and self._queue:

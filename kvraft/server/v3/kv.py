@@ -35,7 +35,7 @@ from kvraft.server.v3.backend import Backend, response_of
 from kvraft.server.v3.call import Call, Read
 
 MAX_PIPELINED_RENEWALS: Final = 256  # of one stream that share a batch of the log
-RENEWAL_COST_BYTES: Final = 8000  # proposing and applying one takes as long: 40 us
+RENEWAL_COST_US: Final = 40  # of proposing and applying one
 TRIM_POLL_S: Final = 0.02  # while a physical compaction waits; a fifth of the default tick
 MIN_TTL_ELECTIONS: Final = 1.5  # as etcd: a shorter lease could not be renewed across an election
 
@@ -114,7 +114,7 @@ class KvService:
             while len(renewals) < MAX_PIPELINED_RENEWALS and (request := call.poll()) is not None:
                 command = self._backend.command(call.caller)._replace(keep_alive=request)
                 renewals.append(self._backend.submit(command))
-            self._backend.port.budget.spend(RENEWAL_COST_BYTES * len(renewals))
+            self._backend.port.budget.spend(RENEWAL_COST_US * len(renewals))
             for renewal in renewals:
                 await call.send(response_of(await renewal))
             if not renewals:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 MAX_LISTING_BYTES: Final = 32 << 20  # reached before MAX_NAMES only if the keys are long
 MAX_CONTENDERS: Final = 2000  # for all locks together: more than people read
-BYTES_PER_UNIT: Final = 256  # searched or encoded in a unit of `Meter`
+SCANNED_BYTES_PER_US: Final = 256  # searched or encoded
 
 
 class NamesRequest(NamedTuple):
@@ -88,7 +88,7 @@ def _children(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> S
             else:
                 directory = b""
                 rows.append(_key_row(record, start))
-            if listing.meter.spend(1 + len(record.key) // BYTES_PER_UNIT):
+            if listing.meter.spend(1 + len(record.key) // SCANNED_BYTES_PER_US):
                 if not listing.flush(keep=1):  # the last directory is still being counted
                     return
                 yield
@@ -103,7 +103,7 @@ def _matches(keyspace: KeySpace, request: NamesRequest, listing: _Listing) -> St
             value = record.value if request.in_values else b""
             if search(record.key.lower()) or search(value.lower()):
                 listing.rows.append(_key_row(record, len(prefix)))
-            if listing.meter.spend(1 + (len(record.key) + len(value)) // BYTES_PER_UNIT):
+            if listing.meter.spend(1 + (len(record.key) + len(value)) // SCANNED_BYTES_PER_US):
                 if not listing.flush():
                     return
                 yield

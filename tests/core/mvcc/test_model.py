@@ -28,7 +28,7 @@ KEYS = [bytes([first]) + rest for first in b"abc\xff" for rest in (b"", b"\0", b
 TINY = {
     "PAGE_KEYS": 4,
     "BATCH": 3,
-    "SLICE_UNITS": 6,
+    "SLICE_US": 6,
     "RECLAIM_RECORDS": 2,
     "SECTION_ROWS": 4,
     "RESPONSE_REVISIONS": 4,

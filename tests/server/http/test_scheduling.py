@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.core.store.request import Op, Request
-from kvraft.server.http.scheduling import TURN_BYTES
+from kvraft.server.http.scheduling import TURN_US
 from tests.support.raw_http import get, parse_responses
 
 KEY = b"/v2/keys/large"
@@ -11,7 +11,7 @@ KEY = b"/v2/keys/large"
 
 def test_a_full_turn_ends_with_the_turn(wire):
     loop, budget = wire.loop, wire.port.budget
-    budget.spend(TURN_BYTES)
+    budget.spend(TURN_US)
     assert not budget.full
     budget.spend(1)
     assert budget.full
@@ -26,7 +26,7 @@ def test_jobs_run_in_order_as_far_as_there_is_room(wire):
 
     def job(number):
         done.append(number)
-        budget.spend(TURN_BYTES // 2 + 1)
+        budget.spend(TURN_US // 2 + 1)
 
     for number in range(6):
         budget.later(lambda number=number: job(number))
@@ -64,7 +64,7 @@ def test_large_responses_are_spread_over_turns(wire):
 
 
 def test_a_client_may_hang_up_while_its_request_is_deferred(wire):
-    wire.port.budget.spend(TURN_BYTES + 1)
+    wire.port.budget.spend(TURN_US + 1)
     client = wire.client()
     client.connection.data_received(get(KEY))
     client.hang_up()
@@ -76,7 +76,7 @@ def test_a_watcher_that_is_deferred_gets_its_event_later(wire):
     client, gone = wire.client(), wire.client()
     for each in (client, gone):
         each.round_trip(get(KEY + b"?wait=true"))
-    wire.port.budget.spend(TURN_BYTES + 1)
+    wire.port.budget.spend(TURN_US + 1)
     wire.service.store.apply(Request(Op.SET, b"/large", b"x"))
     for watcher in wire.service.store.take_woken():
         watcher.owner.watch_ready(watcher)

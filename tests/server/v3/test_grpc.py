@@ -14,7 +14,7 @@ from kvraft.lib import protobuf
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.server.http import http2 as h2
 from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
-from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_BYTES, Share
+from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_US, Share
 from kvraft.server.v3.backend import MAX_LONG_JOBS
 from kvraft.server.v3.call import MAX_CALLS
 from kvraft.server.v3.messages import CampaignRequest, HealthRequest, LeaderRequest
@@ -348,7 +348,7 @@ async def test_a_call_does_not_wait_for_the_turns_of_all_calls_of_another_connec
 
     async def work(share):
         await backend.wait_for_turn(share)
-        backend.port.budget.spend(TURN_BYTES + 1)
+        backend.port.budget.spend(TURN_US + 1)
         order.append(share)
 
     await asyncio.gather(*map(work, [*[busy] * 200, Share()]))
@@ -361,7 +361,7 @@ async def test_long_jobs_take_turns(server):
 
     def job(number):
         for _ in range(20):
-            server.port.budget.spend(TURN_BYTES + 1)
+            server.port.budget.spend(TURN_US + 1)
             order.append(number)
             yield
 
