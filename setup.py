@@ -34,8 +34,9 @@ COMPILED: Final = """
     kvraft/core/replica/* kvraft/core/storage/record kvraft/core/storage/wal
     kvraft/core/auth/permission
     kvraft/lib/http/guards kvraft/lib/http/slots
-    kvraft/server/commit_delay kvraft/server/disk_queue kvraft/server/driver kvraft/server/frames
-    kvraft/server/member kvraft/server/metrics kvraft/server/peer_stats
+    kvraft/server/runtime/commit_delay kvraft/server/runtime/disk_queue
+    kvraft/server/runtime/driver kvraft/server/runtime/frames kvraft/server/runtime/member
+    kvraft/server/monitoring/metrics kvraft/server/monitoring/peer_stats
     kvraft/server/transport/codec kvraft/server/transport/hub kvraft/server/transport/limits
     kvraft/server/transport/listener
     kvraft/server/http/connection kvraft/server/http/exchange kvraft/server/http/limits
@@ -44,10 +45,10 @@ COMPILED: Final = """
     kvraft/server/api/access kvraft/server/api/client_port kvraft/server/api/keys
     kvraft/server/api/keys_route kvraft/server/api/limits kvraft/server/api/member_connection
     kvraft/server/api/params kvraft/server/api/request_metrics kvraft/server/api/service
-    kvraft/server/api/streams
+    kvraft/server/api/streams kvraft/server/api/v3_metrics
     kvraft/lib/protobuf kvraft/core/mvcc/* kvraft/server/http/header_blocks kvraft/server/http/http2
     kvraft/server/v3/backend kvraft/server/v3/call kvraft/server/v3/gateway kvraft/server/v3/grpc
-    kvraft/server/v3/metrics kvraft/server/v3/kv kvraft/server/v3/watch
+    kvraft/server/v3/kv kvraft/server/v3/watch
 """.split()
 PLAIN: Final = {
     "kvraft/core/store/machine.py",  # applications subclass its exceptions; compiled classes cannot

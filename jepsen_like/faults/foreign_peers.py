@@ -21,7 +21,7 @@ from jepsen_like.faults.membership import Operator
 from jepsen_like.faults.processes import names
 from jepsen_like.faults.steps import check_no_storm, highest_term, until
 from kvraft.core.raft.message import Append, Vote
-from kvraft.server.frames import FRAME_NUMBERS
+from kvraft.server.runtime.frames import FRAME_NUMBERS
 from kvraft.server.transport.codec import FrameEncoder
 from kvraft.server.transport.handshake import STATUS_REMOVED, STREAM_PATH, Hello, upgrade_request
 

@@ -22,7 +22,7 @@ from kvraft.core.storage.snapshots import SnapshotFile
 from kvraft.core.storage.wal import Wal
 from kvraft.server import lifecycle
 from kvraft.server.bootstrap import initial_state
-from kvraft.server.driver import Driver
+from kvraft.server.runtime.driver import Driver
 
 When = Callable[..., bool]
 

@@ -18,9 +18,9 @@ from jepsen_like.mutants.situations import ROUGH
 from jepsen_like.sim.config import OBSERVER_FAULTS
 from kvraft.core.raft.message import Heartbeat
 from kvraft.core.store.request import Request
-from kvraft.server.observer import feeds as feeding
+from kvraft.server.feed import feeds as feeding
+from kvraft.server.feed.feeds import Feed, Feeds, Position
 from kvraft.server.observer import replica as observing
-from kvraft.server.observer.feeds import Feed, Feeds, Position
 from kvraft.server.observer.replica import MAX_DISTANCE, ObserverState
 
 if TYPE_CHECKING:
@@ -138,7 +138,7 @@ MUTANTS: Final = (
         "Observers that follow each other in a cycle consider themselves connected.",
         _circles,
         OneTest(
-            "tests/server/observer/test_feeds.py::test_observers_that_follow_each_other_notice",
+            "tests/server/feed/test_feeds.py::test_observers_that_follow_each_other_notice",
             "DID NOT RAISE",
         ),
     ),
@@ -147,7 +147,7 @@ MUTANTS: Final = (
         "A source sends its own term, even if no leader was elected in it.",
         _sends_the_term_of_a_candidate,
         OneTest(
-            "tests/server/observer/test_feeds.py"
+            "tests/server/feed/test_feeds.py"
             "::test_a_candidate_does_not_keep_observers_from_other_members",
             "core.term < leader",
         ),

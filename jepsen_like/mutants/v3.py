@@ -19,7 +19,7 @@ from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.mvcc.transaction import Transaction
 from kvraft.core.mvcc.watch import NO_WATCH, WatchSession
 from kvraft.core.replica.replica import Replica
-from kvraft.server.observer.reads import SourceReads
+from kvraft.server.feed.reads import SourceReads
 
 V3: Final = ROUGH._replace(
     clients=1, v3_clients=5, v3_slice_units=8, fault_every_ms=1000,

@@ -16,7 +16,7 @@ from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Source
     from jepsen_like.sim.observer import Observer
-    from kvraft.server.observer.feeds import Feed
+    from kvraft.server.feed.feeds import Feed
 
 UNSENT_BYTES: Final = 4 << 10  # far less than in production, so that sources have to wait
 RETRANSMIT_NS: Final = 50 * MILLISECOND_NS  # until what was held back is sent again
@@ -24,7 +24,7 @@ SOURCE_TIMEOUT_NS: Final = 15 * SECOND_NS  # until a source gives up on an obser
 
 
 class FeedLink:
-    """Both ends of one connection; implements the `Link` of `kvraft.server.observer.feeds`."""
+    """Both ends of one connection; implements the `Link` of `kvraft.server.feed.feeds`."""
 
     def __init__(self, source: Source, observer: Observer, feed: Feed) -> None:
         self.source = source

@@ -27,8 +27,8 @@ from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.replica.ready_loop import ReadyLoop
 from kvraft.core.store.limits import RECLAIM_SLICE_NODES
 from kvraft.errors import Corrupt, DataLost, DiskFailed, DiskFull, StorageError
-from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
-from kvraft.server.observer.feeds import Feeds
+from kvraft.server.feed.feeds import Feeds
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
 
 if TYPE_CHECKING:

@@ -15,9 +15,9 @@ from jepsen_like.sim.process import Process
 from jepsen_like.sim.state_comparison import StateComparison, check_claim
 from jepsen_like.sim.world import Clock
 from kvraft.core.raft.message import MalformedMessage
-from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.feed.feeds import Feed, Feeds
+from kvraft.server.feed.protocol import SOURCE_SILENCE_S
 from kvraft.server.observer.follower import DOCUMENT_TIMEOUT_S
-from kvraft.server.observer.protocol import SOURCE_SILENCE_S
 from kvraft.server.observer.replica import (
     ClusterReplaced,
     ObserverState,

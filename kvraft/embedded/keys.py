@@ -35,8 +35,8 @@ from kvraft.server.http.target import decode_path
 
 if TYPE_CHECKING:
     from kvraft.core.store.event import Event
-    from kvraft.server.member import Member
     from kvraft.server.running_member import RunningMember
+    from kvraft.server.runtime.member import Member
 
 _KEYS_PREFIX_LENGTH = len(KEYS)
 

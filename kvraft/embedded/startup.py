@@ -43,8 +43,8 @@ from kvraft.server.bootstrap.initial_state import (
     open_member,
     restore,
 )
-from kvraft.server.disk_queue import InlineQueue, MakeQueue, ThreadQueue
 from kvraft.server.running_member import MemberConfig, RunningMember, bound_url
+from kvraft.server.runtime.disk_queue import InlineQueue, MakeQueue, ThreadQueue
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.memory import MemoryNetwork
 

@@ -32,9 +32,9 @@ from kvraft.server.bootstrap.discovery_errors import ClusterFull
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.optional_ports import without_unusable_ports
 from kvraft.server.bootstrap.process_kind import ProcessKind
-from kvraft.server.disk_queue import AdaptiveQueue, ThreadQueue
-from kvraft.server.monitoring_port import MonitoringPort
+from kvraft.server.monitoring.port import MonitoringPort
 from kvraft.server.running_member import MemberConfig, RunningMember
+from kvraft.server.runtime.disk_queue import AdaptiveQueue, ThreadQueue
 
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram

@@ -22,10 +22,10 @@ from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
 from kvraft.server.bootstrap.settings import V3Config
-from kvraft.server.disk_queue import MakeQueue
 from kvraft.server.http.listener import Listener, listen
-from kvraft.server.member import Member
-from kvraft.server.status import RaftStatus, status_of
+from kvraft.server.monitoring.status import RaftStatus, status_of
+from kvraft.server.runtime.disk_queue import MakeQueue
+from kvraft.server.runtime.member import Member
 from kvraft.server.webui.routes import MemberRoutes, add_web_ui
 
 if TYPE_CHECKING:

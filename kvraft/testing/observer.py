@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
+from kvraft.server.monitoring.status import status_of
 from kvraft.server.observer.server import ObserverServer
 from kvraft.server.proxy.main import MemberUrls
-from kvraft.server.status import status_of
 
 if TYPE_CHECKING:
     from kvraft.embedded.node import Node

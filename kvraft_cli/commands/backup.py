@@ -1,8 +1,8 @@
 """`kvraftctl backup`: a copy of a data directory under new ids, also while its member runs.
 
-The server's own storage code validates the data (`server/backup.py`); this module adds etcdctl's
-order of checks and its messages. A rejected source leaves no new directory; an interrupted copy is
-marked incomplete. Start the copy once with `kvraft --force-new-cluster`.
+The server's own storage code validates the data (`server/runtime/backup.py`); this module adds
+etcdctl's order of checks and its messages. A rejected source leaves no new directory; an
+interrupted copy is marked incomplete. Start the copy once with `kvraft --force-new-cluster`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvraft.core.storage import PosixFiles
 from kvraft.errors import KvraftError
 from kvraft.lib.cli.errors import BAD_ARGUMENTS, SUCCESS, Failure
-from kvraft.server.backup import backup_directory
+from kvraft.server.runtime.backup import backup_directory
 from kvraft_cli.output import format_log_line, os_error_text
 
 if TYPE_CHECKING:

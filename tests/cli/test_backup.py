@@ -5,7 +5,7 @@ import re
 import pytest
 
 from kvraft.core.storage import PosixFiles
-from kvraft.server.backup import open_directory
+from kvraft.server.runtime.backup import open_directory
 from kvraft_cli.commands.backup import BackupFailed, BackupPaths, back_up
 from kvraft_cli.output import format_log_line
 from tests.server import directories

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvraft.embedded.cluster import Cluster
-from kvraft.server.member import Member
+from kvraft.server.runtime.member import Member
 from kvraft.server.transport.peer import Peer
 from tests.support.loops import each_loop, until
 

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kvraft.server.backup import open_directory
 
 import kvraft
 from jepsen_like.cluster.members import KVRAFT, Cluster, Member
 from kvraft.core.storage import PosixFiles
-from kvraft.server.backup import open_directory
 from kvraft.server.bootstrap.replay import summarize_store
 from tests.released.contents import ROOT_PASSWORD, SOON_GONE, ask, contents
 from tests.released.counter import Counter

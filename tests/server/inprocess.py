@@ -24,9 +24,9 @@ from kvraft.lib.clock import Clock
 from kvraft.lib.http.guards import Guards
 from kvraft.server.bootstrap.addresses import ListenGroup, bind_all
 from kvraft.server.bootstrap.settings import V3Config
-from kvraft.server.disk_queue import ThreadQueue
-from kvraft.server.member import Member
 from kvraft.server.running_member import MemberConfig, RunningMember, bound_url
+from kvraft.server.runtime.disk_queue import ThreadQueue
+from kvraft.server.runtime.member import Member
 from tests.support.loops import until
 
 TICK_MS = 20

@@ -5,7 +5,7 @@ reports it to the leader, which compares. Equal logs give equal stores, so a dif
 memory, disk corruption that no checksum caught, or a bug. The majority is taken to be right;
 without a majority there is no verdict.
 
-No I/O: `server/corruption.py` computes the digests and runs the checks.
+No I/O: `server/runtime/corruption.py` computes the digests and runs the checks.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from kvraft.core.histogram import Histogram, exponential_buckets
 if TYPE_CHECKING:
     from kvraft.server.api.params import Params
     from kvraft.server.api.service import Service
-    from kvraft.server.v3.metrics import V3Metrics
+    from kvraft.server.api.v3_metrics import V3Metrics
 
 SLOW_LINES_PER_SECOND: Final = 10  # slow requests logged; when all are slow, some are enough
 MAX_EXCERPT_BYTES: Final = 200  # of a path or a name in a log line; it may have a megabyte

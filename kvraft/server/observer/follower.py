@@ -15,10 +15,10 @@ from kvraft.lib.net.sockets import connect_streams
 from kvraft.lib.program.logs import logger
 from kvraft.server.bootstrap.limits import MAX_MEMBERS_BYTES
 from kvraft.server.bootstrap.peer_documents import fetch
-from kvraft.server.observer.protocol import SOURCE_SILENCE_S
+from kvraft.server.feed.protocol import SOURCE_SILENCE_S
+from kvraft.server.feed.tree import Reporter
+from kvraft.server.monitoring.status import status_of
 from kvraft.server.observer.replica import ClusterReplaced, SourceFrames
-from kvraft.server.observer.tree import Reporter
-from kvraft.server.status import status_of
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import (
     OBSERVE_PATH,

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from kvraft.core.replica import membership
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
-from kvraft.server.observer.feeds import Feed, Feeds
-from kvraft.server.status import status_of
+from kvraft.server.feed.feeds import Feed, Feeds
+from kvraft.server.monitoring.status import status_of
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.listener import Document
 from kvraft.server.transport.peer import set_user_timeout

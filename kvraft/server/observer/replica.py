@@ -20,7 +20,7 @@ from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import StorageError
 from kvraft.lib import limits as shared_limits
-from kvraft.server.observer.protocol import (
+from kvraft.server.feed.protocol import (
     SOURCE_SILENCE_S,
     UNKNOWN_CHECKSUM,
     Notice,
@@ -29,7 +29,7 @@ from kvraft.server.observer.protocol import (
     frame_from_wire,
     log_checksum,
 )
-from kvraft.server.observer.reads import SourceReads
+from kvraft.server.feed.reads import SourceReads
 from kvraft.server.transport.codec import RecordDecoder, decode_frame
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.message import InstallSnapshot
     from kvraft.core.replica.replica import ReplicaSettings
     from kvraft.lib.clock import Clock
-    from kvraft.server.observer.feeds import Feeds
+    from kvraft.server.feed.feeds import Feeds
 
 MAX_DISTANCE: Final = 64  # hops from an observer to the members: a tree has about four levels
 KEPT_ENTRIES: Final = 5000  # applied entries that are kept for downstream observers

@@ -21,14 +21,13 @@ from kvraft.lib.program import logs
 from kvraft.lib.program.process import report_failure
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import addresses, replica_builder
-from kvraft.server.driver import reclaim_regularly
+from kvraft.server.feed.tree import encode_report, own_entry
 from kvraft.server.http.listener import listen
 from kvraft.server.observer.follower import SourceFollower
 from kvraft.server.observer.peer_port import ObserverPeers
 from kvraft.server.observer.replica import ClusterReplaced, ObserverState
 from kvraft.server.observer.search import SourceSearch
 from kvraft.server.observer.service import ObserverMetrics, ObserverService
-from kvraft.server.observer.tree import encode_report, own_entry
 from kvraft.server.observer.upstream import ObserverUpstream
 from kvraft.server.proxy.main import (
     DRAIN_SECONDS,
@@ -38,6 +37,7 @@ from kvraft.server.proxy.main import (
     build_guards,
     collect_member_urls,
 )
+from kvraft.server.runtime.driver import reclaim_regularly
 from kvraft.server.transport.listener import PeerConnection, peer_protocol_factory
 
 if TYPE_CHECKING:

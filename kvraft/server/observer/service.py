@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 from kvraft.core.ids import format_id
 from kvraft.core.replica import membership
 from kvraft.core.replica.outcomes import Unavailable
-from kvraft.server.metric_families import grpc_metrics
+from kvraft.server.monitoring.metric_families import grpc_metrics
 from kvraft.server.proxy.metrics import ProxyMetrics
 
 if TYPE_CHECKING:

@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from kvraft.core.replica.reads import Barrier
     from kvraft.server.api.client_port import ClientPort
     from kvraft.server.bootstrap.settings import V3Config
+    from kvraft.server.feed.reads import SourceReads
     from kvraft.server.observer.follower import SourceFollower
-    from kvraft.server.observer.reads import SourceReads
     from kvraft.server.observer.replica import ObserverState
     from kvraft.server.observer.upstream import ObserverUpstream
     from kvraft.server.proxy.forwarder import ProxyContext

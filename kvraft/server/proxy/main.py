@@ -39,7 +39,7 @@ from kvraft.server.bootstrap.initial_members import initial_peer_urls
 from kvraft.server.bootstrap.peer_documents import read_members
 from kvraft.server.http.listener import Listener, listen
 from kvraft.server.http.port import Port
-from kvraft.server.monitoring_port import MonitoringPort
+from kvraft.server.monitoring.port import MonitoringPort
 from kvraft.server.proxy.director import Director, own_address_predicate
 from kvraft.server.proxy.forwarder import ProxyContext
 from kvraft.server.proxy.health import HealthChecker

@@ -14,6 +14,7 @@ from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import report_failure
 from kvraft.server.api.probes import add_probe_routes
+from kvraft.server.api.v3_metrics import MethodMetrics, V3Metrics
 from kvraft.server.http.response import JSON, PLAIN_ERROR, V3_PREFIXES, V3_READ_ONLY_PREFIX
 from kvraft.server.http.router import NOT_FOUND, reject_method
 from kvraft.server.v3 import messages
@@ -30,7 +31,6 @@ from kvraft.server.v3.maintenance import (
     MaintenanceService,
     Upkeep,
 )
-from kvraft.server.v3.metrics import MethodMetrics, V3Metrics
 from kvraft.server.v3.read_only import reject_writes
 from kvraft.server.v3.watch import WatchService
 

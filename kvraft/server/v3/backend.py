@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.bootstrap.settings import V3Config
     from kvraft.server.http.port import Port
-    from kvraft.server.member import Member
+    from kvraft.server.runtime.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # a message may exceed a write's limit by it, as in etcd
 MIN_MESSAGE_FIELDS: Final = 8000  # decoded in 15 ms; a transaction without nesting has 2,500

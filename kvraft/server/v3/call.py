@@ -24,11 +24,11 @@ from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.lib.protobuf import DecodeError, TooManyFields, may_be_large, new_message
+from kvraft.server.api.v3_metrics import CANCELED, OK, MethodMetrics
 from kvraft.server.http.limits import HEAVY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import Share
 from kvraft.server.v3.backend import Backend, complete, response_of, unavailable
 from kvraft.server.v3.messages import HealthResponse
-from kvraft.server.v3.metrics import CANCELED, OK, MethodMetrics
 
 MAX_CALLS: Final = 65536  # in progress on a member; each takes about 5 KB
 MAX_RESPONSE_BYTES: Final = (1 << 31) - 1  # no gRPC client accepts more

@@ -23,7 +23,7 @@ from kvraft.core.mvcc.slices import Steps
 from kvraft.core.mvcc.snapshot import hash_keys
 from kvraft.lib.program.logs import DedupLogger, logger
 from kvraft.lib.versions import V3_SERVER_VERSION
-from kvraft.server.status import status_of
+from kvraft.server.monitoring.status import status_of
 from kvraft.server.v3.messages import (
     HashKvRequest,
     HashKvResponse,

@@ -31,7 +31,6 @@ from kvraft.lib.program import process
 from kvraft.lib.program.logs import NOTICE
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.quoting import one_line, without_credentials
-from kvraft.server.backup import open_directory
 from kvraft.server.bootstrap import (
     addresses,
     admission,
@@ -55,6 +54,7 @@ from kvraft.server.bootstrap.initial_state import may_bootstrap
 from kvraft.server.bootstrap.optional_ports import without_unusable_ports
 from kvraft.server.bootstrap.process_kind import ProcessKind, find_held_lock, name_warning
 from kvraft.server.bootstrap.running_cluster import JoinError
+from kvraft.server.runtime.backup import open_directory
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.tls import Tls, TlsFiles, prepare
 

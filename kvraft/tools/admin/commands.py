@@ -32,7 +32,9 @@ from kvraft.lib.net.tls import command_context
 from kvraft.lib.output_file import OutputError, OutputFile
 from kvraft.lib.program.process import StartRefused
 from kvraft.lib.quoting import without_credentials
-from kvraft.server.backup import (
+from kvraft.server.bootstrap import settings as server_settings
+from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
+from kvraft.server.runtime.backup import (
     DataDirState,
     backup_directory,
     backup_file,
@@ -40,8 +42,6 @@ from kvraft.server.backup import (
     open_directory,
     retry_on_corruption,
 )
-from kvraft.server.bootstrap import settings as server_settings
-from kvraft.server.bootstrap.replay import StoreSummary, last_index, summarize_store
 from kvraft.tools.admin import new_cluster
 from kvraft.tools.admin.download import (
     BACKUP_READ_TIMEOUT_S,

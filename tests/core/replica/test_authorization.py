@@ -15,7 +15,7 @@ from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.core.store.event import Event
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
 from kvraft.lib import protobuf
-from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
+from kvraft.server.runtime.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder
 from tests.core.replica.replicas import Cluster, Completion, led_by_one
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison, compare_digests
-from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder, MalformedFrame
 
 A, B, C = b"a" * 32, b"b" * 32, b"c" * 32

@@ -24,7 +24,7 @@ from kvraft.core.storage.memory import MemoryFiles
 from kvraft.core.storage.wal import LARGE_RECORD_BYTES, SMALL_SEGMENT_BYTES, Identity, Wal
 from kvraft.errors import DiskFull
 from kvraft.lib.files import PosixFiles
-from kvraft.server.frames import FRAME_NUMBERS
+from kvraft.server.runtime.frames import FRAME_NUMBERS
 from kvraft.server.transport.codec import FrameEncoder
 from tests.core.storage.fakedisk import FIRST, STATE, FakeDisk, entry
 

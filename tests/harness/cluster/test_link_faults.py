@@ -10,7 +10,7 @@ import pytest
 
 from jepsen_like.cluster.link_faults import NOTHING, Due, FaultyLink, Rule, no_frame, too_long
 from kvraft.core.raft.message import Heartbeat
-from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, FrameEncoder, MalformedFrame
 from tests.server.transport.members import sealed
 

@@ -14,7 +14,7 @@ from kvraft.core.store.store import Store
 from kvraft.lib.clock import ManualClock
 from kvraft.server.bootstrap import replica_builder
 from kvraft.server.bootstrap.settings import ServerSettings, parse
-from kvraft.server.observer.feeds import Feed, Feeds
+from kvraft.server.feed.feeds import Feed, Feeds
 from kvraft.server.observer.replica import ObserverState, SourceFrames
 
 

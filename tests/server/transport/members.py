@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 from kvraft.core.raft.message import Heartbeat
-from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.http.listener import Listener, listen
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameEncoder, record_header
 from kvraft.server.transport.handshake import STREAM_PATH, Hello, upgrade_request
 from kvraft.server.transport.listener import Document, PeerConnection, peer_protocol_factory

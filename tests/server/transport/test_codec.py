@@ -14,7 +14,7 @@ from kvraft.core.raft.entry import Entry, Membership, SnapshotMeta
 from kvraft.core.raft.message import Append, AppendReply, Heartbeat, InstallSnapshot, Vote
 from kvraft.core.replica.forwarder import Forward, ForwardReply, ForwardVerdict
 from kvraft.lib import limits
-from kvraft.server.frames import FRAME_NUMBERS, frame_from_wire
+from kvraft.server.runtime.frames import FRAME_NUMBERS, frame_from_wire
 from kvraft.server.transport.codec import FrameDecoder, MalformedFrame
 from tests.server.transport.members import encode, sealed
 

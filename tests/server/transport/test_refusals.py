@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kvraft.server.frames import frame_from_wire
+from kvraft.server.runtime.frames import frame_from_wire
 from kvraft.server.transport import limits
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import PeerConnection, has_stream, peer_protocol_factory

@@ -12,7 +12,7 @@ import pytest
 from kvraft.core.raft.entry import Membership, SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.lib import limits
-from kvraft.server.frames import frame_from_wire
+from kvraft.server.runtime.frames import frame_from_wire
 from kvraft.server.transport import snapshot
 from kvraft.server.transport.codec import MalformedFrame, decode_frame
 from kvraft.server.transport.handshake import SNAPSHOT_PATH, HandshakeError, Hello

@@ -31,7 +31,7 @@ def _patient(monkeypatch):
     monkeypatch.setattr("kvraft.server.proxy.main.PROBE_TIMEOUT_S", PATIENCE_S)
     for module in ("follower", "replica"):
         monkeypatch.setattr(f"kvraft.server.observer.{module}.SOURCE_SILENCE_S", PATIENCE_S)
-    monkeypatch.setattr("kvraft.server.observer.feeds._STALE_NS", int(PATIENCE_S * 1e9))
+    monkeypatch.setattr("kvraft.server.feed.feeds._STALE_NS", int(PATIENCE_S * 1e9))
 
 
 @contextlib.asynccontextmanager

@@ -72,7 +72,7 @@ def test_the_suite_of_the_compiled_build_follows_the_list() -> None:
     assert {
         "tests/core/storage/test_wal.py",
         "tests/lib/test_protobuf.py",
-        "tests/server/test_driver.py",
+        "tests/server/runtime/test_driver.py",
         "tests/server/transport/test_hub.py",
     } <= set(files)
 

@@ -32,7 +32,10 @@ UNITS: Final = sorted(PACKAGING.glob("systemd/*.service"))
 # The others change the host, or run what the store's keys say, as root.
 RESTRICTED: Final = [PACKAGING / "systemd" / f"{x}.service" for x in ("kvraft", "kvraft-discovery")]
 DOCKERFILE: Final = PACKAGING / "docker" / "Dockerfile"
-METRIC_SOURCES: Final = ("kvraft/server/metric_families.py", "kvraft/server/proxy/metrics.py")
+METRIC_SOURCES: Final = (
+    "kvraft/server/monitoring/metric_families.py",
+    "kvraft/server/proxy/metrics.py",
+)
 METRIC: Final = re.compile(r"\b(?:etcd|grpc_server|kvraft|process|python)_[a-z_]+\b")
 SUFFIXES: Final = re.compile(r"_(?:bucket|sum|count|total|created|info)$")
 VARIABLE: Final = re.compile(r"\b(ETCD_[A-Z_]+)\b")

@@ -25,11 +25,11 @@ from kvraft.core.store.request import Op, Request
 from kvraft.core.store.store import Store
 from kvraft.errors import Corrupt
 from kvraft.lib.program.process import StartRefused
-from kvraft.server import backup
 from kvraft.server.api.client_port import ClientPort
 from kvraft.server.bootstrap import settings
 from kvraft.server.bootstrap.initial_state import open_member
 from kvraft.server.bootstrap.replay import summarize_store
+from kvraft.server.runtime import backup
 from kvraft.tools.admin import commands as tools
 from kvraft.tools.admin import new_cluster
 from tests.cli.conftest import closed_url

@@ -15,9 +15,9 @@ from jepsen_like.cluster.members import free_ports
 from kvraft.lib.clock import SystemClock
 from kvraft.lib.program import process
 from kvraft.lib.program.process import count_descriptors
-from kvraft.server import clock_probe
-from kvraft.server.clock_probe import ClockProbe, ahead_s
-from kvraft.server.metrics import Metrics
+from kvraft.server.monitoring.metrics import Metrics
+from kvraft.server.runtime import clock_probe
+from kvraft.server.runtime.clock_probe import ClockProbe, ahead_s
 from tests.support.loops import until
 from tests.support.scripted import Act, Scripted, says
 

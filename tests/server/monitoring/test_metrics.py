@@ -16,9 +16,9 @@ from kvraft.core.raft.ready import Persist
 from kvraft.errors import DiskFull
 from kvraft.lib.clock import ManualClock
 from kvraft.server.api.request_metrics import GET, PUT, HttpMetrics
-from kvraft.server.frames import FRAME_NUMBERS
-from kvraft.server.metric_families import message_name
-from kvraft.server.metrics import DELAYS_KEPT, DelayCause, Delays, Metrics, Probe
+from kvraft.server.monitoring.metric_families import message_name
+from kvraft.server.monitoring.metrics import DELAYS_KEPT, DelayCause, Delays, Metrics, Probe
+from kvraft.server.runtime.frames import FRAME_NUMBERS
 from tests.server.inprocess import Running, running, steady
 from tests.support.loops import until
 
@@ -82,7 +82,7 @@ def test_short_and_old_ones_are_forgotten(delays: Delays) -> None:
 
 MS = 10**6
 NOTHING: Final = Persist(None, [], None, [], True)
-DOCUMENT: Final = Path(__file__).parents[2] / "docs" / "operations" / "monitoring.md"
+DOCUMENT: Final = Path(__file__).parents[3] / "docs" / "operations" / "monitoring.md"
 SERVER_BOUNDS: Final = [0.001 * 2**power for power in range(14)]
 HTTP_BOUNDS: Final = [0.0005 * 2**power for power in range(13)]
 SENT: Final = ("msgType", "remoteID", "sendingType")

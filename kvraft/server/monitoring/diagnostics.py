@@ -20,13 +20,13 @@ from kvraft.core.ids import format_id
 from kvraft.core.raft.progress import ProgressState
 from kvraft.lib.program import logs
 from kvraft.lib.quoting import without_credentials
-from kvraft.server.status import status_of
+from kvraft.server.monitoring.status import status_of
 
 if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.server.api.request_metrics import HttpMetrics
-    from kvraft.server.metrics import Metrics
-    from kvraft.server.peer_stats import PeerStats
+    from kvraft.server.monitoring.metrics import Metrics
+    from kvraft.server.monitoring.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
 
 _PROGRESS_STATE_NAMES = {
@@ -73,7 +73,9 @@ class MemberDiagnostics:
     def metrics(self, http: HttpMetrics, done: Callable[[bytes], None]) -> None:
         loop = asyncio.get_running_loop()
         if self._families_module is None:
-            loading = loop.run_in_executor(None, import_module, "kvraft.server.metric_families")
+            loading = loop.run_in_executor(
+                None, import_module, "kvraft.server.monitoring.metric_families"
+            )
             loading.add_done_callback(partial(self._on_module_loaded, http, done))
             return
         families = self._families_module.collect_families(self._parts, http)

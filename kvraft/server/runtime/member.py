@@ -35,19 +35,19 @@ from kvraft.lib.go.durations import go_duration
 from kvraft.lib.go.json_encoding import go_json
 from kvraft.lib.program.logs import logger
 from kvraft.lib.versions import SERVER_VERSION, Downgrade
-from kvraft.server.address_book import AddressBook
-from kvraft.server.announcer import Announcer
 from kvraft.server.bootstrap.peer_documents import CALLERS_PATH, LEADER_PATH, REPORT_PATH, fetch
-from kvraft.server.clock_probe import ClockProbe
-from kvraft.server.corruption import CorruptionCheck
-from kvraft.server.diagnostics import MemberDiagnostics, MemberParts
-from kvraft.server.disk_queue import MakeQueue
-from kvraft.server.driver import Driver
-from kvraft.server.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.http.listener import Listener, close_after_pending_accepts, listen
-from kvraft.server.metrics import Metrics
-from kvraft.server.peer_stats import PeerStats
-from kvraft.server.status import status_of
+from kvraft.server.monitoring.diagnostics import MemberDiagnostics, MemberParts
+from kvraft.server.monitoring.metrics import Metrics
+from kvraft.server.monitoring.peer_stats import PeerStats
+from kvraft.server.monitoring.status import status_of
+from kvraft.server.runtime.address_book import AddressBook
+from kvraft.server.runtime.announcer import Announcer
+from kvraft.server.runtime.clock_probe import ClockProbe
+from kvraft.server.runtime.corruption import CorruptionCheck
+from kvraft.server.runtime.disk_queue import MakeQueue
+from kvraft.server.runtime.driver import Driver
+from kvraft.server.runtime.frames import FRAME_NUMBERS, OLD_FIELD_COUNTS, frame_from_wire
 from kvraft.server.transport.codec import FrameEncoder
 from kvraft.server.transport.hub import PeerHub
 from kvraft.server.transport.listener import (
@@ -64,8 +64,8 @@ if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.core.store.request import Request
     from kvraft.lib.clock import Clock
-    from kvraft.server.backup import OnlineBackup
     from kvraft.server.bootstrap.addresses import SocketsByUrl
+    from kvraft.server.runtime.backup import OnlineBackup
     from kvraft.server.transport.handshake import Hello
     from kvraft.server.transport.hub import PeerLinks
     from kvraft.server.transport.memory import MemoryNetwork
@@ -325,7 +325,7 @@ class Member:
         self._driver.wake()
 
     def begin_backup(self, *, passwords: bool = True, v3_users: bool = True) -> OnlineBackup:
-        from kvraft.server.backup import OnlineBackup  # backups are rare
+        from kvraft.server.runtime.backup import OnlineBackup  # backups are rare
 
         identity = Identity(self.member_id, self.cluster_id)
         backup = OnlineBackup(
@@ -501,7 +501,7 @@ class Member:
     def admit_observer(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
-        from kvraft.server.observer.feeds import Feeds
+        from kvraft.server.feed.feeds import Feeds
         from kvraft.server.observer.peer_port import admit  # few members have observers
 
         if self._driver.feeds is None:

@@ -9,7 +9,7 @@ from kvraft.core.raft.entry import SnapshotMeta
 from kvraft.core.raft.message import InstallSnapshot
 from kvraft.core.storage import Storage
 from tests.server.inprocess import running
-from tests.server.test_driver import snapshot_files
+from tests.server.runtime.test_driver import snapshot_files
 from tests.support.loops import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]

@@ -19,7 +19,7 @@ from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull, StorageError
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
-from kvraft.server.frames import frame_from_wire
+from kvraft.server.runtime.frames import frame_from_wire
 from kvraft.server.transport.codec import MalformedFrame
 from kvraft.server.transport.handshake import HandshakeError
 from kvraft.server.transport.snapshot import acknowledge_snapshot, read_chunks, read_snapshot_parts
@@ -27,7 +27,7 @@ from kvraft.server.transport.snapshot import acknowledge_snapshot, read_chunks, 
 if TYPE_CHECKING:
     from kvraft.core.storage import Storage
     from kvraft.core.storage.datadir import SnapshotWriter
-    from kvraft.server.disk_queue import DiskQueue
+    from kvraft.server.runtime.disk_queue import DiskQueue
     from kvraft.server.transport.hub import PeerLinks
 
 _log = logger("etcdserver")

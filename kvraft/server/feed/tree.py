@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from kvraft.server.observer.protocol import READ_REQUEST, decode_clock
+from kvraft.server.feed.protocol import READ_REQUEST, decode_clock
 from kvraft.server.transport.codec import RecordDecoder, record_header
 
 REPORT_INTERVAL_S: Final = (

@@ -23,18 +23,18 @@ from kvraft.errors import DataLost
 from kvraft.lib.go.durations import go_duration
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import report_failure
-from kvraft.server.commit_delay import CommitDelay
-from kvraft.server.disk_queue import MakeQueue
-from kvraft.server.snapshot_transfers import SnapshotTransfers
+from kvraft.server.runtime.commit_delay import CommitDelay
+from kvraft.server.runtime.disk_queue import MakeQueue
+from kvraft.server.runtime.snapshot_transfers import SnapshotTransfers
 
 if TYPE_CHECKING:
     from kvraft.core.replica.ready_loop import DiskJob, JobDone
     from kvraft.core.replica.replica import Frame, Replica
     from kvraft.core.storage import Storage
     from kvraft.core.store.store import Store
-    from kvraft.server.metrics import Metrics
-    from kvraft.server.observer.feeds import Feeds
-    from kvraft.server.peer_stats import PeerStats
+    from kvraft.server.feed.feeds import Feeds
+    from kvraft.server.monitoring.metrics import Metrics
+    from kvraft.server.monitoring.peer_stats import PeerStats
     from kvraft.server.transport.hub import PeerLinks
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvraft.core.replica.outcomes import MemberInfo
-from kvraft.server.address_book import MAX_ADDRESS_HINTS, AddressBook
+from kvraft.server.runtime.address_book import MAX_ADDRESS_HINTS, AddressBook
 
 A, B = ("http://a:1",), ("http://b:1",)
 

@@ -24,7 +24,7 @@ from kvraft.core.raft.limits import MAX_APPEND_BYTES
 from kvraft.core.raft.log import UNKNOWN_TERM
 from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
-from kvraft.server.observer.protocol import (
+from kvraft.server.feed.protocol import (
     FRAME_NUMBERS,
     SOURCE_SILENCE_S,
     UNKNOWN_CHECKSUM,
@@ -32,13 +32,13 @@ from kvraft.server.observer.protocol import (
     NoticeKind,
     log_checksum,
 )
-from kvraft.server.observer.tree import Branch, Tree, merge_trees
+from kvraft.server.feed.tree import Branch, Tree, merge_trees
 from kvraft.server.transport.codec import FrameEncoder, record_header
 
 if TYPE_CHECKING:
     from kvraft.core.replica.outcomes import Unavailable
     from kvraft.core.replica.replica import Replica
-    from kvraft.server.observer.reads import SourceReads
+    from kvraft.server.feed.reads import SourceReads
 
 AHEAD_MARGIN_S: Final = 1  # before an observer ahead of its source is rejected: clocks drift
 

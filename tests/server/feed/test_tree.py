@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvraft.server.observer.tree import (
+from kvraft.server.feed.tree import (
     MAX_REPORT_BYTES,
     MAX_REPORTED_OBSERVERS,
     MAX_TEXT_BYTES,

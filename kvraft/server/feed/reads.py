@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from kvraft.server.observer.protocol import READ_REQUEST
+from kvraft.server.feed.protocol import READ_REQUEST
 from kvraft.server.transport.codec import record_header
 
 ReadDone = Callable[[None], None]

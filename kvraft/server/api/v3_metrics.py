@@ -1,4 +1,4 @@
-"""The counters of the v3 API on one client port; `server.metric_families` names them.
+"""The counters of the v3 API on one client port; `server.monitoring.metric_families` names them.
 
 Only the methods in the API's table have counters, so a client cannot create a time series.
 """

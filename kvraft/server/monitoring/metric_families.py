@@ -39,16 +39,16 @@ from kvraft.core.replica.quota import keys_limit_bytes
 from kvraft.lib.program.memory import nearest_limit
 from kvraft.lib.versions import BUILD, V3_SERVER_VERSION, major_minor
 from kvraft.server.api.request_metrics import METHOD_LABELS
-from kvraft.server.status import status_of
+from kvraft.server.monitoring.status import status_of
 
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.core.mvcc.store import MvccStore
     from kvraft.core.store.stats import Stats
     from kvraft.server.api.request_metrics import HttpMetrics
-    from kvraft.server.diagnostics import MemberParts
-    from kvraft.server.metrics import Metrics
-    from kvraft.server.v3.metrics import V3Metrics
+    from kvraft.server.api.v3_metrics import V3Metrics
+    from kvraft.server.monitoring.diagnostics import MemberParts
+    from kvraft.server.monitoring.metrics import Metrics
 
 _Labels = tuple[str, ...]
 _SENT_LABELS: Final = ("sendingType", "remoteID", "msgType")

@@ -15,8 +15,8 @@ from kvraft.core.mvcc.messages import PutRequest
 from kvraft.core.replica.digests import CheckReport, CheckVerdict, DigestComparison
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.node import File
-from kvraft.server import corruption
-from kvraft.server.corruption import Diverged
+from kvraft.server.runtime import corruption
+from kvraft.server.runtime.corruption import Diverged
 from tests.core.mvcc.drive import command
 from tests.server.inprocess import Cluster, Running, steady
 from tests.support.compiled import shorten

@@ -9,7 +9,7 @@ import pytest
 from kvraft.core.raft.entry import Entry
 from kvraft.core.raft.message import Append, AppendReply, Heartbeat, HeartbeatReply
 from kvraft.lib.clock import ManualClock
-from kvraft.server.peer_stats import PeerStats
+from kvraft.server.monitoring.peer_stats import PeerStats
 
 MS = 10**6
 SELF, PEER = 1, 2

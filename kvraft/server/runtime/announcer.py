@@ -15,7 +15,7 @@ from kvraft.core.raft.core import Role
 from kvraft.core.replica import membership
 from kvraft.lib.program.logs import NOTICE, logger
 from kvraft.lib.versions import check_version, major_minor
-from kvraft.server.status import RaftStatus, status_of
+from kvraft.server.monitoring.status import RaftStatus, status_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

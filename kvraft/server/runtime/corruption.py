@@ -23,8 +23,8 @@ from kvraft.core.store import limits as store_limits
 from kvraft.errors import StorageError
 from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import report_failure
-from kvraft.server.frames import CHECK_DIGEST_BYTES
-from kvraft.server.status import status_of
+from kvraft.server.monitoring.status import status_of
+from kvraft.server.runtime.frames import CHECK_DIGEST_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Set
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvraft.core.replica.replica import Replica
     from kvraft.core.store.snapshot import SnapshotView
     from kvraft.core.store.store import Store
-    from kvraft.server.metrics import Metrics
+    from kvraft.server.monitoring.metrics import Metrics
 
 CHECK_PAUSE_S: Final = 0.004  # between 1 ms slices of a digest: a fifth of the loop's time
 CHECK_INLINE_BYTES: Final = 64 << 10  # hashed on the loop in 0.1 ms; larger slices go to a thread

@@ -22,11 +22,11 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.program.process import count_descriptors
 from kvraft.server.bootstrap import limits as start_limits
 from kvraft.server.bootstrap.peer_documents import fetch
-from kvraft.server.metrics import Probe
+from kvraft.server.monitoring.metrics import Probe
 from kvraft.server.transport.handshake import HandshakeError
 
 if TYPE_CHECKING:
-    from kvraft.server.metrics import Metrics
+    from kvraft.server.monitoring.metrics import Metrics
     from kvraft.server.transport.hub import PeerHub
 
 DESCRIPTORS_REFRESH_S: Final = 5  # between counts of open descriptors, as in etcd 2.3

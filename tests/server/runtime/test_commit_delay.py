@@ -9,7 +9,7 @@ import pytest
 from kvraft.core.raft.entry import Entry
 from kvraft.core.raft.message import Append, ReadReply
 from kvraft.core.replica.forwarder import ForwardReply, ForwardVerdict
-from kvraft.server.commit_delay import HOLD_S, MIN_RUN_APPENDS, CommitDelay
+from kvraft.server.runtime.commit_delay import HOLD_S, MIN_RUN_APPENDS, CommitDelay
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,8 +7,8 @@ import pytest
 from kvraft.core.raft.message import Heartbeat, MalformedMessage
 from kvraft.core.store.limits import HISTORY_EVENTS
 from kvraft.core.store.request import Op, Request
-from kvraft.server.observer.feeds import AHEAD_MARGIN_S, Feed, Feeds
-from kvraft.server.observer.protocol import (
+from kvraft.server.feed.feeds import AHEAD_MARGIN_S, Feed, Feeds
+from kvraft.server.feed.protocol import (
     FRAME_NUMBERS,
     SOURCE_SILENCE_S,
     UNKNOWN_CHECKSUM,

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from kvraft.server import disk_queue
-from kvraft.server.disk_queue import AdaptiveQueue, DiskQueue, InlineQueue, ThreadQueue
+from kvraft.server.runtime import disk_queue
+from kvraft.server.runtime.disk_queue import AdaptiveQueue, DiskQueue, InlineQueue, ThreadQueue
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,8 +9,8 @@ import pytest
 from kvraft.core.replica.membership import version_record
 from kvraft.core.replica.outcomes import ChangeKind, MemberChange
 from kvraft.lib.versions import Downgrade
-from kvraft.server import announcer
-from kvraft.server.announcer import Announcer
+from kvraft.server.runtime import announcer
+from kvraft.server.runtime.announcer import Announcer
 from tests.core.replica.replicas import Cluster, Completion
 
 

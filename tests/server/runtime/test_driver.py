@@ -21,7 +21,7 @@ from kvraft.core.storage import Storage
 from kvraft.core.store.event import Event
 from kvraft.errors import DiskFailed, DiskFull
 from kvraft.lib.clock import SystemClock
-from kvraft.server.frames import FRAME_NUMBERS
+from kvraft.server.runtime.frames import FRAME_NUMBERS
 from kvraft.server.transport import hub
 from kvraft.server.transport import limits as transport_limits
 from kvraft.server.transport.codec import FrameEncoder
