@@ -1,7 +1,8 @@
 """An HTTP server that behaves like Go's, and knows nothing about what it serves.
 
-`listener` accepts sockets and does TLS. `port` holds what connections share. `connection` parses
-and orders requests, `router` finds their handlers, and `exchange` writes the responses.
+`listener` accepts sockets and does TLS. `port` holds what connections share, and `buffers` counts
+their memory. `connection` parses and orders requests, `router` finds their handlers, and `exchange`
+writes the responses.
 Start reading at `port.py`. There are two extension points:
 
 * Routes: `Router.add`. A member adds its routes in `api.client_port.ClientPort.__init__`.

@@ -20,11 +20,10 @@ from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrad
 
 from kvraft.lib.http.guards import UNSAFE_METHODS, WEB_UI_READ_ONLY_TEXT
 from kvraft.lib.program.memory import report_exhaustion
+from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.exchange import Exchange, Stage
 from kvraft.server.http.limits import (
     LINGER_TIMEOUT_S,
-    MAX_BUFFERED_BODY_BYTES,
-    MAX_UNSENT_BYTES,
     PARSE_SLICE_BYTES,
     SMALL_INPUT_BYTES,
 )
@@ -123,7 +122,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_request_bytes",
         "_body_bytes",
         "_body_buffer",
-        "_buffered_bytes",
+        "_partial_memory",
         "_credentials",
         "_input_pending",
         "_expects_continue",
@@ -152,9 +151,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         "_target",
         "_budget",
         "_unparsed",
-        "_unsent_bytes",
+        "_unsent_memory",
         "_waiting",
-        "_waiting_bytes",
+        "_waiting_memory",
     )
 
     def __init__(self, port: Port) -> None:
@@ -179,7 +178,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._owes_continue = False  # `100 Continue` is due after the earlier responses
         self._rejection: bytes | None = None  # the error to send once its headers are complete
         self._framing_bytes = 0  # received since the last data of its body
-        self._buffered_bytes = 0  # its part of `port.buffered_bytes`
+        self._partial_memory = Reservation(port.request_buffers)  # until it is complete
         self._request_bytes = 0  # its bytes received so far
         self._partial_start = b""  # input that `_normalize_start` cannot rewrite yet
         self._unparsed: list[bytes] = []  # input that is parsed in slices
@@ -188,11 +187,11 @@ class HttpConnection(Exchange, asyncio.Protocol):
         # The request being served, and the queue.
         self._active = False  # a request is being served
         self._waiting: deque[ParsedRequest | bytes] = deque()
-        self._waiting_bytes = 0  # approximate size of the queue
+        self._waiting_memory = Reservation(port.request_buffers)  # an estimate
         self._serving_queued = False  # `_serve_queued` is running
         self._reading_paused = False
         self._input_pending = False  # the client may still be sending
-        self._unsent_bytes = 0  # response bytes that the client has not read
+        self._unsent_memory = Reservation(port.response_buffers)  # what the client has not read
 
     def _set_parser(self, parser: HttpRequestParser) -> None:
         self._parser = parser
@@ -229,8 +228,9 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._set_parser(_NO_PARSER)
         self.on_more_body = None
         self._forget_waiting()
-        self._release_buffered_bytes()
-        self._count_unsent(0)
+        self._partial_memory.close()
+        self._waiting_memory.close()
+        self._unsent_memory.close()
         self.port.gone(self)
         stream = self._stream
         if stream is not None:
@@ -251,21 +251,17 @@ class HttpConnection(Exchange, asyncio.Protocol):
         """Pause responses and count the unsent bytes: the client reads too slowly."""
         self.paused = True
         self._last_activity_s = self.port.now_s
-        self._count_unsent(self.transport.get_write_buffer_size())
-        if self.port.unsent_bytes > MAX_UNSENT_BYTES:
+        self._unsent_memory.resize(self.transport.get_write_buffer_size())
+        if self.port.response_buffers.is_full():
             self.abort()
 
     def resume_writing(self) -> None:
         self.paused = False
-        self._count_unsent(0)
+        self._unsent_memory.resize(0)
         if self._stream is not None:
             self._stream.resume()
         elif self._waiting and not self._active:
             self._serve_queued()
-
-    def _count_unsent(self, size: int) -> None:
-        self.port.unsent_bytes += size - self._unsent_bytes
-        self._unsent_bytes = size
 
     def abort(self) -> None:
         """Close immediately, without completing responses."""
@@ -311,7 +307,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
             expired = now_s - self._last_activity_s > LINGER_TIMEOUT_S
         elif responded or self.paused:
             expired = now_s - self._last_activity_s > timeouts.stall_s
-            self._count_unsent(self.transport.get_write_buffer_size())
+            self._unsent_memory.resize(self.transport.get_write_buffer_size())
         elif self._active or self._waiting:
             return
         elif self._receiving_request or self._partial_start:
@@ -407,7 +403,10 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def _queue_has_room(self) -> bool:
         """Whether the queue has room for more requests."""
-        return len(self._waiting) < MAX_PIPELINED and self._waiting_bytes <= MAX_PIPELINED_BYTES
+        return (
+            len(self._waiting) < MAX_PIPELINED
+            and self._waiting_memory.size_bytes <= MAX_PIPELINED_BYTES
+        )
 
     def _resume_deferred(self) -> None:
         self._parsing_deferred = False
@@ -442,9 +441,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             self._request_started_s = port.now_s
         self._request_bytes += received
         if not self.body_is_open:  # otherwise its handler counts what it keeps
-            self._buffered_bytes += received
-            port.buffered_bytes += received
-        if port.buffered_bytes > MAX_BUFFERED_BODY_BYTES:
+            self._partial_memory.add(received)
+        if port.request_buffers.is_full():
             self._reject_and_close(OVERLOADED)
             return
         if not self._headers_complete:
@@ -470,17 +468,6 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self.body_is_open = False
         if self.on_more_body is not None:
             self.on_more_body(b"")
-
-    def _release_buffered_bytes(self) -> None:
-        """Remove the completed or dropped request from `port.buffered_bytes`."""
-        if self._buffered_bytes:
-            self.port.buffered_bytes -= self._buffered_bytes
-            self._buffered_bytes = 0
-
-    def _count_waiting(self, change: int) -> None:
-        """Adjust the byte counts of the queue."""
-        self._waiting_bytes += change
-        self.port.buffered_bytes += change
 
     def _headers_without_upgrade(self) -> bytes:
         """Rebuild the request line and headers of an upgrade request, without `Upgrade`.
@@ -598,8 +585,8 @@ class HttpConnection(Exchange, asyncio.Protocol):
             return
         if self._stage:
             return
-        if self._buffered_bytes:
-            self._release_buffered_bytes()
+        if self._partial_memory.size_bytes:
+            self._partial_memory.resize(0)
         if self._needs_general_path and self._parser.should_upgrade():
             return
         keep_alive = self._should_keep_alive()
@@ -640,7 +627,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def _complete_request(self, keep_alive: bool) -> None:
         """Queue or serve the request that has just been received."""
-        self._release_buffered_bytes()
+        self._partial_memory.resize(0)
         size = self._body_bytes
         rest = self._body_buffer
         request = ParsedRequest(
@@ -665,7 +652,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
     def _enqueue(self, request: ParsedRequest | bytes) -> None:
         if self._active or self._waiting or self.paused:
             self._waiting.append(request)
-            self._count_waiting(_queued_size(request))
+            self._waiting_memory.add(_queued_size(request))
             if not self._queue_has_room():
                 self._pause_reading()
         else:
@@ -702,7 +689,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         try:
             while waiting and not self._active and not self.paused:
                 request = waiting.popleft()
-                self._count_waiting(-_queued_size(request))
+                self._waiting_memory.add(-_queued_size(request))
                 self._serve(request)
         except Exception as error:
             report_exhaustion(error)
@@ -717,7 +704,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
 
     def _forget_waiting(self) -> None:
         self._waiting.clear()
-        self._count_waiting(-self._waiting_bytes)
+        self._waiting_memory.resize(0)
 
     def _pause_reading(self) -> None:
         if not self._reading_paused:
@@ -814,7 +801,7 @@ class HttpConnection(Exchange, asyncio.Protocol):
         self._stage = Stage.DRAINING
         self._input_pending = True
         self._receiving_request = False
-        self._release_buffered_bytes()
+        self._partial_memory.resize(0)
         self._forget_received()
         if self.body_is_open:
             self._end_open_body()

@@ -25,6 +25,7 @@ from urllib.parse import quote
 
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.memory import report_exhaustion
+from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.header_blocks import (
     EMPTY_TABLE,
     MAX_HEADER_BYTES,
@@ -35,9 +36,7 @@ from kvraft.server.http.header_blocks import (
 from kvraft.server.http.limits import (
     HEAVY_BYTES,
     LINGER_TIMEOUT_S,
-    MAX_BUFFERED_BODY_BYTES,
     MAX_PORT_STREAMS,
-    MAX_UNSENT_BYTES,
     SMALL_INPUT_BYTES,
 )
 from kvraft.server.http.response import NO_GRPC
@@ -152,11 +151,11 @@ class Stream:
         self.is_open = True
         self.input_ended = False
         self.receive_window = connection.stream_window
-        self.buffered_bytes = 0  # received and not yet consumed
+        self.input_memory = Reservation(connection.port.request_buffers)  # not yet consumed
         self.credit_bytes = 0  # consumed and not yet returned
         self.send_window = connection.peer_window
         self.queue: deque[bytes] | None = None  # only while it has pieces, since a deque is large
-        self.queued_bytes = 0
+        self.queue_memory = Reservation(connection.port.response_buffers)
         self.sent_bytes = 0  # of `queue[0]`
         self.progress_s = 0.0  # when its queue last began or moved
         self.is_grpc = True
@@ -166,21 +165,25 @@ class Stream:
     def count_input(self, change: int) -> None:
         """Count memory that the request takes, at most until the stream is closed."""
         if self.is_open:
-            self.buffered_bytes += change
+            self.input_memory.add(change)
             self.connection.held_bytes += change
-            self.connection.port.buffered_bytes += change
 
     def count_output(self, change: int) -> None:
-        self.queued_bytes += change
+        self.queue_memory.add(change)
         self.connection.held_bytes += change
-        self.connection.port.unsent_bytes += change
+
+    def release_memory(self) -> None:
+        """Stop counting the input and the queue: the stream is closed."""
+        self.connection.held_bytes -= self.input_memory.size_bytes + self.queue_memory.size_bytes
+        self.input_memory.close()
+        self.queue_memory.close()
 
     def has_room_for(self, size: int) -> bool:
         """Whether the port's total allows more input; for little, the limit of streams applies."""
-        connection = self.connection
-        return self.buffered_bytes + size <= SMALL_INPUT_BYTES or not connection.exceeds(
-            connection.port.buffered_bytes, MAX_BUFFERED_BODY_BYTES
-        )
+        if self.input_memory.size_bytes + size <= SMALL_INPUT_BYTES:
+            return True
+        pool = self.connection.port.request_buffers
+        return not self.connection.exceeds(pool.used_bytes, pool.limit_bytes)
 
     def consumed(self, size: int) -> None:
         if self.is_open:
@@ -240,6 +243,7 @@ class Http2Connection(asyncio.Protocol):
         self._settings_seen = False
         self._decoder = BlockDecoder(self._max_header_bytes)
         self._block: list[bytes] = []  # of a header block that needs CONTINUATION frames
+        self._block_memory = Reservation(port.request_buffers)
         self._block_stream = 0
         self._block_flags = 0
         self._streams: dict[int, Stream] = {}
@@ -255,7 +259,7 @@ class Http2Connection(asyncio.Protocol):
         self._bytes_since_ping = 0
         self._must_declare_table = False
         self._writing_paused = False
-        self._transport_bytes = 0  # its part of `port.unsent_bytes`, beside the streams'
+        self._transport_memory = Reservation(port.response_buffers)  # while writing is paused
         self._idle_frames = self._resets = 0
         self._active_s = port.now_s
         self._final_stream = -1  # after the final GOAWAY: the last stream that is served
@@ -277,7 +281,7 @@ class Http2Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._stop_serving()
-        self._count_transport_bytes(0)
+        self._transport_memory.close()
         self.port.gone(self)
         if self.on_lost is not None:
             self.on_lost(self)
@@ -289,17 +293,13 @@ class Http2Connection(asyncio.Protocol):
     def pause_writing(self) -> None:
         self._writing_paused = True
         self._active_s = self.port.now_s
-        self._count_transport_bytes(self.transport.get_write_buffer_size())
+        self._transport_memory.resize(self.transport.get_write_buffer_size())
 
     def resume_writing(self) -> None:
         self._writing_paused = False
-        self._count_transport_bytes(0)
+        self._transport_memory.resize(0)
         self._schedule_flush()
         self._schedule_parse()
-
-    def _count_transport_bytes(self, size: int) -> None:
-        self.port.unsent_bytes += size - self._transport_bytes
-        self._transport_bytes = size
 
     # --- the port --------------------------------------------------------------------------
 
@@ -344,7 +344,7 @@ class Http2Connection(asyncio.Protocol):
             self.drain()
         elif timeouts.evicts_idle:
             self.port.evictable.append(self)
-        is_full = self.port.unsent_bytes > MAX_UNSENT_BYTES
+        is_full = self.port.response_buffers.is_full()
         stall_s = FULL_STALL_TIMEOUT_S if is_full else timeouts.stall_s
         check = partial(self._check_stream, now_s, stall_s)
         self._in_slices(iter(list(self._streams.values())), check, SWEEP_COST_US)
@@ -561,11 +561,10 @@ class Http2Connection(asyncio.Protocol):
             raise _ConnectionError(PROTOCOL_ERROR, "a header block is interrupted")
         if self._block or not flags & END_HEADERS:
             self._block.append(fragment)
-            self.port.buffered_bytes += len(fragment)
-            size = sum([len(part) for part in self._block])
-            is_full = self.port.buffered_bytes > MAX_BUFFERED_BODY_BYTES
+            self._block_memory.add(len(fragment))
+            is_full = self.port.request_buffers.is_full()
             limit = MAX_HEADER_BYTES if is_full else self._max_header_bytes
-            if size > limit or len(self._block) > MAX_CONTINUATIONS:
+            if self._block_memory.size_bytes > limit or len(self._block) > MAX_CONTINUATIONS:
                 raise _ConnectionError(ENHANCE_YOUR_CALM, "a header block is too large")
             if not flags & END_HEADERS:
                 return
@@ -590,7 +589,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _take_block(self) -> bytes:
         block, self._block = b"".join(self._block), []
-        self.port.buffered_bytes -= len(block)
+        self._block_memory.resize(0)
         return block
 
     def _open_stream(self, stream: Stream, ended: bool) -> None:
@@ -775,8 +774,7 @@ class Http2Connection(asyncio.Protocol):
         del self._streams[stream.id]
         self._sendable.pop(stream, None)
         self.port.stream_count -= 1
-        stream.count_input(-stream.buffered_bytes)
-        stream.count_output(-stream.queued_bytes)
+        stream.release_memory()
         stream.is_open = False
         stream.queue = None
         handler, stream.handler = stream.handler, None
@@ -819,7 +817,8 @@ class Http2Connection(asyncio.Protocol):
     def _stop_serving(self) -> None:
         self._closing = True
         self._input = b""
-        self._take_block()
+        self._block.clear()
+        self._block_memory.close()
         self._output.clear()
         if self._ping_timer is not None:
             self._ping_timer.cancel()

@@ -149,7 +149,7 @@ class Http2Request:
         if self._parser is not None:
             self._parser.feed_data(data)
         connection = self._connection
-        is_full = self._stream.queued_bytes > HIGH_WATER_BYTES
+        is_full = self._stream.queue_memory.size_bytes > HIGH_WATER_BYTES
         if is_full and connection is not None and not connection.paused:
             connection.pause_writing()
 
@@ -159,7 +159,7 @@ class Http2Request:
             return
         if self._status and not self._has_framing:
             self.on_message_complete()
-        elif self._stream.queued_bytes:
+        elif self._stream.queue_memory.size_bytes:
             self._is_cut_short = True
             self._disconnect()
         else:

@@ -25,6 +25,7 @@ from typing import Any, Final, Protocol
 from kvraft.lib.clock import http_date
 from kvraft.lib.http.guards import Guards
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD, ConnectionSlots
+from kvraft.server.http.buffers import BufferPool
 from kvraft.server.http.connection import HttpConnection
 from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_PORT_STREAMS, MAX_UNSENT_BYTES
 from kvraft.server.http.paused import PausedConnection
@@ -80,13 +81,23 @@ class Port(ConnectionSlots[PortConnection]):
         self.max_call_bytes = 0  # the largest gRPC message that `open_call` accepts
         self.budget = LoopBudget(loop)
         self.outbox = Outbox(loop)
-        self.buffered_bytes = 0  # of requests that are still incomplete, or wait
-        self.unsent_bytes = 0  # of responses to clients that do not keep up
+        self.request_buffers = BufferPool(MAX_BUFFERED_BODY_BYTES)
+        self.response_buffers = BufferPool(MAX_UNSENT_BYTES)
         self.stream_count = 0  # of HTTP/2
         self.draining = False
         self._all_closed = asyncio.Event()  # set when a draining port has lost its last connection
         self._paused_connections: list[PausedConnection] | None = None  # while paused
         self._refresh()
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of the requests that are still incomplete, or wait."""
+        return self.request_buffers.used_bytes
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the responses to clients that do not keep up."""
+        return self.response_buffers.used_bytes
 
     def connection(self) -> HttpConnection | PausedConnection:
         """Create the protocol of a new connection: the factory for `listen`."""
@@ -129,8 +140,8 @@ class Port(ConnectionSlots[PortConnection]):
     def _is_under_pressure(self) -> bool:
         return (
             super()._is_under_pressure()
-            or self.buffered_bytes > PRESSURE_THRESHOLD * MAX_BUFFERED_BODY_BYTES
-            or self.unsent_bytes > PRESSURE_THRESHOLD * MAX_UNSENT_BYTES
+            or self.request_buffers.is_under_pressure()
+            or self.response_buffers.is_under_pressure()
             or self.stream_count > PRESSURE_THRESHOLD * MAX_PORT_STREAMS
         )
 

@@ -155,7 +155,7 @@ class _Call:
         if kind == h2.DATA:
             self._output_bytes += len(payload)
             self._stream.write([payload])
-            if not self._stream.queued_bytes:
+            if not self._stream.queue_memory.size_bytes:
                 self.drained()
         elif kind == h2.HEADERS and flags & h2.END_STREAM:
             self.end(payload)
@@ -176,7 +176,7 @@ class _Call:
     def return_credit(self) -> None:
         stream, link = self._stream, self._link
         room = link.member_window - stream.connection.stream_window + self._input_credit
-        size = min(room, stream.buffered_bytes)
+        size = min(room, stream.input_memory.size_bytes)
         if size > 0 and not link.is_congested:
             self._input_credit -= size
             stream.consumed(size)

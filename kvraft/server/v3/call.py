@@ -25,7 +25,8 @@ from kvraft.lib.program.logs import logger
 from kvraft.lib.program.memory import report_exhaustion
 from kvraft.lib.protobuf import DecodeError, TooManyFields, may_be_large, new_message
 from kvraft.server.api.v3_metrics import CANCELED, OK, MethodMetrics
-from kvraft.server.http.limits import HEAVY_BYTES, MAX_UNSENT_BYTES
+from kvraft.server.http.buffers import Reservation
+from kvraft.server.http.limits import HEAVY_BYTES
 from kvraft.server.http.scheduling import Share
 from kvraft.server.v3.backend import Backend, complete, response_of, unavailable
 from kvraft.server.v3.messages import HealthResponse
@@ -100,7 +101,7 @@ class Call:
         self._timed_from_s = perf_counter()  # the loop's clock may count whole milliseconds
         self._leader_seen_s = backend.port.now_s
         self._is_counted = False
-        self._encoding_bytes = 0  # its part of `port.unsent_bytes`, until the transport takes over
+        self._encoding_memory = Reservation(backend.port.response_buffers)  # until `_write`
         self._has_begun = False  # the member has started, and the caller is known
         self._awaits_request = False  # of a unary method
         self._read: Read | None = None  # that waits for its barrier
@@ -182,6 +183,7 @@ class Call:
         self.has_ended = True
         self._awaits_request = False
         self._read = None
+        self._encoding_memory.close()
         if self._is_counted:
             self._is_counted = False
             self.backend.call_count -= 1
@@ -386,42 +388,37 @@ class Call:
             elif len(result) > 1:  # at an observer: a member has encoded it
                 self._count_encoding(sum(map(len, result)))
         finally:
-            self._release_encoding()
+            self._encoding_memory.resize(0)
         self._write(result)
 
     def _count_encoding(self, size: int) -> None:
         """Count a part of a large response, or raise RpcError if there is no room for it."""
-        port, own = self.backend.port, self._encoding_bytes + size
-        others = port.unsent_bytes - self._encoding_bytes
+        pool, memory = self.backend.port.response_buffers, self._encoding_memory
+        own, others = memory.size_bytes + size, pool.used_bytes - memory.size_bytes
         is_heavy = own > HEAVY_BYTES or self._is_heavy()
-        if others > MAX_UNSENT_BYTES * (PRESSURE_THRESHOLD if is_heavy else 1):
+        if others > pool.limit_bytes * (PRESSURE_THRESHOLD if is_heavy else 1):
             code, message = errors.UNREAD_RESPONSES
             # Clients resume a stream only after this code.
             raise RpcError(Code.UNAVAILABLE if self.method.is_streaming else code, message)
         # One response may hold all data, also as JSON. But a Txn can ask for it many times.
         data_bytes = 2 * self.backend.store.keyspace.size_bytes
-        room_bytes = int(MAX_UNSENT_BYTES * PRESSURE_THRESHOLD) - others
+        room_bytes = int(pool.limit_bytes * PRESSURE_THRESHOLD) - others
         if own > min(MAX_RESPONSE_BYTES, max(room_bytes, HEAVY_BYTES, data_bytes)):
             raise RpcError(*errors.RESPONSE_TOO_LARGE)
-        port.unsent_bytes += size
-        self._encoding_bytes = own
-
-    def _release_encoding(self, keep: int = 0) -> None:
-        self.backend.port.unsent_bytes -= self._encoding_bytes - keep
-        self._encoding_bytes = keep
+        memory.add(size)
 
     def _encode_if_short(self, response: Any) -> list[bytes]:
         """Return nothing for a large response: it waits for its turn without holding a slice."""
-        steps, counted = self._encode(response), self._encoding_bytes
+        steps, counted = self._encode(response), self._encoding_memory.size_bytes
         try:
             for _ in range(SHORT_RESPONSE_SLICES):
                 next(steps)
-                if self._encoding_bytes - counted > SHORT_RESPONSE_BYTES:
+                if self._encoding_memory.size_bytes - counted > SHORT_RESPONSE_BYTES:
                     break
         except StopIteration as done:
             pieces: list[bytes] = done.value
             return pieces
-        self._release_encoding(keep=counted)
+        self._encoding_memory.resize(counted)
         return []
 
     def _compute_and_encode(self, result: Any) -> Steps[list[bytes]]:

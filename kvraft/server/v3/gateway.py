@@ -16,6 +16,7 @@ from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.slices import Steps
 from kvraft.lib import protobuf, protobuf_json
 from kvraft.server.api.access import client_address
+from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.response import JSON, STATUS_TEXT
 from kvraft.server.v3.call import Call, Method, memory_of
 from kvraft.server.v3.grpc import encode_message, message_too_large
@@ -70,12 +71,12 @@ class GatewayCall(Call):
         self._has_request = False
         self._has_new_input = True
         self._input = bytearray(exchange.body)  # not yet decoded
-        self._input_bytes = 0  # its part of `port.buffered_bytes`
-        self._count_input(len(exchange.body))
+        self._input_memory = Reservation(backend.port.request_buffers)
+        self._input_memory.add(len(exchange.body))
         exchange.body = b""
-        self._request_bytes = 0  # and that of the decoded requests
+        self._request_memory = Reservation(backend.port.request_buffers)  # once they are decoded
         self._queue: deque[bytes] = deque()
-        self._queued_bytes = 0
+        self._queue_memory = Reservation(backend.port.response_buffers)
         self._has_sent_headers = False
         self._is_complete = False  # the response ends after the queue
         self._paused_since_s = 0.0  # 0 while the client reads
@@ -99,7 +100,7 @@ class GatewayCall(Call):
         if self.has_ended:
             return
         self._input += data
-        self._count_input(len(data))
+        self._input_memory.add(len(data))
         self.input_ended = not self._exchange.body_is_open
         if self._is_too_large():
             self.end(self._size_error())
@@ -107,17 +108,13 @@ class GatewayCall(Call):
             self._has_new_input = True
             self.wake()
 
-    def _count_input(self, change: int) -> None:
-        self._input_bytes += change
-        self.backend.port.buffered_bytes += change
-
     def _is_too_large(self) -> bool:
         limit = self.backend.max_message_bytes * 4 // 3 + JSON_OVERHEAD_BYTES
-        return self._exchange.body_too_large or self._input_bytes > limit
+        return self._exchange.body_too_large or len(self._input) > limit
 
     def _size_error(self) -> RpcError:
         exchange, limit = self._exchange, self.backend.max_message_bytes
-        size = exchange.port.max_body_bytes if exchange.body_too_large else self._input_bytes
+        size = exchange.port.max_body_bytes if exchange.body_too_large else len(self._input)
         return message_too_large(size * 3 // 4, min(limit, size * 3 // 4 - 1))
 
     def _take_request(self) -> Any:
@@ -132,16 +129,14 @@ class GatewayCall(Call):
         body = bytes(self._input)
         requests, rest = self._decode(body)
         self._input = bytearray(rest)
-        self._count_input(len(rest) - len(body))
+        self._input_memory.resize(len(rest))
         self.method.metrics.received_bytes += max(0, len(body) - len(rest))
         if not (requests or self._has_request) and self.input_ended:
             requests = [self.method.request()]
         if requests:
             self._has_request = True
             self._requests.extend(requests)
-            memory = memory_of(requests[0], len(body))
-            self.backend.port.buffered_bytes += memory - self._request_bytes
-            self._request_bytes = memory
+            self._request_memory.resize(memory_of(requests[0], len(body)))
 
     def _decode(self, body: bytes) -> tuple[list[Any], bytes]:
         """Return the complete requests, and the rest of an open body."""
@@ -178,7 +173,7 @@ class GatewayCall(Call):
         if size <= MAX_CHUNK_BYTES:
             pieces = [b"".join(pieces)]
         self._queue += pieces
-        self._count_queued(size)
+        self._queue_memory.add(size)
         if self.method.is_streaming or len(pieces) > 1:
             if self._has_sent_headers:
                 self.resume()
@@ -199,7 +194,7 @@ class GatewayCall(Call):
         if error is not None:
             line = _stream_error_line(error, status)
             self._queue.append(line)
-            self._count_queued(len(line))
+            self._queue_memory.add(len(line))
         self._is_complete = True
         self.resume()
 
@@ -212,8 +207,8 @@ class GatewayCall(Call):
             self._paused_since_s = 0.0
         while self._queue and not exchange.paused:
             chunk = self._queue.popleft()
-            self._count_queued(-len(chunk))
             budget.spend_on_bytes(len(chunk))
+            self._queue_memory.add(-len(chunk))
             if chunk:
                 exchange.chunk(chunk)
             if budget.full and self._queue:
@@ -234,15 +229,10 @@ class GatewayCall(Call):
     def _release(self) -> None:
         self._calls.discard(self)
         self._input.clear()
-        self._count_input(-self._input_bytes)
-        self.backend.port.buffered_bytes -= self._request_bytes
-        self._request_bytes = 0
         self._queue.clear()
-        self._count_queued(-self._queued_bytes)
-
-    def _count_queued(self, change: int) -> None:
-        self._queued_bytes += change
-        self.backend.port.unsent_bytes += change
+        self._input_memory.close()
+        self._request_memory.close()
+        self._queue_memory.close()
 
 
 def _error_body(error: RpcError) -> bytes:

@@ -154,7 +154,7 @@ class GrpcCall(Call):
         self._stream.write(pieces)
 
     def is_blocked(self) -> bool:
-        return self._stream.queued_bytes > MAX_QUEUED_BYTES
+        return self._stream.queue_memory.size_bytes > MAX_QUEUED_BYTES
 
     def _send_status(self, error: RpcError | None) -> None:
         status = _OK if error is None else grpc_status(error.code, error.message)

@@ -386,8 +386,8 @@ def test_the_largest_form(client):
     assert client.closed, "the rest of the body is not waited for"
 
 
-def test_unfinished_bodies_are_bounded_together(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.http.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
+def test_unfinished_bodies_are_bounded_together(wire):
+    wire.port.request_buffers.limit_bytes = 100_000
     head = request(b"PUT", KEY, None, FORM_TYPE[:-2], b"Content-Length: 90000")
     first, second = wire.client(), wire.client()
     first.send(head + b"v" * 60_000)

@@ -310,12 +310,12 @@ def test_a_client_that_does_not_read_is_not_served(client):
 def test_a_stalled_stream_ends_with_a_status_that_clients_retry(client, others_bytes, stall_s):
     client.send(initial_window(0))
     client.calls[1].stream.write([b"x"])
-    client.port.unsent_bytes += others_bytes
+    client.port.response_buffers.used_bytes += others_bytes
     assert wait(client, stall_s) == []
     status, closing = wait(client, 1)
     assert (status.flags & h2.END_STREAM, status.payload["grpc-status"]) == (h2.END_STREAM, "14")
     assert (closing, client.calls[1].events) == (reset(1, h2.NO_ERROR), ["reset"])
-    client.port.unsent_bytes -= others_bytes
+    client.port.response_buffers.used_bytes -= others_bytes
 
 
 @pytest.mark.parametrize(
@@ -326,12 +326,12 @@ def test_the_last_fifth_of_the_limits_of_the_port_is_reserved(client, percent, s
     client.send(*(headers(3 + 2 * n) for n in range(streams)))
     port, others = client.port, MAX_PORT_STREAMS * percent // 100
     port.stream_count += others
-    port.buffered_bytes += MAX_BUFFERED_BODY_BYTES * percent // 100
+    port.request_buffers.used_bytes += MAX_BUFFERED_BODY_BYTES * percent // 100
     rejections = [reset(999, h2.REFUSED_STREAM), reset(1, h2.ENHANCE_YOUR_CALM)]
     received = client.send(*data(3, b"small"), headers(999), *data(1, bytes(3000)))
     assert (received, client.calls[3].input) == ([] if has_room else rejections, b"small")
     port.stream_count -= others
-    port.buffered_bytes -= MAX_BUFFERED_BODY_BYTES * percent // 100
+    port.request_buffers.used_bytes -= MAX_BUFFERED_BODY_BYTES * percent // 100
 
 
 @pytest.mark.parametrize("action", ["sweep", "close"])
@@ -476,6 +476,11 @@ def test_any_input_keeps_the_protocol_and_the_byte_counts(steps, noise):
                 window -= len(frame.payload) * (frame.kind == h2.DATA)
             streams = [call.stream for call in client.calls.values() if call.stream.is_open]
             assert window >= 0
-            assert client.port.unsent_bytes == sum(stream.queued_bytes for stream in streams)
-            buffered = [*map(len, connection._block), *(each.buffered_bytes for each in streams)]
+            assert client.port.unsent_bytes == sum(
+                stream.queue_memory.size_bytes for stream in streams
+            )
+            buffered = [
+                *map(len, connection._block),
+                *(each.input_memory.size_bytes for each in streams),
+            ]
             assert client.port.buffered_bytes == sum(buffered)

@@ -102,8 +102,8 @@ def test_far_beyond_the_cap_there_is_not_even_a_response(wire, monkeypatch):
     assert clients[3].take() == b""
 
 
-def test_headers_count_like_bodies(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.http.connection.MAX_BUFFERED_BODY_BYTES", 100_000)
+def test_headers_count_like_bodies(wire):
+    wire.port.request_buffers.limit_bytes = 100_000
     first, second = wire.client(), wire.client()
     for client in (first, second):
         client.send(b"GET / HTTP/1.1\r\nX: " + b"x" * 60_000)
@@ -144,8 +144,8 @@ def test_waiting_requests_of_a_gone_client_are_dropped(wire):
     wire.service.release()
 
 
-def test_unsent_responses_are_bounded(wire, monkeypatch):
-    monkeypatch.setattr("kvraft.server.http.connection.MAX_UNSENT_BYTES", 100_000)
+def test_unsent_responses_are_bounded(wire):
+    wire.port.response_buffers.limit_bytes = 100_000
     clients = [wire.client() for _ in range(3)]
     for client in clients[:2]:
         client.transport.unsent = 40_000
@@ -188,3 +188,16 @@ def test_the_cap_leaves_descriptors_for_the_server(monkeypatch):
     ):
         monkeypatch.setattr("resource.getrlimit", lambda _, soft=soft: (soft, soft))
         assert connection_cap() == cap
+
+
+def test_totals_return_to_zero_wherever_a_client_disconnects(wire):
+    wire.service.held = []
+    pipelined = put(KEY, b"value=1") * 3
+    for end in range(1, len(pipelined), 7):
+        client = wire.client()
+        client.send(pipelined[:end])
+        client.transport.unsent = 1000
+        client.connection.pause_writing()
+        client.hang_up()
+        client.connection.pause_writing()  # a late callback must not count again
+        assert (wire.port.buffered_bytes, wire.port.unsent_bytes) == (0, 0)

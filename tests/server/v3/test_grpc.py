@@ -141,9 +141,9 @@ async def test_decompressed_requests_count_towards_the_limit_of_the_port(server)
     small = compressed(gzip.compress(protobuf.encode(LeaderRequest(bytes(10_000)))))
     client.open("/v3electionpb.Election/Observe", small, grpc_encoding="gzip")
     await until(lambda: server.port.buffered_bytes == 10_003)
-    server.port.buffered_bytes += MAX_BUFFERED_BODY_BYTES
+    server.port.request_buffers.used_bytes += MAX_BUFFERED_BODY_BYTES
     status = await client.status(client.open(RANGE, small, grpc_encoding="gzip"))
-    server.port.buffered_bytes -= MAX_BUFFERED_BODY_BYTES
+    server.port.request_buffers.used_bytes -= MAX_BUFFERED_BODY_BYTES
     assert status == errors.TOO_MANY_REQUESTS
 
 
@@ -287,18 +287,18 @@ async def test_limits_of_the_member(server):
     server.backend.call_count += MAX_CALLS
     assert await client.status(client.open(RANGE, GET)) == errors.TOO_MANY_REQUESTS
     server.backend.call_count -= MAX_CALLS
-    server.port.unsent_bytes += MAX_UNSENT_BYTES + 1
+    server.port.response_buffers.used_bytes += MAX_UNSENT_BYTES + 1
     assert await client.status(client.open(RANGE, GET)) == errors.UNREAD_RESPONSES
     history = framed(mvcc.WatchRequest(mvcc.WatchCreateRequest(b"k", start_revision=1)))
     assert await client.status(client.open(WATCH, history)) == (14, errors.UNREAD_RESPONSES[1])
     assert await client.status(client.open(PUT, framed(mvcc.PutRequest(b"small")))) == OK
-    server.port.unsent_bytes -= 1 << 20
+    server.port.response_buffers.used_bytes -= 1 << 20
     heavy = server.connect(Client)
     for _ in range(h2.HEAVY_STREAMS):
         heavy.open(RANGE, b"", 0)
     assert await heavy.status(heavy.open(RANGE, GET)) == errors.UNREAD_RESPONSES
     assert await client.status(client.open(RANGE, GET)) == OK
-    server.port.unsent_bytes -= MAX_UNSENT_BYTES + 1 - (1 << 20)
+    server.port.response_buffers.used_bytes -= MAX_UNSENT_BYTES + 1 - (1 << 20)
 
 
 @pytest.mark.ci
