@@ -35,7 +35,7 @@ class Cluster:
     def __init__(self, world: World, config: SimConfig) -> None:
         self.world = world
         self.config = config
-        self.network = Network(world)
+        self.network = Network(world, config.link_bytes_per_s)
         self.agreed = CommittedLog(TagOf(), lambda: world.now_ns)
         self.ledger = Ledger()
         self.v3 = V3Audit(world, self.agreed)

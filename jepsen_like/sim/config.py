@@ -55,6 +55,8 @@ class SimConfig(NamedTuple):
     v3_auth: bool = False  # the v3 clients enable auth and change permissions
     refusals: bool = False  # the port of a process that has ended refuses its peers' connections
     false_refusal_every_ms: int = 0  # between wrong reports that the leader is down; 0: none
+    link_bytes_per_s: int = 0  # of each link, in each direction; 0: no limit
+    disk_bytes_per_s: int = 0  # of each disk thread; 0: no limit
 
     @property
     def tick_ns(self) -> int:
@@ -133,6 +135,10 @@ REFUSAL_SHARE = 0.7  # of the runs; in the others a proxy or firewall hides that
 FALSE_REFUSALS_EVERY_MS = (0, 100, 1000)
 
 
+THROUGHPUT_SHARE = 0.25  # of the runs: links and disks take time by the size of their data
+BYTES_PER_S = (100_000, 300_000, 3_000_000)  # the lowest takes a second for a snapshot
+
+
 TIMINGS = ((29, 271), (101, 521), (100, 2000))  # tick and election timeout in ms
 SETTINGS = ((True, True), (True, False), (False, True), (False, False))
 CORRUPTION_FAULTS = ("bit flip", "empty disk")
@@ -157,6 +163,15 @@ def with_refusals(rng: random.Random, config: SimConfig) -> SimConfig:
         return config
     every_ms = rng.choice(FALSE_REFUSALS_EVERY_MS)
     return config._replace(refusals=True, false_refusal_every_ms=every_ms)
+
+
+def with_throughput(rng: random.Random, config: SimConfig) -> SimConfig:
+    """Limit the throughput of links and disks, in some runs."""
+    if rng.random() >= THROUGHPUT_SHARE:
+        return config
+    return config._replace(
+        link_bytes_per_s=rng.choice(BYTES_PER_S), disk_bytes_per_s=rng.choice(BYTES_PER_S)
+    )
 
 
 def with_v3(rng: random.Random, config: SimConfig) -> SimConfig:

@@ -124,6 +124,7 @@ class Disk:
         self.cut_after_calls = 0  # 0: not armed
         self.calls = 0
         self.syncs = 0
+        self.transferred_bytes = 0  # written and read
 
     def new_inode(self) -> Inode:
         """An empty file without a name."""
@@ -166,6 +167,7 @@ class Disk:
         if self.full and data and self._rng.random() >= LATE_SHARE:
             data = data[: up_to_a_block(offset, self._rng.randint(0, min(BLOCK, len(data) - 1)))]
         inode.write(offset, data)
+        self.transferred_bytes += len(data)
         return len(data)
 
     def truncate(self, inode: Inode, size: int) -> None:
@@ -359,10 +361,14 @@ class DiskFiles:
         return self._handle(self._find(path))
 
     def read_at(self, handle: int, size: int, offset: int) -> bytes:
-        return bytes(self._open[handle].cached[offset : offset + size])
+        return self._transfer(self._open[handle].cached[offset : offset + size])
 
     def read(self, path: str) -> bytes:
-        return bytes(self._find(path).cached)
+        return self._transfer(self._find(path).cached)
+
+    def _transfer(self, content: bytearray) -> bytes:
+        self._disk.transferred_bytes += len(content)
+        return bytes(content)
 
     def _find(self, path: str) -> Inode:
         self._disk.call()

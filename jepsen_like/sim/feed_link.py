@@ -2,7 +2,7 @@
 
 As with TCP, a cut link holds bytes back, and they arrive late if it heals in time. If one side
 exits, the other notices once the link works, or else by a timeout. A slow reader applies
-backpressure to its source.
+backpressure to its source, and so does a link with a limited throughput.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jepsen_like.base import MILLISECOND_NS, SECOND_NS
+from jepsen_like.sim.net import PACKET_BYTES
 
 if TYPE_CHECKING:
     from jepsen_like.sim.cluster import Source
@@ -31,6 +32,9 @@ class FeedLink:
         self._observer = observer
         self._feed = feed
         self._world = observer.world
+        self._network = observer.cluster.network
+        self._link = (source.number, observer.number)
+        self._network.discard_queued(self._link)  # of an earlier connection
         self._incarnations = source.incarnation, observer.incarnation
         self._in_flight: deque[tuple[int, bytes]] = deque()
         self._unsent = 0
@@ -45,14 +49,23 @@ class FeedLink:
         now_ns, source = self._world.now_ns, self.source
         source.fed_frames += 1
         source.fed_bytes += len(data)
-        self._last_ns = max(self._last_ns, now_ns + self._observer.delay_ns(source.number))
-        self._in_flight.append((self._last_ns, data))
+        was_idle = not self._in_flight
+        latency_ns = self._observer.delay_ns(source.number)
+        for packet in self._packets(data):
+            sent_ns = now_ns + self._network.transmit_ns(self._link, len(packet))
+            self._last_ns = max(self._last_ns, sent_ns + latency_ns)
+            self._in_flight.append((self._last_ns, packet))
         self._unsent += len(data)
         if self._unsent > UNSENT_BYTES and not self._feed.paused:
             self._world.faults["observer read too slowly"] += 1
             source.feeds.pause(self._feed)
-        if len(self._in_flight) == 1:
-            self._world.after(self._last_ns - now_ns, self._arrive)
+        if was_idle:
+            self._world.after(self._in_flight[0][0] - now_ns, self._arrive)
+
+    def _packets(self, data: bytes) -> list[bytes]:
+        if len(data) <= PACKET_BYTES or not self._network.bytes_per_s(self._observer.number):
+            return [data]
+        return [data[start : start + PACKET_BYTES] for start in range(0, len(data), PACKET_BYTES)]
 
     def abort(self) -> None:
         self._ended = True

@@ -402,13 +402,14 @@ class Member(Process):
             if not network.connected(self.number, to) and self.rng.random() < 0.2:
                 self._unreachable_soon(to)
             sent: bytes | Frame = frame
-            if encoded:
+            size = 0
+            if encoded or network.bytes_per_s(to):
                 sent = self._encoder.encode([frame])
+                size = len(sent)
                 self.sent_frames += 1
-                self.sent_bytes += len(sent)
-            network.send(
-                self.number, to, partial(peer.receive, self, peer.incarnation, sent), frame
-            )
+                self.sent_bytes += size
+            deliver = partial(peer.receive, self, peer.incarnation, sent)
+            network.send(self.number, to, deliver, frame, size)
 
     def _reaches(self, peer: Member) -> bool:
         """Whether this member knows the peer's address, from the log or from its connection."""
@@ -461,14 +462,16 @@ def _nothing() -> None:
 class DiskQueue:
     """The disk thread of a member: jobs run in order, each after its latency.
 
-    A job runs atomically when it completes. Partial jobs arise only from a power cut, which may run
-    the job in progress up to any disk call.
+    A job runs atomically. Partial jobs arise only from a power cut, which may run the job in
+    progress up to any disk call. The size of a job is known only once it has run, so on a disk with
+    a limited throughput its result is then delayed by the time that its bytes take.
     """
 
     def __init__(self, member: Member) -> None:
         self._member = member
         self._incarnation = member.incarnation
         self._jobs: deque[tuple[DiskJob, JobDone]] = deque()
+        self._has_run = False  # the job in progress only waits for its bytes
         self.busy = False
         self.ends_ns = 0
         """The completion time of the current job, or of the last one."""
@@ -481,18 +484,24 @@ class DiskQueue:
 
     def _begin(self) -> None:
         self.busy = True
-        member = self._member
-        latency_ns = member.sync_latency_ns()
-        self.ends_ns = member.world.now_ns + latency_ns
-        member.world.after(latency_ns, self._complete)
+        self._continue_after(self._member.sync_latency_ns(), self._run_job)
 
-    def _complete(self) -> None:
+    def _continue_after(self, delay_ns: int, step: Callable[[], None]) -> None:
         member = self._member
-        if not member.is_running(self._incarnation):
-            return
-        if member.paused:
-            member.defer(self._complete)
-            return
+
+        def proceed() -> None:
+            if not member.is_running(self._incarnation):
+                return
+            if member.paused:
+                member.defer(proceed)
+            else:
+                step()
+
+        self.ends_ns = member.world.now_ns + delay_ns
+        member.world.after(delay_ns, proceed)
+
+    def _run_job(self) -> None:
+        member = self._member
         job, finished = self._jobs.popleft()
         result: Any = None
         error: Exception | None = None
@@ -506,8 +515,23 @@ class DiskQueue:
             except ValueError as caught:
                 raise Violation(f"member {member.number} misuses its storage: {caught}") from caught
 
-        if member.enter(run):
-            member.enter(lambda: finished(result, error), member.work)
+        before = member.disk.transferred_bytes
+        if not member.enter(run):
+            self.busy = False
+            return
+        size = member.disk.transferred_bytes - before
+        bytes_per_s = member.cluster.config.disk_bytes_per_s
+        report = partial(self._report, finished, result, error)
+        if size and bytes_per_s:
+            self._has_run = True
+            self._continue_after(size * SECOND_NS // bytes_per_s, report)
+        else:
+            report()
+
+    def _report(self, finished: JobDone, result: object, error: Exception | None) -> None:
+        member = self._member
+        self._has_run = False
+        member.enter(lambda: finished(result, error), member.work)
         if self._jobs and member.is_running(self._incarnation):
             self._begin()
         else:
@@ -515,7 +539,7 @@ class DiskQueue:
 
     def tear(self) -> None:
         """The power fails: run the current job as far as the disk allows."""
-        if self._jobs:
+        if self._jobs and not self._has_run:
             self._jobs.popleft()[0]()
 
 

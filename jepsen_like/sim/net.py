@@ -3,6 +3,9 @@
 Links are directed, so a cut may be one-way. Frames are opaque: the network carries callbacks that
 run at the receiver. A clogged link holds its frames and releases them in one burst. It holds at
 most `CLOG_FRAMES` and drops the rest, as a real sender's queue would.
+
+A link may have a limited throughput. Frames then wait for the bytes that were sent before them. A
+snapshot has a connection of its own, so it shares the link with the frames packet by packet.
 """
 
 from __future__ import annotations
@@ -10,21 +13,26 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from jepsen_like.base import MILLISECOND_NS
+from jepsen_like.base import MILLISECOND_NS, SECOND_NS
 from jepsen_like.sim.trace import recording
 from jepsen_like.sim.world import World
 
 CLOG_FRAMES: Final = 512
+PACKET_BYTES: Final = 2048  # of a stream on a limited link; smaller ones only add events
 
 
 class Network:
     __slots__ = (
-        "_clogged", "_latest", "_rng", "_world", "cut", "duplicate", "loss", "max_delay_ns",
-        "min_delay_ns", "reorder", "slow",
+        "_busy_until_ns", "_bytes_per_s", "_clogged", "_latest", "_rng", "_world", "cut",
+        "duplicate", "loss", "max_delay_ns", "min_delay_ns", "reorder", "slow", "throttled",
     )  # fmt: skip
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, bytes_per_s: int = 0) -> None:
+        """`bytes_per_s`: the throughput of each link; 0 for no limit."""
         self._world = world
+        self._bytes_per_s = bytes_per_s
+        self._busy_until_ns: dict[tuple[int, int], int] = {}
+        self.throttled: dict[int, int] = {}  # receiver -> bytes per second, instead of the default
         self._rng = world.rng("net")
         self.loss = 0.0
         self.duplicate = 0.0
@@ -33,11 +41,13 @@ class Network:
         self.max_delay_ns = 2 * MILLISECOND_NS
         self.cut: set[tuple[int, int]] = set()
         self.slow: dict[int, tuple[int, int]] = {}  # member -> delay, give or take
-        self._clogged: dict[tuple[int, int], list[Callable[[], None]]] = {}
+        self._clogged: dict[tuple[int, int], list[tuple[Callable[[], None], int]]] = {}
         self._latest: dict[tuple[int, int], int] = {}
 
-    def send(self, sender: int, to: int, deliver: Callable[[], None], frame: object = None) -> None:
-        """Carry one frame; `deliver` runs at the receiver, never, once or twice."""
+    def send(
+        self, sender: int, to: int, deliver: Callable[[], None], frame: object = None, size: int = 0
+    ) -> None:
+        """Carry one frame of `size` bytes; `deliver` runs at the receiver, never, once or twice."""
         rng = self._rng
         link = (sender, to)
         recorder = self._world.recorder
@@ -52,7 +62,7 @@ class Network:
         clogged = self._clogged.get(link)
         if clogged is not None:
             if len(clogged) < CLOG_FRAMES:
-                clogged.append(deliver)
+                clogged.append((deliver, size))
             else:
                 self._dropped(number, "too many held back")
             return
@@ -60,21 +70,41 @@ class Network:
             self._world.faults["frame lost"] += 1
             self._dropped(number, "lost")
             return
-        self._world.after(self._delay_ns(link), deliver)
+        self._world.after(self._delay_ns(link, size), deliver)
         if self.duplicate and rng.random() < self.duplicate:
             self._world.faults["frame doubled"] += 1
-            self._world.after(self._delay_ns(link) * 3, deliver)
+            self._world.after(self._delay_ns(link, 0) * 3, deliver)
 
     def _dropped(self, number: int, why: str) -> None:
         if self._world.recorder is not None:
             self._world.recorder.dropped(number, why)
 
-    def _delay_ns(self, link: tuple[int, int]) -> int:
+    def bytes_per_s(self, to: int) -> int:
+        """The throughput of each link to this process; 0 if it has no limit."""
+        return self.throttled.get(to, self._bytes_per_s)
+
+    def transmit_ns(self, link: tuple[int, int], size: int) -> int:
+        """Queue `size` bytes on a link, and return the time until the last one has been sent."""
+        bytes_per_s = self.bytes_per_s(link[1])
+        if not bytes_per_s:
+            return 0
+        now_ns = self._world.now_ns
+        begins_ns = max(now_ns, self._busy_until_ns.get(link, 0))
+        self._busy_until_ns[link] = ends_ns = begins_ns + size * SECOND_NS // bytes_per_s
+        return ends_ns - now_ns
+
+    def discard_queued(self, link: tuple[int, int]) -> None:
+        """Free a link whose only connection was closed."""
+        self._busy_until_ns.pop(link, None)
+
+    def _delay_ns(self, link: tuple[int, int], size: int) -> int:
         """The delay of a frame sent now. Frames stay in order on a link, unless reordered."""
         rng = self._rng
         spread_ns = self.max_delay_ns - self.min_delay_ns
         # Randint costs five times as much
         delay_ns = self.min_delay_ns + int(spread_ns * rng.random())
+        if size:
+            delay_ns += self.transmit_ns(link, size)
         if self.slow:
             delay_ns += self.lag_ns(link)
         if self.reorder and rng.random() < self.reorder:
@@ -111,15 +141,17 @@ class Network:
 
     def unclog(self, link: tuple[int, int]) -> None:
         """Let all held frames of a link go at once."""
-        for deliver in self._clogged.pop(link, ()):
-            self._world.after(self._delay_ns(link), deliver)
+        for deliver, size in self._clogged.pop(link, ()):
+            self._world.after(self._delay_ns(link, size), deliver)
 
     def heal(self) -> None:
         """No more faults; frames that are under way still arrive."""
         self.cut.clear()
         self.slow.clear()
+        self.throttled.clear()
         self.loss = self.duplicate = self.reorder = 0.0
         self._latest.clear()  # new connections do not wait for frames in flight
+        self._busy_until_ns.clear()
         for link in sorted(self._clogged):
             self.unclog(link)
 

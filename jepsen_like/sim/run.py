@@ -20,7 +20,7 @@ from jepsen_like.check.responses import check_local_reads, check_order, check_re
 from jepsen_like.check.ttls import check_expired, check_ttls
 from jepsen_like.check.watches import check_watches
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.config import SimConfig, draw_config, with_refusals, with_v3
+from jepsen_like.sim.config import SimConfig, draw_config, with_refusals, with_throughput, with_v3
 from jepsen_like.sim.nemesis import Executor, Nemesis
 from jepsen_like.sim.operator import Operator
 from jepsen_like.sim.replacement import Replacements
@@ -276,6 +276,7 @@ class Run:
 def _config_of(world: World, v3: bool = False) -> SimConfig:
     rng = world.rng("shape")
     config = with_v3(rng, draw_config(rng)) if v3 else draw_config(rng)
+    config = with_throughput(world.rng("throughput shape"), config)
     return with_refusals(world.rng("refusal shape"), config)
 
 

@@ -8,9 +8,11 @@ and stores each chunk as it arrives, and processes the message once everything i
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from jepsen_like.base import MILLISECOND_NS
+from jepsen_like.sim.net import PACKET_BYTES
 from kvraft.core.store.snapshot import Restorer
 from kvraft.core.store.store import Store
 from kvraft.errors import DiskFull
@@ -40,65 +42,98 @@ def send_snapshot(sender: Member, message: InstallSnapshot) -> None:
 
 def start_transfer(sender: Member, message: InstallSnapshot, ended: Callable[[bool], None]) -> None:
     """Start sending; `ended` is called once, unless the sender's process exits first."""
-    world, network = sender.world, sender.cluster.network
     peer = sender.cluster.members.get(message.to)
     if peer is None:  # added, but not started yet
-        world.after(MILLISECOND_NS, lambda: ended(False))
-        return
-    chunks = [*sender.storage.read_snapshot(message.meta)]
-    sender_incarnation, peer_incarnation = sender.incarnation, peer.incarnation
-    link = (sender.number, peer.number)
-    world.note("snapshot", message.meta.index, "from", sender.number, "to", peer.number)
-    world.faults["snapshot sent"] += 1
-    over = False
-    recorder = world.recorder
-    number = recorder.sent(*link, message) if recorder is not None else 0
+        sender.world.after(MILLISECOND_NS, lambda: ended(False))
+    else:
+        sender.world.after(MILLISECOND_NS, _Transfer(sender, peer, message, ended).connect)
 
-    def end(ok: bool) -> None:
-        nonlocal over
-        if not over:
-            over = True
-            if recorder is not None and ok:
-                recorder.delivered(number)
-            elif recorder is not None:
-                recorder.dropped(number, "transfer broken off")
-            ended(ok)
 
-    receiver = Receiver(peer, message, end)
+class _Transfer:
+    """The sender's side of one transfer."""
 
-    def alive() -> bool:
+    def __init__(
+        self, sender: Member, peer: Member, message: InstallSnapshot, ended: Callable[[bool], None]
+    ) -> None:
+        self._sender, self._peer = sender, peer
+        self._incarnations = sender.incarnation, peer.incarnation
+        self._world = world = sender.world
+        self._network = sender.cluster.network
+        self._link = (sender.number, peer.number)
+        self._chunks = [*sender.storage.read_snapshot(message.meta)]
+        self._sent_chunks = 0
+        self._ended = ended
+        self._over = False
+        world.note("snapshot", message.meta.index, "from", sender.number, "to", peer.number)
+        world.faults["snapshot sent"] += 1
+        self._number = 0 if world.recorder is None else world.recorder.sent(*self._link, message)
+        self._receiver = Receiver(peer, message, self._end)
+
+    def connect(self) -> None:
+        if self._is_connected():
+            self._deliver(self._receiver.begin)
+        self._send_next_chunk()
+
+    def _is_connected(self) -> bool:
         return (
-            sender.is_running(sender_incarnation)
-            and peer.is_running(peer_incarnation)
-            and network.reachable(*link)
+            self._sender.is_running(self._incarnations[0])
+            and self._peer.is_running(self._incarnations[1])
+            and self._network.reachable(*self._link)
         )
 
-    def step(place: int) -> None:
-        if not alive() or sender.rng.random() < RESET_PROBABILITY:
-            world.fault("snapshot transfer broken off", sender.number, peer.number)
-            receiver.abandon()
-            end(False)
-        elif place == len(chunks):
-            peer.deliver(peer_incarnation, receiver.finish)
-            wait()
+    def _deliver(self, action: Callable[[], None]) -> None:
+        self._peer.deliver(self._incarnations[1], action)
+
+    def _send_next_chunk(self) -> None:
+        if not self._is_connected() or self._sender.rng.random() < RESET_PROBABILITY:
+            self._abort()
+        elif self._sent_chunks == len(self._chunks):
+            self._deliver(self._receiver.finish)
+            self._wait_for_report()
+        elif self._network.bytes_per_s(self._peer.number):
+            self._send_packets(len(self._chunks[self._sent_chunks]))
         else:
-            peer.deliver(peer_incarnation, lambda: receiver.take(chunks[place]))
-            lag_ns = 0 if place else network.lag_ns(link)  # only the first one waits for the link
-            world.after(sender.rng.randint(1, 5) * MILLISECOND_NS + lag_ns, lambda: step(place + 1))
+            self._deliver_chunk()
 
-    def wait() -> None:
+    def _send_packets(self, unsent_bytes: int) -> None:
+        if not self._is_connected():
+            self._abort()
+        elif unsent_bytes > 0:
+            packet_ns = self._network.transmit_ns(self._link, min(unsent_bytes, PACKET_BYTES))
+            self._world.after(packet_ns, partial(self._send_packets, unsent_bytes - PACKET_BYTES))
+        else:
+            self._deliver_chunk()
+
+    def _deliver_chunk(self) -> None:
+        self._deliver(partial(self._receiver.take, self._chunks[self._sent_chunks]))
+        # Chunks are pipelined, so only the first one waits for the link's latency.
+        lag_ns = 0 if self._sent_chunks else self._network.lag_ns(self._link)
+        self._sent_chunks += 1
+        pause_ns = self._sender.rng.randint(1, 5) * MILLISECOND_NS
+        self._world.after(pause_ns + lag_ns, self._send_next_chunk)
+
+    def _wait_for_report(self) -> None:
         """Wait for the receiver's report, or until the connection is dead."""
-        if not alive():
-            end(False)
-        elif not over:
-            world.after(50 * MILLISECOND_NS, wait)
+        if not self._is_connected():
+            self._end(False)
+        elif not self._over:
+            self._world.after(50 * MILLISECOND_NS, self._wait_for_report)
 
-    def connect() -> None:
-        if alive():
-            peer.deliver(peer_incarnation, receiver.begin)
-        step(0)
+    def _abort(self) -> None:
+        self._world.fault("snapshot transfer broken off", *self._link)
+        self._receiver.abandon()
+        self._end(False)
 
-    world.after(MILLISECOND_NS, connect)
+    def _end(self, ok: bool) -> None:
+        if self._over:
+            return
+        self._over = True
+        recorder = self._world.recorder
+        if recorder is not None and ok:
+            recorder.delivered(self._number)
+        elif recorder is not None:
+            recorder.dropped(self._number, "transfer broken off")
+        self._ended(ok)
 
 
 class Receiver:
