@@ -60,6 +60,10 @@ NO_LEADER: Final = Code.UNAVAILABLE, "etcdserver: no leader"
 STOPPED: Final = Code.UNAVAILABLE, "etcdserver: server stopped"
 TIMED_OUT: Final = Code.UNAVAILABLE, "etcdserver: request timed out"
 RESPONSE_TOO_LARGE: Final = Code.RESOURCE_EXHAUSTED, "kvraft: response is too large; set a limit"
+APPLIED_RESPONSE_TOO_LARGE: Final = (
+    Code.RESOURCE_EXHAUSTED,
+    "kvraft: response is too large; set a limit; the request itself has been applied",
+)
 UNREAD_RESPONSES: Final = (
     Code.RESOURCE_EXHAUSTED,
     (

@@ -6,8 +6,8 @@ protocol and of the log's format. This module is never compiled, since that woul
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Annotated, Final, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import Annotated, Any, Final, NamedTuple
 
 from kvraft.lib.protobuf import Field, new_message
 
@@ -39,6 +39,36 @@ class KeyValue(NamedTuple):
     version: int = 0
     value: bytes = b""
     lease: int = 0
+
+
+def without_value(record: KeyValue) -> KeyValue:
+    """Return a record as `keys_only` shows it."""
+    key, create_revision, mod_revision, version, _, lease = record
+    return new_message(KeyValue, (key, create_revision, mod_revision, version, b"", lease))
+
+
+class KeysOnly(Sequence[KeyValue]):  # noqa: PLW1641  # unhashable, as a list
+    """A view of records without their values. Copies would take 13 times the memory."""
+
+    def __init__(self, records: list[KeyValue]) -> None:
+        self.records = records
+
+    def __len__(self) -> int:
+        return len(self.records)
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        return map(without_value, self.records)
+
+    def __getitem__(self, at: int | slice) -> Any:
+        if isinstance(at, slice):
+            return KeysOnly(self.records[at])
+        return without_value(self.records[at])
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sequence) and list(self) == list(other)
+
+    def __repr__(self) -> str:
+        return repr(list(self))
 
 
 class ResponseHeader(NamedTuple):

@@ -7,6 +7,8 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from kvraft.core.mvcc.messages import KeysOnly
+
 SLICE_US: Final = 600  # estimated for plain Python, 1 us per item; 8 slices may run in a row
 BATCH: Final = 128  # records handled between two looks at the meter
 
@@ -79,3 +81,5 @@ def release(message: Sequence[Any]) -> Steps[None]:
                 yield
         elif isinstance(field, (list, tuple)):
             yield from release(field)
+        elif type(field) is KeysOnly:
+            yield from release((field.records,))

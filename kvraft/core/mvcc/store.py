@@ -7,6 +7,7 @@ their snapshots.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from kvraft.core.mvcc import errors, messages
@@ -112,6 +113,8 @@ class MvccStore:
         elif command.txn is not None:
             self._check_quota(command, _size_of_puts(command.txn))
             response = yield from transaction.txn(command.txn)
+            if transaction.is_too_large:
+                response = RpcError(*errors.APPLIED_RESPONSE_TOO_LARGE)
         elif command.delete_range is not None:
             response = yield from transaction.delete_range(command.delete_range)
         elif command.revoke is not None:
@@ -193,13 +196,24 @@ class MvccStore:
         finally:
             self.keyspace.unpin(pinned)
 
-    def read_only_txn(self, request: TxnRequest) -> Steps[TxnResponse]:
+    def read_only_txn(
+        self, request: TxnRequest, on_result: Callable[[int], None] | None = None
+    ) -> Steps[TxnResponse]:
+        """Execute a validated Txn without writes. Raises RpcError.
+
+        `on_result` gets the number of records of each range, and may raise to limit the memory.
+        """
+        transaction = Transaction(self.keyspace, (), Meter())
+        transaction.on_result = on_result
         pinned = self.keyspace.compacted
         self.keyspace.pin(pinned)
         try:
-            return (yield from Transaction(self.keyspace, (), Meter()).txn(request))
+            response = yield from transaction.txn(request)
         finally:
             self.keyspace.unpin(pinned)
+        if transaction.is_too_large:
+            raise RpcError(*errors.RESPONSE_TOO_LARGE)
+        return response
 
     def time_to_live(
         self, request: LeaseTimeToLiveRequest, log_ns: int, caller: Caller = messages.ANONYMOUS

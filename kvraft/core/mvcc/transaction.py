@@ -1,12 +1,13 @@
 """Executes validated Range, Put, DeleteRange and Txn requests on a key space.
 
 Invariants: everything that can fail is checked before the first change; all changes of one
-transaction get the same revision, and become visible when its owner commits that revision.
+transaction get the same revision, and become visible when its owner commits that revision. The
+changes never depend on whether a response is built, or on its size.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from kvraft.core.mvcc.messages import (
     Compare,
     DeleteRangeRequest,
     DeleteRangeResponse,
+    KeysOnly,
     KeyValue,
     PutRequest,
     PutResponse,
@@ -29,11 +31,14 @@ from kvraft.core.mvcc.messages import (
     TxnRequest,
     TxnResponse,
     header_at,
+    without_value,
 )
 from kvraft.core.mvcc.slices import BATCH, Meter, Steps
 from kvraft.lib.protobuf import new_message
 
 WRITE_COST_US: Final = 4  # the work of appending one record (see `slices`)
+# In the ranges of one Txn, unless the store has more: 32 MB here, and about 400 MB as JSON.
+MAX_TXN_RECORDS: Final = 4_000_000
 
 _SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
 _SORT_KEYS: Final = [itemgetter(KeyValue._fields.index(name)) for name in _SORT_FIELDS]
@@ -54,6 +59,11 @@ class Transaction:
         self._leases = leases
         self._meter = meter
         self._responds = responds
+        self._results: list[list[KeyValue]] = []  # of its ranges
+        self._result_count = 0  # of the records in those
+        self.is_too_large = False  # the response of `txn` is incomplete, and must not be sent
+        self.on_result: Callable[[int], None] | None = None
+        """Gets the number of records of each range of a Txn. May raise if nothing is written."""
 
     # --- Range -----------------------------------------------------------------------------
 
@@ -64,7 +74,7 @@ class Transaction:
         record = self._index.get(request.key, revision)
         records = []
         if record is not None and not request.count_only and _passes_filters(record, request):
-            records.append(_without_value(record) if request.keys_only else record)
+            records.append(without_value(record) if request.keys_only else record)
         total = 0 if record is None else 1
         return new_message(RangeResponse, (header_at(self.revision), records, False, total))
 
@@ -98,12 +108,9 @@ class Transaction:
             records = yield from slices.sort(records, key, descending, limit or len(records))
         elif more:
             del records[limit:]
-        if request.keys_only:
-            for at, record in enumerate(records):
-                records[at] = _without_value(record)
-                if self._meter.spend(1):
-                    yield
-        return RangeResponse(header_at(self.revision), records, more, total)
+        self._results.append(records)
+        kvs = KeysOnly(records) if request.keys_only else records
+        return RangeResponse(header_at(self.revision), kvs, more, total)
 
     def _read(
         self, start: bytes, end: bytes | None, revision: int, wanted: int
@@ -224,6 +231,8 @@ class Transaction:
                     raise RpcError(*errors.COMPACTED)
         self._keyspace.txns += 1
         succeeded, responses = yield from self._execute(request, iter(outcomes))
+        if self.is_too_large:
+            yield from self._release_results()
         return new_message(TxnResponse, (header_at(self.revision), succeeded, responses))
 
     def _choose_path(
@@ -278,9 +287,37 @@ class Transaction:
             elif op.request_range is not None and self._responds:
                 read = yield from self.range(op.request_range)
                 responses.append(ResponseOp(read))
+                self._count_result(len(read.kvs))
             if self._meter.spend(2 * WRITE_COST_US):
                 yield
         return succeeded, responses
+
+    def _count_result(self, count: int) -> None:
+        """A Txn can ask for the same keys thousands of times; beyond the limit, reads stop."""
+        self._result_count += count
+        if self._result_count > max(MAX_TXN_RECORDS, 2 * self._keyspace.record_count):
+            self.is_too_large = True
+            self._responds = False
+        elif self.on_result is not None:
+            self.on_result(count)
+
+    def _release_results(self) -> Steps[None]:
+        for records in self._results:
+            while records:
+                del records[-8 * BATCH :]
+                if self._meter.spend(BATCH):
+                    yield
+
+
+def record_count(response: object) -> int:
+    """Return the number of records in the lists of a response."""
+    if isinstance(response, RangeResponse):
+        return len(response.kvs)
+    if isinstance(response, DeleteRangeResponse):
+        return len(response.prev_kvs)
+    if isinstance(response, TxnResponse):
+        return sum(record_count(each) for op in response.responses for each in op if each)
+    return 0
 
 
 def _passes_filters(record: KeyValue, request: RangeRequest) -> bool:
@@ -291,10 +328,6 @@ def _passes_filters(record: KeyValue, request: RangeRequest) -> bool:
         and (not request.max_mod_revision or mod <= request.max_mod_revision)
         and (not request.max_create_revision or create <= request.max_create_revision)
     )
-
-
-def _without_value(record: KeyValue) -> KeyValue:
-    return KeyValue(*record[:4], b"", record.lease)
 
 
 def _holds(compare: Compare, record: KeyValue) -> bool:

@@ -19,6 +19,7 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import Code, RpcError
 from kvraft.core.mvcc.messages import ANONYMOUS, Caller, Command, WatchResponse
 from kvraft.core.mvcc.slices import Steps, finish, release
+from kvraft.core.mvcc.transaction import record_count
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.lib.program.logs import logger
@@ -38,6 +39,8 @@ DECODED_FACTOR: Final = 16  # lists of small messages take so many times their e
 MAX_DECODED_BYTES: Final = 256 << 10  # until the limit of fields stops them
 EVENT_BYTES: Final = 80  # of a response that waits to be encoded; its records are the store's
 UNCOUNTED_EVENTS: Final = 50  # 4 KB
+RECORD_BYTES: Final = 8  # of a result that waits to be encoded: a reference into the store
+UNCOUNTED_RECORDS: Final = 500  # 4 KB
 SHORT_RESPONSE_SLICES: Final = 3  # such a response does not queue behind long jobs: at most 6 ms,
 SHORT_RESPONSE_BYTES: Final = 128 << 10  # and larger than nearly all single values
 LARGE_RESPONSE_PIECES: Final = 32  # a smaller response is freed within a millisecond
@@ -102,6 +105,8 @@ class Call:
         self._leader_seen_s = backend.port.now_s
         self._is_counted = False
         self._encoding_memory = Reservation(backend.port.response_buffers)  # until `_write`
+        self._uncounted_records = 0
+        self._has_written = False  # its command has been applied
         self._has_begun = False  # the member has started, and the caller is known
         self._awaits_request = False  # of a unary method
         self._read: Read | None = None  # that waits for its barrier
@@ -265,6 +270,7 @@ class Call:
     def _on_outcome(self, outcome: Any) -> None:
         try:
             if not self.has_ended:
+                self._has_written = True
                 self._respond(response_of(outcome))
         except Exception as failure:
             self._fail(failure)
@@ -283,6 +289,7 @@ class Call:
         if self.input_ended and self.send_if_small(result):
             self.end(None)
         else:
+            self.count_records(record_count(result))
             self._spawn(self._send(result))
 
     def _fail(self, failure: Exception) -> None:
@@ -391,6 +398,13 @@ class Call:
             self._encoding_memory.resize(0)
         self._write(result)
 
+    def count_records(self, count: int) -> None:
+        """Count records of a result until it is encoded; raise RpcError if there is no room."""
+        self._uncounted_records += count
+        if self._uncounted_records > UNCOUNTED_RECORDS:
+            self._count_encoding(RECORD_BYTES * self._uncounted_records)
+            self._uncounted_records = 0
+
     def _count_encoding(self, size: int) -> None:
         """Count a part of a large response, or raise RpcError if there is no room for it."""
         pool, memory = self.backend.port.response_buffers, self._encoding_memory
@@ -404,6 +418,8 @@ class Call:
         data_bytes = 2 * self.backend.store.keyspace.size_bytes
         room_bytes = int(pool.limit_bytes * PRESSURE_THRESHOLD) - others
         if own > min(MAX_RESPONSE_BYTES, max(room_bytes, HEAVY_BYTES, data_bytes)):
+            if self._has_written:
+                raise RpcError(*errors.APPLIED_RESPONSE_TOO_LARGE)
             raise RpcError(*errors.RESPONSE_TOO_LARGE)
         memory.add(size)
 

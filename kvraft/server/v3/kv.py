@@ -29,6 +29,7 @@ from kvraft.core.mvcc.messages import (
     RangeRequest,
     RangeResponse,
     TxnRequest,
+    TxnResponse,
 )
 from kvraft.core.mvcc.slices import Steps
 from kvraft.server.v3.backend import Backend, response_of
@@ -55,15 +56,17 @@ class KvService:
             store.rights(caller).require_range(READ, request.key, b"")
         return store.get(request)
 
-    def read(self, request: RangeRequest | TxnRequest, caller: Caller) -> Steps[Any]:
+    def read(self, request: RangeRequest, caller: Caller) -> Steps[RangeResponse]:
         """Looks up the store only when the job starts: a snapshot may replace it until then."""
         store = self._backend.store
-        if isinstance(request, RangeRequest):
-            if store.auth.is_enabled:
-                store.rights(caller).require_range(READ, request.key, request.range_end)
-            return (yield from store.range(request))
-        store.rights(caller).require_txn(request)
-        return (yield from store.read_only_txn(request))
+        if store.auth.is_enabled:
+            store.rights(caller).require_range(READ, request.key, request.range_end)
+        return (yield from store.range(request))
+
+    def _read_only_txn(self, request: TxnRequest, call: Call) -> Steps[TxnResponse]:
+        store = self._backend.store
+        store.rights(call.caller).require_txn(request)
+        return (yield from store.read_only_txn(request, call.count_records))
 
     def put(self, request: PutRequest, call: Call) -> Command:
         validation.validate_put(request)
@@ -81,7 +84,7 @@ class KvService:
                 return self._backend.command(call.caller, txn=request)
             serializable.append(op.request_range.serializable)
         is_serializable = serializable and all(serializable)  # compares must not be stale either
-        return Read(not is_serializable, partial(self.read, request, call.caller))
+        return Read(not is_serializable, partial(self._read_only_txn, request, call))
 
     async def compact(self, request: CompactionRequest, call: Call) -> EmptyResponse:
         backend = self._backend

@@ -13,10 +13,11 @@ from kvraft.core.mvcc import messages as mvcc
 from kvraft.lib import protobuf
 from kvraft.lib.http.slots import PRESSURE_THRESHOLD
 from kvraft.server.http import http2 as h2
+from kvraft.server.http.buffers import Reservation
 from kvraft.server.http.limits import MAX_BUFFERED_BODY_BYTES, MAX_UNSENT_BYTES
 from kvraft.server.http.scheduling import SHARE_LONG_JOBS, TURN_US, Share
 from kvraft.server.v3.backend import MAX_LONG_JOBS
-from kvraft.server.v3.call import MAX_CALLS
+from kvraft.server.v3.call import MAX_CALLS, RECORD_BYTES
 from kvraft.server.v3.messages import CampaignRequest, HealthRequest, LeaderRequest
 from tests.server.http import frames
 from tests.server.v3.transports import without_leaks
@@ -316,6 +317,42 @@ async def test_a_response_cannot_multiply_the_data(server, data_bytes, status):
     )
     client.send_only(*frames.data(stream, GET, h2.END_STREAM))
     assert await client.status(stream) == status
+
+
+def txn_of_ranges(count, *writes):
+    read = mvcc.RequestOp(request_range=mvcc.RangeRequest(b"k", b"l", keys_only=True))
+    return framed(mvcc.TxnRequest(success=[*writes, *[read] * count]))
+
+
+async def put_keys(client, count):
+    puts = [mvcc.RequestOp(request_put=mvcc.PutRequest(b"k%d" % n)) for n in range(count)]
+    assert await client.status(client.open(TXN, framed(mvcc.TxnRequest(success=puts)))) == OK
+
+
+@pytest.mark.ci
+async def test_read_only_txn_is_rejected_while_its_results_are_built(server):
+    client, others = server.connect(Client), Reservation(server.port.response_buffers)
+    await put_keys(client, 100)
+    others.add(server.port.response_buffers.limit_bytes + 1)
+    assert await client.status(client.open(TXN, txn_of_ranges(100))) == errors.UNREAD_RESPONSES
+    assert server.backend.store.keyspace.ranges < 10
+    others.close()
+    assert await client.status(client.open(TXN, txn_of_ranges(100))) == OK
+
+
+@pytest.mark.ci
+async def test_results_of_a_write_count_while_they_wait_to_be_encoded(server):
+    client = server.connect(Client)
+    await put_keys(client, 100)
+    slots = client.protocol.share.long_jobs
+    for _ in range(SHARE_LONG_JOBS):
+        await slots.acquire()
+    write = mvcc.RequestOp(request_put=mvcc.PutRequest(b"a"))
+    stream = client.open(TXN, txn_of_ranges(100, write))
+    await until(lambda: slots._waiters)
+    assert server.port.response_buffers.used_bytes == RECORD_BYTES * 100 * 100
+    slots.release()
+    assert await client.status(stream) == OK
 
 
 @pytest.mark.ci
