@@ -213,7 +213,7 @@ MUTANTS: Final = (
         "v3 watch resumes too early",
         "A watch that resumes at a lagging member starts at that member's revision.",
         _resumes_early,
-        SimRuns(V3, "repeats or invents an event"),
+        SimRuns(V3, "repeats or invents an event|progress goes back"),
     ),
     define(
         "v3 progress ahead of events",

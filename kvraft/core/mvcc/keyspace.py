@@ -19,10 +19,11 @@ from kvraft.core.mvcc import errors
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.index import MOD_REVISION, KeyIndex, KeySet
 from kvraft.core.mvcc.messages import KeyValue
-from kvraft.core.mvcc.slices import BATCH
+from kvraft.core.mvcc.slices import BATCH, SLICE_US
 
 RECORD_OVERHEAD_BYTES: Final = 256  # memory of a record beside its key and value; part of format 2
 RECLAIM_RECORDS: Final = 500  # trimmed per call of `reclaim`: about 1.5 ms
+BLOCK_RECORDS: Final = 2048  # of the history, which are sorted together: about 1 ms
 
 _TRIMMED: Final = KeyValue()
 
@@ -30,6 +31,26 @@ _TRIMMED: Final = KeyValue()
 def size_of(key: bytes, value: bytes) -> int:
     """Return what one version of a key counts towards the quota."""
     return len(key) + len(value) + RECORD_OVERHEAD_BYTES
+
+
+class _SortedBlock:
+    """Finds the records of an interval among consecutive records. It adds 10 bytes to each.
+
+    For records with the keys c, a, b, a, the sorted keys are a, a, b, c, and their offsets are
+    1, 3, 2, 0. The interval from a up to c covers the first three: the records 1, 2 and 3.
+    """
+
+    def __init__(self, records: list[KeyValue]) -> None:
+        keys = [record.key for record in records]
+        offsets = sorted(range(len(keys)), key=keys.__getitem__)
+        self._keys = [keys[offset] for offset in offsets]
+        self._offsets: array[int] = array("H", offsets)
+
+    def offsets(self, start: bytes, end: bytes | None) -> list[int]:
+        """Return the offsets of the records with keys in an interval, in ascending order."""
+        low = bisect_left(self._keys, start)
+        high = len(self._keys) if end is None else bisect_left(self._keys, end, low)
+        return sorted(self._offsets[low:high])
 
 
 class KeySpace:
@@ -46,6 +67,7 @@ class KeySpace:
         self._history: list[KeyValue] = []
         self._head = 0  # records before this position are trimmed
         self._dropped = 0  # trimmed records that were removed from the list
+        self._blocks: dict[int, _SortedBlock] = {}  # by first position; those that were searched
         # By position in the history: the bytes that a compaction up to that record frees in all.
         self._garbage: array[int] = array("q")
         self._garbage_bytes = 0
@@ -115,13 +137,46 @@ class KeySpace:
 
     def changes(self, first: int, last: int) -> Iterator[list[KeyValue]]:
         """Yield the records of these revisions in order, in batches. Pin `first` before pausing."""
-        history = self._history
-        at = self._dropped + bisect_left(history, first, self._head, key=MOD_REVISION)
-        end = self._dropped + bisect_right(history, last, self._head, key=MOD_REVISION)
-        while at < end:
-            count = min(BATCH, end - at)
-            yield history[at - self._dropped : at - self._dropped + count]
-            at += count
+        low, high = self._positions(first, last)
+        for at in range(low, high, BATCH):
+            yield self._records(at, min(at + BATCH, high))
+
+    def changes_in(
+        self, start: bytes, end: bytes | None, first: int, last: int
+    ) -> Iterator[tuple[list[KeyValue], int]]:
+        """As `changes`, for the keys in an interval; with each batch, its cost in microseconds.
+
+        The first reader of a block of the history sorts it by key, and all later ones search it.
+        So watchers that resume share one pass, whatever their intervals and whenever they come.
+        """
+        at, high = self._positions(first, last)
+        while at < high:
+            base = at - at % BLOCK_RECORDS
+            stop = min(base + BLOCK_RECORDS, high)
+            is_whole = self._head <= base - self._dropped <= len(self._history) - BLOCK_RECORDS
+            if stop - at <= BATCH or not is_whole:
+                records = self._records(at, stop)
+                found = [r for r in records if start <= r.key and (end is None or r.key < end)]
+                yield found, 1 + len(records) // 8
+                at = stop
+            elif base in self._blocks:
+                offsets = self._blocks[base].offsets(start, end)
+                history, origin = self._history, base - self._dropped
+                found = [history[origin + n] for n in offsets if at <= base + n < stop]
+                yield found, 3 + len(offsets) // 8
+                at = stop
+            else:
+                self._blocks[base] = _SortedBlock(self._records(base, base + BLOCK_RECORDS))
+                yield [], SLICE_US
+
+    def _positions(self, first: int, last: int) -> tuple[int, int]:
+        """Return where these revisions begin and end in the history, counting dropped records."""
+        low = bisect_left(self._history, first, self._head, key=MOD_REVISION)
+        high = bisect_right(self._history, last, self._head, key=MOD_REVISION)
+        return self._dropped + low, self._dropped + high
+
+    def _records(self, low: int, high: int) -> list[KeyValue]:
+        return self._history[low - self._dropped : high - self._dropped]
 
     def changes_of(self, key: bytes, first: int, last: int) -> list[KeyValue]:
         """Return the first batch of one key's records in these revisions."""
@@ -167,6 +222,7 @@ class KeySpace:
             self.record_count -= self.index.trim(record.key, oldest)
             if record.mod_revision < oldest:
                 history[at] = _TRIMMED
+                self._blocks.pop(self._dropped + at, None)
                 self._head = at + 1
             self._trim_at = at + 1
         return True
@@ -183,6 +239,9 @@ class KeySpace:
 
     def release(self) -> bool:
         """Free a slice of a key space that is no longer used; False if nothing was left."""
+        if self._blocks:
+            self._blocks.popitem()
+            return True
         if not self._history:
             return self.index.release_page()
         del self._history[-4 * RECLAIM_RECORDS :]

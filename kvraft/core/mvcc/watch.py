@@ -33,6 +33,7 @@ MAX_WATCHERS: Final = 100_000  # per member; each takes about 0.7 KB
 MAX_WATCH_KEY_BYTES: Final = 64 << 20  # the keys of all watchers: 600 bytes for each
 FEW_WATCHERS: Final = 64  # a stream with fewer may exceed these limits by a fifth, despite a flood
 RESPONSE_REVISIONS: Final = 1000  # of one response, as in etcd
+READ_REVISIONS: Final = 1 << 16  # searched for one response, while the stream's other watchers wait
 RESPONSE_BYTES: Final = 512 << 10  # no further revision is added; clients accept 4 MiB by default
 SHARED_EVENTS: Final = 16  # of the last read, which are kept for the next watcher
 EVENT_OVERHEAD_BYTES: Final = 64  # an upper limit for the encoding beside keys and values
@@ -384,29 +385,31 @@ class WatchSession:
         """Read whole revisions, and advance the watcher past them."""
         start, end = watcher.interval
         first, last = watcher.next_revision, watcher.behind_until
-        batches: Iterable[list[KeyValue]]
+        batches: Iterable[tuple[list[KeyValue], int]]
         if watcher.is_single_key:
             own = keyspace.changes_of(start, first, last)
-            batches = [own]
+            batches = [(own, 1)]
             if len(own) == BATCH:
                 last = own[-1].mod_revision
         else:
-            last = min(last, first + RESPONSE_REVISIONS - 1)
-            batches = keyspace.changes(first, last)
+            last = min(last, first + READ_REVISIONS - 1)
+            batches = keyspace.changes_in(start, end, first, last)
         events: list[Event] = []
-        size, current, meter = 0, 0, Meter()
-        for records in batches:
+        size, revisions, current, meter = 0, 0, 0, Meter()
+        for records, cost_us in batches:
+            if meter.spend(cost_us):
+                yield
             for record in records:
-                if record.mod_revision != current and size >= RESPONSE_BYTES:
-                    watcher.next_revision = record.mod_revision
-                    return events
-                current = record.mod_revision
-                wanted = watcher.wants_puts if record.version else watcher.wants_deletes
-                if wanted and start <= record.key and (end is None or record.key < end):
+                if record.mod_revision != current:
+                    if size >= RESPONSE_BYTES or revisions == RESPONSE_REVISIONS:
+                        watcher.next_revision = record.mod_revision
+                        return events
+                    current, revisions = record.mod_revision, revisions + 1
+                if watcher.wants_puts if record.version else watcher.wants_deletes:
                     events.append(_event(watcher, record, keyspace))
                     size += _size_of(events[-1])
-            if meter.spend(2 * len(records)):
-                yield
+                if meter.spend(2):
+                    yield
         watcher.next_revision = max(first, last + 1)
         return events
 

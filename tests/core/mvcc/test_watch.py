@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from itertools import combinations, product
+import random
+from itertools import combinations, pairwise, product
 from typing import Any
 
 import pytest
 
 from kvraft.core.mvcc import messages as m
-from kvraft.core.mvcc.slices import BATCH, finish
+from kvraft.core.mvcc.keyspace import BLOCK_RECORDS, KeySpace
+from kvraft.core.mvcc.slices import BATCH, collect, finish
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.mvcc.watch import (
     FEW_WATCHERS,
     MAX_WATCH_KEY_BYTES,
     MAX_WATCHERS,
     NO_WATCH,
+    RESPONSE_REVISIONS,
     WatchHub,
     WatchSession,
 )
@@ -175,3 +178,97 @@ def test_only_the_events_of_one_small_dispatch_are_short_work(watched: Watched) 
         assert watched.session.has_short_work() == is_short
         assert sum(len(each.events) for each in watched.responses()) == sum(dispatches)
         assert not watched.session.has_short_work()
+
+
+def write(keyspace: KeySpace, *keys: bytes) -> list[m.KeyValue]:
+    """Put the keys in one revision, faster than a command does."""
+    revision = keyspace.revision + 1
+    records = [m.KeyValue(key, revision, revision, 1) for key in keys]
+    for record in records:
+        keyspace.append(record)
+    keyspace.commit(revision)
+    return records
+
+
+@pytest.mark.parametrize("streams", [1, 100])
+def test_resuming_watchers_share_one_pass_over_the_history(watched: Watched, streams: int) -> None:
+    blocks, hub = 4, watched.hub
+    for number in range(blocks * BLOCK_RECORDS):
+        write(watched.store.keyspace, b"%03d/" % (number % 500))
+    assert not hub.needs_dispatch()
+    sessions = [WatchSession(hub, lambda: None, 1 << 20) for _ in range(streams)]
+    pauses = events = 0
+    for number in range(100):  # each arrives after the last one has caught up
+        session = sessions[number % streams]
+        create = m.WatchCreateRequest(b"%03d/" % number, b"%03d0" % number, 2 + number)
+        session.handle(m.WatchRequest(create))
+        responses: list[list[m.WatchResponse]] = []
+        pauses += len(list(collect(session.next_responses(), responses)))
+        events += len(responses[0][0].events)
+        assert not session.has_work()
+    assert (pauses, events) == (blocks, 100 * 17)
+
+
+@pytest.mark.ci
+def test_resuming_watchers_get_the_events_of_a_naive_scan(watched: Watched, seed: int) -> None:
+    """Watchers start anywhere, and pause within their reads while the history changes."""
+    rng, hub, keyspace = random.Random(seed), watched.hub, watched.store.keyspace
+    keys = [bytes(key) for n in (1, 2, 3) for key in product(b"abc\xff", repeat=n)]
+    history: list[m.KeyValue] = []
+    clients = []
+
+    def serve(create: m.WatchCreateRequest, responses: list[m.WatchResponse]):
+        session = WatchSession(hub, lambda: None, 1 << 20)
+        responses += session.handle(m.WatchRequest(create))
+        while True:
+            if session.has_work():
+                responses += yield from session.next_responses()
+            yield session.has_work() or "idle"
+
+    for step in range(40):
+        for _ in range(rng.randrange(600)):
+            history += write(keyspace, *rng.sample(keys, rng.choice([1, 1, 1, 5])))
+        if step % 10 == 9:
+            keyspace.compact(rng.randint(keyspace.compacted + 1, keyspace.revision))
+        for _ in range(rng.randrange(8)):
+            keyspace.reclaim()
+        finish(hub.dispatch())
+        start, end = sorted(rng.sample(keys, 2))
+        end = rng.choice([end, start + b"\xff", b"\0"])
+        create = m.WatchCreateRequest(start, end, rng.randint(1, keyspace.revision))
+        clients.append((create, responses := [], serve(create, responses)))
+        for _, _, task in rng.choices(clients, k=30):
+            next(task)
+
+    for create, responses, task in clients:
+        while next(task) != "idle":
+            pass
+        expected = [
+            record
+            for record in history
+            if record.mod_revision >= create.start_revision and record.key >= create.key
+            if create.range_end == b"\0" or record.key < create.range_end
+        ]
+        batches = [[event.kv for event in each.events] for each in responses if each.events]
+        received = [record for batch in batches for record in batch]
+        if responses[-1].canceled:
+            assert responses[-1].compact_revision > max(
+                [create.start_revision, *(record.mod_revision for record in received)]
+            )
+            del expected[len(received) :]
+        assert received == expected
+        revisions = [{record.mod_revision for record in batch} for batch in batches]
+        assert all(len(each) <= RESPONSE_REVISIONS for each in revisions)
+        assert all(max(one) < min(following) for one, following in pairwise(revisions))
+
+
+def test_a_compaction_frees_the_sorted_blocks(watched: Watched) -> None:
+    keyspace = watched.store.keyspace
+    for _ in range(2 * BLOCK_RECORDS):
+        write(keyspace, b"a")
+    list(keyspace.changes_in(b"b", None, 1, keyspace.revision))
+    assert list(keyspace._blocks) == [0, BLOCK_RECORDS]
+    keyspace.compact(10)
+    while not keyspace.is_trimmed(10):
+        keyspace.reclaim()
+    assert list(keyspace._blocks) == [BLOCK_RECORDS]
