@@ -60,6 +60,8 @@ export PYTHONDONTWRITEBYTECODE :=
 # What a benchmark or a fault test needs besides .venv.
 NEEDS.plots        := $(PLOTS)
 NEEDS.v3           := etcd-3.5
+NEEDS.v3_watch     := etcd-3.5
+NEEDS.large_store  := etcd-3.5
 NEEDS.overload     := etcd-3.5
 NEEDS.control      := etcd-3.5
 NEEDS.replicated   := $(VENV)-pysyncobj/.ready

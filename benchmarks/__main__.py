@@ -23,6 +23,9 @@ BENCHMARKS: Final = {
     "compare": "throughput, latency and memory (the default)",
     "writer": "latency of a single writer, and its floor",
     "v3": "throughput of the v3 API, and pauses with a million keys",
+    "v3_watch": "v3 events to many watchers, and watchers that resume",
+    "large_store": "overwrites, disk writes, catching up and restart with 600 MB of v3 keys",
+    "replacement": "replacing a member of a large v3 store under writes, on a slow link",
     "overload": "floods and slow readers of the v3 API, and its growth at ten times the size",
     "plots": "charts of throughput and p99 by connections, members and keys",
     "watchers": "delivery of one change to 10,000 watchers",
@@ -38,6 +41,7 @@ BENCHMARKS: Final = {
 }
 COMMON_OPTIONS: Final = {
     "kvraft": Option(shlex.join(KVRAFT), "command that starts kvraft"),
+    "build": Option("", "directory from which kvraft is imported, such as build/compiled"),
     "etcd": Option(shlex.join(ETCD), "command that starts etcd"),
     "dir": Option("/var/tmp", "directory for the servers' data"),
     "json": Option(None, "also write all figures to this file"),
@@ -63,7 +67,7 @@ def add_option(parser: argparse.ArgumentParser, name: str, option: Option) -> No
 
 def main(arguments: Sequence[str]) -> int:
     name, *words = arguments if arguments and arguments[0][:1] != "-" else (DEFAULT, *arguments)
-    listing = "\n".join(f"  {each:<12}{summary}" for each, summary in BENCHMARKS.items())
+    listing = "\n".join(f"  {each:<13}{summary}" for each, summary in BENCHMARKS.items())
     parser = argparse.ArgumentParser(
         prog=f"python -m benchmarks {name if name in BENCHMARKS else 'NAME'}",
         epilog=f"benchmarks:\n{listing}",
@@ -77,6 +81,11 @@ def main(arguments: Sequence[str]) -> int:
         add_option(parser, flag, option)
     options = parser.parse_args(words)
     commands = {server: tuple(shlex.split(vars(options)[server])) for server in ("kvraft", "etcd")}
+    if options.build:
+        build = Path(options.build).resolve()
+        if not (build / "kvraft").is_dir():
+            parser.error(f"{build} has no kvraft package; `make library` writes build/compiled")
+        commands["kvraft"] = ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={build}", *commands["kvraft"])
     try:
         report: Report = benchmark.run(options, Servers(commands, options.dir))
     except (MissingProgram, argparse.ArgumentTypeError) as error:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import struct
+from collections.abc import Callable
 from itertools import count
 from typing import Final, Self, cast
 from urllib.parse import urlsplit
@@ -12,6 +14,11 @@ from hpack import Encoder
 from kvraft.server.http import http2
 
 _WINDOW: Final = 1 << 30
+_FRAME_HEADER: Final = struct.Struct(">IBI")  # length and type, flags, stream
+_DEFAULT_WINDOW: Final = 65_535  # RFC 9113, section 6.9.2
+_DEFAULT_TABLE_SIZE: Final = 4096
+_HEADER_TABLE_SIZE: Final = 1  # identifiers of settings
+_INITIAL_WINDOW_SIZE: Final = 4
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
@@ -23,15 +30,29 @@ def prefixed(message: bytes) -> bytes:
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
+class _Call:
+    """An open stream. Without `on_data`, it collects its response."""
+
+    def __init__(self, request: bytes, on_data: Callable[[bytes], None] | None) -> None:
+        self.unsent = memoryview(prefixed(request))
+        self.credit = 0  # the stream's window, relative to the initial window
+        self.is_unary = on_data is None
+        self.parts: list[bytes] = []
+        self.on_data = on_data or self.parts.append
+        self.response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+
 class Channel(asyncio.Protocol):
-    """One connection. It ignores the server's windows, so a request must fit into a stream's."""
+    """One connection. `call` obeys the server's windows; the frames of `request` ignore them."""
 
     def __init__(self, authority: str) -> None:
         self._authority = authority
         self._encoder = Encoder()
         self._blocks: dict[str, bytes] = {}
         self._ids = count(1, 2)
-        self._calls: dict[int, tuple[asyncio.Future[bytes], list[bytes]]] = {}
+        self._calls: dict[int, _Call] = {}
+        self._sending: dict[int, _Call] = {}
+        self._window = self._initial_window = _DEFAULT_WINDOW
         self._input = b""
         self._output: list[bytes] = []
         self._received = 0
@@ -54,17 +75,46 @@ class Channel(asyncio.Protocol):
         self._send(frame(http2.WINDOW_UPDATE, 0, 0, window))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        for response, _ in self._calls.values():
-            if not response.done():
-                response.set_exception(ConnectionError("the server has closed the connection"))
+        for call in self._calls.values():
+            if not call.response.done():
+                call.response.set_exception(ConnectionError("the server has closed the connection"))
 
-    def call(self, path: str, request: bytes) -> asyncio.Future[bytes]:
-        """Return the encoded response; a failed call raises ConnectionError."""
-        stream, frames = self.request(path, prefixed(request), http2.END_STREAM)
-        self._send(frames)
-        response: asyncio.Future[bytes] = self._loop.create_future()
-        self._calls[stream] = response, []
-        return response
+    def call(
+        self, path: str, request: bytes, on_data: Callable[[bytes], None] | None = None
+    ) -> asyncio.Future[bytes]:
+        """Return the encoded response; a failed call raises ConnectionError.
+
+        With `on_data` the stream stays open, and the callback gets the payload of each DATA frame.
+        """
+        if self.transport.is_closing():
+            raise ConnectionError("the connection is closed")
+        stream, headers = self.request(path, b"")
+        self._send(headers)
+        call = self._calls[stream] = self._sending[stream] = _Call(request, on_data)
+        self._send_requests()
+        return call.response
+
+    def _send_requests(self) -> None:
+        """Send as much of each request as the windows allow."""
+        for stream, call in list(self._sending.items()):
+            while call.unsent:
+                window = min(self._window, self._initial_window + call.credit)
+                size = min(len(call.unsent), http2.MAX_FRAME_BYTES, window)
+                if size <= 0:
+                    break
+                payload, call.unsent = bytes(call.unsent[:size]), call.unsent[size:]
+                self._window -= size
+                call.credit -= size
+                flags = http2.END_STREAM if call.is_unary and not call.unsent else 0
+                self._send(frame(http2.DATA, flags, stream, payload))
+            if not call.unsent:
+                del self._sending[stream]
+
+    def close(self) -> None:
+        """Close the connection, and cancel its open calls."""
+        for call in self._calls.values():
+            call.response.cancel()
+        self.transport.abort()
 
     def request(self, path: str, body: bytes, flags: int = 0) -> tuple[int, bytes]:
         """Return the id and the frames of a new stream; the last frame has the flags."""
@@ -101,28 +151,42 @@ class Channel(asyncio.Protocol):
             self._send(frame(http2.WINDOW_UPDATE, 0, 0, (_WINDOW // 2).to_bytes(4, "big")))
             self._received -= _WINDOW // 2
         data, at = self._input + data, 0
-        while (end := at + 9 + int.from_bytes(data[at : at + 3], "big")) <= len(data):
-            stream = int.from_bytes(data[at + 5 : at + 9], "big")
-            self._on_frame(data[at + 3], data[at + 4], stream, data[at + 9 : end])
+        while at + 9 <= len(data):
+            length_and_kind, flags, stream = _FRAME_HEADER.unpack_from(data, at)
+            end = at + 9 + (length_and_kind >> 8)
+            if end > len(data):
+                break
+            self._on_frame(length_and_kind & 0xFF, flags, stream, data[at + 9 : end])
             at = end
         self._input = data[at:]
 
     def _on_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == http2.DATA:
-            self._calls[stream][1].append(payload)
+            self._calls[stream].on_data(payload)
         elif kind == http2.RST_STREAM or (kind == http2.HEADERS and flags & http2.END_STREAM):
-            if stream in self._calls:
-                response, parts = self._calls.pop(stream)
-                if parts and kind == http2.HEADERS:  # both servers send a message only on success
-                    response.set_result(b"".join(parts)[5:])
-                else:
-                    response.set_exception(ConnectionError(f"the call failed: {payload!r}"))
+            self._sending.pop(stream, None)
+            call = self._calls.pop(stream, None)
+            if call is None or call.response.done():
+                return
+            if call.parts and kind == http2.HEADERS:  # both servers send a message only on success
+                call.response.set_result(b"".join(call.parts)[5:])
+            else:
+                call.response.set_exception(ConnectionError(f"the call failed: {payload!r}"))
+        elif kind == http2.WINDOW_UPDATE:
+            if stream == 0:
+                self._window += int.from_bytes(payload, "big")
+            elif stream in self._sending:
+                self._sending[stream].credit += int.from_bytes(payload, "big")
+            self._send_requests()
         elif kind == http2.PING and not flags & http2.ACK:
             self._send(frame(http2.PING, http2.ACK, 0, payload))
         elif kind == http2.SETTINGS and not flags & http2.ACK:
             self._send(frame(http2.SETTINGS, http2.ACK, 0))
             settings = {
-                payload[at + 1]: payload[at + 2 : at + 6] for at in range(0, len(payload), 6)
+                payload[at + 1]: int.from_bytes(payload[at + 2 : at + 6], "big")
+                for at in range(0, len(payload), 6)
             }
+            self._initial_window = settings.get(_INITIAL_WINDOW_SIZE, self._initial_window)
+            self._send_requests()
             if not self._table_size.done():
-                self._table_size.set_result(int.from_bytes(settings.get(1, b"\x10\0"), "big"))
+                self._table_size.set_result(settings.get(_HEADER_TABLE_SIZE, _DEFAULT_TABLE_SIZE))

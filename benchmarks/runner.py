@@ -30,7 +30,12 @@ FLAGS: Final = ("--snapshot-count", "10000")
 FLAGS_MANY_KEYS: Final = ("--snapshot-count", "100000")
 SETTLE_S: Final = 1.0  # elections, first snapshots and the loader's last writes are over
 SYNC_SAMPLES: Final = 50
-PACKAGES: Final = {"etcd": "etcd-server", "wrk": "wrk", "chromium": "chromium"}  # of Debian
+PACKAGES: Final = {  # of Debian
+    "etcd": "etcd-server",
+    "wrk": "wrk",
+    "h2load": "nghttp2-client",
+    "chromium": "chromium",
+}
 
 K = TypeVar("K")
 T = TypeVar("T")

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import clientv3
 from benchmarks.__main__ import BENCHMARKS, main
 from benchmarks.compare import CONNECTIONS, GOALS, Case, all_cases, missed_bars
 from benchmarks.runner import in_rounds, medians, percentile
@@ -21,9 +20,15 @@ SHORT_RUNS = (
         "v3 --rounds 1 --seconds 0.1 --sizes 1 --callers 2 --keys 1000",
         marks=[
             pytest.mark.etcd35,
-            pytest.mark.skipif(not clientv3.is_installed(), reason=clientv3.MISSING),
+            pytest.mark.skipif(not shutil.which("h2load"), reason="h2load is not installed"),
         ],
     ),
+    pytest.param(
+        "v3_watch --rounds 1 --seconds 0.1 --sizes 1 --watchers 8 --resuming 8 --revisions 2000",
+        marks=pytest.mark.etcd35,
+    ),
+    pytest.param("large_store --megabytes 2 --overwrite 2", marks=pytest.mark.etcd35),
+    "replacement --megabytes 2 --link 10 --writes 1",
     "writer --bursts 1",
     "overload --seconds 0.1 --only ping --size 100",
     "watchers --watchers 10 --seconds 0.1",
@@ -69,13 +74,19 @@ def test_a_missing_program_is_named(
     assert main(["replicated", "--pysyncobj", "/nonexistent/python"]) == 2
     assert "PySyncObj is missing" in capsys.readouterr().err
     assert main(["v3", "--etcd", sys.executable]) == 2
-    assert "apt-get install golang-go golang-etcd-server-dev" in capsys.readouterr().err
+    assert "apt-get install nghttp2-client" in capsys.readouterr().err
 
 
 def test_v3_benchmark_requires_etcd_35(monkeypatch, capsys, tmp_path) -> None:
     monkeypatch.setattr(etcd35, "BIN", tmp_path)
     assert main(["v3"]) == 2
     assert "make etcd-3.5" in capsys.readouterr().err
+
+
+def test_build_directory_must_contain_kvraft(capsys, tmp_path) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["v3", "--build", str(tmp_path)])
+    assert "has no kvraft package" in capsys.readouterr().err
 
 
 def test_sides_alternate_and_all_failures_count() -> None:
