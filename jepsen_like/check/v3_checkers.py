@@ -110,6 +110,8 @@ class _Checker:
 
     def check_real_time(self) -> str:
         for call in self._calls:
+            if call.method == "LeaseKeepAlive":
+                continue  # as in etcd, its header has the member's own revision, which may lag
             floor = self._seen_before(call.invoked_ns) if is_linearizable(call.request) else 0
             if call.response is not None and _revision(call) - _wrote(call.response) < floor:
                 raise Violation(f"a stale response, after revision {floor} was seen: {call}")

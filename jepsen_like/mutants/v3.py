@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from jepsen_like.mutants.mutant import Function, SimRuns, define, replaces, wraps
+from jepsen_like.mutants.mutant import Function, OneTest, SimRuns, define, replaces, wraps
 from jepsen_like.mutants.situations import ROUGH
 from kvraft.core.mvcc import errors, snapshot
 from kvraft.core.mvcc.auth import AuthStore
 from kvraft.core.mvcc.errors import RpcError
 from kvraft.core.mvcc.keyspace import KeySpace
+from kvraft.core.mvcc.lease_forecast import LeaseForecast
 from kvraft.core.mvcc.leases import Leases
 from kvraft.core.mvcc.messages import DeleteRangeResponse, WatchResponse, header_at
 from kvraft.core.mvcc.slices import Steps
@@ -18,6 +19,7 @@ from kvraft.core.mvcc.snapshot import MvccRestorer
 from kvraft.core.mvcc.store import MvccStore
 from kvraft.core.mvcc.transaction import Transaction
 from kvraft.core.mvcc.watch import NO_WATCH, WatchSession
+from kvraft.core.replica.renewals import RenewalLookahead
 from kvraft.core.replica.replica import Replica
 from kvraft.server.feed.reads import SourceReads
 
@@ -31,6 +33,7 @@ ELECTIONS: Final = V3._replace(
     faults=("kill leader",), tick_ms=20, election_ticks=5, fault_every_ms=900, safety_ms=40_000,
     v3_clients=1,
 )  # fmt: skip
+RENEWAL_TESTS: Final = "tests/core/replica/test_renewals.py::"
 
 # --- transactions ------------------------------------------------------------------------
 
@@ -112,6 +115,22 @@ def _restarts_always(original: Function, leases: Leases) -> None:
     original(leases)
     for lease in list(leases.by_id.values()):
         leases.renew(lease.id, lease.ttl_s)
+
+
+@wraps(LeaseForecast, "_exists")
+def _forgets_removals(original: Function, forecast: LeaseForecast, lease_id: int) -> Any:
+    if lease_id not in forecast.leases.by_id:
+        forecast._copied.discard(lease_id)
+    return original(forecast, lease_id)
+
+
+@wraps(RenewalLookahead, "tick")
+def _starts_before_commit(original: Function, lookahead: RenewalLookahead, store: Any) -> None:
+    core = lookahead._core
+    commit, core.commit = core.commit, core.log.last
+    original(lookahead, store)
+    lookahead.work()
+    core.commit, lookahead._forecast = commit, None
 
 
 # --- snapshots, the quota and permissions ------------------------------------------------
@@ -234,6 +253,18 @@ MUTANTS: Final = (
         _restarts_always,
         SimRuns(ELECTIONS, "does not expire"),
         origin="leases in etcd 3",
+    ),
+    define(
+        "v3 renewal before its commit",
+        "A member with a slow disk confirms a renewal that no majority has stored.",
+        _starts_before_commit,
+        OneTest(RENEWAL_TESTS + "test_renewal_waits_for_a_majority", "not done.outcomes", (2,)),
+    ),
+    define(
+        "v3 renewal of a revoked lease",
+        "A member with a slow disk confirms a renewal because it has not applied the revocation.",
+        _forgets_removals,
+        OneTest(RENEWAL_TESTS + "test_renewal_sees_an_unapplied_revocation", "== 0", (2,)),
     ),
     define(
         "v3 compaction drops its deletion",

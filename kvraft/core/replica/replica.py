@@ -75,6 +75,7 @@ from kvraft.core.replica.proposals import (
 from kvraft.core.replica.reads import Barrier, Readiness, ReadQueue
 from kvraft.core.replica.ready_loop import Work
 from kvraft.core.replica.reauthorization import Reauthorizer
+from kvraft.core.replica.renewals import RenewalLookahead
 from kvraft.core.replica.v3_activation import V3Activation
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
@@ -185,6 +186,7 @@ class Replica:
 
         self.proposals = ProposalTable()  # pending writes of this member's clients
         self._reads = ReadQueue()  # pending quorum reads
+        self._renewals = RenewalLookahead(core, self.proposals, clock)  # while the disk is slow
         self._outbox = ForwardOutbox(member_id, incarnation)  # writes forwarded to the leader
         self._inbox = ForwardInbox(member_id)  # as leader: the followers' forwarding sessions
         # The last id used. A wiped member can repeat its incarnation, hence the wall clock:
@@ -231,6 +233,7 @@ class Replica:
             self.proposals.complete(request_id, self._timeout_outcome(pending.created_ns, definite))
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._tick_changes(limit_ns)
+        self._renewals.tick(self.store)
         if not self._published and self.core.leader:
             self._publish()
         if self.core.role is Role.LEADER:
@@ -455,7 +458,7 @@ class Replica:
         """Return the pending work; None if there is none."""
         # Requests that are rejected here and reauthorized return to these queues. So the caller
         # must call again after each step, even if the step put nothing into the core.
-        progressed = False
+        progressed = self._renewals.work()
         proposals = self.proposals
         queue = proposals.queue
         if queue and self._may_propose() and not proposals.batching.should_wait(len(queue)):

@@ -28,6 +28,7 @@ class DiskQueue:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        self.may_block_loop = True  # False: not even one job may risk a hanging disk on the loop
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
         """Run `job` soon, then call `finished(result, None)` or `finished(None, error)`."""
@@ -126,7 +127,8 @@ class AdaptiveQueue(DiskQueue):
         self._credit_s = 0.0  # by which the recent jobs on the loop stayed below FAST_SYNC_S
 
     def submit(self, job: DiskJob, finished: JobDone) -> None:
-        if self._jobs_on_loop or not (self._jobs_in_thread or self._jobs_to_offload):
+        is_fast = not (self._jobs_in_thread or self._jobs_to_offload)
+        if self._jobs_on_loop or (is_fast and self.may_block_loop):
             self._jobs_on_loop += 1
             self._loop.call_soon(self._run_on_loop, job, finished)
             return

@@ -345,6 +345,11 @@ class Driver:
         return monotonic()
 
     def write_log(self, job: DiskJob, finished: JobDone) -> None:
+        # Other members can commit lease renewals while this disk hangs, but only if the loop runs.
+        v3 = self._replica.store.v3
+        self._wal_queue.may_block_loop = (
+            v3 is None or not v3.leases.by_id or len(self._replica.core.membership.voters) == 1
+        )
         self._wal_queue.submit(job, partial(self._step, finished))
 
     def write_files(self, job: DiskJob, finished: JobDone) -> None:

@@ -108,6 +108,13 @@ async def test_a_quick_disk_needs_no_thread(adaptive: AdaptiveQueue, clock: Fake
     assert places == {threading.main_thread().name}
 
 
+async def test_fast_disk_uses_the_thread_if_the_loop_must_not_block(
+    adaptive: AdaptiveQueue, clock: FakeClock
+) -> None:
+    adaptive.may_block_loop = False
+    assert await adaptive.run(lambda: clock.job(0.0001)) == "test-disk"
+
+
 @pytest.mark.ci
 @pytest.mark.parametrize("slow_s", [0.001, 0.01, 1.0])
 async def test_a_slow_disk_holds_the_loop_for_a_small_part_of_the_time(

@@ -1,0 +1,90 @@
+"""Lease renewals at a member whose disk is slow."""
+
+import pytest
+
+from kvraft.core.mvcc import messages as m
+from kvraft.core.raft.limits import MAX_INFLIGHT_APPENDS
+from tests.core.replica.replicas import led_by_one
+from tests.core.replica.test_replica_v3 import assert_equal, submit
+
+LEASE = m.LeaseRef(1)
+TTL_S = 2
+TTL_TICKS = 10 * TTL_S
+LEADER, FOLLOWER, OTHER = 1, 2, 3
+
+each_role = pytest.mark.parametrize("slow", [LEADER, FOLLOWER], ids=["leader", "follower"])
+
+
+def cluster_with_lease():
+    cluster = led_by_one(enable_v3=True)
+    submit(cluster, LEADER, grant=m.LeaseGrantRequest(TTL_S, LEASE.id))
+    cluster.tick()
+    return cluster
+
+
+def renew(cluster, number, ticks=1):
+    """Return the TTL in the response to a renewal, or None if there is no response yet."""
+    done = submit(cluster, number, keep_alive=LEASE)
+    cluster.tick(ticks)
+    return done.outcome.result.ttl if done.outcomes else None
+
+
+@each_role
+def test_renewals_keep_a_lease_alive_while_one_disk_hangs(slow):
+    cluster = cluster_with_lease()
+    cluster.slow = {slow}
+    assert {renew(cluster, slow) for _ in range(2 * TTL_TICKS)} == {TTL_S}
+    cluster.write(slow)
+    assert renew(cluster, slow) == TTL_S
+    cluster.slow = set()
+    cluster.write(slow)
+    assert_equal(cluster)
+    assert LEASE.id in cluster[slow].store.v3.leases.by_id
+
+
+@each_role
+def test_renewal_waits_for_a_majority(slow):
+    cluster = cluster_with_lease()
+    cluster.slow = {slow, OTHER}
+    done = submit(cluster, slow, keep_alive=LEASE)
+    cluster.tick(3)
+    assert not done.outcomes
+    cluster.write(OTHER)
+    cluster.tick()
+    assert done.outcome.result.ttl == TTL_S
+
+
+@each_role
+def test_renewal_sees_an_unapplied_revocation(slow):
+    cluster = cluster_with_lease()
+    cluster.slow = {slow}
+    submit(cluster, OTHER, revoke=LEASE)
+    cluster.settle()
+    assert renew(cluster, slow) == 0
+    assert LEASE.id in cluster[slow].store.v3.leases.by_id
+
+
+def test_renewal_sees_an_unapplied_expiry():
+    cluster = cluster_with_lease()
+    cluster.slow = {FOLLOWER}
+    cluster.tick(TTL_TICKS + 1)
+    assert renew(cluster, FOLLOWER) == 0
+    assert LEASE.id in cluster[FOLLOWER].store.v3.leases.by_id
+
+
+def test_renewal_passes_a_backlog_that_fills_the_leaders_window():
+    cluster = cluster_with_lease()
+    cluster.slow = {FOLLOWER}
+    for _ in range(MAX_INFLIGHT_APPENDS + 1):
+        cluster.put(LEADER, b"/key")
+        cluster.settle()
+    assert renew(cluster, FOLLOWER, ticks=3) == TTL_S
+
+
+@each_role
+def test_other_writes_wait_for_the_local_disk(slow):
+    cluster = cluster_with_lease()
+    cluster.slow = {slow}
+    put = submit(cluster, slow, put=m.PutRequest(b"key"))
+    assert renew(cluster, slow) == TTL_S
+    assert not put.outcomes
