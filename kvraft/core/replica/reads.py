@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from kvraft.core.replica import limits
 from kvraft.core.replica.outcomes import MemberInfo, Unavailable
@@ -17,7 +17,8 @@ from kvraft.core.replica.proposals import BatchDelay
 
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
-    from kvraft.lib.clock import Clock
+
+LEADER_DEADLINE_ELECTIONS: Final = 2  # the longest randomized election timeout
 
 Barrier = Callable[[Unavailable | None], None]
 _Waiting = list[tuple[int, Barrier]]
@@ -126,7 +127,6 @@ class ReadSource(Protocol):
     """The part of `Replica` that readiness depends on."""
 
     core: RaftCore
-    clock: Clock
     applied_index: int
     members: dict[int, MemberInfo]
 
@@ -136,10 +136,8 @@ class ReadSource(Protocol):
 class Readiness:
     """Decides when a member that has just started may serve clients. Once ready, it stays so."""
 
-    def __init__(self, replica: ReadSource, core: RaftCore, leader_deadline_ns: int) -> None:
-        """`leader_deadline_ns`: the monotonic time by which a leader should have appeared."""
+    def __init__(self, replica: ReadSource, core: RaftCore) -> None:
         self._replica = replica
-        self._leader_deadline_ns = leader_deadline_ns
         self._recovered_commit = core.commit
         self._recovered_last = core.log.last
         self._accepting = False
@@ -151,14 +149,18 @@ class Readiness:
         """True once everything this member knew to be committed is applied.
 
         A joining member must have applied its own addition. After a restart, entries beyond the
-        recorded commit index may be committed too: wait for them until the leader deadline.
+        recorded commit index may be committed too: wait for them until the leader deadline. A
+        sole voter waits for all of them: it has committed them alone, and can do so again.
         """
         if not self._accepting:
             replica = self._replica
+            core = replica.core
+            is_sole_voter = core.membership.voters == (core.member_id,)
+            may_skip_tail = not is_sole_voter and self._is_past_deadline()
             self._accepting = (
-                replica.core.member_id in replica.members
+                core.member_id in replica.members
                 and replica.applied_index >= self._recovered_commit
-                and (replica.applied_index >= self._recovered_last or self._is_past_deadline())
+                and (replica.applied_index >= self._recovered_last or may_skip_tail)
             )
         return self._accepting
 
@@ -186,4 +188,6 @@ class Readiness:
         self._caught_up = failure is None
 
     def _is_past_deadline(self) -> bool:
-        return self._replica.clock.monotonic_ns() >= self._leader_deadline_ns
+        """True once a leader should have appeared. In ticks, so that a pause does not count."""
+        core = self._replica.core
+        return core.ticks >= LEADER_DEADLINE_ELECTIONS * core.settings.election_ticks

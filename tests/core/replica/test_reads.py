@@ -7,9 +7,13 @@ from typing import cast
 import pytest
 
 from kvraft.core.raft.core import RaftCore
+from kvraft.core.raft.entry import HardState
 from kvraft.core.replica import limits
 from kvraft.core.replica.outcomes import Unavailable
 from kvraft.core.replica.reads import ReadQueue
+from kvraft.core.storage import Identity, Recovered
+from kvraft.core.store.store import Store
+from tests.core.replica.replicas import ELECTION_TICKS, Cluster, led_by_one
 
 LATE = Unavailable("late", definite=True)
 
@@ -158,3 +162,38 @@ def test_a_stop_fails_all_readers_once(readers: Readers) -> None:
     readers.queue.fail_all(LATE)
     readers.queue.release(1000)
     assert all(outcomes == [LATE] for outcomes in readers.outcomes.values())
+
+
+def restarted_after_a_write(size: int) -> Cluster:
+    """Member 1 has acknowledged a write, and was killed before it saved the commit index."""
+    cluster = led_by_one(size)
+    cluster.put(1, b"/key", b"new")
+    cluster.settle()
+    core = cluster[1].core
+    state = HardState(core.term, core.vote, core.commit - 1)
+    recovered = Recovered(Identity(0, 9), state, None, list(core.log.entries), [])
+    cluster.replicas[1] = cluster._build(1, cluster[1].settings, recovered, Store())
+    cluster.settle()
+    return cluster
+
+
+def test_sole_voter_serves_only_after_applying_its_whole_log() -> None:
+    cluster = restarted_after_a_write(1)
+    cluster.slow = {1}
+    cluster.tick(5 * ELECTION_TICKS)
+    assert not cluster[1].readiness.accepting()
+    cluster.slow = set()
+    cluster.write(1)
+    cluster.tick(2 * ELECTION_TICKS)
+    assert cluster[1].readiness.accepting()
+    assert cluster.value(1, b"/key") == b"new"
+
+
+def test_pause_during_the_start_does_not_end_the_wait_for_a_leader() -> None:
+    cluster = restarted_after_a_write(3)
+    cluster.isolate(1)
+    cluster.clock.advance(60 * 10**9)
+    cluster.tick()
+    assert not cluster[1].readiness.accepting()
+    cluster.tick(2 * ELECTION_TICKS)
+    assert cluster[1].readiness.accepting()
