@@ -80,6 +80,7 @@ class AuthStore:
         self.tokens: OrderedDict[bytes, Token] = OrderedDict()  # least recently renewed first
         self._size_bytes = 0
         self._ranges: dict[str, tuple[KeyRanges, KeyRanges]] = {}  # by role; built on first use
+        self._holders: dict[str, set[str]] = {}  # by role: the users that have it
 
     # --- queries ---------------------------------------------------------------------------
 
@@ -160,6 +161,8 @@ class AuthStore:
         if action == messages.USER_DELETE:
             self._protect_root(name == ROOT)
             self._size_bytes -= _user_bytes(self.users.pop(name))
+            for held in user.roles:
+                self._holders[held].remove(name)
         elif action == messages.USER_CHANGE_PASSWORD:
             self.put_user(User(name, change.password_hash, self.revision + 1, user.roles))
         elif action == messages.USER_GRANT_ROLE:
@@ -170,6 +173,7 @@ class AuthStore:
             self._protect_root(name == ROOT and role == ROOT)
             if role not in user.roles:
                 raise RpcError(*errors.ROLE_NOT_GRANTED)
+            self._holders[role].remove(name)
             self._revoke_role(user, role)
 
     def _change_role(self, change: AuthChange) -> None:
@@ -185,8 +189,8 @@ class AuthStore:
             self._size_bytes -= _role_bytes(self.role(name))
             del self.roles[name]
             self._ranges.pop(name, None)
-            for user in [user for user in self.users.values() if name in user.roles]:
-                self._revoke_role(user, name)
+            for holder in self._holders.pop(name, set()):
+                self._revoke_role(self.users[holder], name)
         else:
             permission, old = change.permission or Permission(), self.role(name).permissions
             permissions = [each for each in old if each[1:] != permission[1:]]
@@ -202,12 +206,18 @@ class AuthStore:
             raise RpcError(*errors.INVALID_AUTH_MANAGEMENT)
 
     def _revoke_role(self, user: User, role: str) -> None:
-        self.put_user(user._replace(roles=tuple(each for each in user.roles if each != role)))
+        """Avoids `put_user`, which visits all roles of the user."""
+        position = user.roles.index(role)
+        roles = user.roles[:position] + user.roles[position + 1 :]
+        self.users[user.name] = User(user.name, user.password_hash, user.password_revision, roles)
+        self._size_bytes -= ITEM_OVERHEAD_BYTES + len(role)
 
     def put_user(self, user: User) -> None:
         old = self.users.get(user.name)
         self._resize(0 if old is None else _user_bytes(old), _user_bytes(user))
         self.users[user.name] = user
+        for role in user.roles:
+            self._holders.setdefault(role, set()).add(user.name)
 
     def put_role(self, role: Role) -> None:
         old = self.roles.get(role.name)

@@ -182,3 +182,22 @@ def test_a_snapshot_has_users_roles_and_tokens_as_of_its_start(store):
     assert copy.auth.tokens == store.auth.tokens != {}
     assert command(copy, caller=APP, put=m.PutRequest(b"own")).header.revision == 3
     assert command(copy, caller=APP, put=m.PutRequest(b"secret")) == DENIED
+
+
+def test_deleting_a_role_visits_only_its_holders():
+    class UnlistableUsers(dict):
+        __iter__ = values = items = None
+
+    store = protected([], [])
+    for user in ("revoked", "deleted"):
+        change(store, m.USER_ADD, user)
+        change(store, m.USER_GRANT_ROLE, user, "0")
+    change(store, m.USER_REVOKE_ROLE, "revoked", "0")
+    change(store, m.USER_DELETE, "deleted")
+    restored = Store.restore(chunks(store)).v3
+    for each in (store, restored):
+        each.auth.users = UnlistableUsers(each.auth.users)
+        change(each, m.ROLE_DELETE, role="0")
+        assert each.auth.users["app"].roles == ("1",)
+        each.auth.users = dict(dict.items(each.auth.users))
+    assert store.auth._size_bytes == Store.restore(chunks(store)).v3.auth._size_bytes
