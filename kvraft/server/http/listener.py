@@ -22,6 +22,7 @@ import errno
 import logging
 import math
 import os
+import select
 import socket
 import ssl
 from asyncio import AbstractEventLoop
@@ -58,6 +59,10 @@ _PLAINTEXT_REJECTION: Final = (
 _HANDSHAKE_ABORTED_TEXT: Final = (
     "the client aborted the handshake without an alert; it may not trust our certificate"
 )
+_HANDSHAKE_ABANDONED_TEXT: Final = (
+    "the client closed the connection during a slow TLS handshake; it has probably timed out"
+)
+_POLLRDHUP: Final[int] = getattr(select, "POLLRDHUP", select.POLLHUP)  # only Linux has the first
 _RESOURCE_ERRNOS: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _TURNS_TO_ACCEPT: Final = 3  # of the loop: a task, the transport, the protocol
 _FIRST_PEEK_DELAY_S: Final = 0.02
@@ -399,6 +404,7 @@ class TlsListener:
     async def _handshake(self, pending: _PendingConnection) -> None:
         pending.handshake_started = True
         handshaking_socket.set(pending.sock)
+        began_s, had_closed = self._loop.time(), _has_closed(pending.sock)
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,
@@ -414,7 +420,16 @@ class TlsListener:
                 pending.address, "slow TLS handshake dropped to make room for others"
             )
         except OSError as error:  # ssl.SSLError and TimeoutError are of this kind
-            self._failures.add(pending.address, _handshake_error_text(error))
+            # A client that distrusts the certificate closes after it has seen it, and at once.
+            was_slow = had_closed or self._loop.time() - began_s >= TLS_SLOW_HANDSHAKE_S
+            self._failures.add(pending.address, _handshake_error_text(error, was_slow=was_slow))
+
+
+def _has_closed(sock: socket.socket) -> bool:
+    """Whether the other side has closed the connection, even if its data is still unread."""
+    poll = select.poll()
+    poll.register(sock, _POLLRDHUP)
+    return bool(poll.poll(0))
 
 
 def _is_hello_complete(data: bytes) -> bool:
@@ -464,11 +479,12 @@ class _FailureLog:
             self._timer = self._loop.call_later(HANDSHAKE_LOG_S, self._flush)
 
 
-def _handshake_error_text(error: OSError) -> str:
+def _handshake_error_text(error: OSError, *, was_slow: bool) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"cannot verify the client's certificate: {error.verify_message}"
     reason = getattr(error, "reason", None)
     if reason:
         return str(reason).replace("_", " ").lower()
     # An error without text means that the client just hung up.
-    return error.strerror or str(error) or _HANDSHAKE_ABORTED_TEXT
+    hung_up = _HANDSHAKE_ABANDONED_TEXT if was_slow else _HANDSHAKE_ABORTED_TEXT
+    return error.strerror or str(error) or hung_up

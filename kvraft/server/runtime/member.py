@@ -165,6 +165,7 @@ class Member:
                 on_removed=self._on_removal_notice,
                 on_refused=self._on_peer_refused,
             )
+        settings = self._replica.settings
         hub = PeerHub(
             identity.cluster_id,
             identity.member_id,
@@ -174,6 +175,7 @@ class Member:
             on_removed=self._on_removal_notice,
             on_refused=self._on_peer_refused,
             context=None if self._tls is None else self._tls.client_context,
+            election_ms=settings.election_ticks * settings.tick_ms,
         )
         self._clock_probe = ClockProbe(hub, self.metrics, self._other_members)
         return hub

@@ -65,8 +65,13 @@ class PeerHub:
         on_removed: Callable[[int], None],
         on_refused: Callable[[int], None] = lambda _: None,
         context: ContextSource | None = None,
+        election_ms: int = 0,
     ) -> None:
-        """`context`: makes the TLS context of each new connection to an https URL."""
+        """`context`: makes the TLS context of each new connection to an https URL.
+
+        `election_ms`: see `peer.dial_timeout_s`.
+        """
+        self._election_ms = election_ms
         self.context = context
         self._cluster_id = cluster_id
         self._member_id = member_id
@@ -99,6 +104,7 @@ class PeerHub:
                     on_unreachable=self._on_unreachable,
                     on_state=self._on_state,
                     context=self.context,
+                    election_ms=self._election_ms,
                     on_removed=self._on_removed,
                     on_refused=self._on_refused,
                 )
@@ -142,7 +148,9 @@ class PeerHub:
         if not url:
             return False
         hello = self.hello(message.to)
-        await send_snapshot(urlsplit(url), hello, message, chunks, self._encoder, self.context)
+        await send_snapshot(
+            urlsplit(url), hello, message, chunks, self._encoder, self.context, self._election_ms
+        )
         return True
 
     async def close(self) -> None:

@@ -14,7 +14,7 @@ MAX_REPORTED_FAILURES: Final = 8  # reasons logged while a peer cannot be reache
 PEER_RECONNECT_MS: Final = 100  # pause between attempts to reach a peer
 PEER_PROBE_ATTEMPTS: Final = 3  # a dying process may accept a connection before its port closes
 PEER_PROBE_MS: Final = 100  # a probe that stays open for so long has reached a live process
-PEER_CONNECT_TIMEOUT_MS: Final = 1000  # a peer that takes longer to accept is unreachable
+PEER_CONNECT_TIMEOUT_MS: Final = 1000  # for each step of connecting, plus an election timeout
 PEER_USER_TIMEOUT_MS: Final = 5000  # unacknowledged bytes on the wire for so long: dead connection
 SNAPSHOT_TRANSFER_TIMEOUT_MS: Final = 60_000  # without any progress; then it is restarted
 

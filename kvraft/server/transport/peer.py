@@ -94,9 +94,10 @@ class Peer:
         on_removed: Callable[[int], None],
         on_refused: Callable[[int], None] = lambda _: None,
         context: ContextSource | None = None,
+        election_ms: int = 0,
     ) -> None:
         """`on_removed` gets the peer's ID if the peer reports that this member has been removed,
-        `on_refused` whenever its port refuses a connection.
+        `on_refused` whenever its port refuses a connection. For `election_ms`, see `dial_timeout_s`.
         """
         self.member_id = hello.to
         self.urls = tuple(urls)
@@ -114,6 +115,7 @@ class Peer:
         self._transport: asyncio.Transport | None = None
         self._whole_frames = False
         self._context = context
+        self._election_ms = election_ms
         self._reported_failures: set[str] = set()
         self._task = asyncio.create_task(self._keep_connected(), name=f"peer-{hello.to:x}")
 
@@ -183,10 +185,12 @@ class Peer:
             await asyncio.sleep(limits.PEER_RECONNECT_MS / 1000)
 
     async def _stay_connected(self, url: str) -> None:
-        protocol = await dial(url, STREAM_PATH, self.hello, _StreamProtocol, self._context)
+        protocol = await dial(
+            url, STREAM_PATH, self.hello, _StreamProtocol, self._context, self._election_ms
+        )
         assert protocol.transport is not None
         try:
-            async with asyncio.timeout(limits.PEER_CONNECT_TIMEOUT_MS / 1000):
+            async with asyncio.timeout(dial_timeout_s(self._election_ms)):
                 await protocol.accepted
             self._transport = protocol.transport
             self._whole_frames = protocol.reads_whole_frames
@@ -225,6 +229,14 @@ async def _wait_until_closed(address: ServerAddress) -> None:
         writer.close()
 
 
+def dial_timeout_s(election_ms: int) -> float:
+    """Return the timeout of each step of connecting: TCP, TLS and the upgrade.
+
+    As in etcd, it grows with the election timeout, which operators raise for slow machines.
+    """
+    return (limits.PEER_CONNECT_TIMEOUT_MS + election_ms) / 1000
+
+
 def context_for(url: str, source: ContextSource | None) -> ssl.SSLContext | None:
     """Return the TLS context for this URL; None for http. Raises HandshakeError."""
     if not url.startswith("https:"):
@@ -251,6 +263,7 @@ async def dial(
     hello: Hello,
     factory: Callable[[bytes], _ProtocolT],
     source: ContextSource | None = None,
+    election_ms: int = 0,
 ) -> _ProtocolT:
     """Open a connection to a member's peer URL and send the opening request.
 
@@ -259,7 +272,7 @@ async def dial(
     """
     address = server_address(url)
     request = upgrade_request(path, address.header, hello)
-    limit_s = limits.PEER_CONNECT_TIMEOUT_MS / 1000
+    limit_s = dial_timeout_s(election_ms)
     _, protocol = await connect(
         address, lambda: factory(request), limit_s, context_for(url, source)
     )

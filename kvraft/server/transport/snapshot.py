@@ -23,7 +23,7 @@ from kvraft.server.transport.handshake import (
     read_upgrade_response,
     upgrade_request,
 )
-from kvraft.server.transport.peer import context_for
+from kvraft.server.transport.peer import context_for, dial_timeout_s
 
 if TYPE_CHECKING:
     from urllib.parse import SplitResult
@@ -44,11 +44,12 @@ async def send_snapshot(
     chunks: AsyncIterator[bytes],
     encoder: FrameEncoder,
     source: ContextSource | None = None,
+    election_ms: int = 0,
 ) -> None:
     """Transfer a snapshot. Raises OSError, TimeoutError or HandshakeError if it failed."""
     url = target.geturl()
     address = server_address(url)
-    limit_s = limits.PEER_CONNECT_TIMEOUT_MS / 1000
+    limit_s = dial_timeout_s(election_ms)
     reader, writer = await connect_streams(address, limit_s, context_for(url, source))
     try:
         writer.write(upgrade_request(SNAPSHOT_PATH, address.header, hello))

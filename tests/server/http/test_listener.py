@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import select
 import socket
 import ssl
 
@@ -235,6 +236,7 @@ async def test_beyond_the_bound_the_longest_silence_ends(authority, monkeypatch)
 
 
 async def test_a_rejected_client_learns_why(authority, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 3600)
     monkeypatch.setattr(
         listener_module, "HANDSHAKE_LOG_S", 3600
     )  # one line for the others, at the end
@@ -284,6 +286,21 @@ async def test_a_handshake_has_a_deadline(authority, monkeypatch):
         stuck = await open_port.silent(hello(authority))
         await stuck.rest()
         await until(lambda: not open_port.listener._handshakes)
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+async def test_client_that_times_out_is_not_logged_as_distrusting(
+    has_begun, authority, caplog, monkeypatch
+):
+    monkeypatch.setattr(listener_module, "TLS_SLOW_HANDSHAKE_S", 0 if has_begun else 60)
+    async with port(tls(authority)) as open_port:
+        with socket.create_connection(("127.0.0.1", open_port.number)) as client:
+            client.sendall(hello(authority))
+            if has_begun:
+                await until(lambda: select.select([client], [], [], 0)[0])
+            client.shutdown(socket.SHUT_WR)
+            await until(lambda: "rejected connection" in caplog.text)
+    assert "it has probably timed out" in caplog.text
 
 
 async def test_the_queue_is_bounded(authority, monkeypatch):

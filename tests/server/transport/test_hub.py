@@ -8,6 +8,7 @@ import pytest
 import pytest_asyncio
 
 from kvraft.core.raft.message import Heartbeat
+from kvraft.server.transport import limits
 from kvraft.server.transport.handshake import Hello
 from kvraft.server.transport.hub import PeerHub
 from tests.server.transport.members import CLUSTER, FakeMember, encoder, listening
@@ -106,3 +107,15 @@ async def test_members_without_an_address_are_not_dialled(hub: PeerHub) -> None:
 
 async def test_the_hub_introduces_itself(hub: PeerHub) -> None:
     assert hub.hello(5) == Hello(CLUSTER, OWN, 5)
+
+
+async def test_dial_timeouts_follow_the_election_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "PEER_CONNECT_TIMEOUT_MS", 0)
+    callbacks = dict.fromkeys(("on_unreachable", "on_state", "on_removed"), lambda *_: None)
+    hub = PeerHub(CLUSTER, OWN, encoder(), election_ms=60_000, **callbacks)
+    member = FakeMember()
+    async with listening(member) as port:
+        hub.update({member.member_id: [port.url]})
+        await until(hub.connected)
+        assert hub.connected() == {member.member_id}
+        await hub.close()
