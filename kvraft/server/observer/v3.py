@@ -5,7 +5,7 @@ only credential. The member responds in the client's encoding, so the response i
 
 Invariants: a call goes to another member only if it has not been executed, or is safe to repeat. A
 write succeeds only after a read barrier that began after the member's response, so its client reads
-it here.
+it here. Granting or renewing a lease changes no key, so it does not depend on the source.
 """
 
 from __future__ import annotations
@@ -49,9 +49,12 @@ if TYPE_CHECKING:
 
 MAX_FORWARDED_CALLS: Final = 128  # each has a connection; more wait, and fill no larger batches
 MAX_BLOCKED_CALLS: Final = 1024  # of Lock and Campaign, which hold their connections indefinitely
+RENEWAL_FAILOVER_S: Final = 0.5  # at the first member: a quarter of the default minimum TTL
 
+_RENEWAL_PATH: Final = "lease/keepalive"
+_KEYLESS_WRITES: Final = ("/LeaseGrant", "/LeaseKeepAlive")  # only linearizable reads show them
 _ABOUT_MEMBERS: Final = ("/Status", "/MemberList")  # reads that need the Raft state of a member
-_REPEATABLE_PATHS: Final = ("lease/keepalive", "maintenance/status", "cluster/member/list")
+_REPEATABLE_PATHS: Final = (_RENEWAL_PATH, "maintenance/status", "cluster/member/list")
 _REPLACED: Final = (  # not Unavailable, after which clients would resume in the other history
     Code.FAILED_PRECONDITION,
     "kvraft: the cluster's history was replaced; read all keys again, and start new watches",
@@ -124,7 +127,7 @@ class ObserverV3:
         async def forward(request: Any, call: Call) -> list[bytes]:
             send = self._send_blocking if method.may_block else self._send
             pieces = await send(path, request, call.token, call.is_binary)
-            if not is_read(name, request):
+            if not (is_read(name, request) or name.endswith(_KEYLESS_WRITES)):
                 await call.backend.read_barrier()
             return pieces
 
@@ -144,7 +147,14 @@ class ObserverV3:
     async def _send(self, path: str, request: Any, token: bytes, is_binary: bool) -> list[bytes]:
         async with self._slots:
             timeout_s = self._timeout_s + RESPONSE_SLACK_MS / 1000
-            return await self._try_members(path, request, token, is_binary, timeout_s)
+            attempt = partial(self._try_members, path, request, token, is_binary, timeout_s)
+            endpoints = self._context.director.available()
+            if path == _RENEWAL_PATH and len(endpoints) > 1:
+                # Health probes would find a hanging member only after a short lease has expired.
+                with suppress(TimeoutError):
+                    return await asyncio.wait_for(attempt(), RENEWAL_FAILOVER_S)
+                self._context.health.mark_unresponsive(endpoints[0])
+            return await attempt()
 
     async def _send_blocking(
         self, path: str, request: Any, token: bytes, is_binary: bool

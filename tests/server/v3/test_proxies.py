@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -123,6 +124,24 @@ async def test_an_observer_responds_only_with_what_it_has_applied(tmp_path):
         assert (put.done(), get.done()) == (False, False)
         server._start_following()
         assert (await put).header.revision == (await get).kvs[0].mod_revision
+
+
+async def test_observer_grants_and_renews_leases_without_its_source(tmp_path):
+    async with through("observe", tmp_path) as (client, _):
+        await client.member.server._stop_following()
+        await client.grant(60, 1)
+        assert (await client.call("Lease/LeaseKeepAlive", mvcc.LeaseRef(1))).ttl == 60
+
+
+async def test_observer_repeats_a_renewal_that_a_hanging_member_holds(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvraft.server.observer.v3.RENEWAL_FAILOVER_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as hanging:
+        first = ["http://{}:{}".format(*hanging.getsockname())]
+        async with through("observe", tmp_path, first=first) as (client, direct):
+            await direct.grant(60, 1)
+            client.member.server._director.mark_unresponsive = first.remove
+            assert (await client.call("Lease/LeaseKeepAlive", mvcc.LeaseRef(1))).ttl == 60
+            assert not first
 
 
 @pytest.mark.parametrize("is_sent", [False, True])
