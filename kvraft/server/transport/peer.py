@@ -97,7 +97,7 @@ class Peer:
         election_ms: int = 0,
     ) -> None:
         """`on_removed` gets the peer's ID if the peer reports that this member has been removed,
-        `on_refused` whenever its port refuses a connection. For `election_ms`, see `dial_timeout_s`.
+        `on_refused` whenever its port refuses a connection. `election_ms`: see `dial_timeout_s`.
         """
         self.member_id = hello.to
         self.urls = tuple(urls)
