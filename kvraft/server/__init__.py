@@ -1,10 +1,20 @@
 """Runs the deterministic core on an event loop, a disk and a network.
 
-Start with `running_member.py`, which assembles a member for the `kvraft` command (`lifecycle.py`)
-and for `kvraft.Node`. `member.py` connects the ports to `driver.py`, which runs the replica. The
-other modules here provide its snapshot transfers, status, metrics, backups and periodic checks.
+Start with `running_member`, then read `runtime`. Each part imports only those listed below it; a
+contract in setup.cfg enforces this order.
 
-`http` is the HTTP server, `api` the v2 API and `webui` the web UI on it. `transport` connects
-members, and `bootstrap` opens or creates their data. `proxy`, `observer` and `discovery` are the
-servers that are not members.
+* `discovery`: the discovery service, a program of its own that can contain a member.
+* `lifecycle`: the process of the `kvraft` command, which runs one of the next three.
+* `observer`: a non-voting copy of the store, which forwards writes as a proxy does.
+* `proxy`: forwards requests to members.
+* `running_member`: assembles a member, for `lifecycle` and for `kvraft.Node`.
+* `webui`: the web UI.
+* `v3`: the v3 API, over gRPC and the JSON gateway.
+* `runtime`: runs the replica of a member, with its disk and its peers.
+* `monitoring`: status and metrics.
+* `feed`: sends committed entries to observers.
+* `bootstrap`: reads the settings, finds the cluster, and opens or creates the data directory.
+* `api`: the client port, with the v2 API.
+* `http`: the HTTP/1.1 and HTTP/2 server, which knows nothing about keys.
+* `transport`: the connections between members, and TLS.
 """

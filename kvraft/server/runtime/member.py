@@ -503,8 +503,8 @@ class Member:
     def admit_observer(
         self, index: int, term: int, urls: Sequence[str], verify: tuple[int, int] | None = None
     ) -> asyncio.Protocol | Sequence[str]:
+        from kvraft.server.feed.connection import admit  # few members have observers
         from kvraft.server.feed.feeds import Feeds
-        from kvraft.server.observer.peer_port import admit  # few members have observers
 
         if self._driver.feeds is None:
             soon = asyncio.get_running_loop().call_soon

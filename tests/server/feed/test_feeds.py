@@ -7,8 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvraft.server.feed.connection import ObserverConnection
 from kvraft.server.feed.feeds import Feed, Feeds
-from kvraft.server.observer.peer_port import ObserverConnection, ObserverPeers
+from kvraft.server.observer.peer_port import ObserverPeers
 from kvraft.server.observer.replica import MAX_DISTANCE, ClusterReplaced
 from tests.server.observer.sources import (
     Member,
