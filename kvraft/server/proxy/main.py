@@ -7,6 +7,7 @@ can be discarded at any time.
 from __future__ import annotations
 
 import asyncio
+import json
 import random
 import secrets
 import socket
@@ -31,6 +32,7 @@ from kvraft.lib.program import logs
 from kvraft.lib.program.daemon import Server
 from kvraft.lib.program.process import report_failure, start_refused
 from kvraft.lib.quoting import quote
+from kvraft.lib.versions import release
 from kvraft.server.api.member_connection import ForwardingConnection
 from kvraft.server.bootstrap import addresses, process_kind, proxy_state
 from kvraft.server.bootstrap.addresses import ListenGroup, SocketsByUrl
@@ -347,10 +349,19 @@ async def _is_ready_for_v3(upstream: Pool, endpoint: str) -> bool | None:
     with suppress(ConnectError, ConnectionLost):
         version = await get(upstream, endpoint, "/version", PROBE_TIMEOUT_S)
         is_ready = False
-        if b'"etcdserver":"3.' in version.body:
+        if serves_v3(version.body):
             quorum = await get(upstream, endpoint, "/readyz/linearizable_read", PROBE_TIMEOUT_S)
             is_ready = quorum.status == 200
     return is_ready
+
+
+def serves_v3(version_document: bytes) -> bool:
+    """Return whether a body of `/version` reports a 3.x server; False if it is malformed."""
+    try:
+        version = json.loads(version_document)["etcdserver"]
+        return isinstance(version, str) and release(version)[:1] == (3,)
+    except (ValueError, TypeError, KeyError, RecursionError):
+        return False
 
 
 async def _fetch_members(upstream: Pool, peer_url: str) -> MemberUrls | None:
