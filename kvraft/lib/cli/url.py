@@ -1,25 +1,19 @@
-"""URLs as Go parses them. Pure. Go's error messages are part of the interface."""
+"""The URLs and forms that command line programs request, written as Go writes them. Pure."""
 
 # Annotations are not postponed: `NamedTuple` would compile them at each start.
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvraft.lib.cli.errors import ConfigError
+from kvraft.lib.go.url import LETTERS, parse_error, split_url, unescape
+from kvraft.lib.go.url import UrlError as UrlError
 
 PORTS: Final = {"http": 80, "https": 443}
 MAX_PORT: Final = 65535
 
-_LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
-_SAFE_IN_PATH: Final = (_LETTERS + "0123456789-._~$&+,/:;=@").encode()
-_VALID_IN_RAW_PATH: Final = _LETTERS + "0123456789-._~$&+,/:;=@!'()*[]%"
-_SAFE_IN_FORM: Final = (_LETTERS + "0123456789-._~").encode()
-_SAFE_IN_HOST: Final = (_LETTERS + "0123456789-._~!$&'()*+,;=:[]<>\"").encode()
-_SAFE_IN_ZONE: Final = _SAFE_IN_HOST + b" "
-_USER: Final = _LETTERS + "0123456789-._:~!$&'()*+,;=%@"
-_HEX: Final = b"0123456789abcdefABCDEF"
-_PERCENT: Final = ord("%")
-_BEYOND_ASCII: Final = 0x80
-_DELETE: Final = 0x7F
+_SAFE_IN_PATH: Final = (LETTERS + "0123456789-._~$&+,/:;=@").encode()
+_VALID_IN_RAW_PATH: Final = LETTERS + "0123456789-._~$&+,/:;=@!'()*[]%"
+_SAFE_IN_FORM: Final = (LETTERS + "0123456789-._~").encode()
 
 
 class Url(NamedTuple):
@@ -72,120 +66,21 @@ class Url(NamedTuple):
         return host, int(port) if port else PORTS.get(self.scheme, 0)
 
 
-class UrlError(ValueError):
-    """A URL is malformed; the message is Go's."""
-
-
-def _quoted(text: str) -> str:
-    from kvraft.lib.quoting import quote
-
-    return quote(text)
-
-
 def parse_url(text: str) -> Url:
     """Parse a URL as Go's `url.Parse` does. Raises UrlError."""
     shown, _, fragment = text.partition("#")
     try:
-        url = _parse(shown)
+        parts = split_url(shown)
+        unescape(parts.user or "")
+        path = unescape(parts.raw_path)
         shown = text  # as in Go, only an error in the fragment shows the fragment
-        _unescape(fragment)
+        unescape(fragment)
     except UrlError as error:
-        raise UrlError(f"parse {_quoted(shown)}: {error}") from None
-    return url
-
-
-def _parse(text: str) -> Url:
-    if any(ord(character) < ord(" ") or ord(character) == _DELETE for character in text):
-        raise UrlError("net/url: invalid control character in URL")
-    scheme, rest = _split_scheme(text)
-    rest, _, query = rest.partition("?")
-    if not rest.startswith("/"):
-        if scheme:
-            return Url(scheme, "", query=query, opaque=rest)
-        if ":" in rest.partition("/")[0]:
-            raise UrlError("first path segment in URL cannot contain colon")
-    user, host = None, ""
-    if rest.startswith("//") and (scheme or not rest.startswith("///")):
-        authority, slash, path = rest[2:].partition("/")
-        rest = slash + path
-        before, at, host = authority.rpartition("@")
-        host = _read_host(host)
-        if at:
-            user = before
-            if not all(character in _USER for character in user):
-                raise UrlError("net/url: invalid userinfo")
-            _unescape(user)
-    path = _unescape(rest)
-    kept = rest != escape_path(path) and all(character in _VALID_IN_RAW_PATH for character in rest)
-    return Url(scheme, host, path, query, user, raw_path=rest if kept else "")
-
-
-def _split_scheme(text: str) -> tuple[str, str]:
-    for index, character in enumerate(text):
-        if character in _LETTERS:
-            continue
-        if character in "0123456789+-." and index:
-            continue
-        if character == ":":
-            if not index:
-                raise UrlError("missing protocol scheme")
-            return text[:index].lower(), text[index + 1 :]
-        break
-    return "", text
-
-
-def _read_host(host: str) -> str:
-    """Validate and unescape `host:port`. Raises UrlError."""
-    end = host.rfind("]") + 1 if host.startswith("[") else host.rfind(":")
-    if host.startswith("[") and not end:
-        raise UrlError("missing ']' in host")
-    port = host[end:] if end >= 0 else ""
-    if port and not (port[0] == ":" and (port[1:] == "" or _is_decimal(port[1:]))):
-        raise UrlError(f"invalid port {_quoted(port)} after host")
-    zone = host.find("%25", 0, end) if host.startswith("[") else -1
-    if zone < 0:
-        return _unescape(host, in_host=True)
-    name = _unescape(host[:zone], in_host=True)
-    return name + _unescape(host[zone : end - 1], in_host=True, in_zone=True) + host[end - 1 :]
-
-
-def _is_decimal(text: str) -> bool:
-    return text.isascii() and text.isdigit()
-
-
-def _unescape(text: str, *, in_host: bool = False, in_zone: bool = False) -> str:
-    """Decode percent escapes. Raises UrlError for an invalid one.
-
-    In a host, only non-ASCII bytes and the percent sign may be escaped. In an IPv6 zone, so may the
-    characters that are valid there unescaped.
-    """
-    if not in_host and "%" not in text:
-        return text
-    data = text.encode("utf-8", "surrogateescape")
-    out = bytearray()
-    index = 0
-    while index < len(data):
-        byte = data[index]
-        if byte != _PERCENT:
-            if in_host and byte < _BEYOND_ASCII and byte not in _SAFE_IN_HOST:
-                raise UrlError(f"invalid character {_quoted(chr(byte))} in host name")
-            out.append(byte)
-            index += 1
-            continue
-        escape = data[index : index + 3]
-        if len(escape) < 3 or not all(digit in _HEX for digit in escape[1:]):
-            raise _bad_escape(escape)
-        byte = int(escape[1:], 16)
-        allowed = byte in _SAFE_IN_ZONE if in_zone else byte >= _BEYOND_ASCII
-        if in_host and byte != _PERCENT and not allowed:
-            raise _bad_escape(escape)
-        out.append(byte)
-        index += 3
-    return out.decode("utf-8", "surrogateescape")
-
-
-def _bad_escape(escape: bytes) -> UrlError:
-    return UrlError(f"invalid URL escape {_quoted(escape.decode('utf-8', 'surrogateescape'))}")
+        raise parse_error(shown, error) from None
+    raw_path = parts.raw_path
+    if raw_path == escape_path(path) or not all(each in _VALID_IN_RAW_PATH for each in raw_path):
+        raw_path = ""
+    return Url(parts.scheme, parts.host, path, parts.query, parts.user, parts.opaque, raw_path)
 
 
 def _escape(text: str, safe: bytes) -> str:

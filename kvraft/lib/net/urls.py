@@ -11,21 +11,13 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from kvraft.lib.quoting import quote
+from kvraft.lib.go.url import UrlError as UrlError
+from kvraft.lib.go.url import parse_error, split_url, unescape
 
 MAX_PORT: Final = 65535
-_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
-_SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):")
-_BAD_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
-# An escape in a host name may only encode a non-ASCII byte or the percent sign.
-_BAD_HOST_ESCAPE: Final = re.compile(r"%(?:25|[89A-Fa-f][0-9A-Fa-f])|(%.{0,2})", re.DOTALL)
-_BAD_IN_HOST: Final = re.compile(r"[ \\^`{|}]")
-_USER: Final = re.compile(r"[A-Za-z0-9\-._:~!$&'()*+,;=%@]*")
-_PORT: Final = re.compile(r"(?::[0-9]*)?")
-
-
-class UrlError(ValueError):
-    """A URL, or a list of URLs, is invalid; the message is for the user."""
+# An "@" after the authority: what looks like a port may be the start of a password with a slash.
+_SPLIT_PASSWORD: Final = re.compile(r"//[^/?#]*[/?#].*@", re.DOTALL)
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 class Address(NamedTuple):
@@ -71,7 +63,7 @@ def parse_address(url: str) -> Address:
     """Parse a URL that `normalize_url` has accepted into scheme, host and port (0 if missing)."""
     scheme, host, _path = _split_url(url)
     name, port = split_host_port(host)
-    return Address(scheme, _unquote(name), int(port or "0"))
+    return Address(scheme, name, int(port or "0"))
 
 
 def format_url(where: Address) -> str:
@@ -80,7 +72,7 @@ def format_url(where: Address) -> str:
 
 
 def split_host_port(text: str) -> tuple[str, str]:
-    """Split `host:port` or `[v6-parse_address]:port`; the port is not validated."""
+    """Split `host:port` or `[v6-address]:port`; the port is not validated."""
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]"):
         raise UrlError(f"address {text}: missing port in address")
@@ -125,68 +117,20 @@ def _resolve_urls(urls: Iterable[str], resolve: Callable[[str], str]) -> list[Ad
 
 
 def _split_url(text: str) -> tuple[str, str, str]:
-    """Split a URL into scheme, `host:port` and decoded path; a `UrlError` quotes the URL."""
-    try:
-        return _split_components(text)
-    except UrlError as error:
-        raise UrlError(f"parse {quote(text)}: {error}") from None
+    """Split a URL into scheme, `host:port` and path, all decoded.
 
-
-def _split_components(text: str) -> tuple[str, str, str]:
-    rest, _hash, fragment = text.partition("#")
-    if _CONTROL.search(rest):
-        raise UrlError("net/url: invalid control character in URL")
-    if rest.startswith(":"):
-        raise UrlError("missing protocol scheme")
-    scheme = ""
-    if found := _SCHEME.match(rest):
-        scheme, rest = found[1].lower(), rest[found.end() :]
-    rest = rest.partition("?")[0]
-    host = ""
-    if rest.startswith("//") and (scheme or not rest.startswith("///")):
-        host, slash, path = rest[2:].partition("/")
-        rest = slash + path
-        host = _parse_authority(host, "@" in path + fragment)
-    elif not rest.startswith("/"):
-        if scheme:
-            return scheme, "", ""  # `mailto:x` and the like have neither host nor path
-        if ":" in rest.partition("/")[0]:
-            raise UrlError("first path segment in URL cannot contain colon")
-    for part in (rest, fragment):
-        if bad := _BAD_ESCAPE.search(part):
-            raise UrlError(f"invalid URL escape {quote(bad[0])}")
-    return scheme, host, _unquote(rest)
-
-
-def _parse_authority(authority: str, redact_port: bool) -> str:
-    """Validate the authority of a URL, and return its `host:port`.
-
-    `redact_port`: hide an invalid port in the error. The caller sets it if an "@" follows the
-    authority: what looks like a port may then be the start of a password that contains a slash.
+    A `UrlError` quotes the whole URL, so that `without_credentials` finds a password with a "#".
     """
-    user, at, host = authority.rpartition("@")
-    if at and not _USER.fullmatch(user):
-        raise UrlError("net/url: invalid userinfo")
-    if host.startswith("["):
-        if "]" not in host:
-            raise UrlError("missing ']' in host")
-        port = host[host.rindex("]") + 1 :]
-    else:
-        port = host[host.rindex(":") :] if ":" in host else ""
-    if not _PORT.fullmatch(port):
-        raise UrlError(f"invalid port {'***' if redact_port else quote(port)} after host")
-    for found in _BAD_HOST_ESCAPE.finditer(host):
-        if found[1] is not None:
-            raise UrlError(f"invalid URL escape {quote(found[1])}")
-    if bad := _BAD_IN_HOST.search(host):
-        raise UrlError(f"invalid character {quote(bad[0])} in host name")
-    return host
+    rest, _hash, fragment = _encodable(text).partition("#")
+    try:
+        parts = split_url(rest, redact_port=_SPLIT_PASSWORD.search(text) is not None)
+        path = unescape(parts.raw_path)
+        unescape(fragment)
+    except UrlError as error:
+        raise parse_error(text, error) from None
+    return parts.scheme, _encodable(parts.host), path
 
 
-def _unquote(text: str) -> str:
-    """Decode percent escapes. Most URLs have none, so `urllib.parse` is imported late."""
-    if "%" not in text:
-        return text
-    from urllib.parse import unquote
-
-    return unquote(text)
+def _encodable(text: str) -> str:
+    """Replace lone surrogates, which come from JSON or from escapes that are not UTF-8."""
+    return _SURROGATE.sub("\ufffd", text)

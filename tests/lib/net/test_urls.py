@@ -135,3 +135,18 @@ def test_any_kind_of_url_can_be_checked() -> None:
     urls.check_url_syntax("app://some/where?x=%zz")
     with pytest.raises(UrlError):
         urls.check_url_syntax("http://a b")
+
+
+@pytest.mark.parametrize("host", ["a%ff", "a\ud800"])
+def test_host_that_is_not_utf8_gets_a_replacement_character(host):
+    assert urls.parse_address(urls.normalize_url(f"http://{host}:1")).host == "a\ufffd"
+
+
+def test_member_url_may_have_a_percent_sign_in_its_password():
+    assert urls.parse_address("http://user:100%@host:1") == Address("http", "host", 1)
+
+
+@pytest.mark.parametrize("separator", "/?#")
+def test_invalid_port_that_may_start_a_password_is_hidden(separator):
+    with pytest.raises(UrlError, match=r"invalid port \*\*\* after host"):
+        urls.normalize_url(f"http://user:sec{separator}ret@host:1")
