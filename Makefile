@@ -1,41 +1,41 @@
-# Only Python (3.11 or newer) and a network are needed. Everything is installed into .venv: `make run`
-# installs what kvraft itself needs, and the first target that needs tools adds them, so either may come
-# first.
+# Requires Python 3.11 or newer and a network. Targets install into .venv on demand, in any order:
+# `make run` installs only kvraft's dependencies, and other targets add the development tools.
 PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
-# Newer than what is pinned when kvraft is installed, and when its tools are, too.
+# Stamp files for kvraft, the development tools and matplotlib. A change to PINNED reinstalls them.
 KVRAFT := $(VENV)/.kvraft
 READY  := $(VENV)/.ready
 PLOTS  := $(VENV)/.plots
 PINNED := setup.cfg pyproject.toml constraints.txt
-# A copy of the sources that `pip install '.[confd]'` leaves there: every target would run it.
+# A non-editable install (`pip install .`) would shadow the sources, so it triggers a reinstall.
 COPY   := $(wildcard $(VENV)/lib/python3*/site-packages/kvraft)
 
-# Simulator: the first seed, and how many seeds are run from there on.
+# Simulator: the first seed, and the number of consecutive seeds.
 SEED ?= 1
 RUNS ?= 2000
-# Real members: how long all stages of the fault matrix may take together.
+# Fault matrix: the time limit for all stages together.
 MINUTES ?= 30
 # Test processes: two per core, since most tests wait for members or clients. Quick tests do not,
 # and each process has to import all tests.
 CORES := $(shell getconf _NPROCESSORS_ONLN)
 JOBS ?= $(shell echo $$(( $(CORES) * 2 )))
 PYTEST = pytest -q -n $(JOBS) --dist worksteal
-# By a plain path: the import hook of the other mode costs every start of a program 10 ms. Bytecode is
-# made at once, as any other installation does; without it a start takes twice as long.
+# The compat mode adds a plain path; the default mode's import hook adds 10 ms to every start.
 EDITABLE := --config-settings editable_mode=compat -e
-# The tests of what differs most between versions of Python also run on these, where they are installed.
+# The version-sensitive tests (BY_PYTHON) also run on these Python versions, if they are installed.
 PYTHONS ?= 3.12 3.13 3.14
 BY_PYTHON := tests/server/transport tests/server/http tests/server/api tests/client tests/embedded
-NOT_NIGHTLY := not (slow or realetcd or etcd35)
+# $(call not_slow,VENV): deselects the slow tests, so that pytest does not report them as "not run".
+not_slow = -m "not ($$($(1)/bin/python -c \
+    'from tests.support.tiers import SLOW_MARKERS; print(*SLOW_MARKERS, sep=" or ")'))"
 # The compiled build: the whole package with its library. PYTHONSAFEPATH hides the source tree.
 COMPILED := build/compiled
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/$(COMPILED) $(BIN)/python
 # The formatter and linter of the web UI; biome.json configures it.
 BIOME_VERSION := 2.6.11
 BIOME := build/biome-$(BIOME_VERSION)/node_modules/.bin/biome
-# The parts of the two slower tiers, in order. ALLOW names those that need not run completely. By
+# The parts of the two slower tiers, in order. ALLOW names the parts that may skip tests. By
 # default `make ci` accepts a machine without root or Debian's programs; `make nightly` does not.
 CI_PARTS      := test lint-js test-ci compiled mutants sim-fixed cover-core
 NIGHTLY_PARTS := sim-timed sim-v3-timed sim-layers-timed test-nightly v3-clients newest-python \
@@ -52,12 +52,12 @@ CLIENT_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, sys; assert sys.
     print(sys.executable)' 2>/dev/null || echo $(PYTHON))
 # The percentage of the core's lines and branches that its own tests must reach.
 CORE_COVERAGE := 90
-# Further arguments for pytest, the benchmarks, the fault tests ...
+# Extra arguments for the target's program: pytest, a benchmark or a fault test.
 ARGS ?=
-# The tests start thousands of processes: each would compile anew what it needs of tests and harness.
+# Always cache bytecode: the tests start thousands of processes, and each would recompile its imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-# What a benchmark or a fault test needs besides .venv.
+# Extra prerequisites of individual benchmarks and fault tests.
 NEEDS.plots        := $(PLOTS)
 NEEDS.v3           := etcd-3.5
 NEEDS.v3_watch     := etcd-3.5
@@ -67,7 +67,7 @@ NEEDS.control      := etcd-3.5
 NEEDS.replicated   := $(VENV)-pysyncobj/.ready
 OPTIONS.replicated := --pysyncobj $(VENV)-pysyncobj/bin/python
 
-# Earlier names of targets, each with what it stands for.
+# Old target names, each mapped to the current target and its arguments.
 ALIAS.scenarios    := unit tests/core/raft/test_scenarios.py
 ALIAS.conformance  := unit tests/system/conformance
 ALIAS.integration  := unit tests/system/integration
@@ -96,7 +96,7 @@ help:
 	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } \
 	    /^[a-z-]+:.*## / { printf "  make %-9s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-# $(call install,DIRECTORY,PYTHON,WHAT). One at a time: `make run` and `make test` may be typed at once.
+# $(call install,DIRECTORY,PYTHON,REQUIREMENT). The lock serializes concurrent runs of make.
 # setuptools, which builds the package in an environment of its own, is pinned through
 # PIP_BUILD_CONSTRAINT; before pip 25.3, through PIP_CONSTRAINT.
 define install
@@ -107,6 +107,7 @@ define install
 	    $(1)/bin/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '$(3)'
 endef
 
+# An editable install compiles no bytecode, and without it a start takes twice as long.
 $(KVRAFT): $(PINNED) $(COPY)
 	@echo "--- installing kvraft into $(VENV): 80 MB, about 20 seconds the first time"
 	$(call install,$(VENV),$(PYTHON),.)
@@ -141,14 +142,14 @@ fmt: $(READY) $(if $(shell command -v npm),$(BIOME)) ## format the code; the web
 	$(BIN)/ruff format --quiet .
 	$(if $(shell command -v npm),$(BIOME) check --write .)
 
-check: lint ## lint, type-check and run the tests of what differs from main; a minute
+check: lint ## lint, type-check and test the changes since main; a minute
 	@$(MAKE) --no-print-directory -j2 types touched
 
 ci: ALLOW ?= test-ci
-ci: $(READY) ## `make test`, then all that must not break, also compiled; 20 minutes
+ci: $(READY) ## `make test`, then all other required checks, also on the compiled build; 20 minutes
 	@$(RUN_PARTS) $(CI_PARTS) --allow $(ALLOW) $(ARGS)
 
-nightly: $(READY) ## what `make ci` leaves out, with new seeds; an hour, and it resumes
+nightly: $(READY) ## run what `make ci` omits, with new seeds; an hour, resumable
 	@.ci/install nightly
 	@$(RUN_PARTS) $(NIGHTLY_PARTS) --new-seeds --allow $(ALLOW) $(ARGS)
 
@@ -173,12 +174,12 @@ $(BIOME):
 	@npm install --prefix build/biome-$(BIOME_VERSION) --no-save --ignore-scripts --no-audit \
 	    --no-fund --no-update-notifier --loglevel error @biomejs/biome@$(BIOME_VERSION)
 
-# Niced, as tests that run meanwhile may measure something.
+# Runs at low priority, because concurrent tests may measure time.
 types: $(READY)
 	@echo "--- mypy --strict"
 	@nice $(BIN)/mypy
 
-# The import contracts and the house style alone.
+# Checks only the import contracts and the style rules.
 layering: lint
 	$(BIN)/pytest -q tests/test_layering.py tests/test_tidy.py
 
@@ -204,11 +205,11 @@ unit: $(READY)
 	@echo "--- pytest"
 	@$(BIN)/$(PYTEST) $(ARGS)
 
-# The control for the v3 API, from a newer Debian suite.
+# Unpacks etcd 3.5, the reference for the v3 API, from a newer Debian suite.
 etcd-3.5:
 	@.ci/unpack-etcd build/etcd-3.5
 
-# Runs the manual's examples; ARGS=--update renews their output.
+# Runs the manual's examples; ARGS=--update rewrites their expected output.
 examples: $(READY)
 	$(BIN)/python -m tests.docs $(ARGS)
 
@@ -216,12 +217,12 @@ examples: $(READY)
 test-slow: $(READY)
 	$(BIN)/$(PYTEST) --slow $(ARGS)
 
-# $(call python,VERSION): where it is, if it is. Under pyenv a version may be installed and not chosen.
+# $(call python,VERSION): the interpreter's path, or empty. Also finds inactive pyenv versions.
 python = $(firstword $(shell python$(1) -c 'import sys; print(sys.executable)' 2>/dev/null) \
     $(wildcard $(shell pyenv root 2>/dev/null)/versions/$(1).*/bin/python$(1)))
 
-# The tests of what differs between Python versions. A version that PYTHONS names on the command
-# line must be installed; one of the default list is skipped if it is not.
+# Runs the version-sensitive tests on each of PYTHONS. A missing version is skipped, unless it was
+# named on the command line.
 pythons:
 	@$(foreach version,$(PYTHONS),$(if $(call python,$(version)), \
 	    $(MAKE) --no-print-directory on-python$(version), \
@@ -236,7 +237,7 @@ newest-python:
 
 on-python%: $(VENV)-%/.ready
 	@echo "--- pytest on Python $*"
-	@$(VENV)-$*/bin/$(PYTEST) -m '$(NOT_NIGHTLY)' $(BY_PYTHON) $(ARGS)
+	@$(VENV)-$*/bin/$(PYTEST) $(call not_slow,$(VENV)-$*) $(BY_PYTHON) $(ARGS)
 
 # Otherwise make removes it as an intermediate file, and installs everything again next time.
 .PRECIOUS: $(VENV)-%/.ready
@@ -245,8 +246,7 @@ $(VENV)-%/.ready: $(PINNED)
 	$(call install,$(VENV)-$*,$(call python,$*),.[dev])
 	@touch $@
 
-# Tools stay at their pinned versions; what kvraft imports gets the lowest one that it allows.
-# The same tests with the lowest versions that setup.cfg allows.
+# Runs the version-sensitive tests with the oldest dependencies that setup.cfg allows.
 lowest:
 	@$(PYTHON) -m venv --clear $(VENV)-lowest
 	@sed -nE 's/^    ([a-zA-Z0-9_-]+) >= ([0-9.]+).*/\1==\2/p' setup.cfg > $(VENV)-lowest/lowest.txt
@@ -273,7 +273,7 @@ compiled: library
 	@$(ON_COMPILED) -m jepsen_like sim --v3 --seed 1 --runs 20
 	@echo "--- pytest on the compiled build"
 	@tests=$$($(BIN)/python -m tests.support.compiled) \
-	    && $(ON_COMPILED) -m $(PYTEST) -rfE -m '$(NOT_NIGHTLY)' $$tests $(ARGS)
+	    && $(ON_COMPILED) -m $(PYTEST) -rfE $(call not_slow,$(VENV)) $$tests $(ARGS)
 
 # The tests with branch coverage.
 cover: $(READY)
@@ -287,7 +287,7 @@ cover-core: JOBS = $(CORES)
 cover-core: $(READY)
 	@echo "--- branch coverage of kvraft/core, by its own tests"
 	@$(BIN)/coverage erase
-	@$(BIN)/coverage run --source kvraft/core -m $(PYTEST) -m '$(NOT_NIGHTLY)' tests/core
+	@$(BIN)/coverage run --source kvraft/core -m $(PYTEST) $(call not_slow,$(VENV)) tests/core
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage report --fail-under $(CORE_COVERAGE)
 
@@ -378,13 +378,13 @@ story: $(READY)
 bench: $(READY) $(NEEDS.$(firstword $(ARGS))) ## compare speed with a real etcd; 8 minutes; ARGS=--help lists the other benchmarks
 	@$(BIN)/python -m benchmarks $(ARGS) $(OPTIONS.$(firstword $(ARGS)))
 
-# Only plots need matplotlib, so it comes with the first of them.
+# Only plots need matplotlib, so it is installed on first use.
 $(PLOTS): $(READY)
 	@echo "--- installing matplotlib into $(VENV): 150 MB"
 	$(call install,$(VENV),$(PYTHON),.[plots])
 	@touch $@
 
-# By itself: neither kvraft nor its tests need it.
+# A separate environment, because only one benchmark needs pysyncobj.
 $(VENV)-pysyncobj/.ready:
 	@$(PYTHON) -m venv $(VENV)-pysyncobj
 	@$(VENV)-pysyncobj/bin/python -m pip install --quiet --disable-pip-version-check pysyncobj==0.3.17
@@ -398,7 +398,7 @@ dist: $(READY)
 	    >/dev/null
 	@ls dist/*
 
-release: packages ## build all that is published into dist; test it, the image and the whole fault matrix
+release: packages ## build the release files into dist; test them, the image and the whole fault matrix
 	@.ci/install release
 	@$(MAKE) --no-print-directory $(READY) library
 	@BUILD_IMAGE=1 $(BIN)/$(PYTEST) --tier release
