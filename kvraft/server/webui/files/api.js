@@ -15,13 +15,14 @@ export class ConnectionError extends Error {}
 export class ApiError extends Error {
   constructor(status, body, api, user) {
     const text = body.message ?? `the member responded with status ${status}`;
+    const detail = body.cause ? `${text}: ${body.cause}` : text;
     const needsLogin =
       status === 401 ||
       /^etcdserver: (permission denied|user name is empty|authentication failed)/.test(text);
     super(
       needsLogin
         ? "Permission denied. Log in as a user with access."
-        : explain(body.errorCode, body.cause ? `${text}: ${body.cause}` : text),
+        : explain(body.errorCode, detail),
     );
     this.api = api;
     this.status = status;

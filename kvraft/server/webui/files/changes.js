@@ -88,13 +88,18 @@ export class Changes {
       "li",
       { title: `index ${node.modifiedIndex}` },
       h("span", { class: "when" }, time === null ? "earlier" : timeFormat.format(time)),
-      badge(LABELS[action] ?? action, isDeletion ? "bad" : prevNode ? "info" : "good"),
+      badge(LABELS[action] ?? action, toneOf(isDeletion, prevNode)),
       h("button", { class: "link", onclick: () => this.open(path) }, path),
       prevNode && value(prevNode),
       prevNode && !isDeletion ? hint("→") : null,
       !isDeletion && value(node),
     );
   }
+}
+
+function toneOf(isDeletion, prevNode) {
+  if (isDeletion) return "bad";
+  return prevNode ? "info" : "good";
 }
 
 const timeFormat = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });

@@ -166,6 +166,9 @@ export const number = new Intl.NumberFormat("en").format;
 /** `1 key`, `1,234 keys`. */
 export const count = (amount, noun) => `${number(amount)} ${noun}${amount === 1 ? "" : "s"}`;
 
+/** The ascending order of two numbers or strings, for `sort`; it ignores the locale. */
+export const ascending = (a, b) => Number(a > b) - Number(a < b);
+
 export function byteSize(size) {
   const power = Math.min(3, Math.floor(Math.log2(size || 1) / 10));
   return power

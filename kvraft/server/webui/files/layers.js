@@ -3,7 +3,7 @@
 
 import { getJson } from "./api.js";
 import { lagState } from "./cluster.js";
-import { badge, count, emptyState, h, hint, strong, table } from "./dom.js";
+import { ascending, badge, count, emptyState, h, hint, strong, table } from "./dom.js";
 import { observerNodes } from "./overview.js";
 import { countKeys, readValues } from "./v2.js";
 
@@ -80,7 +80,7 @@ async function units(invalid) {
   const others = [...desired]
     .filter(([unit]) => !placed.has(unit))
     .map(([unit, state]) => [unit, state, badge("unscheduled"), ""]);
-  return [...running, ...others].sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
+  return [...running, ...others].sort(([a], [b]) => ascending(a, b));
 }
 
 async function subnets(invalid) {

@@ -92,7 +92,8 @@ function heldSince(space, directory, { path, requested, createdIndex }) {
   const id = space.link(directory);
   const last = handovers.get(id);
   const isWatched = performance.now() - last?.seenAt < 10000;
-  const time = last?.holder === path ? last.time : isWatched ? new Date() : null;
+  const handoverTime = isWatched ? new Date() : null;
+  const time = last?.holder === path ? last.time : handoverTime;
   handovers.set(id, { holder: path, time, seenAt: performance.now() });
   const queued = h("small", null, `queued at ${space.indexName} ${createdIndex}`);
   if (time) return [`about ${time.toLocaleTimeString()}`, queued];

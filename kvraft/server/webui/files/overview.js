@@ -84,12 +84,7 @@ export function overview(status, action) {
         (rate) => [number(Math.round(rate)), "per second"],
         "all members",
       ),
-      chart(
-        "Latency",
-        "latency",
-        (ms) => (ms ? [ms.toFixed(ms < 10 ? 2 : 0), "ms"] : ["–", "no requests"]),
-        "mean",
-      ),
+      chart("Latency", "latency", latencyAndUnit, "mean"),
       memory.map(([api, usage]) =>
         chart(memory.length > 1 ? `Memory, ${api}` : "Memory", api, sizeAndUnit, "", usage),
       ),
@@ -187,7 +182,7 @@ function chart(title, series, format, note, usage) {
   );
   return card(
     title,
-    usage ? (usage.quota ? percent(usage) : "no quota") : note,
+    usage ? quotaNote(usage) : note,
     h(
       "p",
       { class: "figure" },
@@ -197,6 +192,13 @@ function chart(title, series, format, note, usage) {
     ),
     h("div", { role: "img", "aria-label": label, title: label }, plot),
   );
+}
+
+const quotaNote = (usage) => (usage.quota ? percent(usage) : "no quota");
+
+function latencyAndUnit(ms) {
+  if (!ms) return ["–", "no requests"];
+  return [ms.toFixed(ms < 10 ? 2 : 0), "ms"];
 }
 
 const sizeAndUnit = (size) => byteSize(size).split(" ");
@@ -226,14 +228,11 @@ function alarmsCard(alarms, isConnected) {
     h("li", { class: tone }, icon("alert"), strong(subject), withCode(text)),
   );
   const none = h("li", { class: "good" }, icon("check"), "No alarms");
+  const known = rows.length ? rows : none;
   return card(
     "Alarms",
     "",
-    h(
-      "ul",
-      { class: "alarms" },
-      !isConnected ? h("li", { class: "hint" }, "Unknown") : rows.length ? rows : none,
-    ),
+    h("ul", { class: "alarms" }, isConnected ? known : h("li", { class: "hint" }, "Unknown")),
   );
 }
 

@@ -119,7 +119,8 @@ async function watchV3(cursor, listener, options) {
       cursor.next = BigInt(result.events.at(-1).kv.mod_revision) + 1n;
       listener.events(
         result.events.map(({ type, kv, prev_kv }) => {
-          const action = type === "DELETE" ? "delete" : kv.version === "1" ? "create" : "update";
+          const putAction = kv.version === "1" ? "create" : "update";
+          const action = type === "DELETE" ? "delete" : putAction;
           return makeEvent(
             action,
             v3.pathOfKey(atob(kv.key)),

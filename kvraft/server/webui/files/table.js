@@ -2,7 +2,7 @@
 
 import { secondsLeft } from "./api.js";
 import { isRecent } from "./directories.js";
-import { button, count, duration, h, hint, icon, render } from "./dom.js";
+import { ascending, button, count, duration, h, hint, icon, render } from "./dom.js";
 import { VirtualList } from "./list.js";
 import { isDirectory } from "./paths.js";
 import { preview } from "./values.js";
@@ -83,7 +83,7 @@ export class DirectoryTable {
   #sort(entries) {
     const { sortKey } = this.#columns[this.#order.column];
     const sorted = sortKey
-      ? entries.toSorted((a, b) => (sortKey(a) < sortKey(b) ? -1 : Number(sortKey(a) > sortKey(b))))
+      ? entries.toSorted((a, b) => ascending(sortKey(a), sortKey(b)))
       : entries;
     return this.#order.isDescending ? sorted.toReversed() : sorted;
   }

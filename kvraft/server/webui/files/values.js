@@ -42,8 +42,10 @@ export function formatJson(text) {
 /** Formatted JSON as text and colored elements. */
 export function highlight(json) {
   const parts = json.split(/("(?:[^"\\]|\\.)*"|[\w.+-]+)/);
-  const kind = (token, next) =>
-    next[0] === ":" ? "name" : token[0] === '"' ? "string" : "literal";
+  const kind = (token, next) => {
+    if (next[0] === ":") return "name";
+    return token[0] === '"' ? "string" : "literal";
+  };
   return parts.map((part, at) =>
     at % 2 ? h("span", { class: `json-${kind(part, parts[at + 1])}` }, part) : part,
   );
