@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from jepsen_like.check.committed_log import Tally
     from jepsen_like.sim.cluster import Cluster
+    from kvraft.core.raft.backlog import Backlog
     from kvraft.core.raft.entry import Entry, SnapshotMeta
     from kvraft.core.raft.ready import Persist
     from kvraft.core.replica.ready_loop import DiskJob, JobDone, SnapshotError, Work
@@ -629,6 +630,15 @@ class KillableReplica:
     def snapshot_failed(self) -> None:
         self._replica.snapshot_failed()
 
+    def take_log_read(self) -> Backlog | None:
+        return self._replica.take_log_read()
+
+    def log_read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
+        return self._replica.log_read_done(backlog, entries)
+
+    def retained_index(self) -> int | None:
+        return self._replica.retained_index()
+
 
 class LedgerListener:
     """Records saved state in the ledger, and counts the writes that a full disk rejects."""
@@ -652,6 +662,9 @@ class LedgerListener:
 
     def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
         self._faults["snapshot refused by a full disk"] += 1
+
+    def log_unreadable(self, reason: str) -> None:
+        raise AssertionError(f"cannot read back the log: {reason}")
 
     def purged(self, paths: list[str]) -> None:
         self._faults["old files removed"] += bool(paths)

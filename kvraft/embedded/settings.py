@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
 from kvraft.lib.net.urls import UrlError, normalize_url, parse_address
 from kvraft.server.bootstrap import settings as server_settings
 from kvraft.server.bootstrap.settings import ServerSettings
@@ -24,7 +25,7 @@ DEFAULT_TICK_MS: Final = 100
 MEMORY_TICK_MS: Final = 10
 """Members of one process are delayed together, so a busy loop causes no spurious elections."""
 ELECTION_TICKS: Final = 10
-SNAPSHOT_COUNT: Final = 10_000
+SNAPSHOT_COUNT: Final = DEFAULT_SNAPSHOT_COUNT
 ANY_PORT: Final = "http://127.0.0.1:0"
 MEMORY_DATA_DIR: Final = "/kvraft"
 """The data directory's path in the in-memory file system, `MemoryFiles`."""

@@ -92,6 +92,8 @@ class RunningMember:
             config.machine,
             config.log_clock,
         )
+        # The replica frees these as it replays them; they can be as large as the store.
+        opened.recovered.entries.clear()
         self.member = Member(
             identity,
             self.replica,

@@ -37,6 +37,8 @@ Rules of the machine
    entry of its own term (Thesis 6.4).
 8. A received snapshot replaces the log at once, but until the driver has installed it nothing
    is applied and the member does not campaign.
+9. A follower that catches up acknowledges entries no faster than it applies them, since they stay
+   in its memory until then.
 """
 
 from __future__ import annotations
@@ -159,6 +161,7 @@ class RaftCore:
         "vote",
         "voter_peers",
         "votes",
+        "withheld_reply",
     )
 
     def __init__(
@@ -215,6 +218,7 @@ class RaftCore:
         self.leader_reads: LeaderReads | None = None  # leader: reads that await a heartbeat round
         self.forwarded = ForwardedReads(rng.randrange(0, 1 << 48))  # follower: reads for the leader
         self.acknowledged_round = 0  # follower: the last read round it has confirmed
+        self.withheld_reply: AppendReply | None = None  # follower: until it has applied more
 
         self.messages: list[Message] = []  # to be sent with the next Ready
         self.messages_after_persist: list[Message] = []  # held until the next Persist is durable
@@ -223,9 +227,7 @@ class RaftCore:
         self.state_changed = True  # role, term or leader may differ from `_last_soft_state`
         self._last_soft_state = (FOLLOWER, -1, 0)  # role, term and leader as of the last Ready
 
-        self._outstanding_persist: Persist | None = (
-            None  # the one write that the driver is executing
-        )
+        self._outstanding_persist: Persist | None = None  # the one write that is being executed
         self._durable_term = self.term  # the term on disk
         self._durable_vote = self.vote  # the vote on disk
         self._persisting_term = self.term  # the term in the latest Persist
@@ -478,6 +480,17 @@ class RaftCore:
         self.applied = index
         if self.log.configs:
             self.log.applied(index)
+        reply = self.withheld_reply
+        if reply is not None and not self.is_behind_in_applying():
+            self.withheld_reply = None
+            if reply.term == self.term:
+                self.send_after_persist(reply)
+
+    def is_behind_in_applying(self) -> bool:
+        """True if more committed entries wait to be applied than a follower should hold."""
+        return self.log.offset(self.commit) - self.log.offset(self.applied) > (
+            limits.MAX_UNAPPLIED_BYTES
+        )
 
     def redeliver(self) -> None:
         """Deliver the entries after `applied` again: the driver has stopped before them."""

@@ -74,6 +74,8 @@ def check(core: RaftCore, entries: bool = True) -> None:
             raise _violation(me, "compacted an unapplied entry")
     if not log.durable <= log.persisting_index <= log.last:
         raise _violation(me, "durable, persisting and last index out of order")
+    if log.compacted >= log.first:
+        raise _violation(me, "a compacted entry is in memory")
     if len(log.sizes) != len(log.entries) + 1:
         raise _violation(me, "sizes do not match the entries")
     if log.last != log.first + len(log.entries) - 1:

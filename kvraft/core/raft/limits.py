@@ -11,6 +11,7 @@ MAX_INFLIGHT_BYTES: Final = 16 << 20  # in-flight bytes per follower: 512 full a
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20  # a leader without quorum rejects writes, to limit memory
 MAX_APPLY_ENTRIES: Final = 512  # committed entries per Ready: a few ms of the loop's time
 MAX_APPLY_BYTES: Final = 16 << 20  # committed bytes per Ready, for the same reason
+MAX_UNAPPLIED_BYTES: Final = 32 << 20  # a follower that catches up then pauses its leader
 
 # --- consensus, bookkeeping --------------------------------------------------------------
 PROMOTE_LAG_ENTRIES: Final = 1000  # a learner this close catches up within a heartbeat or two

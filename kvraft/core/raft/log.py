@@ -3,6 +3,10 @@
 Tracks entries, their sizes and how far they are durable. It is independent of roles, peers and
 commit rules, and does no I/O: its owner reports which entries are durable.
 
+Old entries leave in two ways. *Compacted* entries are gone, because a snapshot replaces them.
+*Evicted* entries are only on the disk: the log still knows their terms, and `backlog.py` reads them
+back. So `compacted < first`, and the entries between the two are evicted.
+
 Invariants:
 - entries are contiguous: `entries[i].index == first + i`, `last == first + len(entries) - 1`,
   and their terms never decrease;
@@ -20,7 +24,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from itertools import accumulate, repeat
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.core.raft.entry import Entry, EntryKind
 from kvraft.core.raft.message import make_entry
@@ -37,11 +41,25 @@ def _term_of(entry: Entry) -> int:
     return entry[0]
 
 
+class _Run(NamedTuple):
+    """Consecutive evicted entries of one term."""
+
+    last: int
+    term: int
+    offset: int  # see `RaftLog.offset`; of `last`
+
+
+def _last_of_run(run: _Run) -> int:
+    return run.last
+
+
 class RaftLog:
     """Entries after a snapshot, with marks for the durable ones."""
 
     __slots__ = (
+        "_evicted",
         "base_term",
+        "compacted",
         "configs",
         "durable",
         "entries",
@@ -53,8 +71,10 @@ class RaftLog:
 
     def __init__(self, base_index: int, base_term: int, entries: list[Entry]) -> None:
         """A log that starts after (base_index, base_term) and whose entries are durable."""
-        self.first = base_index + 1
-        self.base_term = base_term
+        self.compacted = base_index
+        self.first = base_index + 1  # the first entry in memory
+        self.base_term = base_term  # of the entry before `first`
+        self._evicted: list[_Run] = []  # if any: from `compacted` to the entry before `first`
         self.entries: list[Entry] = []
         self.sizes = [0]
         self.last = base_index
@@ -67,7 +87,21 @@ class RaftLog:
         first = self.first
         if first <= index <= self.last:
             return self.entries[index - first].term
-        return self.base_term if index == first - 1 else UNKNOWN_TERM
+        if index == first - 1:
+            return self.base_term
+        return self._run_of(index).term if self.compacted <= index < first else UNKNOWN_TERM
+
+    def _run_of(self, index: int) -> _Run:
+        return self._evicted[bisect_left(self._evicted, index, key=_last_of_run)]
+
+    def offset(self, index: int) -> int:
+        """The bytes of all entries up to `index` since the last `reset`.
+
+        For an evicted or compacted entry, this is the offset of a later one that is known.
+        """
+        if index >= self.first - 1:
+            return self.sizes[index - self.first + 1]
+        return self._run_of(index).offset if self._evicted else self.sizes[0]
 
     def last_term(self) -> int:
         return self.entries[-1].term if self.entries else self.base_term
@@ -181,13 +215,31 @@ class RaftLog:
         self.base_term = base_term
         self.entries = []
         self.sizes = [0]
-        self.last = self.durable = self.persisting_index = base_index
+        self._evicted = []
+        self.compacted = self.last = self.durable = self.persisting_index = base_index
         self.configs.clear()
 
     def compact(self, index: int) -> None:
         """Drop everything up to and including `index`."""
-        if index < self.first:
-            return
+        if index >= self.first - 1:
+            self._free(index)
+            self._evicted = []
+        else:
+            del self._evicted[: bisect_left(self._evicted, index, key=_last_of_run)]
+        self.compacted = max(self.compacted, index)
+
+    def evict(self, index: int) -> None:
+        """Drop the entries up to and including `index` from memory only."""
+        last = self.first - 1
+        if not self._evicted:
+            self._evicted.append(_Run(last, self.base_term, self.sizes[0]))
+        while last < index:
+            term = self.term_at(last + 1)
+            last = self.last_not_after_term(index, term)
+            self._evicted.append(_Run(last, term, self.offset(last)))
+        self._free(index)
+
+    def _free(self, index: int) -> None:
         assert index <= self.durable, "compaction of entries that are not durable"
         self.base_term = self.term_at(index)
         count = index - self.first + 1
@@ -204,10 +256,13 @@ class RaftLog:
     def last_not_after_term(self, index: int, term: int) -> int:
         """The last position up to `index` whose term is at most `term` (Paper 5.3, end).
 
-        Entries before the first one count as a match: they are committed.
+        Compacted entries count as a match: they are committed.
         """
         end = min(index, self.last)
-        if end < self.first:
-            return end
-        position = bisect_right(self.entries, term, 0, end - self.first + 1, key=_term_of)
-        return self.first - 1 + position
+        if end >= self.first:
+            count = bisect_right(self.entries, term, 0, end - self.first + 1, key=_term_of)
+            end = self.first - 1 + count
+        if self.compacted < end < self.first:
+            ends = [run.last for run in self._evicted if run.term <= term]
+            return min(end, ends[-1]) if ends else self.compacted
+        return end

@@ -19,6 +19,8 @@ from collections import deque
 from enum import IntEnum
 from typing import Final
 
+from kvraft.core.raft.backlog import Backlog
+
 
 class ProgressState(IntEnum):
     """The mode in which a leader replicates to a member."""
@@ -38,6 +40,7 @@ class Progress:
 
     __slots__ = (
         "active_tick",
+        "backlog",
         "commit_sent",
         "has_replied",
         "inflight",
@@ -63,6 +66,7 @@ class Progress:
         self.state = PROBE
         self.paused = False  # PROBE: an append is in flight
         self.snapshot_index = 0  # SNAPSHOT: which one was sent
+        self.backlog: Backlog | None = None  # while it catches up from a snapshot or from the disk
         self.commit_sent = 0  # the highest commit index sent in an append
         self.read_round = 0  # the last read round confirmed
         self.active_tick = now_tick  # its last reply, or the start of this leadership

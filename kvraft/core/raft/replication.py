@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from kvraft.core.raft import election
+from kvraft.core.raft.backlog import Backlog
 from kvraft.core.raft.message import (
     Append,
     AppendReply,
@@ -33,6 +34,7 @@ from kvraft.errors import DataLost
 
 if TYPE_CHECKING:
     from kvraft.core.raft.core import RaftCore
+    from kvraft.core.raft.log import RaftLog
     from kvraft.core.raft.message import SnapshotReport
 
 LEADER: Final = Role.LEADER
@@ -53,13 +55,15 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
 
     `even_empty`: solicit a reply even if there is nothing new.
     """
-    log = core.log
     commit = core.commit
     round_ = core.leader_reads.number if core.leader_reads is not None else 0
     while progress.may_send():
         first = progress.next
-        if first < log.first:
+        if first <= core.log.compacted:
             _send_snapshot(core, progress)
+            return
+        log = core.log if first >= core.log.first else _read_back(core, progress)
+        if log is None:
             return
         last = log.last
         if first <= last:
@@ -93,6 +97,13 @@ def send_append(core: RaftCore, progress: Progress, *, even_empty: bool = False)
         even_empty = False
 
 
+def _read_back(core: RaftCore, progress: Progress) -> RaftLog | None:
+    """Return a log with the member's next entries, which are evicted; None until they are read."""
+    if progress.backlog is None:
+        progress.backlog = Backlog(core.log, progress.next - 1, progress.member)
+    return progress.backlog.source(progress.next)
+
+
 def _send_snapshot(core: RaftCore, progress: Progress) -> None:
     """Send the latest snapshot, because the entries that the member needs are compacted.
 
@@ -102,9 +113,10 @@ def _send_snapshot(core: RaftCore, progress: Progress) -> None:
         return
     meta = core.snapshot
     assert meta is not None, "compaction without a snapshot"
-    assert meta.index >= core.log.first - 1, "compaction beyond the snapshot"
+    assert meta.index >= core.log.compacted, "compaction beyond the snapshot"
     core.messages.append(InstallSnapshot(progress.member, core.member_id, core.term, meta))
     progress.wait_for_snapshot(meta.index)
+    progress.backlog = Backlog(core.log, meta.index, progress.member)
 
 
 def send_heartbeats(core: RaftCore) -> None:
@@ -178,9 +190,13 @@ def handle_append_reply(core: RaftCore, message: AppendReply) -> None:
     if index > core.log.last:
         return  # no member of this version acknowledges entries that it was not sent
     progress.acknowledged(index)
+    if progress.backlog is not None:
+        progress.backlog.advance(index)
+        if index >= core.commit:
+            progress.backlog = None
     if progress.state is PROBE or (
         progress.state is SNAPSHOT
-        and (index >= progress.snapshot_index or index >= core.log.first - 1)
+        and (index >= progress.snapshot_index or index >= core.log.compacted)
     ):
         progress.replicate()
         core.send_pending = True
@@ -218,9 +234,23 @@ def handle_heartbeat_reply(core: RaftCore, message: HeartbeatReply) -> None:
         return  # read rounds cause far more replies than retries are needed
     progress.retry_tick = core.ticks
     progress.paused = False
-    if progress.match < core.log.last or progress.state is PROBE:
+    if progress.backlog is not None and progress.state is REPLICATE and not progress.may_send():
+        _solicit_reply(core, progress)
+    elif progress.match < core.log.last or progress.state is PROBE:
         progress.free_one()
         send_append(core, progress, even_empty=True)
+
+
+def _solicit_reply(core: RaftCore, progress: Progress) -> None:
+    """Send an empty append beyond a full window, in case its replies were lost.
+
+    More entries would only pile up in front of a member that is catching up as fast as it can.
+    """
+    previous = progress.next - 1
+    term = core.log.term_at(previous)
+    core.messages.append(
+        Append(progress.member, core.member_id, core.term, previous, term, core.commit, [], 0)
+    )
 
 
 def end_snapshot_transfer(core: RaftCore, member: int, ok: bool) -> None:
@@ -229,6 +259,8 @@ def end_snapshot_transfer(core: RaftCore, member: int, ok: bool) -> None:
     if progress is None or progress.state is not SNAPSHOT:
         return
     progress.probe(progress.snapshot_index + 1 if ok else progress.match + 1, paused=True)
+    if not ok:
+        progress.backlog = None
 
 
 def handle_snapshot_report(core: RaftCore, message: SnapshotReport) -> None:
@@ -320,7 +352,11 @@ def handle_append(core: RaftCore, message: Append) -> None:
         core.commit = min(message.commit, last)
         if not message.entries:
             return  # the leader expects no reply to a bare commit index
-    core.send_after_persist(AppendReply(leader, core.member_id, core.term, last, True, 0, 0))
+    reply = AppendReply(leader, core.member_id, core.term, last, True, 0, 0)
+    if message.commit >= last and core.is_behind_in_applying():
+        core.withheld_reply = reply  # no commit waits for it, and the leader's window fills up
+    else:
+        core.send_after_persist(reply)
 
 
 def handle_heartbeat(core: RaftCore, message: Heartbeat) -> None:

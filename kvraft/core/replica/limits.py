@@ -20,12 +20,22 @@ MAX_INCOMING_SNAPSHOTS: Final = 2  # received, but not installed yet: the curren
 DISK_FULL_RETRY_MS: Final = 1000  # how soon a write is tried again on a full disk
 
 # --- storage -----------------------------------------------------------------------------
+DEFAULT_SNAPSHOT_COUNT: Final = 10_000  # entries between snapshots, at least; as etcd 2.3
 SNAPSHOT_KEYS_PER_CHANGE: Final = 10  # keys written per change; a start replays a tenth as many
 V3_RECORD_WEIGHT: Final = 5  # in keys; each v3 write adds a record, so two are written per change
-SNAPSHOT_LOG_BYTES: Final = 64_000_000  # log bytes since the last snapshot, in memory and on disk
+SNAPSHOT_LOG_BYTES: Final = 64_000_000  # between snapshots of a smaller store: one WAL segment
+MEMORY_LOG_BYTES: Final = 32_000_000  # of applied entries: twice a follower's in-flight bytes
+ENTRY_COST_BYTES: Final = 192  # of an entry's objects in memory, beyond what the log counts for it
 KEPT_LOG_BYTES: Final = 16_000_000  # before the last snapshot, for slow followers: 5000 x 3 KB
 SNAPSHOT_RETRY_S: Final = 1  # first delay after a snapshot failed on a full disk; then doubled
 SNAPSHOT_MAX_RETRY_S: Final = 60  # longest delay: each attempt reads a store of maybe gigabytes
+
+# --- members and observers that are catching up ------------------------------------------
+# A backlog, in snapshot sizes: the log between two snapshots, the writes while the second is saved,
+# and the writes while the first is sent over a link that is only just faster than the clients.
+BACKLOG_SNAPSHOTS: Final = 3
+BACKLOG_SILENCE_ELECTIONS: Final = 60  # without a reply; one append may take long on a slow link
+LAG_GROWTH_BYTES: Final = 16_000_000  # more than a burst of writes: the receiver is too slow
 
 # --- backups -----------------------------------------------------------------------------
 PURGE_INTERVAL_S: Final = 30  # how often old files are purged; as etcd 2.3

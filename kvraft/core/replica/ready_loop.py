@@ -26,9 +26,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from kvraft.core.replica import limits
 from kvraft.core.store.machine import MachineNotSaved
-from kvraft.errors import DiskFull
+from kvraft.errors import Corrupt, DiskFull
 
 if TYPE_CHECKING:
+    from kvraft.core.raft.backlog import Backlog
     from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
     from kvraft.core.raft.ready import Persist
     from kvraft.core.replica.replica import Frame, SnapshotJob
@@ -68,6 +69,9 @@ class ReadySource(Protocol):
     def begin_snapshot(self) -> SnapshotJob: ...
     def snapshot_done(self, meta: SnapshotMeta) -> None: ...
     def snapshot_failed(self) -> None: ...
+    def take_log_read(self) -> Backlog | None: ...
+    def log_read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool: ...
+    def retained_index(self) -> int | None: ...
     def transfer_leadership(self) -> None: ...
 
 
@@ -81,7 +85,7 @@ class Runtime(Protocol):
         """Run a blocking job after all earlier log jobs, then call `finished`."""
 
     def write_files(self, job: DiskJob, finished: JobDone) -> None:
-        """As `write_log`, for snapshots and old files; runs concurrently with the log jobs."""
+        """As `write_log`, for snapshots, old files and reads; concurrent with the log jobs."""
 
     def later(self, seconds: float, call: Callable[[], None]) -> None:
         """Schedule `call` to run after `seconds`."""
@@ -107,6 +111,9 @@ class StorageListener(Protocol):
 
     def snapshot_deferred(self, error: SnapshotError, *, again: bool) -> None:
         """Report a failed snapshot; `again`: the previous attempt failed too."""
+
+    def log_unreadable(self, reason: str) -> None:
+        """Report that entries cannot be read back; a snapshot replaces them."""
 
     def purged(self, paths: list[str]) -> None:
         """Report the old files that were removed."""
@@ -157,6 +164,8 @@ class ReadyLoop:
             left = True
         if replica.snapshot_due():
             self.take_snapshot()
+        while (backlog := replica.take_log_read()) is not None:
+            self._read_back(backlog)
         return left
 
     # --- the log ------------------------------------------------------------------------
@@ -222,6 +231,21 @@ class ReadyLoop:
                 partial(self._storage.save, state, [], False), _raise_unless_disk_full
             )
 
+    def _read_back(self, backlog: Backlog) -> None:
+        """Read evicted entries; not in the log's queue, where that would delay syncs."""
+        if backlog.reader is None:
+            backlog.reader = self._storage.log_reader(backlog.next_read)
+        self._runtime.write_files(backlog.reader, partial(self._on_read_back, backlog))
+
+    def _on_read_back(
+        self, backlog: Backlog, entries: list[Entry] | None, error: BaseException | None
+    ) -> None:
+        if error is not None and not isinstance(error, Corrupt):
+            raise error
+        if not self._replica.log_read_done(backlog, entries):
+            missing = f"entry {backlog.next_read} or a later one is missing"
+            self._listener.log_unreadable(f"{error.path}: {error.reason}" if error else missing)
+
     # --- snapshots and old files ----------------------------------------------------------
 
     def take_snapshot(self) -> None:
@@ -256,7 +280,8 @@ class ReadyLoop:
 
     def purge(self) -> None:
         """Remove old files; deferred on a full file system that needs space to remove them."""
-        purge = partial(self._storage.purge, self._max_snapshots, self._max_wals)
+        keep_after = self._replica.retained_index()
+        purge = partial(self._storage.purge, self._max_snapshots, self._max_wals, keep_after)
         self._runtime.write_files(purge, self._on_purged)
 
     def _on_purged(self, paths: list[str] | None, error: BaseException | None) -> None:

@@ -76,6 +76,7 @@ from kvraft.core.replica.reads import Barrier, Readiness, ReadQueue
 from kvraft.core.replica.ready_loop import Work
 from kvraft.core.replica.reauthorization import Reauthorizer
 from kvraft.core.replica.renewals import RenewalLookahead
+from kvraft.core.replica.retention import LogRetention
 from kvraft.core.replica.v3_activation import V3Activation
 from kvraft.core.store import limits as store_limits
 from kvraft.core.store.errors import MalformedCommand, MalformedRequest, StoreError
@@ -83,6 +84,7 @@ from kvraft.core.store.machine import Applied
 from kvraft.core.store.request import Op, Request, decode_request, encode_request, op_of
 
 if TYPE_CHECKING:
+    from kvraft.core.raft.backlog import Backlog
     from kvraft.core.raft.core import RaftCore
     from kvraft.core.raft.entry import ConfChange
     from kvraft.core.store.machine import Machine
@@ -121,6 +123,8 @@ class ReplicaSettings(NamedTuple):
     strict_reconfig: bool = True
     enable_v3: bool = False
     quota_bytes: int = 0  # of the v2 keys and their history; 0: none
+    snapshot_log_bytes: int = limits.SNAPSHOT_LOG_BYTES
+    memory_log_bytes: int | None = limits.MEMORY_LOG_BYTES  # None: there is no disk to evict to
 
 
 class SnapshotJob(NamedTuple):
@@ -201,7 +205,7 @@ class Replica:
         self.auth_changes = AuthChanges(core)  # as leader: where the log changes users and roles
         self._reauthorizer = Reauthorizer(self, self._own_changes)  # writes that those outdated
 
-        self.snapshot_index = core.applied  # the last entry of the newest snapshot
+        self.retention = _log_retention(settings, core, store)  # when to snapshot and compact
         self._incoming_snapshots: dict[SnapshotMeta, Store] = {}  # received, not installed yet
         self.snapshot_checksums: dict[int, int] = {}  # observer: log checksum by snapshot index
         self.up_to_date_ns = started_ns  # for observers: the store has all commits up to this time
@@ -233,6 +237,7 @@ class Replica:
         self._reads.tick(limit_ns, self._timeout_outcome(limit_ns, definite=True))
         self._tick_changes(limit_ns)
         self._renewals.tick(self.store)
+        self.retention.compact()
         if not self._published and self.core.leader:
             self._publish()
         if self.core.role is Role.LEADER:
@@ -538,6 +543,7 @@ class Replica:
                 assert outcome is not None
                 complete(request_id, outcome, entry.data)
         self.core.applied_to(self.applied_index)
+        self.retention.evict()
         self._reads.release(self.applied_index)
         if self._reauthorizer.waiting:
             self._reauthorizer.release()
@@ -545,57 +551,36 @@ class Replica:
         if self.settings.quota_bytes:
             self._shrink_history()
 
-    # --- snapshots ----------------------------------------------------------------------
+    # --- snapshots and the retained log ---------------------------------------------------
+
+    @property
+    def snapshot_index(self) -> int:
+        """The last entry of the newest snapshot."""
+        return self.retention.snapshot_index
 
     def snapshot_due(self) -> bool:
-        """True if enough has been applied since the last snapshot to take another.
-
-        A snapshot holds all keys, so it waits for a tenth as many changes as there are keys: each
-        change then costs at most ten written keys. But the log between two snapshots is kept in
-        memory, so its size also triggers one.
-        """
+        """True if a snapshot should begin now."""
         if self._snapshot_running:
             return False
-        if self._format_changed:
-            return True
-        count = self.applied_index - self.snapshot_index
         v3 = self.store.v3
-        return self.bytes_since_snapshot() >= limits.SNAPSHOT_LOG_BYTES or (
-            count > self.settings.snapshot_count
-            and count * limits.SNAPSHOT_KEYS_PER_CHANGE
-            >= self.store.count_nodes()
-            + (0 if v3 is None else v3.keyspace.record_count * limits.V3_RECORD_WEIGHT)
-        )
-
-    def bytes_since_snapshot(self) -> int:
-        """The size of the entries in memory that were applied after the last snapshot."""
-        log = self.core.log
-        if self.snapshot_index < log.first - 1:
-            return 0  # a received snapshot has replaced the log, and is not installed yet
-        return log.size_between(self.snapshot_index, self.applied_index)
+        records = 0 if v3 is None else v3.keyspace.record_count
+        keys = self.store.count_nodes() + records * limits.V3_RECORD_WEIGHT
+        return self._format_changed or self.retention.snapshot_due(keys)
 
     def begin_snapshot(self) -> SnapshotJob:
         """Open a frozen view of the store; its chunks may be read later."""
         self._snapshot_running = True
         self._snapshot_view = view = self.store.snapshot()
         meta = SnapshotMeta(self.applied_index, self.applied_term, self.core.membership)
-        return SnapshotJob(meta, view.chunks(store_limits.SNAPSHOT_CHUNK_NODES))
+        chunks = view.chunks(store_limits.SNAPSHOT_CHUNK_NODES)
+        return SnapshotJob(meta, self.retention.counted(chunks))
 
     def snapshot_done(self, meta: SnapshotMeta) -> None:
-        """Compact the log up to a durable snapshot, keeping a tail for slow followers."""
+        """Record that a snapshot is durable, and compact the log."""
         if self._snapshot_view is not None and self._snapshot_view.has_v3:
             self._format_changed = False
         self._end_snapshot()
-        if meta.index <= self.snapshot_index:
-            return  # a newer one was received from the leader meanwhile
-        self.snapshot_index = meta.index
-        self.core.snapshot_taken(meta)
-        log = self.core.log
-        if meta.index >= log.first:
-            by_count = meta.index - self.settings.snapshot_keep_entries
-            self.core.compact(
-                max(by_count, log.index_before_tail(meta.index, limits.KEPT_LOG_BYTES))
-            )
+        self.retention.snapshot_taken(meta)
 
     def snapshot_failed(self) -> None:
         """Record that the snapshot could not be written; another one is due at once."""
@@ -606,6 +591,18 @@ class Replica:
         if self._snapshot_view is not None:  # still open if no chunk was read; it holds garbage
             self._snapshot_view.close()
             self._snapshot_view = None
+
+    def take_log_read(self) -> Backlog | None:
+        """See `LogRetention.take_read`."""
+        return self.retention.take_read()
+
+    def log_read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
+        """See `LogRetention.read_done`."""
+        return self.retention.read_done(backlog, entries)
+
+    def retained_index(self) -> int | None:
+        """See `LogRetention.retained_index`."""
+        return self.retention.retained_index()
 
     # --- removal ---------------------------------------------------------------------------
 
@@ -922,7 +919,7 @@ class Replica:
         # Must precede any completion: clients may still refer to `old`.
         self.store.take_over(old)
         self.applied_index, self.applied_term = meta.index, meta.term
-        self.snapshot_index = meta.index
+        self.retention.snapshot_restored(meta.index, self.store.restored_bytes)
         self._format_changed = self._v3_activation.is_new_cluster = False
         self.removals.commit_saved(meta.index)
         if self.is_removed(self.core.member_id):
@@ -977,6 +974,18 @@ class Replica:
         if self._leader_since_ns - window_ns <= created_ns <= self._leader_since_ns:
             return Unavailable(LEADER_FAILED, definite)
         return Unavailable(CONNECTION_LOST, definite)
+
+
+def _log_retention(settings: ReplicaSettings, core: RaftCore, store: Store) -> LogRetention:
+    retention = LogRetention(
+        core,
+        snapshot_count=settings.snapshot_count,
+        keep_entries=settings.snapshot_keep_entries,
+        log_bytes=settings.snapshot_log_bytes,
+        memory_bytes=settings.memory_log_bytes,
+    )
+    retention.snapshot_restored(core.applied, store.restored_bytes)
+    return retention
 
 
 def _lag_at_last_stamp(core: RaftCore, store: Store, wall_ns: int) -> int:

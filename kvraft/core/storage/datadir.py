@@ -29,7 +29,7 @@ Invariants:
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from threading import Lock
@@ -39,6 +39,7 @@ from kvraft.core.raft.entry import Entry, HardState, SnapshotMeta
 from kvraft.core.storage import advice, recover, snapshots, wal
 from kvraft.core.storage.record import MAGIC, Framer
 from kvraft.core.storage.wal import SNAPSHOTS_KEPT, WAL_SEGMENT_BYTES, Identity, Wal
+from kvraft.core.storage.wal_reader import WalReader
 from kvraft.errors import Corrupt, DataLost, DiskFull, ForeignData, Locked, StorageError
 from kvraft.lib.files import (
     BROKEN_SUFFIX,
@@ -333,18 +334,25 @@ class Storage:
         except Corrupt as error:
             raise advice.with_data_dir(error, self._paths.data) from error
 
+    def log_reader(self, first: int) -> Callable[[], list[Entry]]:
+        """Return a function that reads the log piece by piece, from entry `first` or earlier.
+
+        See `WalReader.read`. Another thread may call `save` meanwhile.
+        """
+        return WalReader(self._files, self._paths.wal, first).read
+
     def unreadable(self, meta: SnapshotMeta, reason: str) -> Corrupt:
         """Build the error for a snapshot whose checksums match but whose content is invalid."""
         path = f"{self._paths.snap}/{snapshots.snapshot_name(meta)}"
         return Corrupt(path, 0, reason, advice.DAMAGED.replace(advice.DATA_DIR, self._paths.data))
 
-    def purge(self, max_snapshots: int, max_wals: int) -> list[str]:
+    def purge(self, max_snapshots: int, max_wals: int, keep_after: int | None = None) -> list[str]:
         """Remove the oldest files beyond these counts (0: no limit), except those that recovery may
-        need. Returns the removed paths.
+        need, and the log after index `keep_after`. Returns the removed paths.
         """
         with disk_errors(self._paths.data):
             removed = self._purge_snapshots(max_snapshots) if max_snapshots else []
-            return removed + (self._purge_segments(max_wals) if max_wals else [])
+            return removed + (self._purge_segments(max_wals, keep_after) if max_wals else [])
 
     def check_paths(self) -> None:
         """Raise DiskFailed if the log, the lock or the snapshot directory was removed or replaced.
@@ -402,13 +410,16 @@ class Storage:
         self._remove(directory, removed)
         return removed
 
-    def _purge_segments(self, keep: int) -> list[str]:
+    def _purge_segments(self, keep: int, keep_after: int | None) -> list[str]:
         recorded = self._wal.snapshots
         if len(recorded) < SNAPSHOTS_KEPT:
             return []
         directory = self._paths.wal
         names = wal.segment_names(self._files.list_dir(directory))
-        needed = recover.first_needed_segment(names, recorded[-SNAPSHOTS_KEPT].index)
+        index = recorded[-SNAPSHOTS_KEPT].index
+        if keep_after is not None:
+            index = min(index, keep_after)
+        needed = recover.first_needed_segment(names, index)
         removable = max(0, min(needed, len(names) - keep))
         removed = [f"{directory}/{name.file_name()}" for name in names[:removable]]
         self._remove(directory, removed)

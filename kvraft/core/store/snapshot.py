@@ -77,6 +77,7 @@ class StoreState:
         "node_count",
         "now_ns",
         "records",
+        "restored_bytes",
         "root",
         "stats",
         "v3",
@@ -93,6 +94,7 @@ class StoreState:
         self.stats = Stats()
         self.app_state_parts: list[bytes] | None = None  # None: no state machine
         self.v3: MvccStore | None = None
+        self.restored_bytes = 0  # the size of the chunks that it was built from
 
 
 class SnapshotView(FrozenTree):
@@ -312,6 +314,7 @@ class Restorer:
 
     def feed(self, chunk: bytes) -> None:
         """Decode the next chunk; raises CorruptSnapshot."""
+        self._state.restored_bytes += len(chunk)
         try:
             kind, *parts = unpackb(chunk)
             position = _ORDER[kind]

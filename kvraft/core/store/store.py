@@ -75,6 +75,7 @@ class Store:
         "app_state_parts",
         "node_count",
         "now_ns",
+        "restored_bytes",
         "root",
         "stats",
         "v3",
@@ -86,6 +87,7 @@ class Store:
             state = StoreState()
         self.index = state.index
         self.now_ns = state.now_ns
+        self.restored_bytes = state.restored_bytes  # the size of the snapshot that it came from
         self.stats = state.stats
         self.node_count = state.node_count  # in the tree, or removed from it and not yet freed
         self.expiry_delays = Histogram(EXPIRY_DELAY_BOUNDS_S)  # delay of expirations, in log time

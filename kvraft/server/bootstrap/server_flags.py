@@ -12,6 +12,7 @@ import textwrap
 from functools import partial
 from typing import Final
 
+from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
 from kvraft.lib.program import flags
 from kvraft.lib.program.flags import Flag, FlagSet, FlagValueError
 from kvraft.server.bootstrap import etcd3_flags
@@ -19,7 +20,6 @@ from kvraft.server.bootstrap import etcd3_flags
 DEFAULT_NAME: Final = "default"
 DEFAULT_PEER_URLS: Final = ("http://localhost:2380", "http://localhost:7001")
 DEFAULT_CLIENT_URLS: Final = ("http://localhost:2379", "http://localhost:4001")
-DEFAULT_SNAPSHOT_COUNT: Final = 10000
 LOG_LEVELS: Final = {
     "debug": logging.DEBUG,
     "info": logging.INFO,

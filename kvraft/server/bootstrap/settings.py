@@ -17,6 +17,7 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple, TextIO
 
+from kvraft.core.replica.limits import DEFAULT_SNAPSHOT_COUNT
 from kvraft.lib.go.durations import parse_seconds
 from kvraft.lib.net.urls import (
     MAX_PORT,
@@ -505,7 +506,7 @@ def _data_dir(flags: FlagSet, name: str) -> str:
 def _snapshot_count(flags: FlagSet) -> int:
     count = flags.number("snapshot-count")
     if count == 0:
-        count = server_flags.DEFAULT_SNAPSHOT_COUNT
+        count = DEFAULT_SNAPSHOT_COUNT
         text = f"set snapshot count to default {count}"
         flags.lines.append(LogLine(logging.INFO, "etcdserver", text))
     return count

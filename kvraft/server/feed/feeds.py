@@ -2,8 +2,8 @@
 
 Each observer gets what its source has applied: a snapshot if the log does not reach back far
 enough, then entries. They are sent as the frames of a leader, so that an observer can use the code
-of any replica. A slow reader is skipped until it has caught up. Its next entries stay in the log,
-or else it gets another snapshot.
+of any replica. A slow reader is skipped until it has caught up. A `Backlog` keeps its next
+entries in the log from its snapshot on, and reads back those that were evicted from memory.
 
 An observer is fed only after the source has verified its history (`protocol.log_checksum`).
 Heartbeats report when the source last had all committed entries: a member finds out by a
@@ -19,9 +19,10 @@ from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
+from kvraft.core.raft.backlog import Backlog
 from kvraft.core.raft.entry import MAX_ID, SnapshotMeta
 from kvraft.core.raft.limits import MAX_APPEND_BYTES
-from kvraft.core.raft.log import UNKNOWN_TERM
+from kvraft.core.raft.log import UNKNOWN_TERM, RaftLog
 from kvraft.core.raft.message import Append, Heartbeat, InstallSnapshot
 from kvraft.core.store.limits import SNAPSHOT_CHUNK_NODES
 from kvraft.server.feed.protocol import (
@@ -77,6 +78,7 @@ class Feed:
         self.urls = urls
         self.paused = False  # the observer reads slowly
         self.snapshot: Generator[bytes] | None = None  # the pieces that were not sent yet
+        self.backlog: Backlog | None = None  # while it catches up from a snapshot or from the disk
         self.piece_scheduled = False  # the next piece of the snapshot is about to be sent
         self.branch = Branch()
         self.admitted_ns = admitted_ns
@@ -150,6 +152,7 @@ class Feeds:
 
     def end(self, feed: Feed) -> None:
         self._feeds.pop(feed, None)
+        self._end_backlog(feed)
         if feed.snapshot is not None:
             feed.snapshot.close()
             feed.snapshot = None
@@ -223,7 +226,11 @@ class Feeds:
         for feed in self._feeds:
             if not feed.is_open():
                 continue
-            if feed.clock_offset_ns is None:
+            if feed.position.index < replica.applied_index:
+                # Its entries are being read from the disk. Keep it connected, but promise nothing.
+                if feed.clock_offset_ns is not None:
+                    feed.link.write(self._encode_notice(NoticeKind.CURRENT, 0))
+            elif feed.clock_offset_ns is None:
                 feed.link.write(data)
                 if self._is_foreign(feed.position):
                     self._begin_snapshot(feed)
@@ -239,14 +246,17 @@ class Feeds:
         for feed in self._feeds:
             while feed.position.index < applied and feed.is_open():
                 if feed.position not in encoded:
-                    batch = self._encode_next_entries(feed.position)
-                    if batch is None:
-                        self._begin_snapshot(feed)
+                    log = self._source(feed)
+                    if log is None:
                         break
-                    encoded[feed.position] = batch
+                    encoded[feed.position] = self._encode_next_entries(log, feed.position)
                 feed.position, data = encoded[feed.position]
                 feed.link.write(data)
-            if feed.read_confirmed and feed.is_open():
+            if feed.backlog is not None and feed.snapshot is None:
+                feed.backlog.advance(feed.position.index)
+                if feed.position.index >= applied:
+                    self._end_backlog(feed)
+            if feed.read_confirmed and feed.is_open() and feed.position.index >= applied:
                 feed.read_confirmed = False
                 feed.link.write(self._encode_notice(NoticeKind.READ, 0))
 
@@ -299,14 +309,43 @@ class Feeds:
         replica = self._replica
         return position.index > replica.applied_index and position.term < replica.applied_term
 
-    def _encode_next_entries(self, position: Position) -> tuple[Position, bytes] | None:
-        """Encode one frame of the entries after a position; None if the log lacks them."""
-        core, applied = self._replica.core, self._replica.applied_index
-        index, term = position
-        if core.log.term_at(index) != term or term == UNKNOWN_TERM:
+    def _source(self, feed: Feed) -> RaftLog | None:
+        """Return a log with the observer's next entries in memory.
+
+        None while they are read from the disk, or if the observer now gets a snapshot instead.
+        """
+        replica = self._replica
+        log, (index, term) = replica.core.log, feed.position
+        if log.term_at(index) != term or term == UNKNOWN_TERM:
+            self._begin_snapshot(feed)
             return None
-        last = core.log.fit(index + 1, applied, MAX_APPEND_BYTES)
-        entries = core.log.slice(index + 1, last)
+        if index >= log.first - 1:
+            return log
+        backlog = feed.backlog
+        if backlog is None or backlog not in replica.retention.observer_backlogs:
+            backlog = self._begin_backlog(feed)
+        source = backlog.source(index + 1)
+        if backlog.needs_read:
+            replica.wake()
+        return source
+
+    def _begin_backlog(self, feed: Feed) -> Backlog:
+        self._end_backlog(feed)
+        feed.backlog = Backlog(self._replica.core.log, feed.position.index)
+        self._replica.retention.observer_backlogs.append(feed.backlog)
+        return feed.backlog
+
+    def _end_backlog(self, feed: Feed) -> None:
+        backlogs = self._replica.retention.observer_backlogs
+        if feed.backlog is not None and feed.backlog in backlogs:
+            backlogs.remove(feed.backlog)
+        feed.backlog = None
+
+    def _encode_next_entries(self, log: RaftLog, position: Position) -> tuple[Position, bytes]:
+        """Encode one frame of the applied entries after a position."""
+        index, term = position
+        last = log.fit(index + 1, min(self._replica.applied_index, log.last), MAX_APPEND_BYTES)
+        entries = log.slice(index + 1, last)
         append = Append(_OBSERVER_ID, _SOURCE_ID, self._term(), index, term, last, entries, 0)
         return Position(last, entries[-1].term), self._encoder.encode([append])
 
@@ -317,6 +356,7 @@ class Feeds:
         replica, core = self._replica, self._replica.core
         meta = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)
         feed.position = Position(meta.index, meta.term)
+        self._begin_backlog(feed)
         if feed.clock_offset_ns is not None:
             feed.link.write(
                 self._encode_notice(NoticeKind.CHECKSUM, log_checksum(replica, meta.index))
@@ -352,5 +392,7 @@ class Feeds:
             feed.snapshot = None
             self.advance()
         else:
+            assert feed.backlog is not None
+            feed.backlog.snapshot_bytes += len(piece)
             feed.link.write(piece)
             self._send_piece_soon(feed)

@@ -44,6 +44,7 @@ from kvraft.server.monitoring.status import status_of
 if TYPE_CHECKING:
     from kvraft.core.histogram import Histogram
     from kvraft.core.mvcc.store import MvccStore
+    from kvraft.core.replica.retention import LogRetention
     from kvraft.core.store.stats import Stats
     from kvraft.server.api.request_metrics import HttpMetrics
     from kvraft.server.api.v3_metrics import V3Metrics
@@ -518,7 +519,21 @@ def _consensus_metrics(parts: MemberParts) -> Iterator[Metric]:
         "Snapshots received from a leader.",
         metrics.snapshots_received,
     )
+    yield from _catch_up_metrics(replica.retention, metrics)
     yield from _corruption_metrics(metrics)
+
+
+def _catch_up_metrics(retention: LogRetention, metrics: Metrics) -> Iterator[Metric]:
+    yield _gauge(
+        "kvraft_catch_up_lag_bytes",
+        "Largest lag of the members and observers that are catching up from this member.",
+        max(map(retention.lag_bytes, retention.backlogs()), default=0),
+    )
+    yield _counter(
+        "kvraft_catch_up_too_slow_total",
+        "Times that a member or observer fell further behind while it was catching up.",
+        metrics.slow_receivers,
+    )
 
 
 def _corruption_metrics(metrics: Metrics) -> Iterator[Metric]:

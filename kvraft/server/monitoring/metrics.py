@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from kvraft.core.raft.entry import SnapshotMeta
     from kvraft.core.raft.ready import Persist
     from kvraft.core.replica.ready_loop import SnapshotError
+    from kvraft.core.replica.retention import SlowReceiver
     from kvraft.lib.clock import Clock
 
 DELAYS_KEPT: Final = 256  # intervals that explain slow requests: some minutes of a bad disk
@@ -118,6 +119,17 @@ _wal_log = logger("wal")
 _file_log = logger("fileutil")
 
 
+def warn_of_slow_receiver(slow: SlowReceiver) -> None:
+    """Log that a member or observer cannot catch up, and what helps."""
+    _log.warning(
+        "%s cannot catch up: it receives the log more slowly than clients write, and is %d MB"
+        " behind%s; give it a faster link or disk, or reduce the writes",
+        f"member {slow.member:x}" if slow.member else "an observer",
+        slow.lag_bytes // 10**6,
+        ", so it needs another snapshot" if slow.dropped else "",
+    )
+
+
 class Metrics:
     """The counters of one member; also the `StorageListener` of its Ready loop."""
 
@@ -135,6 +147,7 @@ class Metrics:
         self.snapshot_saves = Histogram(DURATION_BOUNDS_S)
         self.snapshot_encoding = Histogram(DURATION_BOUNDS_S)
         self.snapshots_failed = self.snapshots_received = 0
+        self.slow_receivers = 0
         # The process.
         self.loop_lag = Histogram(LAG_BOUNDS_S)
         self.loop_lag_max_s = 0.0
@@ -192,6 +205,13 @@ class Metrics:
             until = "there is space" if isinstance(error, DiskFull) else "it succeeds"
             _log.error("cannot save a snapshot: %s; retrying until %s", error, until)
 
+    def log_unreadable(self, reason: str) -> None:
+        _wal_log.error(
+            "cannot read old entries for a member or observer that is catching up: %s;"
+            " taking a snapshot instead. Check this disk",
+            reason,
+        )
+
     def purged(self, paths: list[str]) -> None:
         for path in paths:
             _file_log.info("purged file %s successfully", path)
@@ -200,6 +220,11 @@ class Metrics:
         _file_log.warning("cannot remove old files: %s; retrying", error)
 
     # --- events of the driver ------------------------------------------------------------
+
+    def record_slow_receiver(self, slow: SlowReceiver) -> None:
+        """Count and log a member or observer that cannot catch up."""
+        self.slow_receivers += 1
+        warn_of_slow_receiver(slow)
 
     def record_apply_backlog(self, backlog: bool) -> None:
         """Record whether committed entries remain unapplied after a batch of work."""

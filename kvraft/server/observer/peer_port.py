@@ -12,6 +12,7 @@ from kvraft.lib.program.logs import logger
 from kvraft.server.feed.connection import ObserverConnection as ObserverConnection  # released here
 from kvraft.server.feed.connection import admit
 from kvraft.server.feed.feeds import Feeds
+from kvraft.server.monitoring.metrics import warn_of_slow_receiver
 from kvraft.server.monitoring.status import status_of
 from kvraft.server.transport.listener import Document
 
@@ -30,6 +31,7 @@ class ObserverPeers:
         self._state = state
         self._follower = follower
         self.member_id = status_of(state.replica).member_id
+        state.replica.retention.on_slow_receiver = warn_of_slow_receiver
         soon = asyncio.get_running_loop().call_soon
         self.feeds = state.feeds = Feeds(state.replica, max_observers, soon, state.reads)
 

@@ -94,8 +94,9 @@ class ObserverState:
             entries=[],
             applied=0,
         )
-        nameless = settings._replace(name="")  # so it publishes nothing
-        self.replica = Replica(nameless, core, Store(), clock, 1, NullMachine())
+        # Without a name it publishes nothing.
+        settings = settings._replace(name="", memory_log_bytes=None)
+        self.replica = Replica(settings, core, Store(), clock, 1, NullMachine())
         self._apply_waiters: dict[Callable[[], None], tuple[int, int]] = {}
         self.reads = SourceReads()
         self.feeds: Feeds | None = None  # of observers that follow this one
@@ -222,7 +223,7 @@ class ObserverState:
         replica = self.replica
         if (
             replica.applied_index > replica.snapshot_index + 2 * KEPT_ENTRIES
-            or replica.bytes_since_snapshot() > KEPT_LOG_BYTES
+            or replica.retention.bytes_since_snapshot() > KEPT_LOG_BYTES
         ):
             core = replica.core
             last = SnapshotMeta(replica.applied_index, replica.applied_term, core.membership)

@@ -126,6 +126,7 @@ class Driver:
         self._metrics.wal_last_index = self._replica.core.log.last
         self._hub = hub
         self._replica.wake = self.wake
+        self._replica.retention.on_slow_receiver = self._metrics.record_slow_receiver
         self._replica.readiness.catch_up()
         self._start_ticking()
         self._ready_loop.purge_regularly()

@@ -1,0 +1,219 @@
+"""Decides when a replica takes a snapshot, and how much of its log it keeps, and where.
+
+    compacted        snapshot_index       first             applied
+        |------------------|----------------|------------------|------> last
+        |<-- only on disk ----------------->|<-- also in memory ------->|
+        |<-- for backlogs->|<-- a restart replays this ---------------->|
+
+Three rules are independent of each other:
+
+* A snapshot waits until the log has grown to the size of the previous one. So the bytes that are
+  written per byte of log do not grow with the store (Thesis 5.1.3).
+* Applied entries are evicted from memory, oldest first, whether or not a snapshot covers them.
+* The log is compacted up to the last snapshot, except for a short tail, and for the backlogs of
+  the members and observers that are catching up. A backlog that outgrows its limit is dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from kvraft.core.raft.backlog import Backlog
+from kvraft.core.raft.core import RaftCore
+from kvraft.core.raft.entry import Entry, SnapshotMeta
+from kvraft.core.raft.progress import SNAPSHOT
+from kvraft.core.replica import limits
+
+_EVICTION_STEPS: Final = 16  # to replace all entries in memory: freeing a step takes a millisecond
+
+
+class SlowReceiver(NamedTuple):
+    """A member or observer that receives the log more slowly than clients extend it."""
+
+    member: int  # 0: an observer
+    lag_bytes: int
+    dropped: bool  # its backlog has exceeded the limit, so it needs another snapshot
+
+
+class LogRetention:
+    """The snapshot schedule and the log compaction of one replica."""
+
+    def __init__(
+        self,
+        core: RaftCore,
+        *,
+        snapshot_count: int,
+        keep_entries: int,
+        log_bytes: int,
+        memory_bytes: int | None,
+    ) -> None:
+        """The arguments are those of `ReplicaSettings`."""
+        self.observer_backlogs: list[Backlog] = []  # their feeds add and remove them
+        self.on_slow_receiver: Callable[[SlowReceiver], None] = _ignore
+        self.snapshot_index = 0  # the last entry of the newest snapshot
+        self._snapshot_bytes = 0  # the size of that snapshot
+        self._snapshot_offset = 0  # and the log's offset at its last entry
+        self._counted_bytes = 0  # of the snapshot that is being written
+        self._tail_index = 0  # the entries after it stay, for followers that lag a little
+        self._unreadable_index = 0  # entries up to it could not be read back
+        self._core = core
+        self._snapshot_count = snapshot_count
+        self._keep_entries = keep_entries
+        self._log_bytes = log_bytes
+        self._memory_bytes = memory_bytes
+
+    # --- snapshots ----------------------------------------------------------------------
+
+    def snapshot_due(self, keys: int) -> bool:
+        """True if the log has grown enough for another snapshot of a store with so many keys."""
+        if self.snapshot_index < self._unreadable_index:
+            return True
+        count = self._core.applied - self.snapshot_index
+        size = self.bytes_since_snapshot()
+        by_count = count > self._snapshot_count and count * limits.SNAPSHOT_KEYS_PER_CHANGE >= keys
+        if by_count and self._snapshot_count < limits.DEFAULT_SNAPSHOT_COUNT:
+            return True  # the operator prefers fast restarts to few disk writes
+        return (by_count or size >= self._log_bytes) and _cost(size, count) >= self._snapshot_bytes
+
+    def bytes_since_snapshot(self) -> int:
+        """The size of the entries that were applied after the last snapshot."""
+        log = self._core.log
+        if self.snapshot_index < log.compacted:
+            return 0  # a received snapshot has replaced the log, and is not installed yet
+        return log.offset(self._core.applied) - self._snapshot_offset
+
+    def counted(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield the chunks of a new snapshot, and note their size for `snapshot_taken`."""
+        self._counted_bytes = 0
+        for chunk in chunks:
+            self._counted_bytes += len(chunk)
+            yield chunk
+
+    def snapshot_taken(self, meta: SnapshotMeta) -> None:
+        """Record a durable local snapshot, and compact the log."""
+        if meta.index <= self.snapshot_index:
+            return  # a newer one was received from the leader meanwhile
+        self.snapshot_restored(meta.index, self._counted_bytes)
+        self._core.snapshot_taken(meta)
+        log = self._core.log
+        if meta.index >= log.first:
+            by_size = log.index_before_tail(meta.index, limits.KEPT_LOG_BYTES)
+            self._tail_index = max(by_size, meta.index - self._keep_entries)
+        self.compact()
+
+    def snapshot_restored(self, index: int, size: int) -> None:
+        """Record that the state was loaded from a snapshot of `size` bytes."""
+        self.snapshot_index, self._snapshot_bytes = index, size
+        self._snapshot_offset = self._core.log.offset(index)
+
+    # --- eviction and compaction ----------------------------------------------------------
+
+    def evict(self) -> None:
+        """Keep the applied entries in memory within their limit; called after applying."""
+        log, applied, limit = self._core.log, self._core.applied, self._memory_bytes
+        count = applied - log.first + 1
+        if limit is None or count <= 0:
+            return
+        if _cost(log.size_between(log.first - 1, applied), count) > limit:
+            by_size = log.index_before_tail(applied, limit - limit // _EVICTION_STEPS)
+            log.evict(max(by_size, log.first + count // _EVICTION_STEPS))
+            self.compact()
+
+    def compact(self) -> None:
+        """Drop the entries that a snapshot covers and that no receiver needs."""
+        log = self._core.log
+        index = covered = min(max(self._tail_index, log.first - 1), self.snapshot_index)
+        for backlog in self.backlogs():
+            if self._retains(backlog, covered):
+                index = min(index, backlog.position)
+            else:
+                self._drop(backlog)
+        if index > log.compacted:
+            self._core.compact(index)
+
+    def retained_index(self) -> int | None:
+        """The index after which backlogs need the log on the disk; None if there are none."""
+        self.compact()
+        return self._core.log.compacted if self.backlogs() else None
+
+    # --- backlogs -----------------------------------------------------------------------
+
+    def backlogs(self) -> list[Backlog]:
+        """The backlogs of all members and observers that this replica is catching up."""
+        members = [progress.backlog for progress in self._core.progress.values()]
+        return [backlog for backlog in members if backlog is not None] + self.observer_backlogs
+
+    def lag_bytes(self, backlog: Backlog) -> int:
+        """The size of the entries that its receiver lacks."""
+        log = self._core.log
+        return log.offset(log.last) - log.offset(backlog.position)
+
+    def take_read(self) -> Backlog | None:
+        """Return a backlog whose next entries the driver must now read from the disk."""
+        log = self._core.log
+        if log.compacted < log.first - 1:
+            for backlog in self.backlogs():
+                if backlog.needs_read:
+                    backlog.needs_read = False
+                    return backlog
+        return None
+
+    def read_done(self, backlog: Backlog, entries: list[Entry] | None) -> bool:
+        """Pass on what was read; None if that failed. Returns False if the log is unreadable.
+
+        A new snapshot then replaces the evicted entries, for this receiver and for a restart.
+        """
+        core = self._core
+        core.send_pending = core.send_pending or bool(core.progress)
+        if entries is not None and backlog.fill(entries, core.commit):
+            return True
+        if backlog not in self.backlogs():
+            return True  # it was dropped meanwhile, and its entries were purged
+        self._unreadable_index = core.log.first - 1
+        self.compact()
+        return False
+
+    def _retains(self, backlog: Backlog, covered: int) -> bool:
+        """Whether to keep a backlog, or to compact up to `covered`. Reports a slow receiver."""
+        if backlog.position < self._core.log.compacted:
+            return False  # a received snapshot has replaced the log
+        if backlog.position < self._unreadable_index <= self.snapshot_index:
+            return False
+        if backlog.member and self._is_silent(backlog.member):
+            return False
+        lag = self.lag_bytes(backlog)
+        limit = max(self._log_bytes, self._snapshot_bytes, backlog.snapshot_bytes)
+        if self._memory_bytes is not None:
+            limit *= limits.BACKLOG_SNAPSHOTS
+        if lag > limit and backlog.position < covered:
+            self.on_slow_receiver(SlowReceiver(backlog.member, lag, dropped=True))
+            return False
+        if backlog.has_advanced and not backlog.is_too_slow:
+            if backlog.lowest_lag_bytes is None or lag < backlog.lowest_lag_bytes:
+                backlog.lowest_lag_bytes = lag
+            elif lag - backlog.lowest_lag_bytes > limits.LAG_GROWTH_BYTES:
+                backlog.is_too_slow = True
+                self.on_slow_receiver(SlowReceiver(backlog.member, lag, dropped=False))
+        return True
+
+    def _is_silent(self, member: int) -> bool:
+        core = self._core
+        progress = core.progress[member]
+        limit = limits.BACKLOG_SILENCE_ELECTIONS * core.settings.election_ticks
+        return progress.state is not SNAPSHOT and core.ticks - progress.active_tick > limit
+
+    def _drop(self, backlog: Backlog) -> None:
+        if backlog.member:
+            self._core.progress[backlog.member].backlog = None
+        else:
+            self.observer_backlogs.remove(backlog)
+
+
+def _cost(size: int, count: int) -> int:
+    """What entries cost in memory or in a replay, in bytes of a snapshot."""
+    return size + count * limits.ENTRY_COST_BYTES
+
+
+def _ignore(_: SlowReceiver) -> None:
+    """The default listener."""

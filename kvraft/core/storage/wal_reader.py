@@ -1,0 +1,90 @@
+"""Reads entries back from the write-ahead log of a running member, while it is being written.
+
+The reader returns entries in the order in which they were written, including those that were
+replaced later; `raft/backlog.py` selects the right ones. It keeps no file open between two reads,
+so it needs no cleanup. Its caller keeps the segments from being purged.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvraft.core.raft.entry import Entry
+from kvraft.core.storage import wal
+from kvraft.core.storage.advice import DAMAGED
+from kvraft.core.storage.record import HEADER_BYTES, OVERHEAD_BYTES, Unframer
+from kvraft.core.storage.recover import first_needed_segment
+from kvraft.errors import Corrupt
+from kvraft.lib.files import Files, unreadable_error
+
+READ_BYTES: Final = 4 << 20  # per read, or one record: more than clients write in one iteration
+READ_RECORDS: Final = 2048  # per read: decoding small ones holds the interpreter lock
+
+
+class WalReader:
+    """A position in the write-ahead log. One thread at a time."""
+
+    def __init__(self, files: Files, directory: str, first: int) -> None:
+        """Start at the segment in which entry `first` can have been written at the earliest."""
+        self._files = files
+        self._directory = directory
+        self._first = first
+        self._segment: wal.SegmentName | None = None
+        self._unframer = Unframer()
+
+    def read(self) -> list[Entry]:
+        """Return the entries of the next records, maybe none.
+
+        Call it only for an entry that is durable: the end of the log raises Corrupt, as does a
+        file that cannot be read.
+        """
+        try:
+            while self._segment is None or (entries := self._read_segment(self._segment)) is None:
+                self._segment, self._unframer = self._next_segment(), Unframer()
+        except OSError as error:
+            raise unreadable_error(self._directory, error, DAMAGED) from error
+        return entries
+
+    def _next_segment(self) -> wal.SegmentName:
+        names = wal.segment_names(self._files.list_dir(self._directory))
+        if self._segment is None:
+            position = first_needed_segment(names, self._first - 1)
+            if position < 0:
+                raise Corrupt(self._directory, 0, f"entry {self._first} is missing", DAMAGED)
+            return names[position]
+        for name in names:
+            if name.sequence == self._segment.sequence + 1:
+                return name
+        path = f"{self._directory}/{self._segment.file_name()}"
+        raise Corrupt(path, self._unframer.offset, "the log ends too early", DAMAGED)
+
+    def _read_segment(self, name: wal.SegmentName) -> list[Entry] | None:
+        """Decode the next records of a segment; None if it has no further valid one."""
+        unframer, start = self._unframer, self._unframer.offset
+        data = self._read_block(f"{self._directory}/{name.file_name()}")
+        entries: list[Entry] = []
+        for _ in range(READ_RECORDS):
+            at = unframer.offset - start
+            head = data[at : at + HEADER_BYTES]
+            header = unframer.header(head)
+            if header is None:
+                break
+            rest = data[at + HEADER_BYTES : at + OVERHEAD_BYTES + header.length]
+            payload = unframer.accept(header, head, rest)
+            if payload is None:  # also if it continues beyond this block
+                break
+            if header.kind == wal.RecordKind.ENTRIES:
+                entries += wal.decode_entries(wal.unpack(payload))
+        return entries if unframer.offset > start else None
+
+    def _read_block(self, path: str) -> bytes:
+        """Read from the current offset; the result has at least the whole first record."""
+        files, offset = self._files, self._unframer.offset
+        handle = files.open_read(path)
+        try:
+            header = self._unframer.header(files.read_at(handle, HEADER_BYTES, offset))
+            if header is None or header.length > wal.WAL_RECORD_BYTES:
+                return b""
+            return files.read_at(handle, max(READ_BYTES, OVERHEAD_BYTES + header.length), offset)
+        finally:
+            files.close(handle)
